@@ -46,6 +46,7 @@ pub use partition::{
     Deleted, FilePosition, LastShutdown, LogSnapshot, LogView, OpenLog, PartitionLog, Recovered, Replacement,
     Visit, Visitor, WrittenBatch,
 };
-pub use segment::reader::{first_record_since, largest_timestamp_since, FileRange, TimestampedOffset};
+pub use segment::reader::FileRange;
 pub use segment::recovery_scan::CorruptRange;
+pub use segment::timestamps::{first_record_since, largest_timestamp_since, TimestampedOffset};
 pub use segment::Segment;

@@ -190,6 +190,7 @@ impl Lookup {
         check_epoch(view.epoch, LeaderEpoch(requested.current_leader_epoch))?;
         let bound = |offset: i64, epoch: i32| Ok(Found { timestamp: -1, offset, epoch });
         let local = |offset: Offset| bound(offset.0, view.log.epoch_at(offset).map_or(-1, |epoch| epoch.0));
+        let is_lost = |first: Offset| view.is_lost(first);
         let remote = self.partitions.remote(partition, view);
         match requested.timestamp {
             LATEST => bound(self.latest(view)?.0, view.epoch.0),
@@ -207,8 +208,9 @@ impl Lookup {
                 None => Ok(Found::NONE),
             },
             MAX_TIMESTAMP => {
+                let log = view.visible_log();
                 let mut found =
-                    self.search(partition, view.visible_log().max_timestamp(&self.decoding)).await?;
+                    self.search(partition, log.search_max_timestamp(&self.decoding, &is_lost)).await?;
                 if let Some(remote) = remote {
                     found = remote.max_timestamp(found, &self.decoding, self.store_deadline).await?;
                 }
@@ -231,7 +233,7 @@ impl Lookup {
                 }
                 let log = view.visible_log();
                 let found =
-                    self.search(partition, log.offset_for_timestamp(timestamp, &self.decoding)).await?;
+                    self.search(partition, log.search_timestamp(timestamp, &self.decoding, &is_lost)).await?;
                 match found.filter(|found| found.offset < self.end(view)) {
                     Some(found) => Ok(found.into()),
                     // A new leader may not know yet that the record is committed.
@@ -306,10 +308,8 @@ impl Lookup {
             Ok(Err(ReadError::Truncated)) => Err(ErrorCode::NotLeaderOrFollower),
             Ok(Err(cause)) => {
                 partition.log_read_error(&cause);
-                Err(match cause {
-                    ReadError::Corrupt { first, .. } => partition.view().corrupt_code(first),
-                    _ => ErrorCode::KafkaStorageError,
-                })
+                // The next search finds corrupt records repaired, or skips them as lost.
+                Err(ErrorCode::KafkaStorageError)
             }
             Err(_) => Err(ErrorCode::RequestTimedOut),
         }

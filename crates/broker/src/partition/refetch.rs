@@ -1,5 +1,5 @@
 //! Detects that a consumer fetches the same records repeatedly, which suggests that it finds them corrupt. The broker might not
-//! notice otherwise: it does not verify records again that this process has written or verified.
+//! notice otherwise: of batches that this process has written or verified, a Fetch checks only the headers.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 

@@ -178,6 +178,11 @@ impl View {
         }
     }
 
+    /// Whether no other replica has the corrupt records that begin at `first`.
+    pub fn is_lost(&self, first: Offset) -> bool {
+        self.corrupt_code(first) == ErrorCode::CorruptMessage
+    }
+
     /// The local log from the log start on. That of a tiered partition rises in the metadata first, and in the log a moment later.
     pub fn visible_log(&self) -> LogView {
         let mut log = self.log.clone();

@@ -150,7 +150,9 @@ async fn choose_start(led: &Led) -> Result<Offset, ErrorCode> {
     if let Some(found) = led.remote(&view).offset_for_timestamp(since, decoding, deadline).await? {
         return Ok(found.offset.min(view.high_watermark));
     }
-    match clock::timeout_at(deadline, view.log.offset_for_timestamp(since, decoding)).await {
+    let is_lost = |first: Offset| view.is_lost(first);
+    let searched = clock::timeout_at(deadline, view.log.search_timestamp(since, decoding, &is_lost)).await;
+    match searched {
         Ok(Ok(found)) => Ok(found.map_or(view.high_watermark, |found| found.offset.min(view.high_watermark))),
         Ok(Err(cause)) => {
             led.partition.log_read_error(&cause);

@@ -13,7 +13,8 @@ use crate::cleaning::checkpoint::CleanerCheckpoint;
 use crate::decoding::Decoding;
 use crate::epoch_cache::EpochCache;
 use crate::error::ReadError;
-use crate::segment::reader::{FileRange, TimestampedOffset, Wanted};
+use crate::segment::reader::{FileRange, Wanted};
+use crate::segment::timestamps::TimestampedOffset;
 use crate::segment::validation::{valid_prefix, Check};
 use crate::segment::Segment;
 
@@ -72,6 +73,32 @@ impl LogView {
         limit: FilePosition,
         min_one: bool,
     ) -> Result<Option<FileRange>, ReadError> {
+        self.locate_range(offset, max_bytes, limit, min_one, None).await
+    }
+
+    /// As [`LogView::locate`], for a range that the caller sends without verifying it. No header in it has changed on disk.
+    ///
+    /// A request that waits for more records locates a growing range again and again. It passes the length of its last one as
+    /// `located_bytes`, whose headers are not read again.
+    pub async fn locate_to_send(
+        &self,
+        offset: Offset,
+        max_bytes: u64,
+        limit: FilePosition,
+        min_one: bool,
+        located_bytes: u64,
+    ) -> Result<Option<FileRange>, ReadError> {
+        self.locate_range(offset, max_bytes, limit, min_one, Some(located_bytes)).await
+    }
+
+    async fn locate_range(
+        &self,
+        offset: Offset,
+        max_bytes: u64,
+        limit: FilePosition,
+        min_one: bool,
+        compare_after: Option<u64>,
+    ) -> Result<Option<FileRange>, ReadError> {
         if offset < self.start || offset > self.end {
             return Err(ReadError::OutOfRange { offset, start: self.start, end: self.end });
         }
@@ -83,7 +110,8 @@ impl LogView {
             return Ok(None);
         }
         let end = if segment.base() == limit.segment { limit.byte } else { segment.size() };
-        self.checked(segment.locate(Wanted { offset, max_bytes, end, min_one }, &self.epochs).await)
+        let wanted = Wanted { offset, max_bytes, end, min_one, compare_after };
+        self.checked(segment.locate(wanted, &self.epochs).await)
     }
 
     /// Reads the batches that [`LogView::locate`] finds, at least one, and verifies them again: their CRCs, and also their offsets
@@ -137,8 +165,22 @@ impl LogView {
         timestamp: i64,
         decoding: &Decoding,
     ) -> Result<Option<TimestampedOffset>, ReadError> {
+        self.search_timestamp(timestamp, decoding, &|_| true).await
+    }
+
+    /// As [`LogView::offset_for_timestamp`], but fails at corrupt batches that a repair may bring back, since the record may be among
+    /// them. `is_lost` gets their first offset.
+    pub async fn search_timestamp(
+        &self,
+        timestamp: i64,
+        decoding: &Decoding,
+        is_lost: &(dyn Fn(Offset) -> bool + Sync),
+    ) -> Result<Option<TimestampedOffset>, ReadError> {
+        // Batches that were appended since may have an epoch that this view does not know.
+        let may_skip = |first: Offset| first >= self.end || is_lost(first);
         for segment in self.segments.iter().filter(|s| s.max_timestamp() >= timestamp) {
-            let found = segment.find_timestamp(timestamp, self.start, &self.epochs, decoding).await;
+            let found =
+                segment.find_timestamp(timestamp, self.start, &self.epochs, decoding, &may_skip).await;
             let found = self.checked(found)?;
             if found.is_some() {
                 return Ok(found);
@@ -150,8 +192,17 @@ impl LogView {
     /// The first record with the largest timestamp of the log (ListOffsets -3, KIP-734). If no record has a
     /// timestamp, this is the first of all, with -1.
     pub async fn max_timestamp(&self, decoding: &Decoding) -> Result<Option<TimestampedOffset>, ReadError> {
+        self.search_max_timestamp(decoding, &|_| true).await
+    }
+
+    /// As [`LogView::max_timestamp`], but treats corrupt batches as [`LogView::search_timestamp`] does.
+    pub async fn search_max_timestamp(
+        &self,
+        decoding: &Decoding,
+        is_lost: &(dyn Fn(Offset) -> bool + Sync),
+    ) -> Result<Option<TimestampedOffset>, ReadError> {
         let Some(max) = self.segments.iter().map(|s| s.max_timestamp()).max() else { return Ok(None) };
-        let found = self.offset_for_timestamp(max, decoding).await?;
+        let found = self.search_timestamp(max, decoding, is_lost).await?;
         if found.is_some() {
             return Ok(found);
         }
@@ -159,7 +210,7 @@ impl LogView {
         let (first, others) = self.segments.split_first().expect("one of them has the largest timestamp");
         let left = first.max_timestamp_since(self.start, &self.epochs, decoding).await?;
         match left.into_iter().chain(others.iter().map(|s| s.max_timestamp())).max() {
-            Some(max) => self.offset_for_timestamp(max, decoding).await,
+            Some(max) => self.search_timestamp(max, decoding, is_lost).await,
             None => Ok(None),
         }
     }

@@ -5,11 +5,13 @@
 
 pub(crate) mod age;
 pub(crate) mod batch_scanner;
+mod digest;
 pub(crate) mod index;
 mod name;
 pub(crate) mod reader;
 pub(crate) mod recovery_scan;
 mod repair;
+pub(crate) mod timestamps;
 pub mod validation;
 pub(crate) mod writer;
 
@@ -24,6 +26,7 @@ use norn_protocol::types::Offset;
 use crate::error::none_if_missing;
 use crate::numbered_name;
 use age::Arrivals;
+use digest::Digest;
 use index::{Entry, Seal};
 use recovery_scan::{recovery_scan, KnownState};
 
@@ -86,6 +89,17 @@ struct Index {
     /// One bit for each entry: whether this process has verified the bytes between it and the next entry. Shorter
     /// than the entries if none is verified from some entry on.
     verified: Vec<u64>,
+    /// For each entry, the digest of its interval if this process has written or verified that. May be shorter than the entries.
+    digests: Vec<Option<Digest>>,
+}
+
+impl Index {
+    fn digest_mut(&mut self, slot: usize) -> &mut Option<Digest> {
+        if self.digests.len() <= slot {
+            self.digests.resize(slot + 1, None);
+        }
+        &mut self.digests[slot]
+    }
 }
 
 /// The bytes from one index entry to the next.
@@ -101,6 +115,7 @@ pub(crate) struct Interval {
     pub next: Offset,
     /// Whether this process wrote its bytes or verified their CRCs.
     pub verified: bool,
+    pub digest: Option<Digest>,
 }
 
 /// The state of a segment that was opened.
@@ -128,7 +143,7 @@ impl Segment {
 
     pub(crate) fn opened(disk: Disk, file: File, base: Offset, interval: u32, opened: Opened) -> Segment {
         let Opened { size, next, max_ts, has_empty, verified_from, entries } = opened;
-        let index = entries.map(|entries| Index { entries, verified: Vec::new() });
+        let index = entries.map(|entries| Index { entries, ..Index::default() });
         let untimed = None;
         let opened = Arrivals::now();
         let state =
@@ -223,6 +238,11 @@ impl Segment {
             if due {
                 index.entries.push(entry(self.base, header.base_offset, state.size, state.max_ts));
             }
+            let slot = index.entries.len() - 1;
+            let digest = index.digest_mut(slot);
+            let before = if due { Some(Digest::EMPTY) } else { *digest };
+            *digest = before.map(|before| before.with(&header));
+
             state.size += header.total_len() as u64;
             state.next = header.next_offset();
             state.max_ts = state.max_ts.max(header.records_max_timestamp());
@@ -247,6 +267,7 @@ impl Segment {
         if let Some(index) = &mut state.index {
             index.entries.retain(|e| u64::from(e.position) < size);
             let len = index.entries.len();
+            index.digests.truncate(len);
             index.verified.truncate(len.div_ceil(64));
             let bits_in_last_word = len % 64;
             if bits_in_last_word > 0 {
@@ -293,7 +314,7 @@ impl Segment {
         };
         let mut state = self.state();
         if state.index.is_none() && state.size == size {
-            state.index = Some(Index { entries, verified: Vec::new() });
+            state.index = Some(Index { entries, ..Index::default() });
         }
         Ok(())
     }
@@ -359,6 +380,7 @@ impl Segment {
                     index.verified.resize(word + 1, 0);
                 }
                 index.verified[word] |= 1 << (interval.slot % 64);
+                *index.digest_mut(interval.slot) = interval.digest;
             }
         }
     }
@@ -379,7 +401,8 @@ impl State {
         let start = u64::from(entry.position);
         let is_marked = index.verified.get(slot / 64).is_some_and(|word| word >> (slot % 64) & 1 == 1);
         let verified = start >= self.verified_from || is_marked;
-        Some(Interval { slot, start, end, first: base.plus(i64::from(entry.delta)), next, verified })
+        let digest = index.digests.get(slot).copied().flatten();
+        Some(Interval { slot, start, end, first: base.plus(i64::from(entry.delta)), next, verified, digest })
     }
 }
 

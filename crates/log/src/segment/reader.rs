@@ -2,21 +2,20 @@
 //!
 //! Such bytes may leave by `sendfile`. All others are first read and verified, one index interval at a time; a bit
 //! for each interval remembers it. Corruption hides only the offsets that it hit: the batches around it are found one
-//! by one.
+//! by one. Before bytes leave unread, their headers are also compared with the interval's [`Digest`].
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use norn_env::disk::File;
 use norn_env::task;
-use norn_protocol::batch::{scan_records, Batch, BatchHeader, TimestampType};
-use norn_protocol::types::{LeaderEpoch, Offset};
+use norn_protocol::batch::BatchHeader;
+use norn_protocol::types::Offset;
 
 use super::batch_scanner::{BatchScanner, Next, CHUNK_LONG, CHUNK_SHORT};
-use super::index::{floor_by_offset, floor_by_position, floor_by_timestamp, Entry};
+use super::digest::{Digest, HeaderReader};
+use super::index::{floor_by_offset, floor_by_position, Entry};
 use super::validation::{confirmed_boundary, valid_prefix, Check};
 use super::{Interval, Segment};
-use crate::decoding::Decoding;
 use crate::epoch_cache::EpochCache;
 use crate::error::ReadError;
 
@@ -46,14 +45,8 @@ pub(crate) struct Wanted {
     pub end: u64,
     /// Whether the first batch is returned even if it is larger than `max_bytes` (KIP-74).
     pub min_one: bool,
-}
-
-/// A record that a lookup by timestamp found.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TimestampedOffset {
-    pub timestamp: i64,
-    pub offset: Offset,
-    pub leader_epoch: LeaderEpoch,
+    /// Set if headers are compared with their digests. The reader has just done that for this many bytes at the beginning.
+    pub compare_after: Option<u64>,
 }
 
 impl Segment {
@@ -72,7 +65,14 @@ impl Segment {
         }
 
         let last = home.start.saturating_add(wanted.max_bytes.max(1)).min(wanted.end);
-        let verified_to = self.verify(home, last, epochs).await?;
+        let verified_to = match wanted.compare_after {
+            None => self.verify(home, last, epochs).await?,
+            Some(compared) => {
+                // The first batch begins within this distance of its index entry.
+                let last = last.saturating_add(u64::from(self.interval)).min(wanted.end);
+                self.compare_headers(home, last, home.start.saturating_add(compared), epochs).await?
+            }
+        };
         if verified_to <= home.start {
             return self.locate_among_corrupt(home, wanted, epochs).await;
         }
@@ -111,7 +111,7 @@ impl Segment {
     }
 
     /// The interval whose index entry `find` picks, with the index loaded if needed.
-    async fn loaded_interval(
+    pub(super) async fn loaded_interval(
         &self,
         find: impl Fn(&[Entry]) -> Option<usize>,
     ) -> Result<Option<Interval>, ReadError> {
@@ -136,9 +136,8 @@ impl Segment {
             let Some(unverified) = unverified.filter(|unverified| unverified.start < to) else {
                 return Ok(verified_to);
             };
-            let run = self.unverified_run(unverified, to.min(unverified.start + CHECK_BYTES_MAX));
-            let valid = self.count_valid(&run, epochs).await?;
-            self.mark_verified(&run[..valid]);
+            let run = self.run_from(unverified, to, |next| !next.verified);
+            let valid = self.verify_run(&run, epochs).await?;
             match (run.get(valid), run.last()) {
                 (Some(corrupt), _) => return Ok(corrupt.start),
                 (None, Some(last)) => {
@@ -150,42 +149,69 @@ impl Segment {
         }
     }
 
-    /// `first` and the unverified intervals that follow it, until one ends at or after byte `to`.
-    fn unverified_run(&self, first: Interval, to: u64) -> Vec<Interval> {
-        let mut run = vec![first];
-        let mut last = first;
-        while last.end < to {
-            match self.interval(|_| Some(last.slot + 1)) {
-                Some(next) if !next.verified => {
-                    run.push(next);
-                    last = next;
-                }
-                _ => break,
+    /// As [`Segment::verify`], and also verifies the intervals whose headers do not match their digests. Headers before byte
+    /// `compared_to` are not read again.
+    async fn compare_headers(
+        &self,
+        mut from: Interval,
+        to: u64,
+        compared_to: u64,
+        epochs: &Arc<EpochCache>,
+    ) -> Result<u64, ReadError> {
+        loop {
+            let run = self.run_from(from, to, |_| true);
+            let last = run.last().copied().unwrap_or(from);
+            let unchanged = HeaderReader::new(&self.file, last.end).count_unchanged(&run, compared_to).await;
+            let doubtful = &run[unchanged.map_err(ReadError::io(self.file.path()))?..];
+            let valid = self.verify_run(doubtful, epochs).await?;
+            if let Some(corrupt) = doubtful.get(valid) {
+                return Ok(corrupt.start);
             }
+
+            let Some(next) = self.interval_after(last, to) else { return Ok(last.end) };
+            from = next;
+            // Reads from the page cache never yield.
+            tokio::task::yield_now().await;
         }
-        run
     }
 
-    /// Reads adjacent intervals. Returns how many of them, from the first on, are valid.
-    async fn count_valid(&self, run: &[Interval], epochs: &Arc<EpochCache>) -> Result<usize, ReadError> {
+    /// `first` and the intervals that follow it while they `belong`, until one ends at or after byte `to`, or they fill one read.
+    fn run_from(&self, first: Interval, to: u64, belong: impl Fn(&Interval) -> bool) -> Vec<Interval> {
+        let to = to.min(first.start + CHECK_BYTES_MAX);
+        std::iter::successors(Some(first), |last| self.interval_after(*last, to).filter(&belong)).collect()
+    }
+
+    /// The interval that begins where `last` ends, if that is before byte `to`.
+    fn interval_after(&self, last: Interval, to: u64) -> Option<Interval> {
+        if last.end >= to {
+            return None;
+        }
+        self.interval(|_| Some(last.slot + 1)).filter(|next| next.start == last.end)
+    }
+
+    /// Reads adjacent intervals. Returns how many of them, from the first on, are valid, and marks those as verified.
+    async fn verify_run(&self, run: &[Interval], epochs: &Arc<EpochCache>) -> Result<usize, ReadError> {
         let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(0) };
         norn_env::sometimes!("records-checked-before-read");
         let start = first.start;
         let len = (last.end - start) as usize;
         let bytes = self.file.read_at(start, len).await.map_err(ReadError::io(self.file.path()))?;
+
         let run = run.to_vec();
         let epochs = epochs.clone();
-        let count = move || {
-            let is_valid = |interval: &&Interval| {
-                let range = (interval.start - start) as usize..(interval.end - start) as usize;
-                bytes.get(range).is_some_and(|bytes| {
-                    let (len, next) = valid_prefix(bytes, interval.first, Check::CrcAndEpoch(&epochs));
-                    len == bytes.len() && next == interval.next
-                })
+        let check = move || {
+            let if_valid = |interval: Interval| {
+                let bytes = bytes.get((interval.start - start) as usize..(interval.end - start) as usize)?;
+                let (len, next) = valid_prefix(bytes, interval.first, Check::CrcAndEpoch(&epochs));
+                let is_valid = len == bytes.len() && next == interval.next;
+                is_valid.then(|| Interval { digest: Some(Digest::of(bytes)), ..interval })
             };
-            run.iter().take_while(is_valid).count()
+            run.into_iter().map_while(if_valid).collect::<Vec<_>>()
         };
-        Ok(if len > CHECK_INLINE_MAX { task::blocking("check records", count).await } else { count() })
+        let valid =
+            if len > CHECK_INLINE_MAX { task::blocking("check records", check).await } else { check() };
+        self.mark_verified(&valid);
+        Ok(valid.len())
     }
 
     /// The batch with `offset` in a verified interval. `None` if its headers contradict one another: bits that
@@ -307,148 +333,10 @@ impl Segment {
         confirmed_boundary(home.start..home.end, home.first, offset, read)
     }
 
-    /// The first record at or after `from` with a timestamp of at least `ts`. Corrupt batches are skipped.
-    pub(crate) async fn find_timestamp(
-        &self,
-        ts: i64,
-        from: Offset,
-        epochs: &EpochCache,
-        decoding: &Decoding,
-    ) -> Result<Option<TimestampedOffset>, ReadError> {
-        let io = || ReadError::io(self.file.path());
-        let home = self.loaded_interval(|entries| floor_by_timestamp(entries, ts)).await?;
-        let Some(home) = home else { return Ok(None) };
-        let size = self.size();
-        let next = self.next_offset();
-        let mut scanner = BatchScanner::new(&self.file, home.start, home.first, size, CHUNK_SHORT);
-        loop {
-            match scanner.next(Check::CrcAndEpoch(epochs)).await.map_err(io())? {
-                Next::Batch { position, header } => {
-                    if header.max_timestamp < ts || header.last_offset() < from {
-                        continue;
-                    }
-                    let bytes = scanner.batch(position, &header).await.map_err(io())?;
-                    let hit = first_record_since(Batch { header, bytes }, ts, from, decoding).await;
-                    if hit.is_some() {
-                        return Ok(hit);
-                    }
-                }
-                Next::End => return Ok(None),
-                Next::Corrupt => {
-                    if !scanner.resync(next).await.map_err(io())? {
-                        return Ok(None);
-                    }
-                }
-            }
-        }
-    }
-
-    /// The largest timestamp of the records at or after `from`. Corrupt batches are skipped.
-    pub(crate) async fn max_timestamp_since(
-        &self,
-        from: Offset,
-        epochs: &EpochCache,
-        decoding: &Decoding,
-    ) -> Result<Option<i64>, ReadError> {
-        let io = || ReadError::io(self.file.path());
-        let size = self.size();
-        let next = self.next_offset();
-        let mut scanner = BatchScanner::new(&self.file, 0, self.base, size, CHUNK_SHORT);
-        let mut max = None;
-        loop {
-            match scanner.next(Check::CrcAndEpoch(epochs)).await.map_err(io())? {
-                Next::Batch { header, .. } if header.last_offset() < from || header.is_empty() => {}
-                Next::Batch { header, .. } if header.base_offset >= from => {
-                    max = max.max(Some(header.max_timestamp));
-                }
-                Next::Batch { position, header } => {
-                    let bytes = scanner.batch(position, &header).await.map_err(io())?;
-                    max = max.max(largest_timestamp_since(Batch { header, bytes }, from, decoding).await);
-                }
-                Next::End => return Ok(max),
-                Next::Corrupt => {
-                    if !scanner.resync(next).await.map_err(io())? {
-                        return Ok(max);
-                    }
-                }
-            }
-        }
-    }
-
-    /// This segment's part of [`LogView::first_timestamp_from`](crate::LogView::first_timestamp_from).
-    pub(crate) async fn first_timestamp_from(&self, offset: Offset) -> Result<Option<i64>, ReadError> {
-        // The first batch needs no index, which may not be in memory.
-        let home = if offset > self.base { self.home_interval(offset).await? } else { None };
-        let (position, first) = home.map_or((0, self.base), |home| (home.start, home.first));
-        let mut scanner = BatchScanner::new(&self.file, position, first, self.size(), CHUNK_SHORT);
-        loop {
-            match scanner.next(Check::Header).await.map_err(ReadError::io(self.file.path()))? {
-                Next::Batch { header, .. } if header.is_empty() || header.last_offset() < offset => {}
-                Next::Batch { header, .. } => return Ok(Some(self.time_of_first(header.max_timestamp))),
-                Next::Corrupt | Next::End => return Ok(None),
-            }
-        }
-    }
-
-    fn corrupt(&self, position: u64, first: Offset, next: Offset) -> ReadError {
+    pub(super) fn corrupt(&self, position: u64, first: Offset, next: Offset) -> ReadError {
         norn_env::sometimes!("corrupt-records-refused");
         ReadError::Corrupt { file: self.file.path().to_owned(), position, first, next }
     }
-}
-
-/// The largest timestamp of a batch's records at or after `from`.
-pub async fn largest_timestamp_since(batch: Batch, from: Offset, decoding: &Decoding) -> Option<i64> {
-    if batch.header.timestamp_type() == TimestampType::LogAppend {
-        return Some(batch.header.max_timestamp);
-    }
-    let header = batch.header;
-    let bytes = batch.bytes.clone();
-    let search = move |limit| {
-        let mut max = None;
-        let scanned = scan_records(&header, &bytes, limit, |record| {
-            if header.base_offset.plus(i64::from(record.offset_delta)) >= from {
-                max = max.max(Some(record.timestamp));
-            }
-            ControlFlow::Continue(())
-        });
-        match scanned {
-            Err(error) if error.is_over_limit() => None,
-            _ => Some(max),
-        }
-    };
-    decoding.run(&batch, search).await.flatten()
-}
-
-/// The first record of a batch at or after `from` with a timestamp of at least `ts`. The search ends at the first record that
-/// cannot be decoded, which its producer must have sent malformed.
-pub async fn first_record_since(
-    batch: Batch,
-    ts: i64,
-    from: Offset,
-    decoding: &Decoding,
-) -> Option<TimestampedOffset> {
-    let header = batch.header;
-    let bytes = batch.bytes.clone();
-    let search = move |limit| {
-        let mut hit = None;
-        let scanned = scan_records(&header, &bytes, limit, |record| {
-            let timestamp = match header.timestamp_type() {
-                TimestampType::LogAppend => header.max_timestamp,
-                TimestampType::Creation => record.timestamp,
-            };
-            let offset = header.base_offset.plus(i64::from(record.offset_delta));
-            if timestamp < ts || offset < from || offset > header.last_offset() {
-                return ControlFlow::Continue(());
-            }
-            hit = Some(TimestampedOffset { timestamp, offset, leader_epoch: header.leader_epoch });
-            ControlFlow::Break(())
-        });
-        match scanned {
-            Err(error) if error.is_over_limit() => None,
-            _ => Some(hit),
-        }
-    };
-    decoding.run(&batch, search).await.flatten()
 }
 
 /// A batch in the file.

@@ -125,12 +125,20 @@ impl Collector {
         subscription: Subscription,
         round: &mut Round,
     ) {
+        let located_bytes =
+            self.partitions.get(&slot).map_or(0, |(_, read)| record_bytes(read) - copied_bytes(read));
         let error_before = self.remove(slot);
         let bytes_left =
             if self.copied < COPIED_BYTES_MAX { limits.max_bytes.saturating_sub(self.bytes) } else { 0 };
+        let space = Space {
+            bytes: bytes_left,
+            at_least_one_batch: self.bytes == 0 || (limits.batch_of_each && bytes_left > 0),
+            may_exceed_memory: self.copied < READ_BYTES_MIN,
+            located_bytes,
+        };
         let request = subscription.request;
         let (read, available, is_redirect) =
-            self.answer(replicas, active, limits, slot, &subscription, bytes_left).await;
+            self.answer(replicas, active, limits, slot, &subscription, space).await;
         round.must_respond |= is_redirect;
 
         let read_bytes = record_bytes(&read);
@@ -177,7 +185,7 @@ impl Collector {
         limits: Limits,
         slot: u32,
         subscription: &Subscription,
-        bytes_left: u64,
+        space: Space,
     ) -> (FetchedPartition<File>, u64, bool) {
         match access::check(&active.access, replicas, subscription).await {
             Ok(true) => active.session.lock().subscriptions.set_granted(slot, active.access.rules()),
@@ -192,7 +200,7 @@ impl Collector {
         self.loads.slot = slot;
         let (mut read, available) = match redirect {
             Some(redirect) => (redirect, 0),
-            None => self.read(replicas, limits, subscription, bytes_left).await,
+            None => self.read(replicas, limits, subscription, space).await,
         };
         if active.rack.is_some() {
             send_back(&mut read, replicas, subscription);
@@ -206,16 +214,11 @@ impl Collector {
         replicas: &Replicas,
         limits: Limits,
         subscription: &Subscription,
-        bytes_left: u64,
+        space: Space,
     ) -> (FetchedPartition<File>, u64) {
         let Subscription { key, request, partition, .. } = subscription;
         let dir = partition.as_ref().ok().map(|partition| partition.dir());
         if dir.is_none_or(|dir| !self.hanging.contains(&dir)) {
-            let space = Space {
-                bytes: bytes_left,
-                at_least_one_batch: self.bytes == 0 || (limits.batch_of_each && bytes_left > 0),
-                may_exceed_memory: self.copied < READ_BYTES_MIN,
-            };
             let read = read_partition(replicas, partition, key, *request, space, &mut self.loads);
             let until = (limits.deadline + READS_TIMEOUT).max(clock::now() + READ_TIMEOUT_MIN);
             if let Ok(read) = clock::timeout_at(until, read).await {

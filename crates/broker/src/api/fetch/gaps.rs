@@ -92,9 +92,20 @@ impl GapReader<'_> {
         Ok(last.map(|batch| (vec![Part::Bytes(batch)], offset)))
     }
 
+    async fn locate(
+        &self,
+        offset: Offset,
+        bytes: u64,
+        min_one: bool,
+    ) -> Result<Option<FileRange>, ReadError> {
+        // The range of an earlier round may have begun after a gap.
+        let located_bytes = 0;
+        self.log.locate_to_send(offset, bytes, self.limit, min_one, located_bytes).await
+    }
+
     /// The header of the batch that contains `offset`, if all records of the batch lie before `offset`.
     async fn spent_batch(&self, offset: Offset) -> Result<Option<BatchHeader>, ReadError> {
-        let Some(range) = self.log.locate(offset, 0, self.limit, AT_LEAST_ONE_BATCH).await? else {
+        let Some(range) = self.locate(offset, 0, AT_LEAST_ONE_BATCH).await? else {
             return Ok(None);
         };
         let Ok(header) = BatchHeader::parse(&read_start(&range, HEADER_LEN as u64).await?) else {
@@ -124,7 +135,7 @@ impl GapReader<'_> {
         let log = self.log;
         let space = self.space;
         if !log.has_empty_batches(offset) {
-            let range = log.locate(offset, space.bytes, self.limit, space.at_least_one_batch).await?;
+            let range = self.locate(offset, space.bytes, space.at_least_one_batch).await?;
             return Ok(Read::Batches(range.map(in_file)));
         }
 
@@ -133,7 +144,7 @@ impl GapReader<'_> {
         // Slow consumers may hold all of that memory, so nobody waits for it.
         let memory = copies.try_acquire(longest as usize);
         let wanted = if memory.is_some() { longest } else { READ_BYTES_MIN };
-        let Some(range) = log.locate(offset, wanted, self.limit, AT_LEAST_ONE_BATCH).await? else {
+        let Some(range) = self.locate(offset, wanted, AT_LEAST_ONE_BATCH).await? else {
             return Ok(Read::Batches(None));
         };
         if range.len > wanted {
@@ -278,7 +289,7 @@ mod tests {
     }
 
     fn found(batches: &[Vec<u8>], offset: i64, bytes: u64, at_least_one_batch: bool) -> Found {
-        let space = Space { bytes, at_least_one_batch, may_exceed_memory: false };
+        let space = Space { bytes, at_least_one_batch, may_exceed_memory: false, located_bytes: 0 };
         without_empty(&batches.concat(), Offset(offset), space)
     }
 

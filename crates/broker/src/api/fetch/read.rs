@@ -30,6 +30,8 @@ pub(super) struct Space {
     pub at_least_one_batch: bool,
     /// Whether one short read may be copied although the memory for copies is exhausted.
     pub may_exceed_memory: bool,
+    /// The length of the file range that an earlier round of this response has found for the partition.
+    pub located_bytes: u64,
 }
 
 impl Space {
@@ -161,7 +163,8 @@ async fn records(
         // Boxed, so that the futures of all other reads stay small.
         Box::pin(reader.read(offset)).await?
     } else {
-        log.locate(offset, space.bytes, limit, space.at_least_one_batch).await?.map(in_file)
+        let Space { bytes, at_least_one_batch, located_bytes, .. } = space;
+        log.locate_to_send(offset, bytes, limit, at_least_one_batch, located_bytes).await?.map(in_file)
     };
     if let Some((_, from)) = &found {
         partition.verify_if_refetched(&view.log, *from).await?;

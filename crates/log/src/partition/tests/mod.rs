@@ -6,6 +6,7 @@ mod cleaning;
 mod concurrency;
 mod corruption;
 mod crashes;
+mod headers;
 mod journal;
 mod loss;
 mod model;

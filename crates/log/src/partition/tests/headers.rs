@@ -1,0 +1,124 @@
+//! Batch headers that change on disk under an open log: no reader gets them, and all other batches stay readable.
+
+use norn_protocol::batch::HEADER_LEN;
+
+use super::*;
+use crate::testing::batch_at;
+
+/// The lengths of the values in batches of two records. The first three share an index interval, the fourth has its own, and the
+/// last two are in the active segment.
+const VALUE_LENS: [usize; 6] = [5, 5, 200, 5000, 5, 5];
+const ACTIVE_BASE: i64 = 8;
+const EPOCH: i32 = 3;
+
+async fn filled(root: &Path) -> PartitionLog {
+    let (mut log, _) = open(root, &LogConfig { segment_bytes: 1 << 20, ..small() }, None).await;
+    for len in VALUE_LENS {
+        if log.end().0 == ACTIVE_BASE {
+            log.roll().await.unwrap();
+        }
+        append_synced(&mut log, 2, len, EPOCH).await;
+    }
+    log
+}
+
+async fn flip(file: &File, position: u64, bit: usize) {
+    let at = position + bit as u64 / 8;
+    let byte = file.read_at(at, 1).await.unwrap()[0];
+    file.write_at(at, vec![vec![byte ^ (1 << (bit % 8))].into()]).await.unwrap();
+}
+
+async fn sent(log: &PartitionLog, offset: i64, max_bytes: u64, located: u64) -> Result<Bytes, ReadError> {
+    let range =
+        log.view().locate_to_send(Offset(offset), max_bytes, limit(log), true, located).await?.unwrap();
+    Ok(range.file.read_at(range.pos, range.len as usize).await.unwrap())
+}
+
+/// Flips each bit of each header in turn, and reads that batch, its successor, and its segment from the start.
+async fn flip_each_header_bit(root: &Path, log: &PartitionLog) {
+    let batches: Vec<Bytes> = (0..).zip(VALUE_LENS).map(|(n, len)| batch_at(2 * n, 2, EPOCH, len)).collect();
+    for (hit, batch) in batches.iter().enumerate() {
+        let base = 2 * hit as i64;
+        let segment = if base < ACTIVE_BASE { 0 } else { ACTIVE_BASE };
+        let before = batches[segment as usize / 2..hit].concat();
+        let file = open_raw(root, &segment_name(segment)).await;
+        for bit in 0..8 * HEADER_LEN {
+            assert_eq!(sent(log, base, 1, 0).await.unwrap(), *batch);
+            flip(&file, before.len() as u64, bit).await;
+
+            for (offset, max_bytes) in [(base, 1 << 20), (base + 1, 1)] {
+                let read = sent(log, offset, max_bytes, 0).await;
+                let is_named = matches!(&read, Err(ReadError::Corrupt { first, next, .. }) if first.0 == base && next.0 == base + 2);
+                assert!(is_named, "offset {offset}, bit {bit}: {read:?}");
+            }
+            let verified = log.view().read_verified(Offset(base), 1, limit(log)).await;
+            assert!(matches!(verified, Err(ReadError::Corrupt { .. })), "offset {base}, bit {bit}");
+            if !before.is_empty() {
+                assert_eq!(sent(log, segment, 1 << 20, 0).await.unwrap(), before, "bit {bit}");
+            }
+            if let Some(next) = batches.get(hit + 1) {
+                assert_eq!(sent(log, base + 2, 1, 0).await.unwrap(), *next, "bit {bit}");
+            }
+            flip(&file, before.len() as u64, bit).await;
+        }
+    }
+}
+
+#[test]
+fn no_header_is_sent_that_has_changed_since_it_was_written() {
+    run(|root| async move {
+        let log = filled(&root).await;
+        flip_each_header_bit(&root, &log).await;
+    });
+}
+
+#[test]
+fn no_header_is_sent_that_has_changed_since_it_was_verified() {
+    run(|root| async move {
+        filled(&root).await.close().await.unwrap();
+        let (log, _) = open(&root, &small(), None).await;
+        flip_each_header_bit(&root, &log).await;
+    });
+}
+
+#[test]
+fn records_under_unchanged_headers_are_not_verified_again() {
+    run(|root| async move {
+        let log = filled(&root).await;
+        flip(&open_raw(&root, &segment_name(0)).await, HEADER_LEN as u64, 0).await;
+        assert_eq!(sent(&log, 0, 1 << 20, 0).await.unwrap(), read_raw(&root, &segment_name(0)).await);
+    });
+}
+
+#[test]
+fn a_growing_range_ends_before_a_changed_header() {
+    run(|root| async move {
+        let log = filled(&root).await;
+        let located = sent(&log, 0, 1000, 0).await.unwrap();
+        flip(&open_raw(&root, &segment_name(0)).await, located.len() as u64, 50).await;
+        assert_eq!(sent(&log, 0, 1 << 20, located.len() as u64).await.unwrap(), located);
+    });
+}
+
+#[test]
+fn a_search_by_timestamp_skips_only_lost_batches() {
+    run(|root| async move {
+        let log = filled(&root).await;
+        flip(&open_raw(&root, &segment_name(0)).await, 0, 50).await;
+        let mut view = log.view();
+        let decoding = Decoding::default();
+
+        let found = view.search_timestamp(1000, &decoding, &|_| false).await;
+        assert!(
+            matches!(found, Err(ReadError::Corrupt { first: Offset(0), next: Offset(2), .. })),
+            "{found:?}"
+        );
+        let found = view.search_timestamp(1000, &decoding, &|first| first == Offset(0)).await;
+        assert_eq!(found.unwrap().unwrap().offset, Offset(2));
+
+        // No repair brings deleted records back.
+        view.start = Offset(2);
+        let found = view.search_timestamp(1000, &decoding, &|_| false).await;
+        assert_eq!(found.unwrap().unwrap().offset, Offset(2));
+    });
+}
