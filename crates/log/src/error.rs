@@ -45,7 +45,21 @@ impl LogError {
     pub fn is_full(&self) -> bool {
         matches!(self, LogError::Io { source, .. } if is_full(source))
     }
+
+    /// Whether the file system takes the log's name for that of another log.
+    pub fn is_name_taken(&self) -> bool {
+        let LogError::Io { source, .. } = self else { return false };
+        source.get_ref().is_some_and(|cause| cause.is::<NameTaken>())
+    }
 }
+
+/// The cause of an error for which [`LogError::is_name_taken`] holds.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the file system confuses this name with that of another topic's directory, probably because it ignores case. Delete one of the \
+     two topics, or put log.dirs on a file system that distinguishes their names"
+)]
+pub(crate) struct NameTaken;
 
 /// Whether the disk is full.
 pub(crate) fn is_full(error: &io::Error) -> bool {

@@ -53,7 +53,9 @@ impl LogId {
     pub fn parse_dir_name(name: &str) -> Option<(&str, i32)> {
         let (topic, partition) = name.rsplit_once('-')?;
         let plain = !partition.is_empty() && partition.bytes().all(|b| b.is_ascii_digit());
-        if topic.is_empty() || !plain {
+        // A log that was found as `orders-00` would be renamed or removed as `orders-0`.
+        let is_padded = partition.len() > 1 && partition.starts_with('0');
+        if topic.is_empty() || !plain || is_padded {
             return None;
         }
         Some((topic, partition.parse().ok()?))
@@ -98,6 +100,7 @@ mod tests {
         assert_eq!(LogId::parse_dir_name("-1"), None);
         assert_eq!(LogId::parse_dir_name("a--1"), Some(("a-", 1)));
         assert_eq!(LogId::parse_dir_name("a-+1"), None);
+        assert_eq!(["a-0", "a-00", "a-01"].map(LogId::parse_dir_name), [Some(("a", 0)), None, None]);
         assert_eq!(LogId::parse_dir_name("a-99999999999"), None);
     }
 

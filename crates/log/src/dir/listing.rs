@@ -57,6 +57,7 @@ impl LogDir {
 
     /// Writes the `partition.metadata` of a log that lacks it, durably.
     pub async fn identify(&self, id: &LogId) -> Result<(), LogError> {
+        self.require_name(id).await?;
         let name = id.dir_name();
         let written = partition::write_topic_id(self.disk(), &name, id.topic_id).await;
         written.map_err(LogError::io("write the metadata of", name))

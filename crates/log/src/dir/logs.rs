@@ -46,6 +46,7 @@ impl LogDir {
         is_replicated: bool,
         visit: Visitor<'_>,
     ) -> Result<(PartitionLog, Recovered), LogError> {
+        self.require_name(&id).await?;
         let name: Arc<str> = id.dir_name().into();
         let (key, first) = self.queue.register(name.clone());
         let known = if first {
@@ -91,6 +92,10 @@ impl LogDir {
             Err(LogError::Unidentified { .. }) if first => self.queue.unregister_unopened(key),
             Err(_) => self.queue.unregister_unopenable(key),
         }
+        // The caller would quarantine the directory.
+        if let Err(LogError::OtherTopic { path, .. }) = &opened {
+            self.require_listed(path).await?;
+        }
         opened
     }
 
@@ -109,7 +114,7 @@ impl LogDir {
     pub async fn forget_moved(&self, id: &LogId) -> Result<Option<MovedLog>, LogError> {
         let name = id.dir_name();
         let Some(state) = self.logs.get(name.as_str()) else { return Ok(None) };
-        if self.disk().exists(&name).await.map_err(LogError::io("look up", name.as_str()))? {
+        if self.has_directory(id).await? {
             return Ok(None);
         }
         let is_unopened = true;
@@ -167,12 +172,13 @@ impl LogDir {
         // the next log of that name.
         self.forget(name.as_str().into()).await?;
         let disk = self.disk();
-        if !disk.exists(&name).await.map_err(io("look up"))? {
+        if !self.has_directory(id).await? {
             return Ok(None);
         }
         let renamed = id.unused_dir_name(reason, norn_env::rand::uuid_bytes());
         disk.rename(&name, &renamed).await.map_err(io("rename"))?;
         disk.sync_dir("").await.map_err(io("sync the parent of"))?;
+        self.names.release(&name);
         Ok(Some(renamed))
     }
 
@@ -197,6 +203,7 @@ impl LogDir {
     /// Removes a log without renaming it first, if [`LogDir::rename_log`] has failed. `partition.metadata` is removed last, so
     /// that what a crash leaves is not taken for another topic's log.
     pub async fn remove_in_place(&self, id: &LogId) -> Result<(), LogError> {
+        self.require_name(id).await?;
         let name = id.dir_name();
         let io = |operation| LogError::io(operation, name.as_str());
         let disk = self.disk();
@@ -206,7 +213,9 @@ impl LogDir {
         }
         disk.sync_dir(&name).await.map_err(io("sync"))?;
         disk.remove_dir(&name).await.map_err(io("remove"))?;
-        disk.sync_dir("").await.map_err(io("sync the parent of"))
+        disk.sync_dir("").await.map_err(io("sync the parent of"))?;
+        self.names.release(&name);
+        Ok(())
     }
 
     /// Frees the name of a log that has [lost records](LogError::RecordsLost), so that it starts empty. Returns the name under which its
@@ -223,7 +232,7 @@ impl LogDir {
         let name = id.dir_name();
         let io = |operation| LogError::io(operation, name.as_str());
         let disk = self.disk();
-        if !disk.exists(&name).await.map_err(io("look up"))? {
+        if !self.has_directory(id).await? {
             return Ok(true);
         }
 

@@ -18,6 +18,7 @@ mod logs;
 mod meta_properties;
 mod metadata_log;
 mod migration;
+mod names;
 pub mod stored;
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,7 @@ use self::group_commit::queue::{self, Queue, Submission, Submit};
 use self::group_commit::GroupCommitTask;
 use self::health::HealthSender;
 use self::log_state::LogStates;
+use self::names::Names;
 use crate::durability::{GroupCommitHandle, LogKey, SyncError};
 use crate::format_version::DirFormat;
 use crate::log_id::LogId;
@@ -117,6 +119,7 @@ pub struct LogDir {
     written: Arc<BTreeMap<Arc<str>, Offset>>,
     /// Logs that were moved here from other directories.
     moved_here: Arc<Mutex<BTreeMap<LogId, MovedLog>>>,
+    names: Names,
     queue: Arc<Queue>,
     group_commit: GroupCommitHandle,
     creations: Budget,
@@ -149,6 +152,7 @@ impl LogDir {
             meta_properties::load_or_create(&files, config.node_id, config.cluster_id.as_deref()).await?;
         report.new = new;
         metadata_log::finish_switch(&files, &meta).await?;
+        let names = Names::load(&files).await?;
 
         // Without a clean-shutdown marker, this replays the journal into the segments and syncs them. Only then may the
         // journal's files be used again.
@@ -212,6 +216,7 @@ impl LogDir {
             logs: Arc::new(logs),
             closed: Arc::new(closed),
             moved_here: Arc::default(),
+            names,
             is_journal_corrupt,
             group_commit: GroupCommitHandle::new(Arc::new(Submit(queue.clone()))),
             queue,

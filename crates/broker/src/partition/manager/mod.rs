@@ -233,7 +233,7 @@ impl PartitionManager {
                     retention = clock::now() + self.setup.storage.retention_check_interval;
                     self.trigger_retention();
                 }
-                _ = clock::sleep_until(reopen_at.unwrap_or(retention)), if reopen_at.is_some() => self.offline.reopen_full(&mut self.to_open),
+                _ = clock::sleep_until(reopen_at.unwrap_or(retention)), if reopen_at.is_some() => self.offline.reopen_temporary(&mut self.to_open),
                 changed = task::idle(|| "a new metadata image".into(), images.changed()) => {
                     if changed.is_err() {
                         break;

@@ -1,5 +1,5 @@
-//! Partitions whose logs failed. They stay offline until the broker is restarted, or, if only the disk was full, until their
-//! logs are opened again.
+//! Partitions whose logs failed. They stay offline until the broker is restarted, or, if only the disk was full or the name
+//! taken, until their logs are opened again.
 //!
 //! Opening a log on a full disk lets its retention free space. The controller then elects the replica in a new leader epoch,
 //! since the log never assigns offsets again in the old one.
@@ -13,7 +13,7 @@ use norn_protocol::types::{LeaderEpoch, PartitionId};
 use super::OpenQueue;
 use crate::metrics::PartitionCount;
 
-/// Pause before the logs of full disks are opened again.
+/// Pause before logs are opened again after a temporary cause.
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
 
 /// Why a partition is offline, which decides when its log is opened again.
@@ -25,6 +25,14 @@ pub(super) enum OfflineCause {
     DiskFull,
     /// The partition's log has lost records, and waits for another replica to be elected.
     LostRecords,
+    /// The file system takes the log's name for that of another log, which may be deleted or move away.
+    NameTaken,
+}
+
+impl OfflineCause {
+    fn is_temporary(self) -> bool {
+        matches!(self, OfflineCause::DiskFull | OfflineCause::NameTaken)
+    }
 }
 
 /// A partition whose log could not be opened, or whose task ended early.
@@ -51,7 +59,7 @@ impl OfflinePartitions {
         let leads = false;
         let is_offline = true;
         count.set(leads, is_offline);
-        if cause == OfflineCause::DiskFull {
+        if cause.is_temporary() {
             self.reopen_at.get_or_insert_with(|| clock::now() + REOPEN_PAUSE);
         }
         let id = log.partition_id();
@@ -80,11 +88,10 @@ impl OfflinePartitions {
         self.reopen_at
     }
 
-    /// Schedules the logs of full disks to be opened again.
-    pub fn reopen_full(&mut self, to_open: &mut OpenQueue) {
+    /// Schedules the logs with a temporary cause to be opened again.
+    pub fn reopen_temporary(&mut self, to_open: &mut OpenQueue) {
         self.reopen_at = None;
-        for (id, offline) in self.offline.extract_if(.., |_, offline| offline.cause == OfflineCause::DiskFull)
-        {
+        for (id, offline) in self.offline.extract_if(.., |_, offline| offline.cause.is_temporary()) {
             to_open.insert(id);
             self.reopening.insert(id, offline);
         }

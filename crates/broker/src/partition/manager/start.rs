@@ -78,10 +78,10 @@ impl PartitionManager {
         let OpenOutcome { log, first_dir, dir, opened } = outcome;
         self.to_open.end(first_dir);
         let id = log.partition_id();
-        let was_offline = self.offline.end_reopening(id).is_some();
+        let former_cause = self.offline.end_reopening(id).map(|offline| offline.cause);
         let opened = match opened {
             Ok(opened) => opened,
-            Err(error) => return self.open_failed(log, dir, &error),
+            Err(error) => return self.open_failed(log, dir, &error, former_cause),
         };
         self.logs_on_disk.insert(log.clone(), dir);
         self.report_directory(&log, dir);
@@ -98,25 +98,27 @@ impl PartitionManager {
         };
         let config = self.config_of(topic);
         self.start_task(log, dir, opened, assignment, config);
-        if was_offline {
+        if former_cause.is_some() {
             norn_env::sometimes!("partition back after its disk was full");
             self.report_online(id);
         }
     }
 
-    fn open_failed(&mut self, log: LogId, dir: usize, error: &LogError) {
+    fn open_failed(&mut self, log: LogId, dir: usize, error: &LogError, former_cause: Option<OfflineCause>) {
         let cause = match error {
             LogError::RecordsLost { .. } => OfflineCause::LostRecords,
             _ if error.is_full() => OfflineCause::DiskFull,
+            _ if error.is_name_taken() => OfflineCause::NameTaken,
             _ => OfflineCause::Failed,
         };
+        let is_still_taken = cause == OfflineCause::NameTaken && former_cause == Some(cause);
         if cause == OfflineCause::LostRecords {
             error!(
                 %log,
                 "{error}. No other replica is known to have every committed record, so the partition is offline. Put the files back and \
                  restart the broker, or elect another replica: kafka-leader-election.sh --election-type unclean"
             );
-        } else {
+        } else if !is_still_taken {
             norn_env::sometimes!("log cannot be opened");
             error!(%log, "the log cannot be opened, its partition is offline: {error}");
         }
