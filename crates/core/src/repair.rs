@@ -111,8 +111,7 @@ pub fn must_copy_again(first: Offset, has_answered: bool, replica: &Replica) -> 
 
 /// Whether a leader provides its records from `first` on without cleaning up to `wanted` first. `bases` are those of its segments.
 ///
-/// A pass takes whole segments below the last stable offset, which may not rise until the caller is back in the ISR. The caller can
-/// clean the records itself, unless some are dirty in the part where replicas may have removed tombstones and markers.
+/// A pass takes whole segments below the last stable offset, which may not rise until the caller is back in the ISR.
 pub fn leader_sends_dirty(
     first: Offset,
     wanted: Offset,
@@ -121,7 +120,16 @@ pub fn leader_sends_dirty(
     last_stable: Offset,
 ) -> bool {
     let pass_end = bases.into_iter().find(|base| *base >= wanted).unwrap_or(wanted);
-    pass_end > last_stable && first.max(cleaned.offset) >= cleaned.everywhere
+    pass_end > last_stable && caller_can_clean(first, cleaned)
+}
+
+/// Whether another replica can take a leader's records from `first` on, and clean them itself. None may be dirty in the part where
+/// replicas may have removed tombstones and markers.
+///
+/// A log that has copied that part has no cleaned offset there until its own first pass. But its source had cleaned the records, and
+/// the log has inherited the source's sparse end with them.
+pub fn caller_can_clean(first: Offset, cleaned: Cleaned) -> bool {
+    first.max(cleaned.offset).max(cleaned.sparse_end) >= cleaned.everywhere
 }
 
 impl CorruptRecords {
@@ -288,6 +296,16 @@ mod tests {
         assert_eq!([24, 25].map(|stable| sends(25, stable, 0, 0)), [true, false]);
         assert_eq!([5, 6].map(|everywhere| sends(12, 21, 5, everywhere)), [true, false]);
         assert_eq!([3, 4].map(|everywhere| sends(12, 21, 0, everywhere)), [true, false]);
+    }
+
+    #[test]
+    fn a_leader_that_cannot_clean_sends_records_that_it_has_copied_from_a_cleaned_log() {
+        let sends = |sparse_end, stable| {
+            let copied = Cleaned { sparse_end: Offset(sparse_end), everywhere: Offset(12), ..Cleaned::NONE };
+            leader_sends_dirty(AT, Offset(12), copied, [Offset(0), Offset(22)], Offset(stable))
+        };
+        assert_eq!([11, 12].map(|sparse_end| sends(sparse_end, 21)), [false, true]);
+        assert!(!sends(12, 22));
     }
 
     #[test]

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join;
-use norn_core::{repair::leader_sends_dirty, replica::EpochEnd};
+use norn_core::{
+    repair::{caller_can_clean, leader_sends_dirty},
+    replica::EpochEnd,
+};
 use norn_env::{
     clock::{self, Instant},
     task,
@@ -101,9 +104,10 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
     // part that is still dirty here, so the caller can clean those records itself.
     let dirty_from = view.compaction.cleaned.offset.max(view.compaction.cleaned.everywhere);
     let bases = view.log.segments.iter().map(|segment| segment.base());
-    let is_paused_and_dirty = view.compaction.is_paused && offset >= dirty_from;
     let is_leader = view.epoch != LeaderEpoch::NONE;
-    let sends_dirty = is_paused_and_dirty
+    let is_cleanable =
+        offset >= dirty_from || (is_leader && caller_can_clean(offset, view.compaction.cleaned));
+    let sends_dirty = (view.compaction.is_paused && is_cleanable)
         || (is_leader
             && leader_sends_dirty(offset, cleaned, view.compaction.cleaned, bases, view.last_stable));
     if view.compaction.rules.is_some() && is_less_cleaned && !sends_dirty {
