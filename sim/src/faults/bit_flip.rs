@@ -21,7 +21,7 @@ use norn_protocol::types::PartitionIndex;
 
 use super::injector::FaultInjector;
 use super::Fault;
-use crate::world::{segment_name, stored_batches, topic_id, BrokerHost};
+use crate::world::{segment_name, stored_batches, topic_id, BrokerHost, FRAME_AT};
 
 /// Position of the CRC within a batch. It covers everything after it.
 const CRC_AT: usize = 17;
@@ -87,6 +87,14 @@ impl Candidate {
         batches.retain(|(at, header)| at + header.total_len() <= bytes.len());
         batches
     }
+
+    /// Whether the base offset, length or magic of a batch has a flipped bit.
+    fn has_flipped_frame(&self, key: u64) -> bool {
+        let bytes = DiskCtl::current().read_raw(key, &self.path, 0, self.durable_len as usize);
+        stored_batches(&bytes)
+            .into_iter()
+            .any(|(at, header)| BatchHeader::parse(&bytes[at..]).ok() != Some(header))
+    }
 }
 
 impl FaultInjector {
@@ -144,7 +152,8 @@ impl FaultInjector {
     }
 
     pub(super) fn bit_flip(&self, fault: &Fault) {
-        let Fault::BitFlip { broker, file, batch, bit, ref log, in_epoch, within_ms } = *fault else {
+        let Fault::BitFlip { broker, file, batch, bit, ref log, in_epoch, in_frame, within_ms } = *fault
+        else {
             return;
         };
         if self.needs_all_records() {
@@ -162,6 +171,14 @@ impl FaultInjector {
         let uneven = (within_ms > 0).then(|| self.uneven(broker, batch)).flatten();
         let Some((file, drawn)) = &uneven.or_else(any) else { return };
 
+        // Only an intact batch before it tells the checks which offset a batch should have.
+        if file.has_flipped_frame(key) {
+            return;
+        }
+        let is_intact = self.log(|log| !log.has_flipped(&file.topic, file.partition));
+        let in_frame = in_frame && is_cluster && is_intact && drawn.0 > 0;
+        let in_epoch = in_epoch && !in_frame;
+
         // A start takes a wrong epoch in the last batch of a segment or epoch for an older copy of a file.
         let is_inner = |pair: &&[(usize, BatchHeader)]| {
             pair[0].1.leader_epoch == pair[1].1.leader_epoch && pair.iter().any(|(at, _)| *at == drawn.0)
@@ -175,7 +192,9 @@ impl FaultInjector {
         }
 
         let covered = (header.total_len() - CRC_AT) as u64;
-        let within = if inner.is_some() {
+        let within = if in_frame {
+            FRAME_AT[bit as usize / 8 % FRAME_AT.len()] as u64
+        } else if inner.is_some() {
             EPOCH_AT[bit as usize / 8 % EPOCH_AT.len()]
         } else {
             CRC_AT as u64 + bit / 8 % covered

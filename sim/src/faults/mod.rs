@@ -96,6 +96,9 @@ pub enum Fault {
         log: Option<String>,
         #[serde(default)]
         in_epoch: bool,
+        /// The bit is one of the base offset, length or magic, if the batch permits that. No CRC covers these either.
+        #[serde(default)]
+        in_frame: bool,
         /// How long the fault waits for any broker to have a batch that the replicas do not hold alike. It prefers such a batch.
         #[serde(default)]
         within_ms: u64,

@@ -104,7 +104,16 @@ fn disk_and_link_faults_are_applied_and_end() {
 #[test]
 fn a_fault_without_a_target_is_not_counted() {
     let nothing = vec![
-        Fault::BitFlip { broker: 0, file: 1, batch: 2, bit: 3, log: None, in_epoch: false, within_ms: 0 },
+        Fault::BitFlip {
+            broker: 0,
+            file: 1,
+            batch: 2,
+            bit: 3,
+            log: None,
+            in_epoch: false,
+            in_frame: false,
+            within_ms: 0,
+        },
         Fault::ClientCrash { client: 9, down_ms: 100 },
         Fault::DiskError { broker: 0, op: DiskVerb::Read, count: 1_000_000, for_ms: 1, stays_ms: 0 },
     ];

@@ -43,6 +43,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
             bit,
             log: None,
             in_epoch: false,
+            in_frame: bit >> 62 == 0,
             within_ms: for_ms,
         };
         tape.faults.push(Timed::new(rng.range(for_ms / 4..for_ms * 3 / 4), flip));

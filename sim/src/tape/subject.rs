@@ -223,6 +223,7 @@ impl Subject {
                 bit: rng.u64(),
                 log: own_log(),
                 in_epoch: rng.chance(0.4),
+                in_frame: for_ms.is_multiple_of(3),
                 within_ms: if world.brokers.len() > 2 && rng.chance(0.6) { 8_000 } else { 0 },
             },
             "segment-loss" => Fault::SegmentLoss {

@@ -39,7 +39,7 @@ pub use broker::presence::{addresses, brokers, members, Presence};
 pub use broker::{BrokerHost, ConfigRejected, Exit};
 pub use client_hosts::on_host;
 pub use clients::Clients;
-pub use disks::{stored_batches, topic_id};
+pub use disks::{stored_batches, topic_id, FRAME_AT};
 pub use ending::Ending;
 pub use newest::Newest;
 use norn_clients::broker_name;

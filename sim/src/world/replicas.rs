@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use norn_env::clock;
 use norn_log::LogId;
+use norn_protocol::batch::BatchHeader;
 
 use super::stored::{self, BatchKey, StoredLog};
 use super::BrokerHost;
@@ -98,6 +99,12 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
 
 /// Where the batches of a log do not follow each other. The cleaner leaves empty batches for the offsets that it removes.
 fn hole(log: &StoredLog) -> Option<String> {
+    // The headers would hide a gap that looks like a flipped bit.
+    let altered = log.batches.iter().find(|(header, bytes)| BatchHeader::parse(bytes).ok() != Some(*header));
+    if let Some((header, _)) = altered {
+        return Some(format!("the batch at {} has a wrong base offset, length or magic", header.base_offset));
+    }
+
     let bases = log.batches.iter().skip(1).map(|(header, _)| header.base_offset.0).chain([log.end]);
     let mut steps = log.batches.iter().map(|(header, _)| header.next_offset().0).zip(bases);
     let (next, base) = steps.find(|(next, base)| next != base)?;

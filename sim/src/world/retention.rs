@@ -8,7 +8,6 @@ use norn_env::clock;
 use norn_env::sim::disk::DiskFile;
 use norn_env::sim::{ClockCtl, DiskCtl};
 use norn_log::LogId;
-use norn_protocol::batch::BatchIter;
 use norn_protocol::types::PartitionIndex;
 
 use super::replicas::{lasting, AGREED_WITHIN};
@@ -110,7 +109,7 @@ impl RetainedLog<'_> {
         let kept = self.setting("retention.ms")? as i64;
         let bytes = DiskCtl::current().read_cached(self.broker.key, path, 0, *len as usize);
         let newest =
-            BatchIter::new(&bytes).map_while(Result::ok).map(|(header, _)| header.max_timestamp).max()?;
+            super::stored_batches(&bytes).into_iter().map(|(_, header)| header.max_timestamp).max()?;
         let age_ms = true_ms + ClockCtl::current().error_ms(self.broker.key) - newest;
         (age_ms > kept)
             .then(|| format!("{path} stays, although it was {age_ms} ms old, with retention.ms={kept}"))

@@ -56,6 +56,9 @@ impl StoredLog {
         let mut found = BTreeMap::new();
         let mut commits = BTreeMap::new();
         for (header, bytes) in self.batches.iter().rev().filter(|(_, bytes)| verify_crc(bytes).is_ok()) {
+            if BatchHeader::parse(bytes).ok() != Some(*header) {
+                continue;
+            }
             let records = decode_records(bytes).unwrap_or_default();
             if header.is_control() {
                 let key = records.first().and_then(|marker| marker.key.as_deref());
