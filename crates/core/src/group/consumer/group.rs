@@ -35,7 +35,7 @@ pub(in crate::group) struct ConsumerGroup {
     pub(super) held: HeldRequests,
     /// The time since which each member has lacked its target.
     pub(super) waiting_since: BTreeMap<Arc<str>, Instant>,
-    /// The members whose assignment has changed within their epoch, and that have not claimed it since. Only that claim shows
+    /// The members whose assignment may have changed within their epoch, and that have not claimed it since. Only that claim shows
     /// that the response has arrived: librdkafka sends no full heartbeat after one that has timed out.
     pub(super) unconfirmed: BTreeSet<Arc<str>>,
     pub(super) origin: Origin,
@@ -83,8 +83,17 @@ impl ConsumerGroup {
     /// The group from the last value of each of its keys. It needs [`ConsumerGroup::resume`].
     pub(in crate::group) fn loaded(id: Arc<str>, records: &[ConsumerRecord]) -> ConsumerGroup {
         let mut group = ConsumerGroup::new(id, State::loaded(records), Origin::Loaded);
-        group.planner.pause(group.state.head());
+        group.pause();
         group
+    }
+
+    /// Falls back on the committed state, after a load or a rollback. That state does not tell which responses have arrived, so each
+    /// member gets its assignment until it claims it.
+    pub(super) fn pause(&mut self) {
+        let head = self.state.head();
+        self.waiting_since.clear();
+        self.unconfirmed = head.members.keys().cloned().collect();
+        self.planner.pause(head);
     }
 
     /// Continues after a load or a rollback. Members without a timer get a full timeout.
@@ -100,7 +109,6 @@ impl ConsumerGroup {
             }
             if member.current.state == MemberState::Unrevoked {
                 self.expect_rebalance(id, member, ctx);
-                self.unconfirmed.insert(id.clone());
             }
         }
         self.planner.resume(&mut self.state, ctx.topics);

@@ -154,11 +154,8 @@ fn roll_back(groups: &mut Groups, id: &Arc<str>, cause: ErrorCode, ctx: &mut Ste
         return replace(groups, id, predecessor, ctx);
     }
     group.is_too_large_to_downgrade |= group.closing.take().is_some() && error::is_too_large(cause);
-    group.waiting_since.clear();
+    group.pause();
 
-    let members = &group.state.head().members;
-    group.unconfirmed.retain(|member| members.contains_key(member));
-    group.planner.pause(group.state.head());
     let resume = Timer::Resume { group: id.clone() };
     if !ctx.timers.is_set(&resume) {
         ctx.set(resume, RETRY);

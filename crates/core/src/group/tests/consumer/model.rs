@@ -157,13 +157,7 @@ impl Run {
                 let slot = self.slot(None);
                 self.step(Event::DeleteGroup { slot, group_id: GROUP.into() });
             }
-            Op::Reload => {
-                self.with(World::reload);
-                // A new coordinator cannot know which assignments have arrived.
-                for client in self.clients.values_mut() {
-                    client.sends_all |= client.has_missed_assignment;
-                }
-            }
+            Op::Reload => self.with(World::reload),
             Op::Compact(kept) => self.check_compacted(kept),
         }
     }
@@ -304,6 +298,35 @@ impl Run {
             assert_eq!((listed[0].kind, listed[0].state), (kind, "Stable"));
         }
     }
+}
+
+/// Two impatient clients join a third, in small steps. Each misses the response that grants it a released partition.
+fn handover() -> Vec<Op> {
+    let start = |client| Op::Start { client, is_classic: false, is_static: false, has_pattern: false };
+    let mut ops = vec![start(2), Op::Calm, start(0), start(1)];
+    for client in [0, 1, 2].repeat(4) {
+        ops.extend([Op::Revoke(client), Op::Send { client, is_response_lost: false }]);
+        ops.extend([Op::RunJob, Op::Advance(0), Op::EndAppend(Ok(())), Op::EndAppend(Ok(()))]);
+    }
+    ops
+}
+
+#[test]
+fn a_missed_assignment_arrives_after_a_load_or_a_rollback_at_any_step() {
+    let ops = handover();
+    let mut misses = 0;
+    for steps in 0..=ops.len() {
+        for failure in [Op::Reload, Op::EndAppend(Err(ErrorCode::NotEnoughReplicas))] {
+            let mut run = Run::new();
+            for op in &ops[..steps] {
+                run.apply(op.clone());
+            }
+            misses += run.clients.values().filter(|client| client.has_missed_assignment).count();
+            run.apply(failure);
+            run.check_progress();
+        }
+    }
+    assert!(misses > 0, "no client has missed an assignment");
 }
 
 proptest! {
