@@ -239,6 +239,8 @@ fn newcomer_config(
 
 fn set_role(config: &mut BTreeMap<String, String>, index: usize, role: &str) {
     config.insert(ROLES.to_owned(), role.to_owned());
+    // By default the internal topics begin on the brokers that have started, but the checkers expect all replicas from the beginning.
+    config.entry("offsets.topic.replication.factor".to_owned()).or_insert_with(|| "3".to_owned());
     set_listeners(config, index, role == "broker");
 }
 

@@ -114,7 +114,8 @@ def test_internal_topics_grow_with_their_cluster_unless_their_factor_is_set(tmp_
             client.ask("Metadata", 12, topics=[{"name": "__transaction_state"}, {"name": "__share_group_state"}],
                        allow_auto_topic_creation=True)
             assert "__consumer_offsets" in run(first, "cluster balance --dry-run")
-            wait_for(lambda: first.metric("norn_internal_partitions_short") == 2)
+            assert wait_for(lambda: factors(client, "__transaction_state")) == {3}
+            assert first.metric("norn_internal_partitions_short") == 1
             run(first, "cluster balance")
             assert_ends(first, "norn_internal_partitions_short")
             expected = {"__consumer_offsets": {3}, "__transaction_state": {3}, "__share_group_state": {1}, "t": {1}}

@@ -7,6 +7,7 @@
 // NORN_TEST_LISTINGS   The path of each directory that is listed is added to this file.
 // NORN_TEST_FULL_FOR   Writes to files whose paths end with this text find the disk full.
 // NORN_TEST_CRAMPED    While a directory has a file of this name, its file system reports one free block.
+// NORN_TEST_VOLUME_MIB Each file system reports this size, and that all of it is free.
 // NORN_TEST_NO_UNLINK  While this file exists, manifests cannot be removed.
 // NORN_TEST_UNMOUNT_AT Before the first open of a path with this text, the directories NORN_TEST_MOUNT and NORN_TEST_AWAY swap places.
 
@@ -68,6 +69,8 @@ int open64(const char *path, int flags, ...) {
 int statvfs(const char *directory, struct statvfs *space) {
     const char *name = getenv("NORN_TEST_CRAMPED");
     int failed = NEXT(statvfs)(directory, space);
+    const char *size = getenv("NORN_TEST_VOLUME_MIB");
+    if (!failed && size) space->f_blocks = space->f_bfree = space->f_bavail = (atoll(size) << 20) / space->f_frsize;
     if (failed || !name) return failed;
     char path[4096];
     snprintf(path, sizeof path, "%s/%s", directory, name);

@@ -8,8 +8,6 @@ use norn_core::{
     controller::Failure,
     mirror,
     nodes::{Answer, Command, DefaultFactor},
-    share_state::SHARE_STATE_TOPIC,
-    txn::TRANSACTION_STATE_TOPIC,
 };
 use norn_env::clock::{self, Duration};
 use norn_protocol::{private, ErrorCode};
@@ -19,8 +17,7 @@ use super::{
     private_mirror, private_tier, Access, Change, Client, Context,
 };
 use crate::{
-    config::Config,
-    groups::OFFSETS_TOPIC,
+    config::{Config, InternalReplicas},
     nodes,
     server::{Reply, Response},
 };
@@ -35,7 +32,7 @@ const CHECK_BYTES_MAX: usize = 16 << 10;
 enum AnyCommand {
     Nodes(Command),
     Acl(acl::Command),
-    Mirror(mirror::api::Command),
+    Mirror(mirror::checked::CheckedCommand),
     Tier(private_tier::TierCommand),
 }
 
@@ -128,28 +125,18 @@ fn described(command: Command) -> Option<String> {
 }
 
 fn default_factors(config: &Config) -> [DefaultFactor; 4] {
-    let factor = |setting, replicas: i16, topic| DefaultFactor {
+    let topics = config.internal_topics();
+    let internal = |setting, replicas: InternalReplicas| DefaultFactor {
         setting,
-        replicas: replicas.unsigned_abs().into(),
-        topic,
+        replicas: replicas.required,
+        topic: Some(replicas.topic),
     };
+    let replicas = config.topics.default_replication_factor.unsigned_abs().into();
     [
-        factor("default.replication.factor", config.topics.default_replication_factor, None),
-        factor(
-            "offsets.topic.replication.factor",
-            config.offsets.topic_replication_factor,
-            Some(OFFSETS_TOPIC),
-        ),
-        factor(
-            "transaction.state.log.replication.factor",
-            config.transactions.topic_replication_factor,
-            Some(TRANSACTION_STATE_TOPIC),
-        ),
-        factor(
-            "share.coordinator.state.topic.replication.factor",
-            config.group_protocols.share_state.replication_factor,
-            Some(SHARE_STATE_TOPIC),
-        ),
+        DefaultFactor { setting: "default.replication.factor", replicas, topic: None },
+        internal("offsets.topic.replication.factor", topics.offsets),
+        internal("transaction.state.log.replication.factor", topics.transactions),
+        internal("share.coordinator.state.topic.replication.factor", topics.share_state),
     ]
 }
 

@@ -1,26 +1,119 @@
 //! The replication factors that the settings ask of the internal topics.
 
-use norn_core::{nodes::InternalFactors, share_state::SHARE_STATE_TOPIC, txn::TRANSACTION_STATE_TOPIC};
+use norn_core::{
+    metadata::Image, nodes::InternalFactors, share_state::SHARE_STATE_TOPIC, txn::TRANSACTION_STATE_TOPIC,
+};
 
-use super::Config;
+use super::{identity::has_role, Config};
 
-/// Kafka's default. Norn's own defaults count the voters that bootstrapped the cluster, which may have grown since.
+/// Kafka's default. A cluster with fewer brokers gets fewer replicas.
 const UNLESS_SET: usize = 3;
 
+const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
+
+/// The replicas that this node gives each internal topic.
+pub(crate) struct InternalTopics {
+    pub offsets: InternalReplicas,
+    pub transactions: InternalReplicas,
+    pub share_state: InternalReplicas,
+}
+
+/// The replicas that this node gives one internal topic.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct InternalReplicas {
+    pub topic: &'static str,
+    /// With fewer brokers, the topic cannot be created.
+    pub required: usize,
+    /// The value of the setting, which by default counts the voters that bootstrapped the cluster.
+    configured: usize,
+    /// The replication factor in a cluster with enough brokers.
+    pub wanted: usize,
+    /// Whether nothing tells this node how many brokers are still to start.
+    pub expects_brokers: bool,
+    min_isr: MinIsr,
+}
+
+/// Where an internal topic gets its `min.insync.replicas`.
+#[derive(Clone, Copy, Debug)]
+enum MinIsr {
+    OfBrokers,
+    Set(i32),
+    ByFactor,
+}
+
+impl InternalReplicas {
+    /// The replication factor with which the topic is created now. A broker that is down may be gone for good, so it does not raise
+    /// the factor above the configured one.
+    pub fn factor(&self, image: &Image) -> usize {
+        let staying = || image.brokers().filter(|broker| !image.is_leaving(broker.node));
+        let on_registered = staying().count().min(self.configured);
+        let on_running = staying().filter(|broker| broker.is_active()).count().min(self.wanted);
+        self.required.max(on_registered).max(on_running)
+    }
+
+    /// The topic's own `min.insync.replicas` with this replication factor, if it has one.
+    pub fn min_isr(&self, factor: usize) -> Option<i32> {
+        match self.min_isr {
+            MinIsr::OfBrokers => None,
+            MinIsr::Set(replicas) => Some(replicas),
+            MinIsr::ByFactor if factor >= UNLESS_SET => Some(2),
+            MinIsr::ByFactor => Some(1),
+        }
+    }
+}
+
 impl Config {
-    /// A factor that the operator has set holds, even if it is 1.
-    pub(crate) fn internal_factors(&self) -> InternalFactors {
-        let set = |name| {
-            if !self.values.is_stated(name) {
-                return None;
+    pub(crate) fn internal_topics(&self) -> InternalTopics {
+        let min_isr = |setting: &str, value: i32| {
+            if self.values.is_stated(setting) {
+                MinIsr::Set(value)
+            } else {
+                MinIsr::ByFactor
             }
-            self.values.number(name).map(|factor| factor as usize)
         };
-        let offsets = set("offsets.topic.replication.factor").unwrap_or(UNLESS_SET);
-        InternalFactors(vec![
-            ("__consumer_offsets", offsets),
-            (TRANSACTION_STATE_TOPIC, set("transaction.state.log.replication.factor").unwrap_or(offsets)),
-            (SHARE_STATE_TOPIC, set("share.coordinator.state.topic.replication.factor").unwrap_or(offsets)),
-        ])
+        let share_state = &self.group_protocols.share_state;
+        InternalTopics {
+            offsets: self.internal_replicas(
+                "__consumer_offsets",
+                OFFSETS_FACTOR,
+                self.offsets.topic_replication_factor,
+                MinIsr::OfBrokers,
+            ),
+            transactions: self.internal_replicas(
+                TRANSACTION_STATE_TOPIC,
+                "transaction.state.log.replication.factor",
+                self.transactions.topic_replication_factor,
+                min_isr("transaction.state.log.min.isr", self.transactions.topic_min_isr),
+            ),
+            share_state: self.internal_replicas(
+                SHARE_STATE_TOPIC,
+                "share.coordinator.state.topic.replication.factor",
+                share_state.replication_factor,
+                min_isr("share.coordinator.state.topic.min.isr", share_state.min_isr),
+            ),
+        }
+    }
+
+    /// A factor that the operator has set holds, even if it is 1.
+    fn internal_replicas(
+        &self,
+        topic: &'static str,
+        setting: &str,
+        factor: i16,
+        min_isr: MinIsr,
+    ) -> InternalReplicas {
+        let configured = usize::from(factor.unsigned_abs());
+        let is_set = self.values.is_stated(setting) || self.values.is_stated(OFFSETS_FACTOR);
+        // Where nodes have both roles, each voter is a broker. The number of dedicated controllers says nothing about the brokers.
+        let expects_brokers = !is_set && !has_role(&self.values, "controller");
+        let required = if expects_brokers { 1 } else { configured };
+        let wanted = if is_set { configured } else { UNLESS_SET };
+        InternalReplicas { topic, required, configured, wanted, expects_brokers, min_isr }
+    }
+
+    pub(crate) fn internal_factors(&self) -> InternalFactors {
+        let InternalTopics { offsets, transactions, share_state } = self.internal_topics();
+        let factors = [offsets, transactions, share_state].map(|replicas| (replicas.topic, replicas.wanted));
+        InternalFactors(factors.to_vec())
     }
 }

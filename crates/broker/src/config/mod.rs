@@ -37,6 +37,7 @@ mod typed;
 mod unsupported;
 mod values;
 mod variables;
+mod volume;
 
 pub use self::http::HttpTls;
 pub use acl::AclSettings;
@@ -44,6 +45,7 @@ pub use describe::{describe, topic_defaults, Described, Overrides};
 pub use dynamic::effective_edits;
 pub use error::{ConfigError, Warning};
 pub use group_protocols::{GroupProtocols, ShareStateTopic};
+pub(crate) use internal_topics::{InternalReplicas, InternalTopics};
 pub use joined::check_not_joined;
 pub use listener::{Endpoint, Listener, SecurityProtocol};
 pub(crate) use peer_port::{asks_for_security, expects_peers, peer_tls, PeerRules};

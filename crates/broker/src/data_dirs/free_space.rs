@@ -8,14 +8,28 @@ use std::sync::{
     Arc,
 };
 
-use norn_env::clock::{self, Duration};
+use norn_env::{
+    clock::{self, Duration},
+    disk::Disk,
+};
 use norn_log::{dir::LogDir, reserve};
 use tracing::{info, warn};
 
-use crate::metrics::Metrics;
+use crate::{config::Config, metrics::Metrics};
 
 /// Pause between two measurements. Appends reduce the last measured value in the meantime.
 const MEASURE_PAUSE: Duration = Duration::from_secs(1);
+
+/// Fits the defaults to the smallest volume of the data directories. Ignores disk errors, which opening the directory will report.
+pub(crate) async fn fit_defaults(config: &mut Config) {
+    let disks: Vec<Disk> = config.storage.log_dirs.iter().filter_map(|path| Disk::open(path).ok()).collect();
+    for disk in disks {
+        let size = disk.space().await.map_or(0, |space| space.total);
+        if size > 0 {
+            config.fit_to_volume(size);
+        }
+    }
+}
 
 /// The free space of a disk. Shared by the partitions of one data directory. Clones are cheap.
 #[derive(Clone, Debug)]
@@ -69,7 +83,7 @@ impl FreeSpace {
                     metrics.low_on_space(1);
                     warn!(
                         "{root} has {free} bytes of free space, less than log.dir.min.free.bytes={min}: producers are \
-                         rejected until there is more. Remove other files, or lower the retention of its topics"
+                         rejected until there is more. Remove other files, lower the retention of its topics, or lower that setting"
                     );
                 } else if was_low && !is_low {
                     metrics.low_on_space(-1);

@@ -19,7 +19,7 @@ mod status;
 mod unavailable;
 
 pub(crate) use found_logs::{find_logs, had_metadata, LogsOnDisk};
-pub(crate) use free_space::FreeSpace;
+pub(crate) use free_space::{fit_defaults, FreeSpace};
 pub(crate) use open::{close_unused, ids, note_boot, open_all, OpenDirs};
 pub(crate) use replicas::{find_missing_dirs, report_moved};
 pub(crate) use stalls::{DirStall, DirStalls};

@@ -57,12 +57,12 @@ impl DataDir {
         (*dir.health().borrow() == Health::Online).then_some(*index)
     }
 
-    /// The total and free space of its volume; `None` if the disk does not respond by the deadline.
+    /// The total and free space of its volume; `None` if the disk tells no size, or does not respond by the deadline.
     pub async fn space(&self, deadline: Instant) -> Option<Space> {
         let (_, dir) = self.open.as_ref()?;
         let space = async {
             let _permit = self.query.acquire(1).await;
-            dir.disk().space().await.ok()
+            dir.disk().space().await.ok().filter(|space| space.total > 0)
         };
         let what = || format!("the space of the volume of {}", self.path);
         task::wait(what, clock::timeout_at(deadline, space)).await.ok().flatten()

@@ -99,10 +99,13 @@ pub fn start_with_loggers(
     .boxed()
 }
 
-/// Opens the configured data directories.
-async fn open_dirs(config: &Config, progress: &Progress) -> Result<OpenDirs, BrokerError> {
+/// Opens the configured data directories. `config` gets the defaults for their volumes.
+async fn open_dirs(config: &mut Config, progress: &Progress) -> Result<OpenDirs, BrokerError> {
     let mut dirs = OpenDirs::default();
-    let opening = data_dirs::open_all(config, &mut dirs);
+    let opening = async {
+        data_dirs::fit_defaults(config).await;
+        data_dirs::open_all(config, &mut dirs).await
+    };
     let opened = progress.step_or_stop(StartStep::OpenDirectories, opening).await;
     match opened.unwrap_or(Err(BrokerError::StartCancelled)) {
         Ok(()) => Ok(dirs),
@@ -125,7 +128,7 @@ async fn start_in_order(
     let peer_port =
         config.quorum.as_mut().map(|quorum| ports::bind_port(&mut quorum.listener)).transpose()?;
     let logins = Logins::load(&config).await?;
-    let mut dirs = open_dirs(&config, &progress).await?;
+    let mut dirs = open_dirs(&mut config, &progress).await?;
     let (membership, logs) =
         membership::join(&mut config, peer_port, &tls.peers, &mut dirs, &progress).await?;
     let controller = membership.controller.clone();
@@ -362,9 +365,12 @@ fn start_oversight(
 
     let tables = partitions.table.clone();
     let groups = ctx.coordinators.clone();
+    let sources = ctx.mirrors.sources.clone();
     let copying = ctx.mirrors.copying.clone();
     let metrics = ctx.metrics.clone();
-    tasks.push(crate::mirror::copy::start(config, controller.clone(), tables.clone(), copying, metrics));
+    let copiers =
+        crate::mirror::copy::start(config, controller.clone(), tables.clone(), sources, copying, metrics);
+    tasks.push(copiers);
     tasks.push(mirrors::start(&ctx.mirrors));
     if config.is_broker() {
         tasks.push(task::spawn("tiered offsets of groups", ctx.tier_admin.groups.clone().run()));

@@ -41,7 +41,9 @@ pub(super) struct Inventory {
 pub(super) async fn take_inventory(config: &Config, open: &mut OpenDirs) -> Result<Inventory, RecoveryError> {
     let node = NodeId(config.node_id);
     let cluster_id = cluster_id(config).await?;
-    data_dirs::open_all(config, open).await?;
+    let mut fitted = config.clone();
+    data_dirs::fit_defaults(&mut fitted).await;
+    data_dirs::open_all(&fitted, open).await?;
     let mut problems: Vec<_> = open.unavailable.iter().map(|(_, reason)| reason.clone()).collect();
 
     let disk = open.dirs[0].disk().clone();

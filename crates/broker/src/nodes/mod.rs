@@ -2,10 +2,11 @@
 //!
 //! Any broker takes the operator's `commands`, and has them recorded in the metadata. The `supervisor` on the controller's node
 //! does what the metadata then ask for. Each node measures its disks for both (`meter`). One broker reports the removals
-//! that are `blocked`.
+//! that are `blocked`. New internal topics spread to further brokers without a command (`growth`).
 
 mod blocked;
 mod commands;
+mod growth;
 mod meter;
 mod supervisor;
 
@@ -14,6 +15,7 @@ use norn_protocol::types::NodeId;
 
 pub(crate) use blocked::report_blocked_removals;
 pub(crate) use commands::{execute, unregister};
+pub(crate) use growth::Growth;
 pub(crate) use meter::Meter;
 pub(crate) use supervisor::supervise;
 

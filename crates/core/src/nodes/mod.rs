@@ -26,7 +26,7 @@ pub use departure::{check_removal, next_steps, unmet_defaults, DefaultFactor, St
 pub use internal::{InternalFactors, ShortTopic};
 pub use layout::Layout;
 pub use mover::{Mover, MOVES_PER_BROKER};
-pub use planner::{plan, Plan, PlannedMove};
+pub use planner::{plan, plan_growth, Plan, PlannedMove};
 pub use status::{blocked_removals, describe, describe_plan, describe_plan_for, obstacles};
 pub use usage::{Space, Usage, UsageReport};
 

@@ -132,6 +132,22 @@ pub fn plan(layout: &Layout, balance: bool) -> Plan {
     Plan { moves, stranded }
 }
 
+/// Plans to add the replicas that internal topics lack, and moves no others.
+pub fn plan_growth(layout: &Layout) -> Vec<PlannedMove> {
+    let mut loads = Loads::of(layout);
+    let mut moves = vec![];
+    for before in layout.partitions.iter().filter(|partition| partition.mobility == Mobility::Free) {
+        let Some(factor) = layout.factors.get(&before.topic) else { continue };
+        let mut after = before.clone();
+        grow(&mut loads, &mut after, *factor);
+        if after.replicas != before.replicas {
+            let from = before.replicas.clone();
+            moves.push(PlannedMove { topic: before.topic, index: before.index, from, to: after.replicas });
+        }
+    }
+    moves
+}
+
 /// Sorts the partitions by size. Large topics choose first, while there is space and their replicas can still be spread evenly.
 fn largest_first(layout: &Layout) -> Vec<&Placed> {
     let mut topics: BTreeMap<TopicId, u64> = BTreeMap::new();

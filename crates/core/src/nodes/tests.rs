@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::layout::{Host, Mobility, Placed, Role};
 use super::planner::Obstacle;
-use super::{plan, Command, Layout, Plan, Space};
+use super::{plan, plan_growth, Command, Layout, Plan, Space};
 
 const DISK: u64 = 10_000;
 
@@ -294,5 +294,21 @@ proptest! {
         for partition in next.partitions.iter().filter(|partition| partition.topic == internal && partition.mobility == Mobility::Free) {
             prop_assert!(partition.replicas.len() >= least, "{partition:?}");
         }
+    }
+}
+
+#[test]
+fn growth_adds_replicas_on_running_brokers_and_changes_nothing_else() {
+    let mut layout = founded(&[Role::Available; 4], &[(3, 0), (3, 0)]);
+    layout.hosts.insert(NodeId(5), host(Role::Down));
+    let topic = layout.partitions[0].topic;
+    layout.factors.insert(topic, 5);
+    layout.partitions[0].mobility = Mobility::Pinned;
+
+    let moves = plan_growth(&layout);
+    assert_eq!(moves.len(), 2);
+    for planned in moves {
+        assert_eq!(planned.topic, topic);
+        assert_eq!(planned.to, [planned.from, vec![NodeId(4)]].concat());
     }
 }

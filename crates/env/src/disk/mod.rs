@@ -291,9 +291,14 @@ impl Disk {
         self.wait("look up", path, self.back.exists(path)).await
     }
 
-    /// Bytes that can still be written to the file system.
+    /// Bytes that can still be written to the file system; `u64::MAX` if it tells no size, as some mounts of FUSE do.
     pub async fn free_space(&self) -> io::Result<u64> {
-        self.space().await.map(|space| space.usable)
+        match self.space().await {
+            Ok(Space { total: 0, .. }) => Ok(u64::MAX),
+            Ok(space) => Ok(space.usable),
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(u64::MAX),
+            Err(error) => Err(error),
+        }
     }
 
     /// The size and the free space of the file system.

@@ -23,9 +23,10 @@ use uuid::Uuid;
 use super::change::word;
 use crate::{
     api::{Change, Client},
-    config::{Config, Offsets, ShareStateTopic, Transactions},
+    config::{Config, InternalReplicas, InternalTopics, Offsets, ShareStateTopic, Transactions},
     controller::{Controller, RequestError},
     groups::OFFSETS_TOPIC,
+    nodes::Growth,
     partition::PartitionTable,
     security::quotas::{mutate, Account},
     status::{Board, Rejected},
@@ -54,6 +55,8 @@ pub(crate) struct TopicCreator {
     offsets: Offsets,
     transactions: Transactions,
     share_state: ShareStateTopic,
+    internal: InternalTopics,
+    growth: Growth,
     /// The partitions and replicas of topics that are created on demand.
     auto_created: (i32, i16),
     board: Arc<Board>,
@@ -73,6 +76,8 @@ impl TopicCreator {
             offsets: config.offsets.clone(),
             transactions: config.transactions.clone(),
             share_state: config.group_protocols.share_state.clone(),
+            internal: config.internal_topics(),
+            growth: Growth::default(),
             auto_created: config.auto_created(),
             board,
             started: clock::now(),
@@ -146,35 +151,18 @@ impl TopicCreator {
         let offsets = &self.offsets;
         let configs = internal_configs(offsets.topic_segment_bytes, &[("cleanup.policy", "compact")]);
         let partitions = offsets.topic_num_partitions;
-        let factor = offsets.topic_replication_factor;
-        self.create_internal(
-            automatically_placed(OFFSETS_TOPIC, partitions, factor, configs),
-            "consumer groups",
-            deadline,
-        )
-        .await
+        self.create_internal(self.internal.offsets, partitions, configs, "consumer groups", deadline).await
     }
 
     /// Creates the topic for the state of transactions, unless it exists. If a client has created the topic, adds the missing settings.
     pub(in crate::api) async fn prepare_transaction_topic(&self, deadline: Instant) -> Result<(), ErrorCode> {
         let image = self.controller.image();
         let Some(topic) = image.topic_by_name(TRANSACTION_STATE_TOPIC) else {
-            let Transactions {
-                topic_num_partitions,
-                topic_replication_factor,
-                topic_min_isr,
-                topic_segment_bytes,
-                ..
-            } = self.transactions;
-            let mut configs = internal_configs(topic_segment_bytes, &TRANSACTION_STATE_SETTINGS);
-            configs.push(("min.insync.replicas".to_owned(), Some(topic_min_isr.to_string())));
-            let topic = automatically_placed(
-                TRANSACTION_STATE_TOPIC,
-                topic_num_partitions,
-                topic_replication_factor,
-                configs,
-            );
-            return self.create_internal(topic, "transactions", deadline).await;
+            let configs =
+                internal_configs(self.transactions.topic_segment_bytes, &TRANSACTION_STATE_SETTINGS);
+            let partitions = self.transactions.topic_num_partitions;
+            let replicas = self.internal.transactions;
+            return self.create_internal(replicas, partitions, configs, "transactions", deadline).await;
         };
         self.add_settings(topic, &TRANSACTION_STATE_SETTINGS, deadline).await
     }
@@ -185,13 +173,11 @@ impl TopicCreator {
         if let Some(topic) = image.topic_by_name(SHARE_STATE_TOPIC) {
             return self.add_settings(topic, &SHARE_STATE_SETTINGS, deadline).await;
         }
-        let ShareStateTopic { num_partitions, replication_factor, min_isr, segment_bytes, .. } =
-            self.share_state;
+        let ShareStateTopic { num_partitions, segment_bytes, .. } = self.share_state;
         let mut configs = internal_configs(segment_bytes, &SHARE_STATE_SETTINGS);
-        configs.push(("min.insync.replicas".to_owned(), Some(min_isr.to_string())));
         configs.push(("max.message.bytes".to_owned(), Some(SHARE_STATE_BYTES_MAX.to_string())));
-        let topic = automatically_placed(SHARE_STATE_TOPIC, num_partitions, replication_factor, configs);
-        self.create_internal(topic, "share groups", deadline).await
+        self.create_internal(self.internal.share_state, num_partitions, configs, "share groups", deadline)
+            .await
     }
 
     /// Adds each of the settings that the topic does not have yet.
@@ -226,15 +212,27 @@ impl TopicCreator {
     /// Creates an internal topic. `users` says for the log who needs the topic, such as "share groups".
     async fn create_internal(
         &self,
-        topic: CreatableTopic,
+        replicas: InternalReplicas,
+        partitions: i32,
+        mut configs: Vec<(String, Option<String>)>,
         users: &str,
         deadline: Instant,
     ) -> Result<(), ErrorCode> {
-        let name = topic.name.clone();
+        self.wait_for_starting_brokers(deadline).await;
+        let factor = replicas.factor(&self.controller.image());
+        if let Some(min_isr) = replicas.min_isr(factor) {
+            configs.push(("min.insync.replicas".to_owned(), Some(min_isr.to_string())));
+        }
+        // The topic may come into being although the request times out, so its growth begins first.
+        self.growth.begin(&self.controller, replicas, factor);
+
+        let name = replicas.topic;
+        let topic =
+            automatically_placed(name, partitions, i16::try_from(factor).unwrap_or(i16::MAX), configs);
         let created = self.create_topics(vec![topic], None, CreateOptions::for_broker(deadline)).await;
         let failure = match created.map(|mut created| created.pop()) {
             Ok(None | Some(Ok(_))) => {
-                self.wait_until_created(&name, deadline).await;
+                self.wait_until_created(name, deadline).await;
                 return Ok(());
             }
             Ok(Some(Err(failure))) if failure.code == ErrorCode::TopicAlreadyExists => return Ok(()),

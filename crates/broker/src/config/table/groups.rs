@@ -49,7 +49,7 @@ pub(super) const OFFSETS: [ConfigDef; 7] = [
         Short,
         "1",
         Allowed::AtLeast(1),
-        "Number of replicas of __consumer_offsets. By default the number of the cluster's founders, up to 3; Kafka's default is 3.",
+        "Number of replicas of __consumer_offsets. By default one on each broker, up to 3; Kafka's default is 3.",
     ),
     with_default(
         "offsets.topic.segment.bytes",

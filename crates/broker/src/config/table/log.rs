@@ -31,7 +31,7 @@ pub(super) const STORAGE: [ConfigDef; 9] = [
         Allowed::AtLeast(0),
         "Minimum free space on the volume of a data directory. Below it, producers are rejected with KAFKA_STORAGE_ERROR, \
          while metadata, committed offsets and retention still work. Kafka writes until the disk is full, and then stops. \
-         Not a setting of Kafka.",
+         By default at most a tenth of the smallest such volume. Not a setting of Kafka.",
     ),
     with_default(
         "log.dir.stall.timeout.ms",
