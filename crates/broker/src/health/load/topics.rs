@@ -1,6 +1,6 @@
 //! Traffic by topic, and sizes by topic and partition.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, fmt, sync::Arc};
 
 use norn_env::sync::Mutex;
 use norn_env::task;
@@ -12,6 +12,9 @@ use crate::partition::{PartitionTable, Traffic};
 
 /// The number of partitions that are read in about a millisecond.
 const PARTITIONS_AT_ONCE: usize = 500;
+
+/// The most topics that lose their series in one measurement. Each new series costs the monitoring system memory.
+const REPLACED_AT_ONCE_MAX: usize = 10;
 
 const fn by_topic(name: &'static str, kind: MetricType, help: &'static str) -> Family<1> {
     Family { name, help, kind, labels: ["topic"] }
@@ -37,25 +40,63 @@ pub(super) struct TopicMetrics {
     totals: Mutex<Totals>,
 }
 
-/// The traffic since the start. A counter must not fall, so a topic keeps its series for as long as it has a replica here.
+/// The traffic of each named topic since it got its series, and all other traffic. Each byte counts in one series, so rates add up.
 #[derive(Default)]
 struct Totals {
-    named: BTreeMap<Arc<str>, Traffic>,
+    named: BTreeMap<Arc<str>, Series>,
     other: Traffic,
 }
 
+#[derive(Default)]
+struct Series {
+    total: Traffic,
+    /// The number of measurements since the last one with traffic.
+    idle_for: u64,
+}
+
+impl Series {
+    fn add(&mut self, traffic: Traffic) {
+        self.total.add(traffic);
+        self.idle_for = if bytes(traffic) == 0 { self.idle_for + 1 } else { 0 };
+    }
+}
+
+fn bytes(traffic: Traffic) -> u64 {
+    traffic.bytes_in + traffic.bytes_out
+}
+
 impl Totals {
-    /// Adds new traffic. `news` has each topic with a replica here. If there are too many, only those with traffic get a series.
+    /// Adds new traffic. `news` has each topic with a replica here. If there are too many, the busiest get a series first.
     fn add(&mut self, news: BTreeMap<Arc<str>, Traffic>, series_max: usize) {
         self.named.retain(|topic, _| news.contains_key(topic));
         let all_fit = news.len() <= series_max;
+        let mut unnamed = vec![];
+        let mut quietest = vec![];
         for (topic, traffic) in news {
-            let gets_series = self.named.len() < series_max && (all_fit || traffic != Traffic::default());
-            if gets_series || self.named.contains_key(&topic) {
-                self.named.entry(topic).or_default().add(traffic)
-            } else {
-                self.other.add(traffic)
+            if let Some(series) = self.named.get_mut(&topic) {
+                series.add(traffic);
+                quietest.push((topic, traffic));
+            } else if all_fit || traffic != Traffic::default() {
+                unnamed.push((topic, traffic));
             }
+        }
+        unnamed.sort_by_key(|(_, traffic)| Reverse(bytes(*traffic)));
+        quietest
+            .sort_by_cached_key(|(topic, traffic)| (bytes(*traffic), Reverse(self.named[topic].idle_for)));
+
+        let mut quietest = quietest.into_iter().take(REPLACED_AT_ONCE_MAX).peekable();
+        for (topic, traffic) in unnamed {
+            if self.named.len() >= series_max {
+                // Topics with similar traffic must not replace each other again and again.
+                let Some((replaced, last)) = quietest.next_if(|(_, last)| 2 * bytes(*last) < bytes(traffic))
+                else {
+                    self.other.add(traffic);
+                    continue;
+                };
+                self.named.remove(&replaced);
+                self.other.add(last);
+            }
+            self.named.entry(topic).or_default().add(traffic);
         }
     }
 
@@ -65,7 +106,7 @@ impl Totals {
         family: Family<1>,
         count: fn(&Traffic) -> u64,
     ) -> fmt::Result {
-        let series = self.named.iter().map(|(topic, traffic)| ([&**topic], count(traffic)));
+        let series = self.named.iter().map(|(topic, series)| ([&**topic], count(&series.total)));
         family.encode(encoder, series, count(&self.other))
     }
 }
@@ -122,17 +163,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn busy_topics_get_the_series_and_keep_them_until_they_are_gone() {
+    fn busy_topics_get_the_series_and_keep_them_until_others_are_much_busier() {
         let mut totals = Totals::default();
         let mut add = |news: &[(&str, u64)]| {
             let traffic = |bytes_in| Traffic { bytes_in, ..Traffic::default() };
             totals.add(news.iter().map(|(topic, bytes)| (Arc::from(*topic), traffic(*bytes))).collect(), 2);
-            let named = totals.named.iter().map(|(topic, traffic)| format!("{topic}={} ", traffic.bytes_in));
+            let named =
+                totals.named.iter().map(|(topic, series)| format!("{topic}={} ", series.total.bytes_in));
             format!("{}{}", named.collect::<String>(), totals.other.bytes_in)
         };
         assert_eq!(add(&[("a", 0), ("b", 0), ("c", 5)]), "c=5 0");
-        assert_eq!(add(&[("a", 1), ("b", 2), ("c", 0)]), "a=1 c=5 2");
-        assert_eq!(add(&[("a", 1), ("b", 100), ("c", 1)]), "a=2 c=6 102");
-        assert_eq!(add(&[("a", 0), ("b", 0)]), "a=2 b=0 102");
+        assert_eq!(add(&[("a", 2), ("b", 3), ("c", 1)]), "b=3 c=6 2");
+        assert_eq!(add(&[("a", 100), ("b", 2), ("c", 1)]), "a=100 b=5 3");
+        assert_eq!(add(&[("a", 1), ("b", 0), ("c", 0)]), "a=101 b=5 3");
+        assert_eq!(add(&[("a", 0), ("b", 0), ("c", 1)]), "a=101 c=1 3");
+        assert_eq!(add(&[("a", 0), ("b", 0)]), "a=101 b=0 3");
     }
 }
