@@ -360,13 +360,22 @@ impl<M: Machine> Actor<M> {
         }
 
         let Setup { partition, epoch, controller, .. } = &self.setup;
-        if !matches!(end, CoordinatorEnd::Shutdown) {
-            warn!(
-                partition = partition.index(),
-                %epoch,
-                "{0} coordinator stopped, its {0}s wait for a new one: {end}",
-                M::KIND
-            );
+        match end {
+            CoordinatorEnd::Shutdown => {}
+            // Leaders move in each restart. If a failure has caused the move, the partition or the controller reports it.
+            CoordinatorEnd::EpochOver(_)
+            | CoordinatorEnd::AppendUnknown(ErrorCode::NotLeaderOrFollower)
+            | CoordinatorEnd::Unreadable(ErrorCode::NotLeaderOrFollower) => {
+                info!(partition = partition.index(), %epoch, "{} coordinator unloaded: {end}", M::KIND);
+            }
+            CoordinatorEnd::AppendUnknown(_) | CoordinatorEnd::Unreadable(_) => {
+                warn!(
+                    partition = partition.index(),
+                    %epoch,
+                    "{0} coordinator stopped, its {0}s wait for a new one: {end}",
+                    M::KIND
+                );
+            }
         }
         if let CoordinatorEnd::Unreadable(ErrorCode::KafkaStorageError) = end {
             controller.resign_leadership(partition.topic_id(), partition.index(), *epoch, false).await;

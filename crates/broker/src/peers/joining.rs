@@ -14,7 +14,7 @@ use norn_quorum::{
     Founders, Incoming, Member, Members, QuorumError,
 };
 use tokio::sync::{mpsc, watch};
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::{
     connection::Purpose,
@@ -185,12 +185,13 @@ impl Joining {
             ));
         }
         if let Some(Endpoint { host, port }) = &self.own_server {
+            let node = self.founding.hello().from.node;
             texts.push(format!(
-                "the bootstrap server {host}:{port} is this node. If it is to begin a new cluster, add CONTROLLER://{host}:{port} \
-                 to advertised.listeners"
+                "the bootstrap server {host}:{port} is this node. If it is to begin a new cluster, set \
+                 controller.quorum.voters={node}@{host}:{port}, or add CONTROLLER://{host}:{port} to advertised.listeners"
             ));
         }
-        info!("this node is not in the metadata quorum yet: {}", texts.join("; "));
+        warn!("this node is not in the metadata quorum yet: {}", texts.join("; "));
     }
 
     async fn step(&mut self, event: Event) -> Option<Joined> {

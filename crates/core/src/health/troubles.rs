@@ -174,7 +174,7 @@ impl<'a> Facts<'a> {
 
         if self.quorum_at + SILENT_FOR <= now {
             let text = "this node reaches no metadata quorum: leaders, ISRs and topics cannot change. A majority of the voters \
-                        must run and reach each other";
+                        must run and reach each other. If their disks are lost for good, see `norn metadata recover`";
             add(Subject::NoQuorum, 1, text.to_owned());
         }
         if self.isolated.count > 0 {

@@ -23,7 +23,8 @@ pub enum Obstacle {
     FormerCluster { node: u64, cluster_id: String },
     #[error(
         "the metadata leader has not added this node's data directory yet: a majority of the voters {voters:?} must be up \
-         with the disks that they had, and no other process may run with this node.id"
+         with the disks that they had, and no other process may run with this node.id. If those disks are lost for good, stop all \
+         nodes, and run `norn metadata recover` on a survivor"
     )]
     NotAdmitted { voters: Vec<u64> },
     #[error(
