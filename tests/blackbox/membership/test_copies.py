@@ -141,7 +141,6 @@ def test_a_drill_does_not_take_over_a_cluster_that_restarts_as_a_whole(site):
     copies = [site.copy(each, {VOTERS: voters}) for each in (1, 2)]
     start(*copies)
     wait_for(lambda: strangers(site.observer) > 4 * len(copies))
-    # A node that outlives the voters would take the copies for them.
     for each in (site.observer, three, two, one):
         each.kill()
     for each in (three, site.observer):
@@ -163,6 +162,40 @@ def test_copies_that_list_only_each_other_do_not_win_over_the_third_voter(site):
     start(site.observer)
     site.assert_own_records()
     assert not any(has_on_disk(each, "real") for each in copies)
+
+
+@pytest.mark.parametrize("copied", [2, 3])
+def test_copies_that_start_while_all_voters_are_down_do_not_win_over_a_broker(site, copied):
+    for each in site.voters:
+        each.kill()
+    voters = listed(addresses(3))
+    copies = [site.copy(each, {VOTERS: voters}) for each in range(1, copied + 1)]
+    start(*copies)
+    site.observer.wait_for_log("If the voters have moved")
+    start(*site.voters)
+    site.assert_own_records()
+
+
+@pytest.mark.parametrize("is_named", [True, False])
+def test_a_broker_follows_its_only_voter_to_an_address_that_its_settings_name(tmp_path, is_named):
+    (voter,), (old,) = founders(tmp_path, 1)
+    new = f"127.0.0.1:{free_port()}"
+    broker = node(tmp_path, 2, {BOOTSTRAP_SERVERS: f"{old},{new}" if is_named else old})
+    with running(voter, broker):
+        voter.kill()
+        voter.settings[VOTERS] = f"1@{new}"
+        start(voter)
+        if not is_named:
+            # A copy of the voter would look the same.
+            admin = admin_of(voter.bootstrap)
+            admin.create_topics([NewTopic("t", 1, replica_assignment=[[1]])], operation_timeout=30)["t"].result()
+            wait_for(lambda: "If the voters have moved" in broker.log() or broker.metric("norn_cluster_topics") > 0)
+            assert broker.metric("norn_cluster_topics") == 0
+            broker.kill()
+            broker.settings[BOOTSTRAP_SERVERS] = new
+            start(broker)
+        wait_for(lambda: quorum(broker)[3][1] == new)
+        wait_until_healthy(broker.bootstrap)
 
 
 def test_a_clone_beside_its_original_ends_its_start(site):

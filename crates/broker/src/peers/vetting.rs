@@ -7,10 +7,12 @@
 //! 2. If nobody answers, the member may only be down. It then asks for each other member about which the greeting disagrees with
 //!    this node. One that runs shows that the new process belongs to a copy of the cluster.
 //! 3. If none runs, all originals may be down. Then only the greeting itself can show that.
+//! 4. A majority of the voters at new addresses is a cluster of its own, whether moved or copied. This node follows it only if the
+//!    settings of either side lead to the other, or if a voter that has stayed belongs to it.
 
-use std::io;
+use std::{collections::BTreeSet, io};
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use norn_core::metadata::Endpoint;
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -19,7 +21,7 @@ use norn_env::{
 };
 use norn_protocol::types::NodeId;
 use norn_quorum::{
-    founding::{Hello, HelloError},
+    founding::{Hello, HelloError, Identity},
     Member,
 };
 use uuid::Uuid;
@@ -60,9 +62,16 @@ impl PeerContext {
                 let endpoint = self.place_of(&member, None);
                 self.ask_for(member, named, endpoint)
             });
-            found = join_all(disputed.into_iter().collect::<Vec<_>>()).await;
-            let has_other_peers = found.iter().any(|(found, ..)| *found == Found::Nobody);
-            evident = self.evident_copy(greeting, has_other_peers);
+            let questions = join_all(disputed.into_iter().collect::<Vec<_>>());
+            let (answers, is_unexpected) = join(questions, self.is_unexpected(greeting)).await;
+            found = answers;
+
+            let absent = found.iter().filter(|(found, ..)| *found == Found::Nobody);
+            let absent: BTreeSet<u64> = absent.map(|(_, node, _)| *node).collect();
+            evident = self.evident_copy(greeting, !absent.is_empty());
+            if evident.is_none() && is_unexpected {
+                evident = self.displaced_majority(greeting, absent);
+            }
         }
         if let Some((_, node, Some(at))) = found.iter().find(|(found, ..)| *found == Found::Other) {
             return Ok(Some(refusal(greeting, *node, at)));
@@ -100,6 +109,40 @@ impl PeerContext {
         Some(Refusal { reason, is_copy: false })
     }
 
+    /// Whether the sender has a new address, and nothing shows that it belongs with this node. It does if it lists this node as a
+    /// voter, or if it is or reaches a process that answers where this node expects its cluster.
+    async fn is_unexpected(&self, greeting: &Greeting) -> bool {
+        let Greeting { hello, company, endpoint, .. } = greeting;
+        let is_displaced = self.addresses.borrow().is_displaced(&hello.member(), endpoint);
+        if !is_displaced || company.listed.contains(&self.hello().from.node) {
+            return false;
+        }
+
+        let endpoints = self.addresses.borrow().of_own_cluster();
+        let questions: Vec<_> = endpoints.iter().map(|endpoint| self.ask_at(endpoint)).collect();
+        let answers = join_all(questions).await;
+        let theirs: BTreeSet<Uuid> =
+            company.reached.values().copied().chain([hello.from.incarnation]).collect();
+        !answers.iter().flatten().any(|from| theirs.contains(&from.incarnation))
+    }
+
+    /// The refusal of an unexpected process, if it is a majority of the voters together with the other `displaced` nodes.
+    fn displaced_majority(&self, greeting: &Greeting, mut displaced: BTreeSet<u64>) -> Option<Refusal> {
+        displaced.insert(greeting.hello.from.node);
+        if !self.addresses.borrow().are_majority(&displaced) {
+            return None;
+        }
+
+        let own = self.hello().from.node;
+        let Endpoint { host, port } = &greeting.endpoint;
+        let reason = format!(
+            "the process at {host}:{port} has a majority of the voters at addresses that node {own} does not know, so it may belong to \
+             a copy of the cluster. If the voters have moved, restart node {own} with their new addresses in \
+             controller.quorum.bootstrap.servers or controller.quorum.voters"
+        );
+        Some(Refusal { reason, is_copy: false })
+    }
+
     /// Where the member runs as far as this node knows. The settings decide for a process that claims their address, since
     /// the stored one is that of the original if this node is a copy too.
     fn place_of(&self, member: &Member, claims: Option<&Endpoint>) -> Option<Endpoint> {
@@ -134,23 +177,29 @@ impl PeerContext {
         named: Option<Uuid>,
         endpoint: Option<Endpoint>,
     ) -> (Found, u64, Option<Endpoint>) {
-        let hello = self.hello();
-        if member == hello.member() {
+        if member == self.hello().member() {
             return (Found::Other, member.node, Some(self.endpoint.clone()));
         }
 
         let Some(to) = &endpoint else { return (Found::Nobody, member.node, None) };
-        let question = Greeting::question(hello, self.endpoint.clone());
+        let answer = self.ask_at(to).await;
+        let found =
+            self.processes.borrow().classify(&member, named, answer.as_ref().map_err(|silence| *silence));
+        (found, member.node, endpoint)
+    }
+
+    /// Asks which process runs at an address.
+    async fn ask_at(&self, to: &Endpoint) -> Result<Identity, Silence> {
+        let question = Greeting::question(self.hello(), self.endpoint.clone());
         let deadline = clock::now() + QUESTION_TIMEOUT;
         let asked = clock::timeout_at(deadline, question.send(&self.transport, to, Purpose::Raft, deadline));
-        let answer = wait(|| format!("the process of node {} to identify itself", member.node), asked).await;
-        let answer = match &answer {
-            Ok(Ok((answer, ..))) => Ok(&answer.hello.from),
+        let answer =
+            wait(|| format!("the process at {}:{} to identify itself", to.host, to.port), asked).await;
+        match answer {
+            Ok(Ok((answer, ..))) => Ok(answer.hello.from),
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Err(Silence::Refused),
             _ => Err(Silence::Open),
-        };
-        let found = self.processes.borrow().classify(&member, named, answer);
-        (found, member.node, endpoint)
+        }
     }
 
     /// Admits the sender of `hello` as its member's process. `reached_at` is the address at which it has answered, if any.
