@@ -172,9 +172,13 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
     if rng.chance(0.6) {
         topics.remove(rng.below(3) as usize);
     }
+    // A copy gets the replicas of its source, and a third one would keep a grown cluster from shrinking to two brokers again.
+    let is_small =
+        tape.world.brokers.iter().any(|broker| broker.config.contains_key("default.replication.factor"));
+    let replicas_max = if is_small { 2 } else { 3 };
     let mut mirror = Mirror {
         source: hosts(rng, tape, count),
-        replication_factor: count as i16,
+        replication_factor: (count as i16).min(replicas_max),
         faults: vec![],
         // A late mirror finds its source trimmed and cleaned.
         create_ms: rng.range(1_000..if rng.chance(0.3) { chaos.end * 2 / 3 } else { chaos.start }),

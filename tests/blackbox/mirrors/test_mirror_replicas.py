@@ -66,5 +66,5 @@ def test_copying_goes_on_after_moves_and_brings_back_what_an_unclean_election_lo
     first.kill()
     second.start()
     mirror.target = Commands(third.bootstrap)
-    mirror.promote()
+    mirror.promote("--accept", "setting:moved:unclean.leader.election.enable")
     assert records(mirror.target, "moved") == records(source, "moved")

@@ -12,7 +12,9 @@ def test_a_tiered_copy_of_a_tiered_topic_follows_its_source_and_is_promoted(tmp_
         source.create("t")
         source.cli.write("t", numbers(5))
         source.wait_until_only_tiered("t")
-        mirror = Mirror("old", source.cli, target.cli).create("t", "--wait")
+        mirror = Mirror("old", source.cli, target.cli).create("t")
+        mirror.wait_for("t", state="copying", lag=0)
+        assert "setting:t:remote.storage.enable" in target.cli.failed("mirror", "promote", "old")
         target.cli.done("topic", "config", "t", "remote.storage.enable=true", "local.retention.ms=1")
         target.wait_until_only_tiered("t")
 

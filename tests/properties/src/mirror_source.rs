@@ -1,6 +1,8 @@
 //! What the source of a mirror sends: responses, and the batches in them.
 
 use bytes::Bytes;
+use norn_core::metadata::TOPIC_CONFIGS;
+use norn_core::mirror::translation::SourceSettings;
 use norn_core::mirror::{convert, Fetched, Position, MARKER_PRODUCER};
 use norn_protocol::batch::{verify_crc, Batch, BatchError, BatchHeader};
 use norn_protocol::client::decode_checked;
@@ -30,6 +32,9 @@ pub fn mirror_source(input: &[u8]) {
     drop(decode_checked::<m::SaslAuthenticateRequest>(version, frame.clone()));
     drop(decode_checked::<m::DescribeClusterRequest>(version, frame.clone()));
     drop(decode_checked::<m::ConsumerGroupDescribeRequest>(version, frame.clone()));
+    drop(decode_checked::<m::DescribeShareGroupOffsetsRequest>(version, frame.clone()));
+
+    translate_as_each_setting(&String::from_utf8_lossy(rest));
 
     let mut end = Offset(version.into());
     let fetched = Fetched {
@@ -50,6 +55,12 @@ pub fn mirror_source(input: &[u8]) {
         }
     }
     assert_eq!(converted.next.end, end);
+}
+
+/// The translation itself asserts that its values are valid.
+fn translate_as_each_setting(value: &str) {
+    let names = TOPIC_CONFIGS.defs.iter().map(|def| def.name).chain(["message.format.version"]);
+    assert!(SourceSettings::translate(3, names.map(|name| (name, value, true))).is_some());
 }
 
 /// A source can give any bytes the right CRC, which a fuzzer cannot.

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
+use norn_core::controller::ControllerConfig;
 use norn_env::task::{self, Handle};
 
+use super::recovery::controller_config;
 use super::startup::Partitions;
 use crate::{
     api::TopicCreator,
@@ -27,8 +29,14 @@ pub(super) fn assemble(
     metrics.register_collector(MirrorGauges { board: board.clone(), images: controller.images() });
     let creator =
         Arc::new(TopicCreator::new(controller.clone(), service.tables.clone(), config, board.clone()));
+    let for_shares = creator.clone();
     Arc::new(Mirrors {
         controller,
+        // A default that follows from dedicated controllers may exceed the brokers.
+        config: ControllerConfig {
+            caps_default_replicas: config.derives_default_replicas(),
+            ..controller_config(config)
+        },
         sources: Sources::new(config),
         copying: Arc::default(),
         partitions: service.clone(),
@@ -41,6 +49,14 @@ pub(super) fn assemble(
             }
             .boxed()
         }),
+        create_share_topic: Box::new(move |deadline| {
+            let creator = for_shares.clone();
+            async move {
+                let _ = creator.prepare_share_topic(deadline).await;
+            }
+            .boxed()
+        }),
+        group_protocols: config.group_protocols.clone(),
         board: board.clone(),
         interval: config.mirror().sync_interval,
         mailboxes: Default::default(),

@@ -15,6 +15,8 @@ mod internal;
 mod invariants;
 mod levels;
 mod message;
+mod mirror_notes;
+mod mirror_topics;
 mod mirrors;
 mod mutations;
 mod nodes;
@@ -47,6 +49,8 @@ pub use message::{
     Action, Asked, CreatedTopic, Event, Failure, IsrChange, LogCapacity, Registration, Request,
     RequestHeader, Response, SessionEvent, Ticket, ITEMS_MAX, PROBE_TIMEOUT,
 };
+pub use mirror_notes::NoteChange;
+pub(crate) use mirror_topics::rehearse_updates;
 pub use mirrors::{MirrorRequest, MirrorStep, Promotion};
 pub(crate) use nodes::check_remaining_brokers;
 pub use nodes::{NodeError, NodeRequest};

@@ -9,11 +9,13 @@ mod broker;
 mod config_def;
 mod config_layers;
 mod configs;
+mod copied_settings;
 mod delta;
 mod group_config;
 mod group_config_table;
 mod image;
 mod level;
+mod mirror_notes;
 mod mirrors;
 mod node_changes;
 mod partition;
@@ -43,6 +45,7 @@ pub use config_def::{
     UpdateMode,
 };
 pub use config_layers::{ConfigLayers, ConfigSource, SetAt};
+pub use copied_settings::CopiedSettings;
 pub use delta::{ImageDelta, TopicDelta};
 pub use group_config::{
     may_renew_locks, Bounded, GroupDefaults, GroupSettings, MigrationPolicy, OffsetReset,
@@ -50,6 +53,8 @@ pub use group_config::{
 pub use group_config_table::GROUP_CONFIGS;
 pub use image::Image;
 pub use level::{FeatureLevel, LevelTooLow};
+pub(crate) use mirror_notes::NOTE_BYTES;
+pub use mirror_notes::{Exclusions, NoteKind};
 pub use mirrors::{Mirror, MirrorOptions, MirrorRecord, MirrorStage, Mirrored};
 pub use node_changes::{Balance, Departure, NodeChanges};
 pub(crate) use partition::KNOWN_MEMBER;

@@ -47,6 +47,7 @@ pub(super) fn topic(topic: &Topic) -> usize {
         + partitions
         + topic.tiers.len() * TIER_BYTES
         + configs(&topic.configs)
+        + topic.copied_settings().bytes()
         + topic.origin().map_or(0, |origin| origin.bytes())
 }
 

@@ -134,6 +134,8 @@ fn records_of_topic(topic: Arc<Topic>) -> impl Iterator<Item = Record> + Send {
     let shared = topic.clone();
     let origin =
         topic.origin().map(|origin| Record::Mirror(MirrorRecord::Topic { id, origin: Some(origin.clone()) }));
+    let copied = Some(topic.copied_settings()).filter(|copied| !copied.is_empty());
+    let copied = copied.map(|copied| Record::Mirror(MirrorRecord::Settings { id, copied: copied.clone() }));
     let head = Record::Topic { id, name: topic.name.clone() };
     let partitions = topic.partitions.clone().into_iter().map(move |(index, partition)| Record::Partition {
         topic: id,
@@ -150,7 +152,7 @@ fn records_of_topic(topic: Arc<Topic>) -> impl Iterator<Item = Record> + Send {
         index,
         tier: *tier,
     });
-    std::iter::once(head).chain(partitions).chain(tiers).chain(configs).chain(origin)
+    std::iter::once(head).chain(partitions).chain(tiers).chain(configs).chain(origin).chain(copied)
 }
 
 /// The settings in a shared map, one copied at a time.

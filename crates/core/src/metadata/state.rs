@@ -23,6 +23,11 @@ impl State {
         State::default()
     }
 
+    /// A state for trying decisions on a published image.
+    pub(crate) fn of_image(image: Image) -> State {
+        State { image, ..State::default() }
+    }
+
     /// The cluster as of the last batch. Clone it to publish it.
     pub fn image(&self) -> &Image {
         &self.image

@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::apply::Applied;
 use super::config_def::ConfigMap;
 use super::configs::set_value;
+use super::copied_settings::CopiedSettings;
 use super::mirrors::Mirrored;
 use super::partition::{Partition, PartitionChange};
 use super::partition_summary::PartitionSummary;
@@ -30,6 +31,8 @@ pub struct Topic {
     /// The topic's own settings.
     pub configs: ConfigMap,
     pub(super) origin: Option<Arc<Mirrored>>,
+    /// Empty without an origin.
+    copied_settings: Arc<CopiedSettings>,
 }
 
 impl Topic {
@@ -59,6 +62,11 @@ impl Topic {
     /// How many replicas the first partition has. Moves can give others another number.
     pub fn replication_factor(&self) -> usize {
         self.partition(PartitionIndex(0)).map_or(0, |partition| partition.replication_factor())
+    }
+
+    /// The settings that the topic's mirror may remove again.
+    pub fn copied_settings(&self) -> &CopiedSettings {
+        &self.copied_settings
     }
 
     /// Whether `remote.storage.enable` is true.
@@ -150,6 +158,7 @@ impl TopicsImage {
             tiers: OrdMap::new(),
             configs: ConfigMap::new(),
             origin: None,
+            copied_settings: Arc::default(),
         };
         let bytes = size::topic(&topic);
         self.ids.insert(name.clone(), id);
@@ -177,9 +186,19 @@ impl TopicsImage {
 
     pub fn set_origin(&mut self, id: TopicId, origin: Option<&Mirrored>) -> Applied {
         let topic = self.topic_mut(id).ok_or("there is no such topic")?;
-        let before = topic.origin().map_or(0, Mirrored::bytes);
+        let mut before = topic.origin().map_or(0, Mirrored::bytes);
+        if origin.is_none() {
+            before += std::mem::take(&mut topic.copied_settings).bytes();
+        }
         topic.origin = origin.cloned().map(Arc::new);
         Ok(Resize { before, after: origin.map_or(0, Mirrored::bytes) })
+    }
+
+    pub fn set_copied_settings(&mut self, id: TopicId, copied: &CopiedSettings) -> Applied {
+        let topic = self.topic_mut(id).filter(|topic| topic.origin.is_some());
+        let topic = topic.ok_or("no mirror has such a topic")?;
+        let former = std::mem::replace(&mut topic.copied_settings, Arc::new(copied.clone()));
+        Ok(Resize { before: former.bytes(), after: copied.bytes() })
     }
 
     pub fn set_tier(&mut self, id: TopicId, index: PartitionIndex, tier: Tier) -> Applied {

@@ -1,18 +1,22 @@
 //! Decides which ACLs follow the source. Those of promoted topics do not, since the source locks out the clients that have moved.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
-use crate::acl::{Acl, Operation, Permission, ResourceType};
-use crate::metadata::{Image, Topic};
+use super::defaults::{Defaults, ALLOW_EVERYONE, AUTHORIZER};
+use super::difference::{Difference, DifferenceKind};
+use crate::acl::{Acl, Operation, Permission, ResourceType, MODE_SETTING, WILDCARD};
+use crate::metadata::Image;
 
-fn covers(acl: &Acl, topics: &[&Topic]) -> bool {
-    acl.resource_type == ResourceType::Topic && topics.iter().any(|topic| acl.covers(&topic.name))
+fn covers(acl: &Acl, topics: &[&str]) -> bool {
+    acl.resource_type == ResourceType::Topic && topics.iter().any(|topic| acl.covers(topic))
 }
 
-/// The mirror's promoted topics, and its others.
-fn by_stage<'a>(image: &'a Image, mirror: &str) -> (Vec<&'a Topic>, Vec<&'a Topic>) {
+/// The names of the mirror's promoted topics, also of those that were deleted since, and the names of its others.
+fn by_stage<'a>(image: &'a Image, mirror: &str) -> (Vec<&'a str>, Vec<&'a str>) {
     let topics = image.topics_of_mirror(mirror).into_iter().map(|(topic, _)| topic);
-    topics.partition(|topic| topic.mirrored().is_none())
+    let mirrored = topics.filter(|topic| topic.mirrored().is_some()).map(|topic| &*topic.name);
+    (image.promoted_by_mirror(mirror), mirrored.collect())
 }
 
 /// The ACLs to add, and those to remove.
@@ -26,6 +30,53 @@ pub fn changes(image: &Image, mirror: &str, source: &BTreeSet<Acl>) -> (Vec<Acl>
     let added = source.iter().filter(|acl| !image.acls().contains(acl)).filter(follows);
     let removed = image.acls_of_mirror(mirror).filter(|acl| !source.contains(acl)).filter(follows);
     (added.cloned().collect(), removed.cloned().collect())
+}
+
+/// The ways in which the source's ACLs protect less here. `unknown` counts those that Norn cannot store.
+pub fn differences(
+    image: &Image,
+    defaults: &Defaults,
+    source: &BTreeSet<Acl>,
+    unknown: usize,
+) -> Vec<Difference> {
+    let mut all = vec![];
+    let mut add =
+        |subject: &str, text: String| all.push(Difference::new(DifferenceKind::Acls, subject, vec![], &text));
+    if let Some(node) = defaults.unguarded_broker(image) {
+        let text = format!(
+            "no authorizer enforces the copied ACLs on broker {node}, so each client can read the copies. Set {AUTHORIZER} on each \
+             broker, and do not set {MODE_SETTING}=audit"
+        );
+        add("authorizer", text);
+    } else if let Some(node) = defaults.permissive_broker() {
+        let text = format!(
+            "broker {node} has {ALLOW_EVERYONE}=true, so its authorizer lets each client use the topics and groups without an ACL. \
+             Set it to false, unless the source has it too"
+        );
+        add(ALLOW_EVERYONE, text);
+    }
+    if unknown > 0 {
+        let text = format!(
+            "{unknown} of the source's ACLs are not copied, since Norn lacks their type of resource or their operation. Check that no \
+             client relies on them"
+        );
+        add("unknown", text);
+    }
+
+    let mut unmatched = source.iter().filter(|acl| matches_nobody(acl));
+    if let Some(first) = unmatched.next() {
+        let text = format!(
+            "{} of the source's ACLs apply to no client here, since Norn has no roles, groups or ranges of addresses. Replace them \
+             with ACLs for users. The first is: {first}",
+            1 + unmatched.count()
+        );
+        add("unmatched", text);
+    }
+    all
+}
+
+fn matches_nobody(acl: &Acl) -> bool {
+    !acl.principal.starts_with("User:") || (acl.host != WILDCARD && acl.host.parse::<IpAddr>().is_err())
 }
 
 /// A warning for each copied denial that stops producers of a promoted topic.

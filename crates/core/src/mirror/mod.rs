@@ -1,17 +1,32 @@
 //! Mirrors, which copy topics from another cluster with the same offsets.
 
+pub mod acceptance;
 pub mod acls;
 pub mod api;
+pub mod checked;
+pub mod defaults;
 pub mod definition;
 pub mod difference;
+pub mod epochs;
+pub mod holdback;
+pub mod losses;
+pub mod plan;
 pub mod progress;
+pub mod readiness;
+pub mod remedy;
+pub mod replacement;
+pub(crate) mod settings;
+pub mod starts;
 pub mod status;
 pub mod topics;
+pub mod translation;
 
 mod convert;
 #[cfg(test)]
 mod convert_tests;
 mod divergence;
+#[cfg(test)]
+mod failover_tests;
 
 pub use convert::{
     convert, skip_to, source_epoch, ConvertError, Converted, Fetched, Position, Run, MARKER_PRODUCER,

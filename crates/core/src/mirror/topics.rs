@@ -71,7 +71,7 @@ pub struct Comparison {
     pub continued: Vec<String>,
     /// Being copied, and not in the listing as they were. Only [`halt_reason`] says whether they are gone.
     pub doubtful: Vec<String>,
-    /// The selected topics whose names other topics have here.
+    /// The selected topics whose names other topics have here, or collide with.
     pub taken: Vec<String>,
     /// The selected topics that cannot be read now.
     pub unreadable: Vec<String>,
@@ -106,7 +106,10 @@ pub fn compare(image: &Image, mirror: &str, selection: &Selection, listing: &Lis
         match (image.topic_by_name(name), listed) {
             (_, Listed::Missing) => {}
             (Some(topic), _) if topic.origin().is_some_and(|origin| origin.mirror == mirror) => {}
+            // The topic has moved. Whether it exists here is up to its application.
+            _ if image.mirror_has_promoted(mirror, name) => {}
             (Some(_), _) => sorted.taken.push(name.clone()),
+            (None, _) if image.colliding_topic(name).is_some() => sorted.taken.push(name.clone()),
             (None, Listed::Found(_)) => sorted.new.push(name.clone()),
             (None, Listed::Denied | Listed::Unavailable) => sorted.unreadable.push(name.clone()),
         }
@@ -126,7 +129,7 @@ pub fn halt_reason(listing: &Listing, topic: &Topic) -> Option<&'static str> {
     }
 }
 
-/// The value that a setting of the source gets here, if it is copied.
+/// The stored form of a source's value, if its setting is copied. [`super::translation`] also knows the values of other products.
 pub fn copied_setting(name: &str, value: &str, is_own: bool) -> Option<String> {
     let def = TOPIC_CONFIGS.get(name).ok()?;
     let value: String = value.chars().take(VALUE_CHARS_MAX).collect();

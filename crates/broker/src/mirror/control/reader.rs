@@ -16,9 +16,11 @@ use kafka_protocol::{
 };
 use norn_core::{
     acl::{Acl, Operation, PatternType, Permission, ResourceType, OPERATIONS_NOT_ASKED},
-    metadata::{is_internal, ConfigMap},
-    mirror::topics::{
-        copied_setting, found, Listed, Listing, SourceTopic, COPIED_SETTINGS, OPTIONAL_SETTINGS,
+    metadata::is_internal,
+    mirror::{
+        definition::Selection,
+        topics::{found, Listed, Listing, SourceTopic},
+        translation::SourceSettings,
     },
 };
 use norn_env::{
@@ -32,7 +34,7 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::findings::Findings;
+use super::{error::RoundError, findings::Findings};
 use crate::{
     client::{by_topic, str_bytes, until, Client, ClientError},
     mirror::source::{explain, Sources},
@@ -43,7 +45,9 @@ pub(super) const SOURCE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Each gets a connection.
 const BROKERS_MAX: usize = 1000;
 /// The topics whose settings one request asks for.
-const CONFIGS_AT_ONCE: usize = 500;
+const CONFIGS_AT_ONCE: usize = 250;
+/// The topics whose permitted operations one request asks for.
+const GRANTS_AT_ONCE: usize = 2000;
 /// The size of all ACLs of a source, as the bound on the image counts it.
 const ACL_BYTES_MAX: usize = 24 << 20;
 /// The version of OffsetFetch that Kafka 2.5 has added, which waits for transactions.
@@ -59,14 +63,26 @@ pub(super) struct View {
     pub cluster_id: String,
     pub brokers: BTreeSet<NodeId>,
     pub topics: Listing,
+    /// The replication factor of each topic.
+    replicas: BTreeMap<String, usize>,
 }
 
-/// The connections of a supervisor or a probe. Errors are lines for the operator.
+/// The ACLs of a source.
+pub(super) struct SourceAcls {
+    pub known: BTreeSet<Acl>,
+    /// The number of those with a type of resource or an operation that Norn lacks.
+    pub unknown: usize,
+}
+
+/// The connections of a supervisor or a probe.
 pub(super) struct Reader {
     mirror: String,
+    from: Option<String>,
+    /// The id of the source, if that is known.
+    cluster: Option<String>,
     client: Client,
-    /// The brokers that have failed. They are not asked again, since the next round has a new reader.
-    failed: BTreeMap<NodeId, String>,
+    /// The brokers that have failed. They are not asked again in this round.
+    failed: BTreeMap<NodeId, RoundError>,
 }
 
 impl Reader {
@@ -75,9 +91,26 @@ impl Reader {
         mirror: &str,
         from: Option<&str>,
         cluster: Option<&str>,
-    ) -> Result<Reader, String> {
+    ) -> Result<Reader, RoundError> {
         let client = answered(mirror, sources.connect(mirror, from, cluster)).await?;
-        Ok(Reader { mirror: mirror.to_owned(), client, failed: BTreeMap::new() })
+        Ok(Reader {
+            mirror: mirror.to_owned(),
+            from: from.map(str::to_owned),
+            cluster: cluster.map(str::to_owned),
+            client,
+            failed: BTreeMap::new(),
+        })
+    }
+
+    /// Forgets the failures of the last round, and connects again if the credentials have changed. The client itself replaces broken
+    /// connections.
+    pub async fn begin_round(&mut self, sources: &Sources) -> Result<(), RoundError> {
+        self.failed.clear();
+        if !sources.is_current(&self.mirror, &self.client).await {
+            *self =
+                Reader::connect(sources, &self.mirror, self.from.as_deref(), self.cluster.as_deref()).await?;
+        }
+        Ok(())
     }
 
     /// Makes this broker the one for requests to any, if it can be reached.
@@ -90,7 +123,7 @@ impl Reader {
         &mut self,
         broker: Option<NodeId>,
         request: &R,
-    ) -> Result<R::Response, String> {
+    ) -> Result<R::Response, RoundError> {
         let Some(broker) = broker else { return answered(&self.mirror, self.client.call(request)).await };
         if let Some(error) = self.failed.get(&broker) {
             return Err(error.clone());
@@ -102,18 +135,34 @@ impl Reader {
     }
 
     /// Connects to the broker, and returns its version of OffsetFetch.
-    pub async fn offset_fetch_version(&mut self, broker: NodeId) -> Result<i16, String> {
+    pub async fn offset_fetch_version(&mut self, broker: NodeId) -> Result<i16, RoundError> {
         let version = async { self.client.broker(broker.0).await?.version_of::<OffsetFetchRequest>() };
         match answered(&self.mirror, version).await? {
-            ..OFFSET_FETCH_MIN => Err(format!("broker {broker} of the source is older than Kafka 2.5")),
+            ..OFFSET_FETCH_MIN => Err(RoundError::OldBroker { broker }),
             version => Ok(version),
         }
     }
 
-    /// All topics that the mirror's user may describe.
-    pub async fn view(&mut self) -> Result<View, String> {
+    /// Connects to the broker, and returns whether it serves this request.
+    pub async fn supports<R: Request>(&mut self, broker: NodeId) -> Result<bool, RoundError> {
+        let connection = answered(&self.mirror, self.client.broker(broker.0)).await?;
+        Ok(connection.version_of::<R>().is_ok())
+    }
+
+    /// All topics that the mirror's user may describe. Only for the selected ones does the source check whether it may read them.
+    pub async fn view(&mut self, selection: &Selection) -> Result<View, RoundError> {
         let request = self.metadata_request(None).await?;
-        view_of(answered(&self.mirror, self.client.metadata(&request)).await?)
+        let mut view = view_of(answered(&self.mirror, self.client.metadata(&request)).await?)?;
+        let selected: Vec<_> = view.topics.keys().filter(|name| selection.has_topic(name)).cloned().collect();
+        for names in selected.chunks(GRANTS_AT_ONCE) {
+            let checked = self.look_up(&view, None, names).await?;
+            for name in names {
+                if checked.get(name) == Some(&Listed::Denied) {
+                    view.topics.insert(name.clone(), Listed::Denied);
+                }
+            }
+        }
+        Ok(view)
     }
 
     /// These topics, as a broker of the cluster in `view` sees them now.
@@ -122,51 +171,51 @@ impl Reader {
         view: &View,
         broker: Option<NodeId>,
         names: &[String],
-    ) -> Result<Listing, String> {
+    ) -> Result<Listing, RoundError> {
         let request = self.metadata_request(Some(names)).await?;
         let seen = view_of(self.call(broker, &request).await?)?;
         if seen.cluster_id == view.cluster_id && (broker.is_none() || seen.brokers.is_subset(&view.brokers)) {
             Ok(seen.topics)
         } else {
-            Err("the source's brokers disagree about their cluster".to_owned())
+            Err(RoundError::ClusterDisputed)
         }
     }
 
-    async fn metadata_request(&mut self, names: Option<&[String]>) -> Result<MetadataRequest, String> {
+    async fn metadata_request(&mut self, names: Option<&[String]>) -> Result<MetadataRequest, RoundError> {
         let version =
             answered(&self.mirror, async { self.client.any().await?.version_of::<OffsetFetchRequest>() })
                 .await?;
         if version < OFFSET_FETCH_MIN {
-            return Err("the source is older than Kafka 2.5".to_owned());
+            return Err(RoundError::OldSource);
         }
         let named = |name: &String| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
         Ok(MetadataRequest::default()
             .with_topics(names.map(|names| names.iter().map(named).collect()))
             .with_allow_auto_topic_creation(false)
-            .with_include_topic_authorized_operations(true))
+            .with_include_topic_authorized_operations(names.is_some()))
     }
 
     /// Fails if one of these topics is no longer that of the view. Settings and offsets are read by name, and may then be another's.
-    pub async fn confirm(&mut self, view: &View, names: &[String]) -> Result<(), String> {
+    pub async fn confirm(&mut self, view: &View, names: &[String]) -> Result<(), RoundError> {
         let now = self.look_up(view, None, names).await?;
         let id = |listing: &Listing, name: &str| found(listing, name).map(|topic| topic.id);
         match names.iter().find(|name| id(&now, name) != id(&view.topics, name)) {
-            Some(name) => Err(format!("topic {name} has just changed at the source")),
+            Some(name) => Err(RoundError::TopicChanged { topic: name.clone() }),
             None => Ok(()),
         }
     }
 
-    /// The settings to copy, of those topics for which the source has answered.
+    /// The settings of those topics for which the source has answered. All are asked for, so that none is left behind unnoticed.
     pub async fn configs(
         &mut self,
+        view: &View,
         broker: Option<NodeId>,
         names: &[String],
         findings: &mut Findings,
-    ) -> Result<BTreeMap<String, ConfigMap>, String> {
-        let keys: Vec<_> = COPIED_SETTINGS.into_iter().chain(OPTIONAL_SETTINGS).map(str_bytes).collect();
+    ) -> Result<BTreeMap<String, SourceSettings>, RoundError> {
         let resource = DescribeConfigsResource::default()
             .with_resource_type(TOPIC_RESOURCE)
-            .with_configuration_keys(Some(keys));
+            .with_configuration_keys(None);
         let mut all = BTreeMap::new();
         for names in names.chunks(CONFIGS_AT_ONCE) {
             let resources =
@@ -184,19 +233,18 @@ impl Reader {
                         &format!("topic {name}"),
                     )
                 });
-                let configs = result.into_iter().flat_map(|result| &result.configs).filter_map(|config| {
-                    let value = copied_setting(
-                        &config.name,
+                let entries = result.into_iter().flat_map(|result| &result.configs).filter_map(|config| {
+                    Some((
+                        config.name.as_str(),
                         config.value.as_deref()?,
                         config.config_source == SET_ON_TOPIC,
-                    )?;
-                    Some((config.name.to_string(), value))
+                    ))
                 });
-                match configs.collect::<ConfigMap>() {
-                    configs if configs.contains_key("cleanup.policy") => {
-                        all.insert(name.clone(), configs);
+                match SourceSettings::translate(view.replicas.get(name).copied().unwrap_or(1), entries) {
+                    Some(settings) => {
+                        all.insert(name.clone(), settings);
                     }
-                    _ => findings.error(Some(name), "the source does not describe its settings"),
+                    None => findings.error(Some(name), "the source does not describe its settings"),
                 }
             }
         }
@@ -253,7 +301,7 @@ impl Reader {
         &mut self,
         broker: Option<NodeId>,
         findings: &mut Findings,
-    ) -> Result<BTreeSet<Acl>, String> {
+    ) -> Result<SourceAcls, RoundError> {
         let request = DescribeAclsRequest::default()
             .with_resource_type_filter(ANY)
             .with_resource_name_filter(None)
@@ -264,65 +312,78 @@ impl Reader {
             .with_permission_type(ANY);
         let response = self.call(broker, &request).await?;
         if response.error_code == ErrorCode::SecurityDisabled.code() {
-            return Err("the source has no authorizer, and so no ACLs: leave out --acls".to_owned());
+            return Err(RoundError::NoAuthorizer);
         }
         if !findings.check(None, response.error_code, Operation::Describe, "the cluster") {
-            return Err("the source does not list its ACLs".to_owned());
+            return Err(RoundError::AclsUnlisted);
         }
 
         let mut acls = BTreeSet::new();
+        let mut unknown = 0;
         let mut bytes = 0;
         for (of, acl) in response.resources.iter().flat_map(|of| of.acls.iter().map(move |acl| (of, acl))) {
             // No request here needs an unknown resource or operation.
             let Some((resource_type, operation)) =
                 ResourceType::from_code(of.resource_type).zip(Operation::from_code(acl.operation))
             else {
+                unknown += 1;
                 continue;
             };
             let known =
                 PatternType::from_code(of.pattern_type).zip(Permission::from_code(acl.permission_type));
-            let (pattern, permission) = known.ok_or("the source has an ACL of an unknown kind")?;
+            let (pattern, permission) = known.ok_or(RoundError::UnknownAcl)?;
             let principal = acl.principal.to_string();
             let name = of.resource_name.to_string();
             let host = acl.host.to_string();
             let acl = Acl { principal, resource_type, pattern, name, host, operation, permission };
-            acl.validate().map_err(|error| format!("the source has an ACL that is invalid here: {error}"))?;
+            acl.validate().map_err(RoundError::InvalidAcl)?;
             bytes += acl.bytes();
             if bytes > ACL_BYTES_MAX {
-                return Err(format!("the source's ACLs take more than {ACL_BYTES_MAX} bytes"));
+                return Err(RoundError::AclsTooLarge { max: ACL_BYTES_MAX });
             }
             acls.insert(acl);
         }
-        Ok(acls)
+        Ok(SourceAcls { known: acls, unknown })
     }
 }
 
 async fn answered<T>(
     mirror: &str,
     call: impl std::future::Future<Output = Result<T, ClientError>>,
-) -> Result<T, String> {
+) -> Result<T, RoundError> {
     let call = until(clock::now() + SOURCE_TIMEOUT, call);
     task::idle(|| format!("the source of mirror {mirror}"), call)
         .await
-        .map_err(|error| explain(mirror, &error))
+        .map_err(|error| RoundError::Source { explanation: explain(mirror, &error) })
 }
 
-fn view_of(response: MetadataResponse) -> Result<View, String> {
-    let cluster_id =
-        response.cluster_id.filter(|id| !id.is_empty()).ok_or("the source names no cluster id")?;
-    if !(1..=BROKERS_MAX).contains(&response.brokers.len()) {
-        return Err(format!(
-            "the source lists {} brokers, and a mirror needs 1 to {BROKERS_MAX}",
-            response.brokers.len()
-        ));
+fn view_of(response: MetadataResponse) -> Result<View, RoundError> {
+    let cluster_id = response.cluster_id.filter(|id| !id.is_empty()).ok_or(RoundError::NoClusterId)?;
+    let count = response.brokers.len();
+    if !(1..=BROKERS_MAX).contains(&count) {
+        return Err(RoundError::BrokerCount { count, max: BROKERS_MAX });
     }
-    let topics = response.topics.into_iter().filter_map(|topic| {
-        let name = topic.name.as_ref().filter(|name| topic::validate(name).is_ok())?.to_string();
+
+    let mut topics = Listing::new();
+    let mut replicas = BTreeMap::new();
+    for topic in response.topics {
+        let Some(name) = topic.name.as_ref().filter(|name| topic::validate(name).is_ok()) else { continue };
+        let name = name.to_string();
         // Other products have further internal topics.
-        (!topic.is_internal || is_internal(&name)).then(|| (name, listed(topic)))
-    });
+        if !topic.is_internal || is_internal(&name) {
+            replicas.insert(name.clone(), replication_factor(&topic));
+            topics.insert(name, listed(topic));
+        }
+    }
     let brokers = response.brokers.iter().map(|broker| NodeId(broker.node_id.0)).collect();
-    Ok(View { cluster_id: cluster_id.to_string(), brokers, topics: topics.collect() })
+    Ok(View { cluster_id: cluster_id.to_string(), brokers, topics, replicas })
+}
+
+/// A partition that is being moved lists its former and its future replicas. So more than the other partitions have count only in sync.
+fn replication_factor(topic: &MetadataResponseTopic) -> usize {
+    let fewest = topic.partitions.iter().map(|partition| partition.replica_nodes.len()).min();
+    let most_in_sync = topic.partitions.iter().map(|partition| partition.isr_nodes.len()).max();
+    fewest.max(most_in_sync).unwrap_or(1)
 }
 
 fn listed(mut topic: MetadataResponseTopic) -> Listed {

@@ -1,13 +1,8 @@
 //! The entries that both a round and a probe add to their reports.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use norn_core::mirror::{api::TopicStatus, plan::Plan, topics::found};
 
-use norn_core::mirror::{api::TopicStatus, progress::Reading, topics::found};
-
-use super::reader::View;
+use super::{findings::Findings, reader::View};
 
 pub(super) fn new_topics(view: &View, names: &[String]) -> Vec<TopicStatus> {
     let status = |name: &String| {
@@ -20,15 +15,17 @@ pub(super) fn new_topics(view: &View, names: &[String]) -> Vec<TopicStatus> {
     names.iter().filter_map(status).collect()
 }
 
-pub(super) fn taken(names: &[String]) -> Vec<String> {
-    names
-        .iter()
-        .map(|name| format!("topic {name} is not copied, since this cluster has a topic of that name"))
-        .collect()
-}
-
-pub(super) fn count_groups(readings: &BTreeMap<String, Reading>) -> usize {
-    let groups: BTreeSet<&Arc<str>> =
-        readings.values().flat_map(|reading| &reading.commits).map(|commit| &commit.group).collect();
-    groups.len()
+pub(super) fn note_plan(plan: Plan, findings: &mut Findings) {
+    for warning in plan.warnings() {
+        findings.warning(warning);
+    }
+    for topic in &plan.disputed {
+        findings.obstacle(Some(topic), "the source's brokers disagree about its settings");
+    }
+    for (topic, failure) in &plan.errors {
+        findings.error(Some(topic), failure);
+    }
+    for difference in plan.differences {
+        findings.difference(difference);
+    }
 }

@@ -13,6 +13,8 @@ mod histories;
 mod internal;
 mod invariants;
 mod levels;
+mod mirror_notes;
+mod mirror_plans;
 mod mirrors;
 mod model_of_names;
 mod owners;

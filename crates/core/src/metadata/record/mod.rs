@@ -5,6 +5,7 @@
 //! of the same records.
 
 mod acl_fields;
+mod copied_setting_fields;
 mod encoding;
 mod fields;
 mod mirror_fields;

@@ -1,0 +1,343 @@
+//! The comparison of a source with this cluster, with the controller that executes its plan.
+
+use std::collections::BTreeSet;
+
+use norn_protocol::types::Offset;
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType};
+use crate::metadata::{FeatureLevel, Mirror, MirrorOptions, Topic, TopicConfig};
+use crate::mirror::acls;
+use crate::mirror::defaults::Defaults;
+use crate::mirror::definition::Selection;
+use crate::mirror::difference::Difference;
+use crate::mirror::plan::{Plan, TopicUpdate};
+use crate::mirror::topics::{compare, Listed, Listing, SourceTopic};
+use crate::mirror::translation::SourceSettings;
+use crate::Millis;
+
+const WEEK: &str = "604800000";
+
+/// A name, a value, and whether the topic sets it itself.
+type Entry = (&'static str, &'static str, bool);
+
+/// A cluster with a mirror of all topics, and its source.
+struct Move {
+    cluster: Cluster,
+    files: Vec<(NodeId, ConfigMap)>,
+    listing: Listing,
+    settings: BTreeMap<String, SourceSettings>,
+}
+
+fn mirror() -> Mirror {
+    Mirror {
+        name: "old".into(),
+        id: Uuid::from_u128(7),
+        source_cluster: "there".into(),
+        options: MirrorOptions { topics: ".*".into(), ..MirrorOptions::default() },
+        epoch: 0,
+        was_promoted: false,
+    }
+}
+
+fn described(replicas: usize, entries: &[Entry]) -> SourceSettings {
+    let all = [("cleanup.policy", "delete", false)].into_iter().chain(entries.iter().copied());
+    SourceSettings::translate(replicas, all).unwrap()
+}
+
+fn names(differences: &[Difference]) -> Vec<&str> {
+    differences.iter().map(|difference| difference.name.as_str()).collect()
+}
+
+impl Move {
+    fn to(brokers: i32, level: FeatureLevel) -> Move {
+        let mut cluster = Cluster::with(settings());
+        cluster.ask(Request::FormCluster { cluster_id: "here".to_owned(), feature_level: level.0 });
+        for node in 1..=brokers {
+            cluster.start(register(node, node as u128));
+        }
+        let creation = MirrorRequest::Create { mirror: Box::new(mirror()), replace: false };
+        assert_eq!(cluster.ask(Request::ChangeMirrors(creation)), Response::Done);
+        let files = (1..=brokers).map(|node| (NodeId(node), ConfigMap::new())).collect();
+        Move { cluster, files, listing: Listing::new(), settings: BTreeMap::new() }
+    }
+
+    fn at_source(&mut self, name: &str, partitions: usize, settings: SourceSettings) {
+        let topic =
+            SourceTopic { id: plain(name).id, leaders: vec![(NodeId(1), LeaderEpoch(0)); partitions] };
+        self.listing.insert(name.to_owned(), Listed::Found(topic));
+        self.settings.insert(name.to_owned(), settings);
+    }
+
+    fn start_with(&mut self, broker: usize, name: &str, value: &str) {
+        self.files[broker - 1].1.insert(name.to_owned(), value.to_owned());
+    }
+
+    fn set_here(&mut self, name: &str, value: &str) {
+        assert_eq!(self.cluster.item(alter_topic("t", &[edit(name, ConfigOp::Set, Some(value))])), Ok(()));
+    }
+
+    fn defaults(&self) -> Defaults {
+        Defaults::new(1, self.files.clone())
+    }
+
+    fn plan(&self) -> Plan {
+        let image = self.cluster.image();
+        let compared =
+            compare(image, "old", &Selection::of("old", &mirror().options).unwrap(), &self.listing);
+        let mut last = u128::from(self.cluster.index) << 8;
+        let new_id = || {
+            last += 1;
+            id(last)
+        };
+        Plan::of(image, &self.defaults(), &compared, &self.listing, &self.settings, Millis(0), new_id)
+    }
+
+    fn round(&mut self) -> Plan {
+        let mut plan = self.plan();
+        let mut rehearsed = plan.clone();
+        rehearsed.rehearse(&settings(), self.cluster.image(), "old");
+
+        let step = TopicUpdate::step(plan.updates.iter().map(|(_, update)| update.clone()).collect());
+        let request = MirrorRequest::Supervised { mirror: mirror().id, epoch: 0, step };
+        let response = self.cluster.ask(Request::ChangeMirrors(request));
+        let Response::Items(results) = response else { panic!("{response:?}") };
+        plan.conclude(results);
+        assert_eq!(plan, rehearsed, "a dry run finds what a round finds");
+        plan
+    }
+
+    fn copy(&self) -> &Topic {
+        self.cluster.image().topic_by_name("t").unwrap()
+    }
+
+    fn own(&self, name: &str) -> Option<&str> {
+        self.copy().configs.get(name).map(String::as_str)
+    }
+
+    fn promote(&mut self) {
+        let topics = vec![Promotion::of(self.copy(), vec![Offset(0)])];
+        assert_eq!(self.cluster.ask(Request::ChangeMirrors(MirrorRequest::Force { topics })), Response::Done);
+    }
+
+    fn inherit(&mut self, defaults: Defaults) {
+        let request = MirrorRequest::Inherit { topics: vec![self.copy().id], defaults };
+        assert_eq!(self.cluster.ask(Request::ChangeMirrors(request)), Response::Done);
+    }
+
+    /// The settings of the copy on each broker.
+    fn effective(&self) -> Vec<TopicConfig> {
+        let layers = |file| ConfigLayers {
+            topic: &self.copy().configs,
+            broker: &NO_CONFIGS,
+            cluster: &NO_CONFIGS,
+            file,
+        };
+        self.files.iter().map(|(_, file)| TopicConfig::resolve(&layers(file)).unwrap()).collect()
+    }
+
+    fn assert_restores(&self) {
+        assert_eq!(State::restore(self.cluster.state.snapshot(256)).unwrap(), self.cluster.state);
+    }
+}
+
+#[test]
+fn each_selected_topic_is_copied_or_named() {
+    let mut moving = Move::to(1, FeatureLevel::CHECKED_MIRRORS);
+    for name in ["local", "a_b"] {
+        moving.cluster.create(plain(name)).unwrap();
+    }
+    for name in ["local", "Local", "a.b", "c.d", "c_d"] {
+        moving.at_source(name, 1, described(1, &[]));
+    }
+    moving.at_source("huge", PARTITIONS_MAX + 1, described(1, &[]));
+    let lags = [("min.compaction.lag.ms", "9", true), ("max.compaction.lag.ms", "1", true)];
+    moving.at_source("lags", 1, described(1, &lags));
+
+    let plan = moving.round();
+    assert_eq!(plan.new, ["Local", "c.d"]);
+    assert!(plan.warnings()[0].starts_with("topic Local: another topic's name differs only in case"));
+    assert_eq!(
+        names(&plan.differences),
+        ["taken:a.b", "taken:local", "rejected:c_d", "rejected:huge", "rejected:lags"]
+    );
+    assert!(plan.errors.is_empty());
+}
+
+#[test]
+fn a_promoted_topic_that_is_deleted_is_neither_copied_again_nor_taken() {
+    let mut moving = Move::to(1, FeatureLevel::CHECKED_MIRRORS);
+    moving.at_source("t", 1, described(1, &[]));
+    moving.round();
+    moving.promote();
+    let ids = vec![moving.copy().id];
+    assert_eq!(moving.cluster.item(Request::DeleteTopics { ids }), Ok(()));
+    assert_eq!(moving.plan(), Plan::default());
+    moving.cluster.create(plain("t")).unwrap();
+    assert_eq!(moving.plan(), Plan::default());
+}
+
+#[test]
+fn a_copy_gets_the_replicas_of_its_source_while_a_broker_is_down() {
+    let mut moving = Move::to(3, FeatureLevel::CHECKED_MIRRORS);
+    moving.cluster.fence(3);
+    moving.at_source("t", 1, described(3, &[("min.insync.replicas", "2", false)]));
+    assert!(moving.round().differences.is_empty());
+    assert_eq!(moving.copy().replication_factor(), 3);
+    assert_eq!(moving.own("min.insync.replicas"), Some("2"));
+
+    moving.set_here("min.insync.replicas", "1");
+    assert_eq!(names(&moving.round().differences), ["setting:t:min.insync.replicas"]);
+    assert_eq!(moving.own("min.insync.replicas"), Some("1"));
+}
+
+#[test]
+fn weaker_defaults_of_any_broker_differ_until_the_topic_overrides_them() {
+    let mut moving = Move::to(2, FeatureLevel::CHECKED_MIRRORS);
+    moving.start_with(2, "unclean.leader.election.enable", "true");
+    moving.start_with(2, "flush.mode", "async");
+    moving.at_source("t", 1, described(1, &[("flush.messages", "1", true)]));
+    assert_eq!(
+        names(&moving.round().differences),
+        ["setting:t:unclean.leader.election.enable", "setting:t:flush.mode"]
+    );
+    moving.set_here("unclean.leader.election.enable", "false");
+    moving.set_here("flush.mode", "sync");
+    assert!(moving.round().differences.is_empty());
+}
+
+#[test]
+fn a_setting_changes_only_if_all_brokers_agree_and_one_of_the_operator_stays() {
+    let mut moving = Move::to(1, FeatureLevel::CHECKED_MIRRORS);
+    let former = described(1, &[("segment.ms", "1000", true)]);
+    moving.at_source("t", 1, former.clone());
+    moving.round();
+    moving.set_here("segment.bytes", "2000000");
+
+    let next = described(1, &[("cleanup.policy", "compact", true)]);
+    let mut disputed = next.clone();
+    disputed.compare_with(Some(&former));
+    moving.at_source("t", 1, disputed);
+    assert!(moving.plan().updates.is_empty());
+    assert_eq!(moving.plan().disputed, ["t"]);
+
+    moving.at_source("t", 1, next);
+    moving.round();
+    let own = ["cleanup.policy", "segment.ms", "segment.bytes"].map(|name| moving.own(name));
+    assert_eq!(own, [Some("compact"), None, Some("2000000")]);
+}
+
+#[test]
+fn only_a_promoted_topic_inherits_and_only_if_all_defaults_are_known() {
+    let mut moving = Move::to(2, FeatureLevel::CHECKED_MIRRORS);
+    moving.at_source("t", 1, described(1, &[("retention.ms", WEEK, false), ("retention.bytes", "-1", true)]));
+    moving.round();
+    moving.inherit(moving.defaults());
+    moving.promote();
+    moving.inherit(Defaults::new(1, moving.files[..1].to_vec()));
+    assert_eq!(moving.own("retention.ms"), Some(WEEK));
+    moving.inherit(moving.defaults());
+    assert_eq!(moving.own("retention.ms"), None);
+    assert_eq!(moving.own("retention.bytes"), Some("-1"));
+}
+
+#[test]
+fn acls_differ_unless_each_broker_enforces_each_of_them() {
+    let mut moving = Move::to(2, FeatureLevel::CHECKED_MIRRORS);
+    let differences = |moving: &Move, principal: &str, unknown: usize| {
+        let acl = Acl {
+            principal: principal.to_owned(),
+            resource_type: ResourceType::Topic,
+            pattern: PatternType::Literal,
+            name: "t".to_owned(),
+            host: "*".to_owned(),
+            operation: Operation::Read,
+            permission: Permission::Deny,
+        };
+        acls::differences(moving.cluster.image(), &moving.defaults(), &BTreeSet::from([acl]), unknown)
+    };
+    for broker in 1..=2 {
+        assert_eq!(names(&differences(&moving, "User:a", 0)), ["acls:authorizer"]);
+        moving.start_with(broker, "authorizer.class.name", "StandardAuthorizer");
+    }
+    assert!(differences(&moving, "User:a", 0).is_empty());
+    assert_eq!(names(&differences(&moving, "RedpandaRole:a", 1)), ["acls:unknown", "acls:unmatched"]);
+    moving.start_with(2, "allow.everyone.if.no.acl.found", "true");
+    assert_eq!(names(&differences(&moving, "User:a", 0)), ["acls:allow.everyone.if.no.acl.found"]);
+    moving.start_with(2, "authorizer.mode", "audit");
+    assert_eq!(names(&differences(&moving, "User:a", 0)), ["acls:authorizer"]);
+}
+
+fn entries() -> impl Strategy<Value = Vec<Entry>> {
+    let values = prop::sample::select(vec![
+        ("cleanup.policy", "compact"),
+        ("retention.ms", WEEK),
+        ("retention.ms", "3600000"),
+        ("delete.retention.ms", "-1"),
+        ("segment.ms", "1000"),
+        ("segment.ms", "-1"),
+        ("min.insync.replicas", "2"),
+        ("min.insync.replicas", "3"),
+        ("message.timestamp.difference.max.ms", "5"),
+    ]);
+    prop::collection::vec(
+        (values, any::<bool>()).prop_map(|((name, value), is_own)| (name, value, is_own)),
+        0..6,
+    )
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(64) })]
+
+    #[test]
+    fn one_round_is_enough_and_its_differences_were_foreseen(
+        level in 6..8_u16,
+        brokers in 1..4_i32,
+        replicas in 1..4_usize,
+        history in prop::collection::vec((1..4_usize, entries()), 1..5),
+    ) {
+        let mut moving = Move::to(brokers, FeatureLevel(level));
+        for (partitions, entries) in history {
+            moving.at_source("t", partitions, described(replicas, &entries));
+            let foreseen = moving.round().differences;
+            let next = moving.plan();
+            prop_assert!(next.updates.is_empty());
+            prop_assert_eq!(foreseen.is_empty(), moving.copy().replication_factor() >= replicas);
+            prop_assert_eq!(foreseen, next.differences);
+        }
+        moving.assert_restores();
+        moving.promote();
+        moving.cluster.ask(Request::ChangeMirrors(MirrorRequest::Delete { name: "old".into() }));
+        moving.assert_restores();
+    }
+
+    #[test]
+    fn the_settings_of_a_copy_depend_on_no_history_and_no_default(
+        history in prop::collection::vec(entries(), 0..4),
+        last in entries(),
+        changed in prop::sample::select(vec![("log.retention.hours", "1"), ("log.cleanup.policy", "compact")]),
+        changed_brokers in 0..4_usize,
+    ) {
+        let mut fresh = Move::to(3, FeatureLevel::CHECKED_MIRRORS);
+        fresh.at_source("t", 1, described(3, &last));
+        fresh.round();
+        let mut moving = Move::to(3, FeatureLevel::CHECKED_MIRRORS);
+        for entries in history.iter().chain([&last]) {
+            moving.at_source("t", 1, described(3, entries));
+            moving.round();
+        }
+        prop_assert_eq!(&moving.copy().configs, &fresh.copy().configs);
+        prop_assert_eq!(moving.copy().copied_settings(), fresh.copy().copied_settings());
+
+        for broker in 1..=changed_brokers {
+            moving.start_with(broker, changed.0, changed.1);
+        }
+        prop_assert_eq!(moving.effective(), fresh.effective());
+        moving.promote();
+        moving.inherit(moving.defaults());
+        prop_assert_eq!(moving.effective(), fresh.effective());
+        moving.assert_restores();
+    }
+}

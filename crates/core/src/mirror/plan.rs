@@ -1,0 +1,238 @@
+//! The comparison of a source's topics with this cluster: what the mirror changes here, and what differs all the same.
+//!
+//! The check before a move and each round make the same plan. A round gives it the controller's answers, and the check those of a
+//! rehearsal on a copy of the metadata.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use norn_protocol::types::TopicId;
+use norn_protocol::ErrorCode;
+use serde::{Deserialize, Serialize};
+
+use super::defaults::Defaults;
+use super::difference::{Difference, DifferenceKind};
+use super::settings::Following;
+use super::topics::{changes, found, Comparison, Listing, TopicChange};
+use super::translation::SourceSettings;
+use crate::controller::{rehearse_updates, ControllerConfig, ControllerError, Failure, MirrorStep};
+use crate::health::Partitions;
+use crate::metadata::{ConfigMap, CopiedSettings, FeatureLevel, Image, Topic};
+use crate::Millis;
+
+/// A change of a topic, with the parts that need [`FeatureLevel::CHECKED_MIRRORS`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TopicUpdate {
+    pub change: TopicChange,
+    /// The settings that a [`TopicChange::Configure`] also removes.
+    pub unset: Vec<String>,
+    /// The source's replicas, for a [`TopicChange::Create`].
+    pub(crate) replicas: Option<usize>,
+    pub(crate) copied: Option<CopiedSettings>,
+}
+
+impl From<TopicChange> for TopicUpdate {
+    fn from(change: TopicChange) -> TopicUpdate {
+        TopicUpdate { change, unset: vec![], replicas: None, copied: None }
+    }
+}
+
+impl TopicUpdate {
+    /// The request for these updates. A controller of an earlier release can read it, unless one of them needs the level.
+    pub fn step(updates: Vec<TopicUpdate>) -> MirrorStep {
+        if updates.iter().any(TopicUpdate::needs_level) {
+            MirrorStep::Updates(updates)
+        } else {
+            MirrorStep::Topics(updates.into_iter().map(|update| update.change).collect())
+        }
+    }
+
+    fn needs_level(&self) -> bool {
+        !self.unset.is_empty() || self.replicas.is_some() || self.copied.is_some()
+    }
+}
+
+/// The outcome of one comparison.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Plan {
+    pub updates: Vec<(String, TopicUpdate)>,
+    pub differences: Vec<Difference>,
+    /// The topics that this cluster will get.
+    pub new: Vec<String>,
+    /// The topics with a change that waits until the source's brokers agree.
+    pub disputed: Vec<String>,
+    /// The failures that the next round is likely not to have, by topic.
+    pub errors: Vec<(String, Failure)>,
+    /// The topics that each remark concerns.
+    remarks: BTreeMap<String, Vec<String>>,
+}
+
+impl Plan {
+    /// `compared` must come from `image` and `listing`. `settings` lacks the topics that the source has not described.
+    pub fn of(
+        image: &Image,
+        defaults: &Defaults,
+        compared: &Comparison,
+        listing: &Listing,
+        settings: &BTreeMap<String, SourceSettings>,
+        now: Millis,
+        mut new_id: impl FnMut() -> TopicId,
+    ) -> Plan {
+        let has_level = image.has_level(FeatureLevel::CHECKED_MIRRORS);
+        let differences = compared.taken.iter().map(|name| taken(image, name)).collect();
+        let mut plan = Plan { differences, new: compared.new.clone(), ..Plan::default() };
+        for name in compared.new.iter().chain(&compared.continued) {
+            let original = found(listing, name).expect("the source has each topic that is new or continued");
+            let topic = image.topic_by_name(name).map(|topic| &**topic);
+            assert!(topic.is_none_or(|topic| topic.mirrored().is_some()), "a mirror changes only its copies");
+            let source = settings.get(name);
+            let following = source.map(|source| Following::new(image, defaults, source, topic));
+            let configs = following.as_ref().map(|following| &following.configs);
+            let mut updates: Vec<_> = changes(image, name, original, configs, (now, &mut new_id))
+                .into_iter()
+                .map(TopicUpdate::from)
+                .collect();
+
+            if let (Some(source), Some(following)) = (source, following) {
+                plan.note(name, &following);
+                if has_level {
+                    complete(&mut updates, topic, source.replicas, following);
+                }
+            }
+            plan.updates.extend(updates.into_iter().map(|update| (name.clone(), update)));
+        }
+        plan.note_spellings(image);
+        assert!(has_level || !plan.updates.iter().any(|(_, update)| update.needs_level()));
+        plan
+    }
+
+    fn note(&mut self, topic: &str, following: &Following<'_>) {
+        self.differences.extend(following.differences(topic));
+        for remark in following.remarks() {
+            self.remarks.entry(remark).or_default().push(topic.to_owned());
+        }
+        if following.is_disputed {
+            self.disputed.push(topic.to_owned());
+        }
+    }
+
+    /// Names that differ only in case are distinct, unless a broker's file system ignores case. There the later topic stays offline,
+    /// which health reports, and which prevents its planned promotion.
+    fn note_spellings(&mut self, image: &Image) {
+        const REMARK: &str =
+            "another topic's name differs only in case, which needs data directories that tell case apart";
+        if self.new.is_empty() {
+            return;
+        }
+        let mut seen: BTreeSet<_> = image.topics().map(|topic| topic.name.to_ascii_lowercase()).collect();
+        for name in &self.new {
+            if !seen.insert(name.to_ascii_lowercase()) {
+                self.remarks.entry(REMARK.to_owned()).or_default().push(name.clone());
+            }
+        }
+    }
+
+    /// The existing topics whose settings would change. Each broker of the source must confirm those.
+    pub fn reconfigured(&self) -> Vec<String> {
+        let updates =
+            self.updates.iter().filter(|(_, update)| matches!(update.change, TopicChange::Configure { .. }));
+        updates.map(|(topic, _)| topic.clone()).collect()
+    }
+
+    /// Takes the answers that a controller with these settings would give.
+    pub fn rehearse(&mut self, config: &ControllerConfig, image: &Image, mirror: &str) {
+        let updates = self.updates.iter().map(|(_, update)| update.clone()).collect();
+        self.conclude(rehearse_updates(config, image, mirror, updates));
+    }
+
+    /// Takes the controller's answer to each of the updates.
+    pub fn conclude(&mut self, results: Vec<Result<(), Failure>>) {
+        assert_eq!(results.len(), self.updates.len(), "each update has an answer");
+        for ((topic, update), result) in std::mem::take(&mut self.updates).into_iter().zip(results) {
+            let Err(failure) = result else { continue };
+            if is_passing(&failure) {
+                self.errors.push((topic, failure));
+                continue;
+            }
+
+            let (subject, what) = match update.change {
+                TopicChange::Create { .. } => {
+                    self.new.retain(|name| *name != topic);
+                    self.differences.retain(|difference| !difference.topics.contains(&topic));
+                    (topic.clone(), "is not copied, since this cluster rejects it")
+                }
+                TopicChange::Grow { .. } => {
+                    (format!("{topic}:partitions"), "cannot get the source's new partitions")
+                }
+                _ => (format!("{topic}:settings"), "cannot get the source's settings"),
+            };
+            let text = format!("topic {topic} {what}: {failure}");
+            self.differences.push(Difference::new(DifferenceKind::Rejected, &subject, vec![topic], &text));
+        }
+    }
+
+    /// Topics with the same remark share a line.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut lines = vec![];
+        for (remark, topics) in &self.remarks {
+            let mut names = Partitions::default();
+            for topic in topics {
+                names.add(topic);
+            }
+            let noun = if names.count == 1 { "topic" } else { "topics" };
+            lines.push(format!("{noun} {names}: {remark}"));
+        }
+        lines
+    }
+}
+
+/// Adds what a [`TopicChange`] cannot express to the updates of one topic.
+fn complete(
+    updates: &mut Vec<TopicUpdate>,
+    topic: Option<&Topic>,
+    replicas: usize,
+    following: Following<'_>,
+) {
+    let Some(topic) = topic else {
+        let [creation] = &mut updates[..] else { unreachable!("one change creates a topic") };
+        creation.replicas = Some(replicas);
+        creation.copied = Some(following.copied);
+        return;
+    };
+    let unset: Vec<_> =
+        topic.configs.keys().filter(|name| !following.configs.contains_key(*name)).cloned().collect();
+    let former = topic.copied_settings();
+    assert!(
+        unset.iter().all(|name| former.optional.contains_key(name)),
+        "a mirror removes only its own settings"
+    );
+    if unset.is_empty() && following.copied == *former {
+        return;
+    }
+
+    if !updates.first().is_some_and(|update| matches!(update.change, TopicChange::Configure { .. })) {
+        updates.insert(0, TopicChange::Configure { id: topic.id, configs: ConfigMap::new() }.into());
+    }
+    updates[0].unset = unset;
+    updates[0].copied = Some(following.copied);
+}
+
+/// Whether the failure comes from the moment or from the other updates of the request, and not from the topic.
+fn is_passing(failure: &Failure) -> bool {
+    matches!(failure.code, ErrorCode::TopicAlreadyExists | ErrorCode::BrokerNotAvailable)
+        || *failure == Failure::from(ControllerError::BatchTooLarge)
+}
+
+fn taken(image: &Image, name: &str) -> Difference {
+    let reason =
+        match (image.topic_by_name(name).and_then(|topic| topic.origin()), image.colliding_topic(name)) {
+            (Some(origin), _) => format!("mirror {} has copied a topic of that name", origin.mirror),
+            (None, Some(other)) => format!("its name collides with that of topic {other} here"),
+            (None, None) => "this cluster has a topic of that name".to_owned(),
+        };
+    let text = format!(
+        "topic {name} is not copied, since {reason}. Delete the topic here, or leave the source's out with --exclude-topics"
+    );
+    Difference::of_topic(DifferenceKind::Taken, name, &text)
+}
