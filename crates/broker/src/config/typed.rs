@@ -304,7 +304,12 @@ impl Config {
 
     /// Whether the default replication factor follows from the number of dedicated controllers, of which there may be more than brokers.
     pub(crate) fn caps_default_replicas(&self) -> bool {
-        !self.is_broker() && !self.values.is_stated("default.replication.factor")
+        !self.is_broker() && self.derives_default_replicas()
+    }
+
+    /// Whether the default replication factor follows from the number of voters.
+    pub(crate) fn derives_default_replicas(&self) -> bool {
+        !self.values.is_stated("default.replication.factor")
     }
 
     /// The partitions and replicas of a topic that this node creates on demand; -1 leaves them to the controller. As in Kafka, a node

@@ -334,7 +334,7 @@ async fn form_cluster(
     Ok(cluster_id)
 }
 
-fn controller_config(config: &Config) -> ControllerConfig {
+pub(super) fn controller_config(config: &Config) -> ControllerConfig {
     let topics = &config.topics;
     ControllerConfig {
         node: NodeId(config.node_id),
