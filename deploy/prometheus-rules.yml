@@ -399,6 +399,13 @@ groups:
         annotations:
           summary: "Mirror {{ $labels.mirror }} lacks records that its source has deleted before they were copied."
           manual: docs/operating/mirrors.md
+      - alert: NornMirrorDiffers
+        expr: norn_mirror_unaccepted_differences{job=~"norn.*"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} has {{ $value }} differences from its source that nobody has accepted."
+          manual: docs/operating/mirrors.md
       - alert: NornMirrorLateRecords
         expr: norn_mirror_late_offsets{job=~"norn.*"} > 0
         for: 1m

@@ -159,6 +159,13 @@ fn mirror_json(record: &MirrorRecord) -> Value {
     match record {
         MirrorRecord::Mirror { name, mirror } => json!({ "name": name, "mirror": mirror }),
         MirrorRecord::Acl { acl, mirror } => json!({ "acl": acl.to_string(), "mirror": mirror }),
+        MirrorRecord::Exclusions { mirror, exclusions } => {
+            json!({ "mirror": mirror, "exclusions": exclusions })
+        }
+        MirrorRecord::Note { mirror, kind, subject, is_removed } => {
+            json!({ "mirror": mirror, "note": format!("{kind:?}"), "subject": subject, "removed": is_removed })
+        }
+        MirrorRecord::Settings { id, copied } => json!({ "topicId": id.to_string(), "settings": copied }),
         MirrorRecord::Topic { id, origin: None } => json!({ "topicId": id.to_string(), "mirror": null }),
         MirrorRecord::Topic { id, origin: Some(origin) } => json!({
             "topicId": id.to_string(),

@@ -2,7 +2,7 @@
 //! the members of the quorum. All nodes of a world run one build, which reads more. So this check has a decoder of its own.
 //! A snapshot at level 6 has no record of level 7.
 
-use norn_core::metadata::{Batch, FeatureLevel, Record, State};
+use norn_core::metadata::{Batch, FeatureLevel, MirrorRecord, Record, State};
 use norn_quorum::Members;
 
 use super::{ensure, Checked};
@@ -57,6 +57,14 @@ impl LevelCheck {
         if state.image().feature_level() == FeatureLevel::TIERS_AND_MIRRORS {
             let new = state.records().find(|record| {
                 matches!(record, Record::TierOwner(_) | Record::TierPurge { .. } | Record::TierReach { .. })
+                    || matches!(
+                        record,
+                        Record::Mirror(
+                            MirrorRecord::Exclusions { .. }
+                                | MirrorRecord::Note { .. }
+                                | MirrorRecord::Settings { .. }
+                        )
+                    )
             });
             return ensure(new.is_none(), CHECKER, || format!("a snapshot at level 6 has {new:?}"));
         }

@@ -84,14 +84,14 @@ def test_topics_partitions_and_settings_follow_the_source(brokers, source, targe
         cluster.create("f-taken")
     source.create("f-first", cleanup__policy="compact", segment__ms=123456, flush__mode="async")
     mirror = Mirror("follows", source, target)
-    planned = target.json(*mirror.creation("f-.*", "--dry-run"))
-    assert [it["name"] for it in planned["topics"]] == ["f-first"] and "f-taken" in planned["warnings"][0]
+    planned = target.json(*mirror.creation("f-.*", "--dry-run", "--accept", "taken:f-taken"))
+    assert [it["name"] for it in planned["topics"]] == ["f-first"] and "f-taken" in planned["differences"][0]["text"]
     assert "there is no mirror follows" in target.failed("mirror", "status", "follows")
 
     def settings():
         return dict(line.split()[:2] for line in target.done("topic", "config", "f-first").splitlines())
 
-    mirror.create("f-.*").create("f-.*", "--wait")
+    mirror.create("f-.*").create("f-.*", "--wait", "--accept", "taken:f-taken")
     assert settings().items() >= {"cleanup.policy": "compact", "retention.ms": "32400000000", "segment.ms": "123456"}.items()
     assert settings().get("flush.mode") != "async"
     source.create("f-later")

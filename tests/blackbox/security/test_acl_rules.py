@@ -290,6 +290,8 @@ def test_filters_select_acls_and_invalid_ones_are_rejected(server):
     ("mirror_create", {"name": "", "options": {"topics": "t", "groups": ""}, "dry_run": True}, ALTER),
     ("mirror_promote", {"name": "none"}, ALTER),
     ("mirror_delete", {"name": "none"}, ALTER),
+    ("mirror_accept", {"name": "none", "differences": ["taken:*"]}, ALTER),
+    ("mirror_recopy", {"name": "none", "topics": ["t"]}, ALTER),
 ])
 def test_norns_own_commands_need_a_grant_on_the_cluster(norn_server, command, fields, operation):
     with Connection(norn_server.port) as anonymous:

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use norn_core::{
     acl::Operation,
     metadata::MirrorOptions,
-    mirror::api::{Answer, Command},
+    mirror::{
+        api,
+        checked::{CheckedAnswer, CheckedCommand as Command},
+    },
 };
 use norn_env::clock::{self, Duration};
 
@@ -13,7 +16,7 @@ use super::{
     common::change::{end_next, word},
     Change, Client,
 };
-use crate::mirror::control::Mirrors;
+use crate::mirror::control::{Executed, Mirrors};
 
 /// How long a command may take. This is longer than the brokers take to give up on a source.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
@@ -28,18 +31,18 @@ pub(super) fn parse(body: &[u8]) -> Option<Result<Command, String>> {
     }
     let tagged: Tagged = (body.len() <= COMMAND_BYTES_MAX).then(|| serde_json::from_slice(body))?.ok()?;
     let parsed = || serde_json::from_slice(body).map_err(|error| word(&error.to_string()).to_owned());
-    tagged.command.starts_with(Command::PREFIX).then(parsed)
+    tagged.command.starts_with(api::Command::PREFIX).then(parsed)
 }
 
 /// The operation on the cluster that the command needs. A dry run counts as a change, since it makes brokers connect to a source.
 pub(super) fn operation(command: &Command) -> Operation {
     match command {
         Command::Status { .. } => Operation::Describe,
-        Command::Create { .. } | Command::Promote { .. } | Command::Delete { .. } => Operation::Alter,
+        _ => Operation::Alter,
     }
 }
 
-pub(super) async fn execute(command: Command, client: Arc<Client>, mirrors: Arc<Mirrors>) -> Answer {
+pub(super) async fn execute(command: Command, client: Arc<Client>, mirrors: Arc<Mirrors>) -> CheckedAnswer {
     let what = described(&command);
     // The requests that only keep a planned promotion going would fill the log.
     let is_repeated = matches!(command, Command::Promote { force: false, .. });
@@ -47,13 +50,15 @@ pub(super) async fn execute(command: Command, client: Arc<Client>, mirrors: Arc<
         Some(what) if !is_repeated => Some(Change::new(&client, what)),
         _ => None,
     };
-    let outcome = mirrors.execute(command, clock::now() + COMMAND_TIMEOUT).await;
-    if outcome.as_ref().is_ok_and(|done| done.begins_promotion) {
+    let Executed { mirrors, waits, failure, begins_promotion } =
+        mirrors.execute(command, clock::now() + COMMAND_TIMEOUT).await;
+    if begins_promotion {
         if let Some(what) = what {
             Change::new(&client, what).end(None);
         }
     }
-    end_next(&mut change.into_iter(), outcome).map_or_else(Answer::from, |done| done.answer)
+    let outcome = end_next(&mut change.into_iter(), failure.map_or(Ok(()), Err));
+    CheckedAnswer::new(mirrors, waits, outcome.err())
 }
 
 /// What the command changes, for the audit log.
@@ -62,20 +67,48 @@ fn described(command: &Command) -> Option<String> {
         Command::Status { .. }
         | Command::Create { dry_run: true, .. }
         | Command::Promote { dry_run: true, .. } => return None,
-        Command::Create { name, options: MirrorOptions { from, topics, groups, acls, rate }, .. } => format!(
-            "create mirror {} from {}, topics {}, groups {}, ACLs {acls}, rate {}",
+        Command::Create {
+            name,
+            options: MirrorOptions { from, topics, groups, acls, rate },
+            exclude_topics,
+            exclude_groups,
+            accept,
+            ..
+        } => format!(
+            "create mirror {} from {}, topics {}, groups {}, ACLs {acls}, rate {}{}{}{}",
             word(name),
             from.as_deref().map_or("its file", word),
             word(topics),
             word(groups),
             rate.map_or("unlimited".to_owned(), |rate| rate.to_string()),
+            clause("without topics", exclude_topics.as_slice()),
+            clause("without groups", exclude_groups.as_slice()),
+            clause("accepting", accept),
         ),
-        Command::Promote { name, topics, force, .. } => format!(
-            "{} the promotion of mirror {}, {}",
+        Command::Promote { name, topics, force, accept, .. } => format!(
+            "{} the promotion of mirror {}, {}{}",
             if *force { "force" } else { "begin" },
             word(name),
             if topics.is_empty() { "all topics".to_owned() } else { topics.join(", ") },
+            clause("accepting", accept),
         ),
-        Command::Delete { name } => format!("delete mirror {}", word(name)),
+        Command::Delete { name, force: false } => format!("delete mirror {}", word(name)),
+        Command::Delete { name, force: true } => format!("delete mirror {} by force", word(name)),
+        Command::Accept { name, differences } => {
+            format!("change mirror {}{}", word(name), clause("accepting", differences))
+        }
+        Command::Recopy { name, topics } => {
+            format!("change mirror {}{}", word(name), clause("copying again", topics))
+        }
+        _ => "change a mirror".to_owned(),
     })
+}
+
+/// A further part of a description, which is empty without values.
+fn clause(label: &str, values: &[String]) -> String {
+    if values.is_empty() {
+        return String::new();
+    }
+    let words: Vec<_> = values.iter().map(|value| word(value)).collect();
+    format!(", {label} {}", words.join(", "))
 }

@@ -96,7 +96,11 @@ impl Problems {
             ));
         }
         reasons.extend(self.metrics.copying.troubles());
-        reasons.extend(self.board.mirrors.borrow().values().flat_map(|mirror| mirror.problems.clone()));
+        let supervised = self.board.mirrors.borrow().clone();
+        for (name, health) in supervised {
+            reasons.extend(health.problems);
+            reasons.extend(mirror::acceptance::problem(&image, &name, &health.differences));
+        }
         reasons.extend(self.metrics.remote_reads.trouble());
 
         let awaiting = self.board.awaiting_repair();

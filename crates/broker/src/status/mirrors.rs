@@ -1,5 +1,8 @@
 //! What the supervisor of a mirror shows in health and in metrics.
 
+use std::sync::Arc;
+
+use norn_core::mirror::difference::Differences;
 use norn_env::clock::Instant;
 
 /// The outcome of a mirror's last round.
@@ -14,5 +17,8 @@ pub(crate) struct MirrorHealth {
     pub late_offsets: u64,
     /// Whether several rounds in a row have had errors.
     pub is_failing: bool,
+    pub lasting_warnings: usize,
+    /// They include the accepted ones, so that an acceptance takes effect without another round.
+    pub differences: Arc<Differences>,
     pub problems: Vec<String>,
 }

@@ -8,21 +8,23 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::acls::AclError;
-use super::configs::{topic_changes, ConfigChange, ConfigEdit, ConfigOp, Wanted};
+use super::configs::ConfigChange;
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Response};
+use super::mirror_notes::{self, NoteChange};
+use super::mirror_topics::{self, change_topic};
 use super::mutations::Meter;
-use super::placement::Placement;
-use super::topics::{self, CreatableTopic, PartitionsToCreate};
 use super::{bounds, ControllerConfig};
 use crate::acl::{Acl, Permission, ACLS_MAX};
 use crate::metadata::{
-    ConfigMap, FeatureLevel, Image, Mirror, MirrorRecord, MirrorStage, Mirrored, Partition, Record, Topic,
+    Exclusions, FeatureLevel, Image, Mirror, MirrorRecord, MirrorStage, Mirrored, Partition, Record, Topic,
 };
+use crate::mirror::defaults::Defaults;
 use crate::mirror::definition::{self, one_line, MirrorError, PRODUCER_ID_STEP};
+use crate::mirror::epochs::{self, EpochRaise};
+use crate::mirror::plan::TopicUpdate;
 use crate::mirror::topics::{TopicChange, COPIED_SETTINGS};
-use crate::Millis;
 
 /// The most steps by which the producer ids move. They stay below 2^53, which JavaScript's numbers hold.
 const PRODUCER_ID_STEPS_MAX: u128 = 4096;
@@ -52,6 +54,42 @@ pub enum MirrorRequest {
         epoch: u64,
         step: MirrorStep,
     },
+    /// Also sets the exclusions, which `Create` leaves as they are.
+    CreateExcluding {
+        mirror: Box<Mirror>,
+        exclusions: Exclusions,
+        replace: bool,
+    },
+    Notes {
+        mirror: Uuid,
+        change: NoteChange,
+    },
+    /// Lets these promoted topics inherit the defaults that equal their source's.
+    Inherit {
+        topics: Vec<TopicId>,
+        defaults: Defaults,
+    },
+}
+
+impl MirrorRequest {
+    /// The level from which on every controller knows this request.
+    pub(super) fn level(&self) -> FeatureLevel {
+        match self {
+            MirrorRequest::Create { .. }
+            | MirrorRequest::Delete { .. }
+            | MirrorRequest::Halt { .. }
+            | MirrorRequest::Force { .. }
+            | MirrorRequest::Supervised {
+                step:
+                    MirrorStep::Claim(_)
+                    | MirrorStep::Topics(_)
+                    | MirrorStep::Acls { .. }
+                    | MirrorStep::Promote(_),
+                ..
+            } => FeatureLevel::TIERS_AND_MIRRORS,
+            _ => FeatureLevel::CHECKED_MIRRORS,
+        }
+    }
 }
 
 /// What a supervisor asks for.
@@ -67,6 +105,10 @@ pub enum MirrorStep {
     },
     /// Promotes all of the topics, or none if one has changed since it was measured.
     Promote(Vec<Promotion>),
+    /// Needs feature level 7. A partition that no longer needs its raise stays as it is.
+    RaiseEpochs(Vec<EpochRaise>),
+    /// Like `Topics`, from feature level 7 on.
+    Updates(Vec<TopicUpdate>),
 }
 
 /// A topic with its high watermarks.
@@ -94,10 +136,22 @@ pub(super) fn decide(
     meter: &mut Meter<'_>,
     request: MirrorRequest,
 ) -> Result<Response, ControllerError> {
-    draft.image().require_level(FeatureLevel::TIERS_AND_MIRRORS, "Mirroring")?;
+    draft.image().require_level(request.level(), "Mirroring")?;
     match request {
-        MirrorRequest::Create { mirror, replace } => create(draft, *mirror, replace)?,
+        MirrorRequest::Create { mirror, replace } => {
+            let exclusions = draft.image().mirror_exclusions(&mirror.name);
+            create(draft, *mirror, exclusions, replace)?;
+        }
+        MirrorRequest::CreateExcluding { mirror, exclusions, replace } => {
+            create(draft, *mirror, exclusions, replace)?
+        }
+        MirrorRequest::Notes { mirror, change } => {
+            if let Err(failure) = mirror_notes::decide(draft, mirror, change) {
+                return Ok(Response::Failed(failure));
+            }
+        }
         MirrorRequest::Delete { name } => delete(draft, name)?,
+        MirrorRequest::Inherit { topics, defaults } => mirror_topics::inherit(draft, &topics, &defaults)?,
         MirrorRequest::Halt { topic, reason } => halt(draft, topic, &reason),
         MirrorRequest::Force { topics } => {
             let is_forced = true;
@@ -116,7 +170,11 @@ pub(super) fn decide(
                     let apply = |change| change_topic(config, draft, meter, &mirror.name, change);
                     return Ok(Response::Items(changes.into_iter().map(apply).collect()));
                 }
+                MirrorStep::Updates(updates) => {
+                    return mirror_topics::update_topics(config, draft, meter, &mirror.name, updates);
+                }
                 MirrorStep::Acls { added, removed } => replace_acls(draft, &mirror.name, added, removed)?,
+                MirrorStep::RaiseEpochs(raises) => raise_epochs(draft, raises),
                 MirrorStep::Promote(topics) => {
                     let is_forced = false;
                     promote(draft, topics, is_forced)?;
@@ -131,18 +189,25 @@ fn defined(mirror: Mirror) -> Record {
     Record::Mirror(MirrorRecord::Mirror { name: mirror.name.clone(), mirror: Some(Box::new(mirror)) })
 }
 
-fn with_origin(id: TopicId, origin: Mirrored) -> Record {
+pub(super) fn with_origin(id: TopicId, origin: Mirrored) -> Record {
     Record::Mirror(MirrorRecord::Topic { id, origin: Some(origin) })
 }
 
-fn create(draft: &mut Draft<'_>, mirror: Mirror, replace: bool) -> Result<(), ControllerError> {
+fn create(
+    draft: &mut Draft<'_>,
+    mirror: Mirror,
+    exclusions: Exclusions,
+    replace: bool,
+) -> Result<(), ControllerError> {
     let image = draft.image();
-    definition::check(image, &mirror, replace)?;
+    definition::check_excluding(image, &mirror, &exclusions, replace)?;
     bounds::check_cluster_id(&mirror.source_cluster)?;
-    bounds::check_image(image, mirror.bytes())?;
+    bounds::check_image(image, mirror.bytes() + exclusions.bytes())?;
+    let name = mirror.name.clone();
+    let keeps_exclusions = image.mirror_exclusions(&name) == exclusions;
     let steps = 1 + (mirror.id.as_u128() % PRODUCER_ID_STEPS_MAX) as i64;
     let mut records = vec![match image.mirror(&mirror.name) {
-        Some(former) if former.options == mirror.options => return Ok(()),
+        Some(former) if former.options == mirror.options && keeps_exclusions => return Ok(()),
         Some(former) => {
             // Only other topics begin another move, in which the ACLs follow again.
             let was_promoted = former.was_promoted && former.options.topics == mirror.options.topics;
@@ -150,6 +215,9 @@ fn create(draft: &mut Draft<'_>, mirror: Mirror, replace: bool) -> Result<(), Co
         }
         None => defined(mirror),
     }];
+    if !keeps_exclusions {
+        records.push(Record::Mirror(MirrorRecord::Exclusions { mirror: name, exclusions }));
+    }
 
     // A producer that moves without a restart keeps its id of the source, which no producer here may get.
     if image.next_producer_id().0 < PRODUCER_ID_STEP {
@@ -167,11 +235,9 @@ fn create(draft: &mut Draft<'_>, mirror: Mirror, replace: bool) -> Result<(), Co
 fn delete(draft: &mut Draft<'_>, name: String) -> Result<(), ControllerError> {
     let image = draft.image();
     definition::find(image, &name)?;
-    let topics = image.topics_of_mirror(&name);
-    if let Some((topic, _)) = topics.iter().find(|(topic, _)| topic.mirrored().is_some()) {
-        return Err(MirrorError::HasTopics { name, first: topic.name.to_string() }.into());
-    }
+    definition::check_unused(image, &name)?;
 
+    let topics = image.topics_of_mirror(&name);
     let topics = topics.iter().map(|(topic, _)| MirrorRecord::Topic { id: topic.id, origin: None });
     let acls = image.acls_of_mirror(&name).map(|acl| MirrorRecord::Acl { acl: acl.clone(), mirror: None });
     let mut records: Vec<_> = acls.chain(topics).collect();
@@ -182,82 +248,21 @@ fn delete(draft: &mut Draft<'_>, name: String) -> Result<(), ControllerError> {
     Ok(())
 }
 
-fn copying(image: &Image, id: TopicId) -> Option<(&Topic, &Mirrored)> {
+pub(super) fn copying(image: &Image, id: TopicId) -> Option<(&Topic, &Mirrored)> {
     let topic = image.topic(id)?;
     Some((topic, topic.origin().filter(|origin| origin.is_copying())?))
 }
 
-fn halt(draft: &mut Draft<'_>, id: TopicId, reason: &str) {
+pub(super) fn halt(draft: &mut Draft<'_>, id: TopicId, reason: &str) {
     change_origin(draft, id, |origin| origin.stage = MirrorStage::Halted { reason: one_line(reason) });
 }
 
 /// Changes a topic's origin, if the topic is being copied.
-fn change_origin(draft: &mut Draft<'_>, id: TopicId, change: impl FnOnce(&mut Mirrored)) {
+pub(super) fn change_origin(draft: &mut Draft<'_>, id: TopicId, change: impl FnOnce(&mut Mirrored)) {
     if let Some(mut origin) = copying(draft.image(), id).map(|(_, origin)| origin.clone()) {
         change(&mut origin);
         draft.write_splitting(&with_origin(id, origin));
     }
-}
-
-fn change_topic(
-    config: &ControllerConfig,
-    draft: &mut Draft<'_>,
-    meter: &mut Meter<'_>,
-    mirror: &str,
-    change: TopicChange,
-) -> Result<(), Failure> {
-    match change {
-        TopicChange::Create { name, id, source_id, partitions, configs, at_ms } => {
-            let configs = configs.into_iter().map(|(name, value)| (name, Some(value))).collect();
-            let topic =
-                CreatableTopic { name, id, partitions, replication_factor: -1, assignments: vec![], configs };
-            let protect_internal = true;
-            let Response::Topics(mut created) =
-                topics::create_topics(config, draft, meter, None, &[topic], protect_internal)
-            else {
-                unreachable!("a creation has a result for each topic")
-            };
-            created.remove(0)?;
-
-            let origin = Mirrored {
-                mirror: mirror.to_owned(),
-                source_id,
-                stage: MirrorStage::Copying,
-                caught_up_at: Millis(at_ms),
-                may_lack_tombstones: false,
-            };
-            // In the same batch, so that no image lets a producer write to the topic.
-            draft.write_last(&with_origin(id, origin));
-        }
-        TopicChange::Grow { id, total } => {
-            let Some((topic, _)) = copying(draft.image(), id) else { return Ok(()) };
-            let asked = PartitionsToCreate { name: topic.name.to_string(), total, assignments: None };
-            let mut placement = Placement::of(draft.image());
-            topics::grow(config, draft, &mut placement, None, &asked)?;
-        }
-        TopicChange::Configure { id, configs } => configure(config, draft, id, configs)?,
-        TopicChange::Halt { id, reason } => halt(draft, id, &reason),
-        TopicChange::CaughtUp { id, at_ms, may_lack_tombstones } => change_origin(draft, id, |origin| {
-            origin.caught_up_at = Millis(at_ms);
-            origin.may_lack_tombstones |= may_lack_tombstones;
-        }),
-    }
-    Ok(())
-}
-
-fn configure(
-    config: &ControllerConfig,
-    draft: &mut Draft<'_>,
-    id: TopicId,
-    configs: ConfigMap,
-) -> Result<(), Failure> {
-    let Some((topic, _)) = copying(draft.image(), id) else { return Ok(()) };
-    let edits =
-        configs.into_iter().map(|(name, value)| ConfigEdit { name, op: ConfigOp::Set, value: Some(value) });
-    let (resource, changes) =
-        topic_changes(config, draft.image(), &topic.name, &Wanted::Edited(edits.collect()))?;
-    let record = |ConfigChange { name, value }| Record::Config { resource, name, value };
-    Ok(draft.write(&changes.into_iter().map(record).collect::<Vec<_>>())?)
 }
 
 /// Local ACLs stay as they are, also where the source has the same.
@@ -292,6 +297,17 @@ fn replace_acls(
     Ok(())
 }
 
+fn raise_epochs(draft: &mut Draft<'_>, raises: Vec<EpochRaise>) {
+    for EpochRaise { topic: id, index, epoch: leader_epoch } in raises {
+        let copy = draft.image().topic(id).filter(|topic| topic.mirrored().is_some());
+        let Some(partition) = copy.and_then(|topic| topic.partition(index)) else { continue };
+        if epochs::must_raise(partition.leader_epoch, leader_epoch) {
+            let change = partition.change_to(Partition { leader_epoch, ..Partition::clone(partition) });
+            draft.write_splitting(&Record::PartitionChange { topic: id, index, change });
+        }
+    }
+}
+
 /// One batch makes the topics ordinary and raises their leader epochs, which fences the fetches in flight.
 fn promote(draft: &mut Draft<'_>, topics: Vec<Promotion>, is_forced: bool) -> Result<(), ControllerError> {
     let image = draft.image();
@@ -313,7 +329,7 @@ fn promote(draft: &mut Draft<'_>, topics: Vec<Promotion>, is_forced: bool) -> Re
         let stage = MirrorStage::Promoted { is_forced, ends };
         records.push(with_origin(id, Mirrored { stage, ..origin.clone() }));
         records.extend(topic.partitions().map(|(index, partition)| {
-            let leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
+            let leader_epoch = epochs::promoted(partition.leader_epoch);
             let change = partition.change_to(Partition { leader_epoch, ..Partition::clone(partition) });
             Record::PartitionChange { topic: id, index, change }
         }));

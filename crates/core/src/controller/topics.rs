@@ -10,6 +10,7 @@ use super::draft::Draft;
 use super::error::ControllerError;
 use super::internal::{protect_from_deletion, protect_from_expiry, protect_from_growth};
 use super::message::{CreatedTopic, Failure, LogCapacity, Response};
+use super::mirror_notes;
 use super::mirrors;
 use super::mutations::Meter;
 use super::nodes::NodeError;
@@ -414,6 +415,7 @@ pub(super) fn delete_topics(
         }
         let records: Vec<_> = tiers::deletion(draft.image(), topic)
             .into_iter()
+            .chain(mirror_notes::deletion(draft.image(), topic))
             .chain([Record::RemoveTopic { id: *id }])
             .collect();
         meter.charge(draft, |draft| draft.write(&records))

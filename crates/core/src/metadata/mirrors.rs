@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::apply::Applied;
+use super::copied_settings::CopiedSettings;
 use super::image::Image;
+use super::mirror_notes::{Exclusions, MirrorNotes, NoteKind};
 use super::record::Record;
 use super::size::Resize;
 use super::topics::Topic;
@@ -94,6 +96,23 @@ pub enum MirrorRecord {
         acl: Acl,
         mirror: Option<String>,
     },
+    /// From feature level 7 on.
+    Exclusions {
+        mirror: String,
+        exclusions: Exclusions,
+    },
+    /// From feature level 7 on.
+    Note {
+        mirror: String,
+        kind: NoteKind,
+        subject: String,
+        is_removed: bool,
+    },
+    /// From feature level 7 on.
+    Settings {
+        id: TopicId,
+        copied: CopiedSettings,
+    },
 }
 
 impl Mirror {
@@ -145,17 +164,24 @@ pub(super) struct MirrorsImage {
     by_name: OrdMap<String, Arc<Mirror>>,
     /// The copied ACLs, each with the name of its mirror.
     acls: OrdMap<Acl, String>,
+    /// An entry for each mirror, by its name.
+    pub notes: OrdMap<String, MirrorNotes>,
 }
 
 impl MirrorsImage {
     pub fn records(&self) -> impl Iterator<Item = Record> + Send + use<> {
-        let MirrorsImage { by_name, acls } = self.clone();
+        let MirrorsImage { by_name, acls, notes } = self.clone();
         let mirrors = by_name.into_iter().map(|(name, mirror)| MirrorRecord::Mirror {
             name,
             mirror: Some(Box::new(Mirror::clone(&mirror))),
         });
         let acls = acls.into_iter().map(|(acl, name)| MirrorRecord::Acl { acl, mirror: Some(name) });
-        mirrors.chain(acls).map(Record::Mirror)
+        let notes = notes.into_iter().flat_map(|(name, notes)| notes.records(name));
+        mirrors.chain(acls).chain(notes).map(Record::Mirror)
+    }
+
+    fn notes_mut(&mut self, mirror: &str) -> Result<&mut MirrorNotes, &'static str> {
+        self.notes.get_mut(mirror).ok_or("there is no such mirror")
     }
 
     /// Makes the ACL a local one. Returns the bytes that this frees.
@@ -165,7 +191,11 @@ impl MirrorsImage {
 
     #[cfg(test)]
     pub fn bytes(&self) -> usize {
-        self.by_name.values().map(|mirror| mirror.bytes()).chain(self.acls.keys().map(Acl::bytes)).sum()
+        let mirrors = self.by_name.values().map(|mirror| mirror.bytes());
+        mirrors
+            .chain(self.acls.keys().map(Acl::bytes))
+            .chain(self.notes.values().map(MirrorNotes::bytes))
+            .sum()
     }
 }
 
@@ -203,12 +233,22 @@ impl Image {
     pub(super) fn change_mirrors(&mut self, record: &MirrorRecord) -> Applied {
         match record {
             MirrorRecord::Mirror { name, mirror: Some(mirror) } => {
+                self.mirrors.notes.entry(name.clone()).or_default();
                 let former = self.mirrors.by_name.insert(name.clone(), Arc::from(mirror.clone()));
                 Ok(Resize { before: former.map_or(0, |former| former.bytes()), after: mirror.bytes() })
             }
-            MirrorRecord::Mirror { name, mirror: None } => Ok(Resize::removed(
-                self.mirrors.by_name.remove(name).ok_or("there is no such mirror")?.bytes(),
-            )),
+            MirrorRecord::Mirror { name, mirror: None } => {
+                let former = self.mirrors.by_name.remove(name).ok_or("there is no such mirror")?;
+                let notes = self.mirrors.notes.remove(name).unwrap_or_default();
+                Ok(Resize::removed(former.bytes() + notes.bytes()))
+            }
+            MirrorRecord::Exclusions { mirror, exclusions } => {
+                Ok(self.mirrors.notes_mut(mirror)?.exclude(exclusions))
+            }
+            MirrorRecord::Note { mirror, kind, subject, is_removed } => {
+                Ok(self.mirrors.notes_mut(mirror)?.set(*kind, subject, *is_removed))
+            }
+            MirrorRecord::Settings { id, copied } => self.topics.set_copied_settings(*id, copied),
             MirrorRecord::Topic { id, origin } => self.topics.set_origin(*id, origin.as_ref()),
             MirrorRecord::Acl { acl, .. } if !self.acls.contains(acl) => Err("there is no such ACL"),
             MirrorRecord::Acl { acl, mirror: Some(name) } => {

@@ -1,17 +1,20 @@
 //! Which mirrors may exist, what their patterns select, and why a command is rejected.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use norn_protocol::ErrorCode;
 
 use crate::assignor::{Pattern, PatternError};
 use crate::controller::Failure;
-use crate::metadata::{is_internal, Image, Mirror, MirrorOptions};
+use crate::metadata::{is_internal, Exclusions, FeatureLevel, Image, LevelTooLow, Mirror, MirrorOptions};
 
 /// The most mirrors of a cluster. Each has its own tasks, connections and series of metrics.
 pub const MIRRORS_MAX: usize = 32;
 /// The first mirror moves the cluster's producer ids to a multiple of this, beyond those of any Kafka.
 pub const PRODUCER_ID_STEP: i64 = 1 << 40;
+/// The topics that a new mirror leaves out, as MirrorMaker does. Services keep their own state in them.
+const EXCLUDED_BY_DEFAULT: &str = "__.*";
 const NAME_BYTES_MAX: usize = 64;
 const ADDRESSES_BYTES_MAX: usize = 4096;
 /// The characters of a message that may quote a source.
@@ -28,7 +31,10 @@ pub enum MirrorError {
     Rate,
     #[error("--{flag} is not a valid regular expression: {reason}")]
     Pattern { flag: &'static str, reason: String },
-    #[error("the source has this cluster's own id: a cluster cannot mirror itself")]
+    #[error(
+        "the source has this cluster's own id: a cluster cannot mirror itself. Check --from and --bootstrap-server. If two \
+         clusters were given the same CLUSTER_ID, set up the new one again with empty data directories, and with another id or none"
+    )]
     OwnCluster,
     #[error("mirror {name} exists with other options: pass --replace to change them")]
     Exists { name: String },
@@ -77,6 +83,10 @@ impl From<MirrorError> for Failure {
 pub struct Selection {
     topics: Pattern,
     groups: Pattern,
+    excluded_topics: Option<Pattern>,
+    excluded_groups: Option<Pattern>,
+    /// The promoted topics that the metadata would forget below feature level 7.
+    promoted: BTreeSet<String>,
 }
 
 impl Selection {
@@ -101,17 +111,75 @@ impl Selection {
         Ok(Selection {
             topics: compile("topics", &options.topics)?,
             groups: compile("groups", &options.groups)?,
+            excluded_topics: None,
+            excluded_groups: None,
+            promoted: BTreeSet::new(),
         })
     }
 
+    /// The selection without the excluded topics and groups.
+    pub fn excluding(self, exclusions: &Exclusions) -> Result<Selection, MirrorError> {
+        let optional = |flag, text: &str| (!text.is_empty()).then(|| compile(flag, text)).transpose();
+        Ok(Selection {
+            excluded_topics: optional("exclude-topics", &exclusions.topics)?,
+            excluded_groups: optional("exclude-groups", &exclusions.groups)?,
+            ..self
+        })
+    }
+
+    /// The selection without these topics, which must not be copied a second time.
+    pub fn without_promoted(self, promoted: BTreeSet<String>) -> Selection {
+        Selection { promoted, ..self }
+    }
+
+    /// Whether a topic of this name is to be created here. A topic that the mirror already has follows its source in any case.
     pub fn has_topic(&self, name: &str) -> bool {
         // Kafka's tiered storage keeps its state in a topic that it does not flag as internal.
-        !is_internal(name) && name != "__remote_log_metadata" && self.topics.matches(name)
+        if is_internal(name) || name == "__remote_log_metadata" || self.promoted.contains(name) {
+            return false;
+        }
+        self.topics.matches(name)
+            && self.excluded_topics.as_ref().is_none_or(|pattern| !pattern.matches(name))
     }
 
     pub fn has_group(&self, name: &str) -> bool {
         self.groups.matches(name)
+            && self.excluded_groups.as_ref().is_none_or(|pattern| !pattern.matches(name))
     }
+}
+
+/// The exclusions that a `create` with these flags asks for. Without a flag, an existing mirror keeps its pattern.
+pub fn exclusions(
+    image: &Image,
+    name: &str,
+    options: &MirrorOptions,
+    topics: Option<String>,
+    groups: Option<String>,
+) -> Result<Exclusions, LevelTooLow> {
+    let former = image.mirror(name);
+    let mut implied = image.mirror_exclusions(name);
+    if former.is_none() && image.has_level(FeatureLevel::CHECKED_MIRRORS) {
+        implied.topics = EXCLUDED_BY_DEFAULT.to_owned();
+    }
+
+    // The default must not remove a topic that the operator has named.
+    let is_new_pattern = former.is_none_or(|former| former.options.topics != options.topics);
+    if is_new_pattern && implied.topics == EXCLUDED_BY_DEFAULT && names_service_topics(&options.topics) {
+        implied.topics.clear();
+    }
+
+    let exclusions =
+        Exclusions { topics: topics.unwrap_or(implied.topics), groups: groups.unwrap_or(implied.groups) };
+    if !exclusions.is_empty() {
+        image.require_level(FeatureLevel::CHECKED_MIRRORS, "Excluding topics or groups")?;
+    }
+    Ok(exclusions)
+}
+
+/// Whether an alternative of the pattern begins with two underscores.
+pub(super) fn names_service_topics(pattern: &str) -> bool {
+    let plain = pattern.replace(r"\Q", "").replace(['\\', '[', ']'], "").replace("_{2}", "__");
+    plain.split(['|', '(', ')', ':', '^']).any(|alternative| alternative.starts_with("__"))
 }
 
 fn is_name_char(c: char) -> bool {
@@ -154,6 +222,32 @@ pub fn check(image: &Image, mirror: &Mirror, replace: bool) -> Result<(), Mirror
         Some(former) if former.options != mirror.options && !replace => Err(MirrorError::Exists { name }),
         None if image.mirrors().len() >= MIRRORS_MAX => Err(MirrorError::TooMany),
         _ => Ok(()),
+    }
+}
+
+/// Whether the cluster may get this mirror with these exclusions.
+pub fn check_excluding(
+    image: &Image,
+    mirror: &Mirror,
+    exclusions: &Exclusions,
+    replace: bool,
+) -> Result<(), MirrorError> {
+    check(image, mirror, replace)?;
+    let name = mirror.name.clone();
+    Selection::of(&name, &mirror.options)?.excluding(exclusions)?;
+    if image.mirror(&name).is_some() && image.mirror_exclusions(&name) != *exclusions && !replace {
+        return Err(MirrorError::Exists { name });
+    }
+    Ok(())
+}
+
+/// Fails if the mirror has a topic that is not promoted.
+pub fn check_unused(image: &Image, name: &str) -> Result<(), MirrorError> {
+    match image.topics_of_mirror(name).into_iter().find(|(topic, _)| topic.mirrored().is_some()) {
+        Some((topic, _)) => {
+            Err(MirrorError::HasTopics { name: name.to_owned(), first: topic.name.to_string() })
+        }
+        None => Ok(()),
     }
 }
 

@@ -1,8 +1,17 @@
 //! What a move would leave behind, change or make less safe. The operator accepts each such difference by its name.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::definition::one_line;
+use crate::metadata::Image;
+
+/// The size of the differences that a supervisor keeps and reports: some 50,000. A promotion also heeds the others.
+const LISTED_BYTES_MAX: usize = 16 << 20;
+/// The size of a difference in JSON without its texts, and that of a topic without its name.
+const FIXED_BYTES: usize = 48;
+const TOPIC_BYTES: usize = 3;
 
 /// The first part of a difference's name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,6 +36,14 @@ pub enum DifferenceKind {
 }
 
 impl DifferenceKind {
+    /// Whether a kind has this word.
+    pub(super) fn exists(word: &str) -> bool {
+        use DifferenceKind::{Acls, Format, Group, Records, Rejected, Replicas, Setting, Taken};
+        [Taken, Rejected, Format, Setting, Replicas, Records, Group, Acls]
+            .iter()
+            .any(|kind| kind.word() == word)
+    }
+
     pub fn word(self) -> &'static str {
         match self {
             DifferenceKind::Taken => "taken",
@@ -60,5 +77,95 @@ impl Difference {
 
     pub fn of_topic(kind: DifferenceKind, topic: &str, text: &str) -> Difference {
         Difference::new(kind, topic, vec![topic.to_owned()], text)
+    }
+
+    /// The word of the difference's kind.
+    pub fn kind(&self) -> &str {
+        self.name.split(':').next().unwrap_or_default()
+    }
+
+    /// Whether the difference matters for the promotion of these topics. Without any, the promotion is that of all.
+    pub fn concerns(&self, topics: &[String]) -> bool {
+        topics.is_empty() || self.topics.is_empty() || self.topics.iter().any(|topic| topics.contains(topic))
+    }
+
+    /// Whether the difference concerns only topics that the mirror has promoted.
+    pub(super) fn is_past(&self, image: &Image, mirror: &str) -> bool {
+        !self.topics.is_empty() && self.topics.iter().all(|topic| image.mirror_has_promoted(mirror, topic))
+    }
+
+    fn bytes(&self) -> usize {
+        let topics: usize = self.topics.iter().map(|topic| TOPIC_BYTES + topic.len()).sum();
+        // The name is also its key.
+        FIXED_BYTES + 2 * self.name.len() + self.text.len() + topics
+    }
+}
+
+/// Differences by their names.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Differences(BTreeMap<String, Difference>);
+
+impl Differences {
+    /// Two differences with one name become one, which prevents the promotions that either does.
+    pub fn add(&mut self, difference: Difference) {
+        let Some(known) = self.0.get_mut(&difference.name) else {
+            self.0.insert(difference.name.clone(), difference);
+            return;
+        };
+        if !known.text.contains(&difference.text) {
+            known.text = one_line(&format!("{}; {}", known.text, difference.text));
+        }
+        if known.topics.is_empty() || difference.topics.is_empty() {
+            known.topics.clear();
+        } else {
+            known.topics.extend(difference.topics);
+            known.topics.sort();
+            known.topics.dedup();
+        }
+    }
+
+    pub fn contains(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Difference> {
+        self.0.values()
+    }
+
+    /// Adds the former differences for which this round could not look. `has_compared` gets the topics of each.
+    pub fn carry_over(&mut self, former: &Differences, has_compared: impl Fn(&[String]) -> bool) {
+        for difference in former.iter() {
+            if !self.contains(&difference.name) && !has_compared(&difference.topics) {
+                self.add(difference.clone());
+            }
+        }
+    }
+
+    /// The differences that fit into a report. Accepted ones are dropped first, so each of the others is listed in the end.
+    pub fn bounded(self, image: &Image, mirror: &str) -> Differences {
+        let mut present: Vec<_> =
+            self.0.into_values().filter(|difference| !difference.is_past(image, mirror)).collect();
+        present.sort_by_cached_key(|difference| image.mirror_accepts(mirror, &difference.name));
+
+        let mut kept = Differences::default();
+        let mut bytes = 0;
+        for difference in present {
+            if bytes > LISTED_BYTES_MAX {
+                break;
+            }
+            bytes += difference.bytes();
+            kept.add(difference);
+        }
+        kept
+    }
+}
+
+impl FromIterator<Difference> for Differences {
+    fn from_iter<I: IntoIterator<Item = Difference>>(differences: I) -> Differences {
+        let mut all = Differences::default();
+        for difference in differences {
+            all.add(difference);
+        }
+        all
     }
 }

@@ -6,10 +6,10 @@ use norn_protocol::types::{Offset, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::api::{Behind, MirrorStatus, TopicState, TopicStatus};
-use super::definition::one_line;
+use super::definition::{names_service_topics, one_line};
 use super::progress::Copied;
 use crate::health::Partitions;
-use crate::metadata::{Image, Mirror, MirrorStage, Mirrored, Topic};
+use crate::metadata::{Image, Mirror, MirrorStage, Mirrored, NoteKind, Topic};
 
 /// The lines of one kind that an answer has.
 const LINES_MAX: usize = 20;
@@ -41,6 +41,22 @@ pub fn shortened(lines: impl IntoIterator<Item = String>) -> Vec<String> {
     first
 }
 
+/// The first few lines for texts about a topic, or about the whole mirror. Topics with the same text share a line.
+pub fn lines_by_text<'a>(texts: impl IntoIterator<Item = (Option<&'a str>, &'a str)>) -> Vec<String> {
+    let mut by_text: BTreeMap<(bool, &str), Partitions> = BTreeMap::new();
+    for (topic, text) in texts {
+        let names = by_text.entry((topic.is_some(), text)).or_default();
+        if let Some(topic) = topic {
+            names.add(topic);
+        }
+    }
+    shortened(by_text.into_iter().map(|((_, text), names)| match names.count {
+        0 => text.to_owned(),
+        1 => format!("topic {names}: {text}"),
+        _ => format!("each of the topics {names}: {text}"),
+    }))
+}
+
 pub fn describe(image: &Image, mirror: &Mirror, report: &Report, copies: &Copies) -> MirrorStatus {
     let mut topics = vec![];
     let mut errors = vec![];
@@ -52,18 +68,24 @@ pub fn describe(image: &Image, mirror: &Mirror, report: &Report, copies: &Copies
         topics.push(describe_topic(topic, origin, source_ends, copied));
 
         if origin.is_copying() {
-            if let Some(error) = copied.iter().flatten().find_map(|partition| partition.error.as_ref()) {
-                errors.push(format!("topic {name}: {error}"));
+            let error = copied.iter().flatten().find_map(|partition| partition.error.as_ref());
+            if let Some(error) = error.filter(|error| !report.errors.contains(error)) {
+                errors.push((Some(&**name), error.as_str()));
             }
+            warnings.extend(open_transaction(name, copied));
         }
 
+        // Until the promotion, these losses are differences.
+        let is_promoted = topic.mirrored().is_none();
         let skipped = copied.iter().flatten().map(|partition| partition.skipped).fold(0, u64::saturating_add);
         if skipped > 0 {
             warnings.push(format!(
                 "topic {name}: the source has deleted {skipped} offsets before they were copied"
             ));
+        } else if is_promoted && image.mirror_has_note(&mirror.name, NoteKind::Skipped, name) {
+            warnings.push(format!("topic {name}: the source has deleted offsets before they were copied"));
         }
-        if origin.may_lack_tombstones {
+        if is_promoted && origin.may_lack_tombstones {
             warnings.push(format!(
                 "topic {name} has lagged for longer than delete.retention.ms, so it may keep keys that the source has deleted"
             ));
@@ -71,6 +93,7 @@ pub fn describe(image: &Image, mirror: &Mirror, report: &Report, copies: &Copies
     }
     warnings.extend(super::acls::denials(image, &mirror.name));
     topics.extend(report.new.iter().filter(|new| image.topic_by_name(&new.name).is_none()).cloned());
+    warnings.extend(service_topics(mirror, &topics));
     MirrorStatus {
         name: mirror.name.clone(),
         source_cluster: mirror.source_cluster.clone(),
@@ -79,9 +102,40 @@ pub fn describe(image: &Image, mirror: &Mirror, report: &Report, copies: &Copies
         topics,
         groups: report.groups,
         acls: image.acls_of_mirror(&mirror.name).count(),
-        errors: [report.errors.clone(), shortened(errors)].concat(),
+        errors: [report.errors.clone(), lines_by_text(errors)].concat(),
         warnings: [report.warnings.clone(), shortened(warnings)].concat(),
     }
+}
+
+/// A warning about the first partition that has all records up to an open transaction of the source.
+fn open_transaction(topic: &str, copied: &[Option<Copied>]) -> Option<String> {
+    for (index, partition) in copied.iter().enumerate() {
+        let Some(Copied { end, source_end, source_stable, error: None, .. }) = partition else { continue };
+        if *source_stable == Some(*end) && source_end > source_stable {
+            return Some(format!(
+                "topic {topic}: partition {index} has an open transaction at the source, from offset {end} on. Later records \
+                 are copied once it has ended"
+            ));
+        }
+    }
+    None
+}
+
+/// A warning about topics such as `__amazon_msk_canary`, which the pattern may select by accident.
+fn service_topics(mirror: &Mirror, topics: &[TopicStatus]) -> Option<String> {
+    let mut names = Partitions::default();
+    for topic in topics {
+        if topic.name.starts_with("__") && matches!(topic.state, TopicState::New | TopicState::Copying) {
+            names.add(&topic.name);
+        }
+    }
+    if names.count == 0 || names_service_topics(&mirror.options.topics) {
+        return None;
+    }
+    Some(format!(
+        "the source itself may keep writing to {names}, and then no promotion of all topics ends. To leave a topic out, repeat \
+         `norn mirror create` with --replace and --exclude-topics or narrower --topics, and then delete the topic here"
+    ))
 }
 
 fn describe_topic(

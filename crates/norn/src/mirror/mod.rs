@@ -1,17 +1,19 @@
 //! `norn mirror`. The cluster does the work and decides when a promotion is safe; a command asks, and reports.
 
+mod catch_up;
 mod report;
 mod session;
 
 use clap::{Args, Subcommand};
 use norn_core::metadata::MirrorOptions;
-use norn_core::mirror::api::{Answer, Command, MirrorStatus, TopicState};
+use norn_core::mirror::api::TopicState;
+use norn_core::mirror::checked::{CheckedAnswer, CheckedCommand as Command, CheckedStatus};
 use norn_env::clock::{self, Duration};
 use serde_json::json;
 
-use crate::columns::Format;
+use crate::columns::{count, Format};
 use crate::failed::Failed;
-use crate::output::{note, printable, Meter};
+use crate::output::{note, printable};
 use crate::target::Bootstrap;
 use session::Session;
 
@@ -27,19 +29,30 @@ For TLS or SASL, leave out --from. Each broker then reads NAME.properties
 in its mirror.config.dir, with bootstrap.servers and the other properties
 of a Kafka client.
 
+The command lists each difference: what a move would leave behind, change or
+make less safe. --dry-run and --wait fail while one is not accepted.
+
 Example:
   norn mirror create old --from kafka-1:9092 --topics 'orders.*' --wait";
 
 const PROMOTE_HELP: &str = "\
 Stop the producers and consumers at the source first. The command waits until
 nothing would be lost or repeated, and says what it waits for. If it is
-interrupted, either all of the topics are promoted or none.";
+interrupted, either all of the topics are promoted or none. It fails if a
+difference of these topics is not accepted.";
+
+const ACCEPT_HELP: &str = "\
+`norn mirror status` lists the differences with their names. An accepted one
+no longer prevents a promotion, and health no longer reports it.
+
+Example:
+  norn mirror accept old taken:orders 'replicas:*'";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MirrorCommand {
     /// Begin to copy topics from Kafka or another Norn, with the same offsets
     #[command(after_help = CREATE_HELP)]
-    Create(CreateArgs),
+    Create(Box<CreateArgs>),
     /// Show the topics of a mirror with their lag, and what fails or is skipped
     Status {
         /// The mirror [default: all]
@@ -49,13 +62,41 @@ pub(crate) enum MirrorCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
+    /// Accept that a move leaves something behind, changes it or makes it less safe
+    #[command(after_help = ACCEPT_HELP)]
+    Accept {
+        /// The mirror
+        name: String,
+        /// Names of differences, or 'KIND:*' for all that a kind has now
+        #[arg(value_name = "DIFFERENCE", required = true)]
+        differences: Vec<String>,
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
     /// Stop copying, and let clients write to the topics here
     #[command(after_help = PROMOTE_HELP)]
     Promote(PromoteArgs),
+    /// Copy topics again that were promoted and then deleted here
+    Recopy {
+        /// The mirror
+        name: String,
+        /// The topics
+        #[arg(value_name = "TOPIC", required = true)]
+        topics: Vec<String>,
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
     /// Forget a mirror whose topics are promoted; topics, offsets and ACLs stay
     Delete {
         /// The mirror
         name: String,
+        /// Delete the mirror even if differences are not accepted
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         format: Format,
         #[command(flatten)]
@@ -76,6 +117,15 @@ pub(crate) struct CreateArgs {
     /// Copy the offsets of the groups whose whole names match; '' for none
     #[arg(long, value_name = "REGEX", default_value = ".*")]
     groups: String,
+    /// Leave out the topics whose whole names match; '' for none [default: '__.*', or the existing mirror's]
+    #[arg(long, value_name = "REGEX")]
+    exclude_topics: Option<String>,
+    /// Leave out the groups whose whole names match [default: none, or the existing mirror's]
+    #[arg(long, value_name = "REGEX")]
+    exclude_groups: Option<String>,
+    /// Accept the difference of this name, or with 'KIND:*' all that a kind has now; may be repeated
+    #[arg(long, value_name = "DIFFERENCE")]
+    accept: Vec<String>,
     /// Copy all ACLs too
     #[arg(long)]
     acls: bool,
@@ -107,6 +157,9 @@ pub(crate) struct PromoteArgs {
     /// Do not wait for the source, and lose what is not copied yet
     #[arg(long)]
     force: bool,
+    /// Accept the difference of this name, or with 'KIND:*' all that a kind has now; may be repeated
+    #[arg(long, value_name = "DIFFERENCE", conflicts_with = "force")]
+    accept: Vec<String>,
     /// Show what the promotion would wait for or lose, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -121,10 +174,10 @@ pub(crate) struct PromoteArgs {
 
 pub(crate) async fn run(command: MirrorCommand) -> Result<String, Failed> {
     match command {
-        MirrorCommand::Create(args) => create(args).await,
+        MirrorCommand::Create(args) => create(*args).await,
         MirrorCommand::Promote(args) => promote(args).await,
         MirrorCommand::Status { name: None, format, at } => {
-            let mut session = Session::open(&at).await?;
+            let mut session = Session::open(&at, format).await?;
             let all = session.ask(&Command::Status { name: None }).await?.mirrors;
             let text = || {
                 if all.is_empty() {
@@ -136,67 +189,98 @@ pub(crate) async fn run(command: MirrorCommand) -> Result<String, Failed> {
             Ok(format.either(|| json!(all), text))
         }
         MirrorCommand::Status { name, format, at } => {
-            let mut session = Session::open(&at).await?;
+            let mut session = Session::open(&at, format).await?;
             let status = only(session.ask(&Command::Status { name }).await?);
-            Ok(format.either(|| json!(status), || report::status(&status)))
+            Ok(report::output(&status, format, ""))
         }
-        MirrorCommand::Delete { name, format, at } => {
-            let mut session = Session::open(&at).await?;
-            session.ask(&Command::Delete { name: name.clone() }).await?;
-            Ok(format.either(|| json!({ "name": name }), || format!("deleted mirror {name}\n")))
+        MirrorCommand::Accept { name, differences, format, at } => {
+            let mut session = Session::open(&at, format).await?;
+            let checked = only(session.ask(&Command::Accept { name, differences }).await?);
+            Ok(format.either(|| json!(checked), || report::acceptance(&checked)))
+        }
+        MirrorCommand::Recopy { name, topics, format, at } => {
+            let mut session = Session::open(&at, format).await?;
+            session.ask(&Command::Recopy { name: name.clone(), topics: topics.clone() }).await?;
+            let text = || {
+                format!(
+                    "mirror {name} copies {} again, as far as its patterns match\n",
+                    count(topics.len(), "topic")
+                )
+            };
+            Ok(format.either(|| json!({ "name": name, "topics": topics }), text))
+        }
+        MirrorCommand::Delete { name, force, format, at } => {
+            let mut session = Session::open(&at, format).await?;
+            let last = only(session.ask(&Command::Delete { name: name.clone(), force }).await?);
+            let json =
+                || json!({ "name": name, "differences": last.differences, "warnings": last.status.warnings });
+            Ok(format.either(json, || format!("{}deleted mirror {name}\n", report::left_behind(&last))))
         }
     }
 }
 
-fn only(mut answer: Answer) -> MirrorStatus {
+fn only(mut answer: CheckedAnswer) -> CheckedStatus {
     answer.mirrors.pop().unwrap_or_default()
 }
 
 async fn create(args: CreateArgs) -> Result<String, Failed> {
-    let CreateArgs { name, from, topics, groups, acls, rate, replace, dry_run, wait, format, at } = args;
-    let mut session = Session::open(&at).await?;
+    let CreateArgs {
+        name,
+        from,
+        topics,
+        groups,
+        exclude_topics,
+        exclude_groups,
+        accept,
+        acls,
+        rate,
+        replace,
+        dry_run,
+        wait,
+        format,
+        at,
+    } = args;
+    let mut session = Session::open(&at, format).await?;
     let options = MirrorOptions { from, topics, groups, acls, rate };
-    let mut status =
-        only(session.ask(&Command::Create { name: name.clone(), options, replace, dry_run }).await?);
-    let mut last = format!("mirror {name} is copying: `norn mirror status {name}` shows its lag");
-    if dry_run {
-        last = "each broker can use the source; this dry run has changed nothing".to_owned();
-    } else if wait {
-        status = catch_up(&mut session, &name).await?;
-        last = format!("mirror {name} has caught up, and goes on copying");
+    let command = Command::Create {
+        name: name.clone(),
+        options,
+        replace,
+        dry_run,
+        exclude_topics,
+        exclude_groups,
+        accept,
+    };
+    let asked_at = clock::now();
+    let mut checked = only(session.ask(&command).await?);
+    if !dry_run && !wait {
+        let last = format!("mirror {name} is copying: `norn mirror status {name}` shows its lag\n");
+        return Ok(report::output(&checked, format, &last));
     }
-    Ok(format.either(|| json!(status), || format!("{}{last}\n", report::status(&status))))
-}
-
-/// Waits until the mirror has passed the source's end offsets as first measured. The end offsets of a busy
-/// source keep moving.
-async fn catch_up(session: &mut Session, name: &str) -> Result<MirrorStatus, Failed> {
-    let mut meter = Meter::start();
-    let mut first = None;
-    loop {
-        let status = only(session.ask(&Command::Status { name: Some(name.to_owned()) }).await?);
-        if status.topics.iter().any(|topic| topic.state == TopicState::Halted) {
-            return Err(Failed::because(format!("a topic has halted: see `norn mirror status {name}`")));
-        }
-
-        let left = report::is_measured(&status)
-            .then(|| report::left(first.get_or_insert_with(|| status.clone()), &status));
-        if left == Some(0) {
-            return Ok(status);
-        }
-        meter.show(|| match (status.errors.first(), left) {
-            (Some(error), _) => format!("waiting: {}", printable(error)),
-            (None, Some(left)) => format!("{left} offsets are left to copy"),
-            (None, None) => "waiting for the topics' leaders".to_owned(),
-        });
-        clock::sleep(POLL_PAUSE).await;
+    if wait {
+        checked = catch_up::wait(&mut session, &checked, asked_at, format).await?;
     }
+
+    if let Some(open) = checked.unaccepted() {
+        let state = if dry_run { "This dry run has changed nothing" } else { "The mirror goes on copying" };
+        let error = format!(
+            "{open}. {state}. Remove each cause, or repeat the command with each name, as in --accept {}",
+            open.example()
+        );
+        return Err(report::failure(&checked, format, &error));
+    }
+    let last = if dry_run {
+        "each broker can use the source; this dry run has changed nothing\n".to_owned()
+    } else {
+        format!("mirror {name} has caught up, and goes on copying\n")
+    };
+    Ok(report::output(&checked, format, &last))
 }
 
 async fn promote(args: PromoteArgs) -> Result<String, Failed> {
-    let PromoteArgs { name, topics, force, dry_run, timeout, format, at } = args;
-    let mut session = Session::open(&at).await?;
-    let command = Command::Promote { name, topics, force, dry_run };
+    let PromoteArgs { name, topics, force, accept, dry_run, timeout, format, at } = args;
+    let mut session = Session::open(&at, format).await?;
+    let command = Command::Promote { name, topics, force, dry_run, accept };
     let timeout = timeout.or(dry_run.then_some(DRY_RUN_SECONDS));
     let deadline = timeout.map(|seconds| clock::now() + Duration::from_secs(seconds.into()));
     let mut shown = String::new();
@@ -213,7 +297,7 @@ async fn promote(args: PromoteArgs) -> Result<String, Failed> {
             return report::promotion(&only(answer), force, dry_run, format);
         }
 
-        let topics = only(answer).topics;
+        let topics = only(answer).status.topics;
         let is_promoted = !topics.is_empty()
             && topics.iter().all(|topic| matches!(topic.state, TopicState::Promoted | TopicState::Forced));
         let waits = if is_promoted { format!("{PROMOTED}\n{waits}") } else { waits };

@@ -2,14 +2,30 @@
 
 use std::collections::BTreeMap;
 
+use norn_core::health::Partitions;
 use norn_core::mirror::api::{Behind, MirrorStatus, TopicState, TopicStatus};
+use norn_core::mirror::checked::{CheckedStatus, ListedDifference};
 use serde_json::json;
 
 use crate::columns::{count, Columns, Format};
 use crate::failed::Failed;
 use crate::output::{printable, size};
 
-pub(super) fn status(status: &MirrorStatus) -> String {
+/// The differences of one kind that are printed as text.
+const SHOWN_OF_KIND: usize = 10;
+
+/// The status as JSON, or as text that ends with `last`.
+pub(super) fn output(checked: &CheckedStatus, format: Format, last: &str) -> String {
+    format.either(|| json!(checked), || status(checked) + last)
+}
+
+/// A failure that prints the status first.
+pub(super) fn failure(checked: &CheckedStatus, format: Format, error: &str) -> Failed {
+    Failed { output: output(checked, format, ""), error: printable(error) }
+}
+
+pub(super) fn status(checked: &CheckedStatus) -> String {
+    let status = &checked.status;
     let options = &status.options;
     let mut columns = Columns::new(&["TOPIC", "STATE", "PARTITIONS", "LAG"]);
     for topic in &status.topics {
@@ -20,6 +36,11 @@ pub(super) fn status(status: &MirrorStatus) -> String {
         .last_contact_ms
         .map_or("no contact yet".to_owned(), |ms| format!("last contact {} s ago", ms / 1000));
     let mut facts = vec![format!("topics {}", options.topics)];
+    for (noun, pattern) in [("topics", &checked.exclusions.topics), ("groups", &checked.exclusions.groups)] {
+        if !pattern.is_empty() {
+            facts.push(format!("without {noun} {pattern}"));
+        }
+    }
     let is_copying =
         status.topics.iter().any(|topic| matches!(topic.state, TopicState::New | TopicState::Copying));
     if is_copying {
@@ -38,13 +59,66 @@ pub(super) fn status(status: &MirrorStatus) -> String {
         .topics
         .iter()
         .filter_map(|topic| Some(format!("halted: topic {}: {}", topic.name, topic.halt.as_ref()?)));
+    let errors = status.errors.iter().map(|error| format!("error: {error}"));
+    let notes = halts.chain(errors).chain(deleted(checked)).chain(accepted(checked));
+    format!("{}{columns}{}{}", lines(head), lines(notes), left_behind(checked))
+}
+
+/// The lines about what the source has and this cluster may lack.
+pub(super) fn left_behind(checked: &CheckedStatus) -> String {
+    let MirrorStatus { topics, warnings, .. } = &checked.status;
     let promoted =
-        status.topics.iter().filter(|topic| matches!(topic.state, TopicState::Promoted | TopicState::Forced));
-    let notes = halts
-        .chain(promoted.flat_map(missing))
-        .chain(status.errors.iter().map(|error| format!("error: {error}")))
-        .chain(status.warnings.iter().map(|warning| format!("warning: {warning}")));
-    format!("{}{columns}{}", lines(head), lines(notes))
+        topics.iter().filter(|topic| matches!(topic.state, TopicState::Promoted | TopicState::Forced));
+    let warnings = warnings.iter().map(|warning| format!("warning: {warning}"));
+    lines(promoted.flat_map(missing).chain(unaccepted(checked)).chain(warnings))
+}
+
+/// The outcome of `norn mirror accept`.
+pub(super) fn acceptance(checked: &CheckedStatus) -> String {
+    let last = match checked.unaccepted() {
+        Some(open) => open.to_string(),
+        None => format!("each known difference of mirror {} is accepted", checked.status.name),
+    };
+    lines(accepted(checked).into_iter().chain(unaccepted(checked)).chain([last]))
+}
+
+/// The first few differences of each kind, so that a thousand of one kind hide none of another.
+fn unaccepted(checked: &CheckedStatus) -> Vec<String> {
+    let mut by_kind = BTreeMap::<&str, Vec<&ListedDifference>>::new();
+    for listed in checked.differences.iter().filter(|listed| !listed.accepted) {
+        by_kind.entry(listed.difference.kind()).or_default().push(listed);
+    }
+
+    let mut shown = vec![];
+    for (kind, all) in by_kind {
+        for listed in all.iter().take(SHOWN_OF_KIND) {
+            shown.push(format!("difference {}: {}", listed.difference.name, listed.difference.text));
+        }
+        if all.len() > SHOWN_OF_KIND {
+            let more = all.len() - SHOWN_OF_KIND;
+            shown.push(format!("and {more} more of this kind: --json lists all, and '{kind}:*' accepts all"));
+        }
+    }
+    shown
+}
+
+fn accepted(checked: &CheckedStatus) -> Option<String> {
+    let accepted = checked.differences.iter().filter(|listed| listed.accepted);
+    let names = first_names(accepted.map(|listed| &listed.difference.name))?;
+    Some(format!("accepted: {names}"))
+}
+
+fn deleted(checked: &CheckedStatus) -> Option<String> {
+    let names = first_names(checked.deleted_topics.iter())?;
+    Some(format!("promoted and then deleted here, so only `norn mirror recopy` copies them again: {names}"))
+}
+
+fn first_names<'a>(all: impl Iterator<Item = &'a String>) -> Option<Partitions> {
+    let mut names = Partitions::default();
+    for name in all {
+        names.add(name);
+    }
+    (names.count > 0).then_some(names)
 }
 
 fn lines(all: impl IntoIterator<Item = String>) -> String {
@@ -87,12 +161,13 @@ pub(super) fn left(first: &MirrorStatus, now: &MirrorStatus) -> u64 {
 
 /// The outcome of a promotion that waits for nothing more. A planned one fails if the source has late records.
 pub(super) fn promotion(
-    after: &MirrorStatus,
+    checked: &CheckedStatus,
     force: bool,
     dry_run: bool,
     format: Format,
 ) -> Result<String, Failed> {
-    let output = |last: String| format.either(|| json!(after), || status(after) + &last);
+    let after = &checked.status;
+    let output = |last: String| output(checked, format, &last);
     let verb = if dry_run { "would promote" } else { "promoted" };
     let topics = count(after.topics.iter().filter(|topic| topic.state != TopicState::New).count(), "topic");
     if force {
@@ -108,7 +183,11 @@ pub(super) fn promotion(
     }
     if after.topics.iter().any(|topic| topic.state == TopicState::Promoted && !topic.behind.is_empty()) {
         let error = "the topics are promoted, but the source has got late records: stop its producers, and send those that are missing here again";
-        return Err(Failed { output: output(String::new()), error: error.to_owned() });
+        return Err(failure(checked, format, error));
+    }
+    if after.topics.is_empty() && checked.differences.is_empty() && checked.deleted_topics.is_empty() {
+        let error = "the mirror has no topic to promote: check its --topics and --exclude-topics, and what its user may see at the source";
+        return Err(failure(checked, format, error));
     }
     let advice = if dry_run { "" } else { ": start their clients on this cluster" };
     Ok(output(format!("{verb} {topics}{advice}\n")))

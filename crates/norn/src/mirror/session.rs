@@ -1,11 +1,13 @@
 //! Sends the commands for mirrors to whichever broker answers, so that a promotion outlives a failover.
 
 use norn_core::acl::Operation;
-use norn_core::mirror::api::{Answer, Command};
+use norn_core::mirror::checked::{CheckedAnswer as Answer, CheckedCommand as Command};
 use norn_env::clock::{self, Duration};
 use norn_protocol::ErrorCode;
 
+use super::report;
 use crate::client::{Client, ClientError, Grant, Retry};
+use crate::columns::Format;
 use crate::failed::Failed;
 use crate::output::printable;
 use crate::target::Bootstrap;
@@ -16,18 +18,21 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const OTHER_BROKER: &str =
     "is it a broker of Norn 0.4 or later? --bootstrap-server names the cluster that gets the copies";
+/// How an older broker begins its error about a newer command or flag.
+const NOT_UNDERSTOOD: &str = "this broker does not understand";
 
 pub(super) struct Session {
     client: Client,
+    format: Format,
     has_answered: bool,
 }
 
 impl Session {
-    pub async fn open(at: &Bootstrap) -> Result<Session, Failed> {
+    pub async fn open(at: &Bootstrap, format: Format) -> Result<Session, Failed> {
         let mut client = at.connect().await?;
         // The client learns the other brokers, so that it can turn to them when its broker fails.
         client.brokers().await?;
-        Ok(Session { client, has_answered: false })
+        Ok(Session { client, format, has_answered: false })
     }
 
     /// Repeats the command until the cluster has executed or rejected it.
@@ -62,13 +67,23 @@ impl Session {
                             }
                         }
                         Some(ErrorCode::ClusterAuthorizationFailed) => return Err(denied(command).into()),
-                        Some(_) => return Err(Failed::because(printable(&answer.error))),
+                        Some(_) => return Err(self.rejected(&answer)),
                     }
                 }
             };
             retry.pause_after(error).await?;
             is_repeated = true;
         }
+    }
+
+    /// The failure of a rejected command. Its output lists the differences, if they are the reason.
+    fn rejected(&self, answer: &Answer) -> Failed {
+        let mut error = printable(&answer.error);
+        if error.starts_with(NOT_UNDERSTOOD) {
+            error.push_str(". Upgrade the brokers to this command's release");
+        }
+        let output = answer.mirrors.first().map(|checked| report::output(checked, self.format, ""));
+        Failed { output: output.unwrap_or_default(), error }
     }
 
     async fn exchange(&mut self, request: &[u8]) -> Result<bytes::Bytes, ClientError> {

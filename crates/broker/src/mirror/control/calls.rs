@@ -5,8 +5,12 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use norn_core::{
     group::CopyMark,
-    metadata::{Image, MirrorOptions},
-    mirror::{progress::Copied, status::Copies},
+    metadata::{Exclusions, Image, MirrorOptions},
+    mirror::{
+        definition::{MirrorError, Selection},
+        progress::Copied,
+        status::Copies,
+    },
 };
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::types::{NodeId, Offset, PartitionId};
@@ -15,9 +19,12 @@ use tonic::Status;
 use uuid::Uuid;
 
 use super::{
+    defaults,
+    error::RoundError,
     mailbox::Order,
     offsets::{self, GroupOffsets},
-    probe, Mirrors,
+    probe::{self, Probed},
+    shares, Mirrors,
 };
 use crate::rpc::{Answer, Handler, MirrorCall};
 
@@ -27,14 +34,29 @@ pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Serialize, Deserialize)]
 pub(super) enum Call {
     /// To each broker, before a mirror is created.
-    Probe { name: String, options: MirrorOptions },
+    Probe {
+        name: String,
+        options: MirrorOptions,
+        #[serde(default)]
+        exclusions: Exclusions,
+    },
     /// To the supervisor.
     Report { mirror: Uuid, order: Option<Order> },
     /// To the leader of these partitions.
     Copied(Vec<PartitionId>),
     /// To the coordinator of these groups.
     Store { mark: CopyMark, is_last: bool, groups: Vec<GroupOffsets> },
+    /// To the coordinator of these groups, from feature level 7 on.
+    LookUp(Vec<GroupOffsets>),
+    /// To the coordinator of these share groups, from feature level 7 on.
+    AddShares(Vec<GroupOffsets>),
+    /// To each broker, from feature level 7 on.
+    Defaults,
 }
+
+/// Why a broker cannot use a source, as a line for the operator.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ProbeFailure(pub String);
 
 fn encoded(message: &impl Serialize) -> MirrorCall {
     MirrorCall { json: serde_json::to_vec(message).expect("a call has a form in JSON") }
@@ -45,14 +67,22 @@ impl Handler<MirrorCall> for Mirrors {
         let call =
             serde_json::from_slice(&call.json).map_err(|_| Status::invalid_argument("an unknown call"))?;
         Ok(match call {
-            Call::Probe { name, options } => encoded(&Box::pin(probe::run(self, &name, &options)).await),
+            Call::Probe { name, options, exclusions } => {
+                let probed = Box::pin(self.probe_here(&name, &options, &exclusions)).await;
+                encoded(&probed.map_err(|error| ProbeFailure(error.to_string())))
+            }
             Call::Report { mirror, order } => encoded(
                 &self
                     .mailboxes
                     .ask(mirror, order)
                     .ok_or_else(|| Status::unavailable("not the supervisor"))?,
             ),
+            Call::Defaults => encoded(&defaults::of_this_broker(self)),
             Call::Copied(partitions) => encoded(&self.copied_here(&partitions).await),
+            Call::LookUp(groups) => {
+                encoded(&offsets::look_up_here(&self.coordinators, groups, deadline).await)
+            }
+            Call::AddShares(groups) => encoded(&shares::add_here(&self.coordinators, groups, deadline).await),
             Call::Store { mark, is_last, groups } => {
                 encoded(&offsets::store_here(&self.coordinators, mark, is_last, groups, deadline).await)
             }
@@ -70,6 +100,30 @@ impl Mirrors {
     ) -> Option<T> {
         let answer = self.controller.calls().ask(node, encoded(&call), deadline).await?;
         serde_json::from_slice(&answer.json).ok()
+    }
+
+    /// What a mirror with this definition is to copy.
+    pub(super) fn selection(
+        &self,
+        name: &str,
+        options: &MirrorOptions,
+        exclusions: &Exclusions,
+    ) -> Result<Selection, MirrorError> {
+        let promoted =
+            self.controller.image().mirror(name).map(|mirror| self.mailboxes.promoted.of(mirror.id));
+        Ok(Selection::of(name, options)?
+            .excluding(exclusions)?
+            .without_promoted(promoted.unwrap_or_default()))
+    }
+
+    async fn probe_here(
+        &self,
+        name: &str,
+        options: &MirrorOptions,
+        exclusions: &Exclusions,
+    ) -> Result<Probed, RoundError> {
+        let selection = self.selection(name, options, exclusions)?;
+        probe::run(self, name, options, &selection).await
     }
 
     async fn copied_here(&self, partitions: &[PartitionId]) -> Vec<(PartitionId, Copied)> {

@@ -1,74 +1,108 @@
 //! Executes the commands of `norn mirror`, on whichever broker gets them.
 
+use std::collections::BTreeSet;
+
 use futures::future::{join, join_all};
 use norn_core::{
-    controller::{Failure, MirrorRequest, Promotion, Request},
-    metadata::{FeatureLevel, Image, Mirror, MirrorOptions, Topic},
+    controller::{Failure, MirrorRequest, NoteChange, Promotion, Request},
+    metadata::{FeatureLevel, Image, Mirror, Topic},
     mirror::{
-        api::{Answer, Command, MirrorStatus},
-        definition::{self, one_line, MirrorError, Selection},
+        acceptance,
+        checked::{CheckedCommand, CheckedStatus},
+        definition::{self, one_line, MirrorError},
+        difference::Differences,
+        losses,
         status::{describe, Copies, Report},
     },
 };
-use norn_env::{
-    clock::{self, Instant},
-    rand,
-};
+use norn_env::clock::{self, Instant};
 use norn_protocol::{types::Offset, ErrorCode};
 use uuid::Uuid;
 
 use super::{
     calls::{Call, REPORT_TIMEOUT},
-    mailbox::{Order, Reply},
-    probe::Probed,
+    creation::{self, Creation},
+    defaults,
+    mailbox::{Coverage, Order, Reply},
+    verdict::Verdict,
     Mirrors,
 };
 use crate::controller::LEADERS_TIMEOUT;
 
+/// The notes in one request to the controller, which decides nothing else meanwhile.
+const NOTES_AT_ONCE: usize = 1000;
+const SILENT: &str = "the broker that supervises the mirror does not answer";
+
 /// The outcome of a command.
+#[derive(Default)]
 pub(crate) struct Executed {
-    pub answer: Answer,
+    pub mirrors: Vec<CheckedStatus>,
+    pub waits: Vec<String>,
+    pub failure: Option<Failure>,
     /// Whether it was the first request of a planned promotion.
     pub begins_promotion: bool,
 }
 
 impl Mirrors {
-    pub(crate) async fn execute(&self, command: Command, deadline: Instant) -> Result<Executed, Failure> {
+    pub(crate) async fn execute(&self, command: CheckedCommand, deadline: Instant) -> Executed {
+        let executed = Box::pin(self.dispatch(command, deadline)).await;
+        executed.unwrap_or_else(|failure| Executed { failure: Some(failure), ..Executed::default() })
+    }
+
+    async fn dispatch(&self, command: CheckedCommand, deadline: Instant) -> Result<Executed, Failure> {
         let image = self.controller.current_image(deadline).await?;
-        if command != (Command::Status { name: None }) {
+        if command != (CheckedCommand::Status { name: None }) {
             image.require_level(FeatureLevel::TIERS_AND_MIRRORS, "Mirroring")?;
         }
         let mirrors = match command {
-            Command::Create { name, options, replace, dry_run } => {
-                let (mirror, status) = self.probe(&image, name, options, deadline).await?;
-                definition::check(&image, &mirror, replace)?;
-                if !dry_run {
-                    self.record(MirrorRequest::Create { mirror: Box::new(mirror), replace }, deadline)
-                        .await?;
-                }
-                vec![status]
+            CheckedCommand::Create {
+                name,
+                options,
+                replace,
+                dry_run,
+                exclude_topics,
+                exclude_groups,
+                accept,
+            } => {
+                let exclusions =
+                    definition::exclusions(&image, &name, &options, exclude_topics, exclude_groups)?;
+                let asked = Creation { name, options, exclusions, accept, replace, dry_run };
+                vec![creation::create(self, &image, asked, deadline).await?]
             }
-            Command::Status { name: Some(name) } => {
+            CheckedCommand::Status { name: Some(name) } => {
                 vec![self.status(&image, definition::find(&image, &name)?).await]
             }
-            Command::Status { name: None } => {
+            CheckedCommand::Status { name: None } => {
                 let all: Vec<_> = image.mirrors().map(|mirror| self.status(&image, mirror)).collect();
                 join_all(all).await
             }
-            Command::Promote { name, topics, force, dry_run } => {
+            CheckedCommand::Promote { name, topics, force, dry_run, accept } => {
                 let mirror = definition::find(&image, &name)?;
-                let order = Order { topics, dry_run };
+                let order = Order { topics, dry_run, accept };
                 return self.promote(&image, mirror, order, force, deadline).await;
             }
-            Command::Delete { name } => {
-                self.record(MirrorRequest::Delete { name }, deadline).await?;
+            CheckedCommand::Delete { name, force } => {
+                return self.delete(&image, definition::find(&image, &name)?, force, deadline).await;
+            }
+            CheckedCommand::Accept { name, differences } => {
+                vec![self.accept(&image, definition::find(&image, &name)?, &differences, deadline).await?]
+            }
+            CheckedCommand::Recopy { name, topics } => {
+                image.require_level(FeatureLevel::CHECKED_MIRRORS, "Copying a promoted topic again")?;
+                let mirror = definition::find(&image, &name)?.id;
+                self.record(MirrorRequest::Notes { mirror, change: NoteChange::Recopy(topics) }, deadline)
+                    .await?;
                 vec![]
             }
+            _ => {
+                let message = "this broker does not understand the command".to_owned();
+                return Err(Failure { code: ErrorCode::InvalidRequest, message });
+            }
         };
-        Ok(Executed { answer: Answer { mirrors, ..Answer::default() }, begins_promotion: false })
+        Ok(Executed { mirrors, ..Executed::default() })
     }
 
-    async fn record(&self, request: MirrorRequest, deadline: Instant) -> Result<(), Failure> {
+    pub(super) async fn record(&self, request: MirrorRequest, deadline: Instant) -> Result<(), Failure> {
         match self.controller.request(Request::ChangeMirrors(request), deadline).await {
             Ok(_) => Ok(()),
             // The controller has rejected this broker, and not the command.
@@ -79,54 +113,19 @@ impl Mirrors {
         }
     }
 
-    /// Lets each broker try the source, since each has its own file and its own way there.
-    async fn probe(
+    /// Has the controller store a note for each subject. Without subjects it sends nothing.
+    pub(super) async fn store_notes<T: Clone>(
         &self,
-        image: &Image,
-        name: String,
-        options: MirrorOptions,
+        mirror: Uuid,
+        subjects: &BTreeSet<T>,
+        change: fn(Vec<T>) -> NoteChange,
         deadline: Instant,
-    ) -> Result<(Mirror, MirrorStatus), Failure> {
-        Selection::of(&name, &options)?;
-        let nodes: Vec<_> =
-            image.brokers().filter(|broker| broker.is_active()).map(|broker| broker.node).collect();
-        let calls: Vec<_> = nodes
-            .iter()
-            .map(|node| {
-                self.ask::<Result<Probed, String>>(
-                    *node,
-                    Call::Probe { name: name.clone(), options: options.clone() },
-                    deadline,
-                )
-            })
-            .collect();
-        let retry = |message: String| Failure { code: ErrorCode::RequestTimedOut, message };
-        let mut first: Option<Probed> = None;
-        for (answer, node) in join_all(calls).await.into_iter().zip(nodes) {
-            let unusable = |reason: String| Failure {
-                code: ErrorCode::BrokerNotAvailable,
-                message: one_line(&format!("broker {node} cannot use the source: {reason}")),
-            };
-            let probed =
-                answer.ok_or_else(|| retry(format!("broker {node} does not answer")))?.map_err(unusable)?;
-            if first.as_ref().is_some_and(|first| first.cluster_id != probed.cluster_id) {
-                return Err(unusable("it finds another cluster there than the other brokers".to_owned()));
-            }
-            first.get_or_insert(probed);
+    ) -> Result<(), Failure> {
+        let subjects: Vec<T> = subjects.iter().cloned().collect();
+        for chunk in subjects.chunks(NOTES_AT_ONCE) {
+            self.record(MirrorRequest::Notes { mirror, change: change(chunk.to_vec()) }, deadline).await?;
         }
-
-        let Probed { cluster_id, report, acls } =
-            first.ok_or_else(|| retry("all brokers are fenced".to_owned()))?;
-        let mirror = Mirror {
-            name,
-            id: Uuid::from_bytes(rand::uuid_bytes()),
-            source_cluster: cluster_id,
-            options,
-            epoch: 0,
-            was_promoted: false,
-        };
-        let status = MirrorStatus { acls, ..describe(image, &mirror, &report, &Copies::new()) };
-        Ok((mirror, status))
+        Ok(())
     }
 
     /// Asks the supervisor and the leaders. Without their answers the image still says much.
@@ -136,20 +135,65 @@ impl Mirrors {
             self.ask::<Reply>(image.mirror_supervisor()?, call, clock::now() + REPORT_TIMEOUT).await
         };
         let (reply, copies) = join(asked, self.copies(image, &mirror.name)).await;
-        let silent = || {
-            let waits = vec!["the broker that supervises the mirror does not answer".to_owned()];
-            Reply {
-                report: Report { errors: waits.clone(), ..Report::default() },
-                waits,
-                is_new_order: false,
-            }
-        };
-        (reply.unwrap_or_else(silent), copies)
+        let mut reply = reply.unwrap_or_else(|| Reply {
+            report: Report { errors: vec![SILENT.to_owned()], ..Report::default() },
+            verdict: Verdict::waiting(SILENT),
+            coverage: Coverage::Pending,
+            ..Reply::default()
+        });
+
+        for loss in losses::differences(image, &mirror.name, &losses::skipped(&copies)) {
+            reply.differences.add(loss);
+        }
+        reply.report.warnings.extend(reply.coverage.warning().map(str::to_owned));
+        (reply, copies)
     }
 
-    async fn status(&self, image: &Image, mirror: &Mirror) -> MirrorStatus {
+    async fn status(&self, image: &Image, mirror: &Mirror) -> CheckedStatus {
         let (reply, copies) = self.inquire(image, mirror, None).await;
-        describe(image, mirror, &reply.report, &copies)
+        let status = describe(image, mirror, &reply.report, &copies);
+        CheckedStatus::new(image, status, &reply.differences, &BTreeSet::new())
+    }
+
+    async fn accept(
+        &self,
+        image: &Image,
+        mirror: &Mirror,
+        words: &[String],
+        deadline: Instant,
+    ) -> Result<CheckedStatus, Failure> {
+        acceptance::check_level(image)?;
+        let (reply, copies) = self.inquire(image, mirror, None).await;
+        reply.coverage.check_reported(&mirror.name)?;
+        let names = acceptance::resolve(image, &mirror.name, &reply.differences, words)?;
+        self.store_notes(mirror.id, &names, NoteChange::Accept, deadline).await?;
+
+        let status = describe(image, mirror, &reply.report, &copies);
+        Ok(CheckedStatus::new(image, status, &reply.differences, &names))
+    }
+
+    /// The answer has the mirror's last status, since nothing reports its differences afterwards.
+    async fn delete(
+        &self,
+        image: &Image,
+        mirror: &Mirror,
+        is_forced: bool,
+        deadline: Instant,
+    ) -> Result<Executed, Failure> {
+        let name = &mirror.name;
+        definition::check_unused(image, name)?;
+        let (reply, copies) = self.inquire(image, mirror, None).await;
+        let status = describe(image, mirror, &reply.report, &copies);
+        let mirrors = vec![CheckedStatus::new(image, status, &reply.differences, &BTreeSet::new())];
+
+        if !is_forced && !acceptance::is_abandoned(image, name) {
+            reply.coverage.check_reported(name)?;
+            if let Err(error) = acceptance::check_deletion(image, name, &reply.differences) {
+                return Ok(Executed { mirrors, failure: Some(error.into()), ..Executed::default() });
+            }
+        }
+        self.record(MirrorRequest::Delete { name: name.clone() }, deadline).await?;
+        Ok(Executed { mirrors, ..Executed::default() })
     }
 
     async fn promote(
@@ -161,26 +205,34 @@ impl Mirrors {
         deadline: Instant,
     ) -> Result<Executed, Failure> {
         let topics = select(image, &mirror.name, &order.topics, is_forced)?;
-        let (mut reply, copies) = self.inquire(image, mirror, (!is_forced).then(|| order.clone())).await;
-        if is_forced {
-            reply.waits.clear();
-        }
+        let (reply, copies) = self.inquire(image, mirror, (!is_forced).then(|| order.clone())).await;
+        let Verdict { waits, accepted, refusal } = if is_forced { Verdict::default() } else { reply.verdict };
         if is_forced && !order.dry_run {
             let topics = topics.iter().map(|topic| forced(topic, &copies)).collect();
             self.record(MirrorRequest::Force { topics }, deadline).await?;
         }
 
-        let image = self.controller.current_image(deadline).await?;
-        if reply.waits.is_empty() && !order.dry_run {
+        let after = self.controller.current_image(deadline).await?;
+        let mut status = describe(&after, mirror, &reply.report, &copies);
+        if waits.is_empty() && !order.dry_run {
             // A producer that starts right after the command must not meet a leader that still rejects it.
             let ids: Vec<_> = topics.iter().map(|topic| topic.id).collect();
             self.partitions.wait_until_usable(&ids, deadline.min(clock::now() + LEADERS_TIMEOUT)).await;
+            let warning = defaults::inherit(self, &after, &ids, deadline).await;
+            status.warnings.extend(warning);
         }
 
-        let mut status = describe(&image, mirror, &reply.report, &copies);
         status.topics.retain(|topic| order.topics.is_empty() || order.topics.contains(&topic.name));
-        let answer = Answer { mirrors: vec![status], waits: reply.waits, ..Answer::default() };
-        Ok(Executed { answer, begins_promotion: reply.is_new_order })
+        let differences: Differences = reply
+            .differences
+            .iter()
+            .filter(|difference| difference.concerns(&order.topics))
+            .cloned()
+            .collect();
+        // In the later image, the differences of the topics that were just forced are past.
+        let checked = CheckedStatus::new(image, status, &differences, &accepted.unwrap_or_default());
+        let failure = refusal.map(Failure::from);
+        Ok(Executed { mirrors: vec![checked], waits, failure, begins_promotion: reply.is_new_order })
     }
 }
 

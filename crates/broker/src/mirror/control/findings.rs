@@ -1,13 +1,22 @@
 //! What has gone wrong in a round. A round goes on after most errors, so that one topic or broker does not hold up the others.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+};
 
 use norn_core::{
     acl::Operation,
-    health::Partitions,
-    mirror::{definition::one_line, status::shortened},
+    metadata::Image,
+    mirror::{
+        acceptance,
+        definition::one_line,
+        difference::{Difference, Differences},
+        losses,
+        status::{lines_by_text, Copies},
+    },
 };
-use norn_protocol::ErrorCode;
+use norn_protocol::{types::TopicId, ErrorCode};
 
 /// Each finding concerns the topic of its key, or all topics. Only the first of each is kept.
 type ByTopic = BTreeMap<Option<String>, String>;
@@ -19,15 +28,46 @@ pub(super) struct Findings {
     obstacles: ByTopic,
     /// The first error that is a missing grant.
     pub denial: Option<String>,
+    differences: Differences,
+    warnings: Vec<String>,
+    troubles: Vec<String>,
+    /// The differences that the round's order accepts, beside those in the metadata.
+    accepted: BTreeSet<String>,
+    /// The topics in which a leader has skipped offsets.
+    skipped: BTreeSet<TopicId>,
 }
 
 impl Findings {
-    pub fn error(&mut self, topic: Option<&str>, text: &str) {
-        self.errors.entry(topic.map(str::to_owned)).or_insert_with(|| one_line(text));
+    /// The findings with which a supervisor's round begins.
+    pub fn new(accepted: BTreeSet<String>, skipped: BTreeSet<TopicId>) -> Findings {
+        Findings { accepted, skipped, ..Findings::default() }
     }
 
-    pub fn obstacle(&mut self, topic: Option<&str>, text: &str) {
-        self.obstacles.entry(topic.map(str::to_owned)).or_insert_with(|| one_line(text));
+    pub fn error(&mut self, topic: Option<&str>, text: impl Display) {
+        self.errors.entry(topic.map(str::to_owned)).or_insert_with(|| one_line(&text.to_string()));
+    }
+
+    pub fn obstacle(&mut self, topic: Option<&str>, text: impl Display) {
+        self.obstacles.entry(topic.map(str::to_owned)).or_insert_with(|| one_line(&text.to_string()));
+    }
+
+    pub fn difference(&mut self, difference: Difference) {
+        self.differences.add(difference);
+    }
+
+    /// Adds a line to the status, and to the output of any promotion.
+    pub fn warning(&mut self, text: impl Display) {
+        self.warnings.push(one_line(&text.to_string()));
+    }
+
+    /// Adds a warning that health reports too once it has lasted. It delays no promotion.
+    pub fn trouble(&mut self, text: impl Display) {
+        self.troubles.push(one_line(&text.to_string()));
+    }
+
+    /// Takes note of the offsets that the leaders have skipped.
+    pub fn note_skipped(&mut self, copies: &Copies) {
+        self.skipped.extend(losses::skipped(copies));
     }
 
     pub fn deny(&mut self, topic: Option<&str>, operation: Operation, resource: &str) {
@@ -54,6 +94,45 @@ impl Findings {
         self.errors.contains_key(&None::<String>) || self.errors.contains_key(&Some(topic.to_owned()))
     }
 
+    pub fn has_errors(&self) -> bool {
+        !self.errors.is_empty()
+    }
+
+    /// Whether the round has read all that concerns these topics, or the mirror as a whole.
+    pub fn has_compared(&self, topics: &[String]) -> bool {
+        !self.errors.contains_key(&None::<String>) && !topics.iter().any(|topic| self.has_error(topic))
+    }
+
+    pub fn differences(&self) -> Vec<Difference> {
+        self.differences.iter().cloned().collect()
+    }
+
+    /// The differences, with those for records that the mirror's topics have lost.
+    pub fn differences_and_losses(&self, image: &Image, mirror: &str) -> Differences {
+        self.differences().into_iter().chain(losses::differences(image, mirror, &self.skipped)).collect()
+    }
+
+    /// All warnings, beginning with the troubles.
+    pub fn warnings(&self) -> Vec<String> {
+        self.troubles.iter().chain(&self.warnings).cloned().collect()
+    }
+
+    pub fn troubles(&self) -> &[String] {
+        &self.troubles
+    }
+
+    pub fn skipped(&self) -> &BTreeSet<TopicId> {
+        &self.skipped
+    }
+
+    /// Whether these topics may be promoted as planned. Without any, the question is about all. `image` must have what the round
+    /// has stored.
+    pub fn permits(&self, image: &Image, mirror: &str, topics: &[String]) -> bool {
+        let differences = self.differences_and_losses(image, mirror);
+        self.waits(topics).is_empty()
+            && acceptance::check_promotion(image, mirror, &differences, &self.accepted, topics).is_ok()
+    }
+
     pub fn errors(&self) -> Vec<String> {
         lines(self.errors.iter())
     }
@@ -68,18 +147,6 @@ impl Findings {
     }
 }
 
-/// Topics with the same finding share a line.
 fn lines<'a>(findings: impl Iterator<Item = (&'a Option<String>, &'a String)>) -> Vec<String> {
-    let mut by_text: BTreeMap<(bool, &String), Partitions> = BTreeMap::new();
-    for (topic, text) in findings {
-        let names = by_text.entry((topic.is_some(), text)).or_default();
-        if let Some(topic) = topic {
-            names.add(topic);
-        }
-    }
-    shortened(by_text.into_iter().map(|((_, text), names)| match names.count {
-        0 => text.clone(),
-        1 => format!("topic {names}: {text}"),
-        _ => format!("each of the topics {names}: {text}"),
-    }))
+    lines_by_text(findings.map(|(topic, text)| (topic.as_deref(), text.as_str())))
 }

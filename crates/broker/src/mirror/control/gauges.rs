@@ -2,7 +2,10 @@
 
 use std::{fmt, sync::Arc};
 
-use norn_core::metadata::{Image, Mirrored};
+use norn_core::{
+    metadata::{Image, Mirrored},
+    mirror::acceptance,
+};
 use norn_env::clock;
 use prometheus_client::{
     collector::Collector,
@@ -15,7 +18,7 @@ use crate::status::{Board, MirrorHealth};
 
 type Measure = fn(&MirrorHealth, &[&Mirrored]) -> i64;
 
-const GAUGES: [(&str, &str, Measure); 7] = [
+const GAUGES: [(&str, &str, Measure); 8] = [
     ("norn_mirror_topics", "Topics that the mirror is copying", |_, topics| {
         topics.iter().filter(|topic| topic.is_copying()).count() as i64
     }),
@@ -47,6 +50,11 @@ const GAUGES: [(&str, &str, Measure); 7] = [
         "Offsets that the source has got after the planned promotion of their topics",
         |health, _| health.late_offsets.try_into().unwrap_or(i64::MAX),
     ),
+    (
+        "norn_mirror_lasting_warnings",
+        "Warnings of the mirror that health reports, such as offsets of groups that are held back",
+        |health, _| health.lasting_warnings as i64,
+    ),
 ];
 
 #[derive(Debug)]
@@ -69,6 +77,14 @@ impl Collector for MirrorGauges {
                 ConstGauge::new(measure(health, origins))
                     .encode(family.encode_family(&[("mirror", mirror.as_str())])?)?;
             }
+        }
+
+        let help = "Differences from the source that prevent a planned promotion until they are accepted";
+        let mut family =
+            encoder.encode_descriptor("norn_mirror_unaccepted_differences", help, None, MetricType::Gauge)?;
+        for (mirror, health) in &mirrors {
+            let count = acceptance::open(&image, mirror, &health.differences).len();
+            ConstGauge::new(count as i64).encode(family.encode_family(&[("mirror", mirror.as_str())])?)?;
         }
         Ok(())
     }

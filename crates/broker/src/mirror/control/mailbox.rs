@@ -1,8 +1,11 @@
 //! Where a supervisor leaves its last report, and finds the promotion that an operator asks for. No command waits for a round.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use norn_core::mirror::status::Report;
+use norn_core::mirror::{acceptance::AcceptError, difference::Differences, status::Report};
 use norn_env::{
     budget::Budget,
     clock::{self, Duration, Instant},
@@ -11,6 +14,11 @@ use norn_env::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use uuid::Uuid;
+
+use super::{
+    promoted::PromotedNames,
+    verdict::{Verdict, COMPARING},
+};
 
 /// An order lapses unless it is repeated within this time, so that an interrupted command leaves nothing behind.
 const ORDER_LASTS: Duration = Duration::from_secs(3);
@@ -21,27 +29,87 @@ pub(super) struct Order {
     /// Empty for all.
     pub topics: Vec<String>,
     pub dry_run: bool,
+    /// Names of differences, or `KIND:*`.
+    #[serde(default)]
+    pub accept: Vec<String>,
 }
 
-/// The answer to a command.
+/// How much a supervisor knows of its mirror's differences.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(super) enum Coverage {
+    /// Its build is one for feature level 6, and does not look for any.
+    #[default]
+    Unsupported,
+    /// Its first round has not ended.
+    Pending,
+    /// None of its rounds could read the whole source.
+    Partial,
+    Complete,
+}
+
+impl Coverage {
+    pub fn warning(self) -> Option<&'static str> {
+        match self {
+            Coverage::Unsupported => Some("the broker that supervises the mirror has an older build, which finds no differences"),
+            Coverage::Pending | Coverage::Partial => {
+                Some("the present supervisor has not read the whole source yet, so there may be unknown differences")
+            }
+            Coverage::Complete => None,
+        }
+    }
+
+    /// Fails until the supervisor has had its chance to find the differences.
+    pub fn check_reported(self, mirror: &str) -> Result<(), AcceptError> {
+        if self == Coverage::Pending {
+            return Err(AcceptError::NotCompared { mirror: mirror.to_owned() });
+        }
+        Ok(())
+    }
+}
+
+/// The answer to a command. A build for feature level 6 sends and reads only `report`, `waits` and `is_new_order`.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Reply {
     pub report: Report,
-    /// What the command's order waits for.
-    pub waits: Vec<String>,
+    /// The state of the command's order.
+    #[serde(flatten)]
+    pub verdict: Verdict,
     pub is_new_order: bool,
+    #[serde(default)]
+    pub differences: Differences,
+    #[serde(default)]
+    pub coverage: Coverage,
+}
+
+/// What a supervisor knows after a round.
+pub(super) struct Published {
+    pub report: Report,
+    pub contact_at: Option<Instant>,
+    pub differences: Arc<Differences>,
+    pub coverage: Coverage,
+}
+
+impl Published {
+    fn reply(&self, now: Instant) -> Reply {
+        let last_contact_ms = self.contact_at.map(|at| now.saturating_duration_since(at).as_millis() as u64);
+        Reply {
+            report: Report { last_contact_ms, ..self.report.clone() },
+            differences: Differences::clone(&self.differences),
+            coverage: self.coverage,
+            ..Reply::default()
+        }
+    }
 }
 
 struct Pending {
     order: Order,
     until: Instant,
-    waits: Vec<String>,
+    verdict: Verdict,
 }
 
 #[derive(Default)]
 struct Mailbox {
-    report: Report,
-    contact_at: Option<Instant>,
+    published: Option<Published>,
     pending: Option<Pending>,
     ordered: Arc<Notify>,
 }
@@ -52,11 +120,16 @@ pub(crate) struct Mailboxes {
     all: Mutex<BTreeMap<Uuid, Mailbox>>,
     /// Permits one probe at a time, which bounds the memory for the responses of sources.
     pub(super) probing: Budget,
+    pub(super) promoted: PromotedNames,
 }
 
 impl Default for Mailboxes {
     fn default() -> Mailboxes {
-        Mailboxes { all: Mutex::default(), probing: Budget::new("the probe of a mirror's source", 1) }
+        Mailboxes {
+            all: Mutex::default(),
+            probing: Budget::new("the probe of a mirror's source", 1),
+            promoted: PromotedNames::default(),
+        }
     }
 }
 
@@ -79,53 +152,73 @@ impl Mailboxes {
         let mut all = self.all();
         let now = clock::now();
         let mailbox = all.get_mut(&mirror)?;
-        let last_contact_ms =
-            mailbox.contact_at.map(|at| now.saturating_duration_since(at).as_millis() as u64);
-        let report = Report { last_contact_ms, ..mailbox.report.clone() };
-        let Some(order) = order else { return Some(Reply { report, ..Reply::default() }) };
+        let reply = match &mailbox.published {
+            Some(published) => published.reply(now),
+            None => Reply { coverage: Coverage::Pending, ..Reply::default() },
+        };
+        let Some(order) = order else { return Some(reply) };
         mailbox.pending.take_if(|pending| pending.until <= now);
 
         let is_new_order = mailbox.pending.is_none();
         let pending = mailbox.pending.get_or_insert_with(|| {
             mailbox.ordered.notify_one();
-            Pending {
-                order: order.clone(),
-                until: now,
-                waits: vec!["the topics are compared with the source".to_owned()],
-            }
+            Pending { order: order.clone(), until: now, verdict: Verdict::waiting(COMPARING) }
         });
         if pending.order != order {
-            let waits = vec!["another promotion of this mirror is under way".to_owned()];
-            return Some(Reply { report, waits, is_new_order });
+            let verdict = Verdict::waiting("another promotion of this mirror is under way");
+            return Some(Reply { verdict, ..reply });
         }
         pending.until = now + ORDER_LASTS;
 
-        let waits = pending.waits.clone();
-        mailbox.pending.take_if(|pending| pending.waits.is_empty());
-        Some(Reply { report, waits, is_new_order })
+        let verdict = pending.verdict.clone();
+        if verdict.waits.is_empty() || verdict.refusal.is_some() {
+            mailbox.pending = None;
+        }
+        Some(Reply { verdict, is_new_order, ..reply })
     }
 
+    /// The order to work on. A refused one must not be executed while its command fails.
     pub(super) fn order(&self, mirror: Uuid) -> Option<Order> {
         let all = self.all();
         let pending = all.get(&mirror)?.pending.as_ref()?;
-        (clock::now() < pending.until).then(|| pending.order.clone())
+        (clock::now() < pending.until && pending.verdict.refusal.is_none()).then(|| pending.order.clone())
     }
 
-    /// `waits` is the outcome of the order with which the round has begun.
-    pub(super) fn publish(
-        &self,
-        mirror: Uuid,
-        report: Report,
-        contact_at: Option<Instant>,
-        waits: Option<(Order, Vec<String>)>,
-    ) {
+    /// The differences that the order accepts, once they are known.
+    pub(super) fn accepted(&self, mirror: Uuid, order: &Order) -> Option<BTreeSet<String>> {
+        if order.accept.is_empty() {
+            return Some(BTreeSet::new());
+        }
+        let all = self.all();
+        let pending = all.get(&mirror)?.pending.as_ref().filter(|pending| pending.order == *order)?;
+        pending.verdict.accepted.clone()
+    }
+
+    /// `verdict` is the outcome of the order with which the round has begun.
+    pub(super) fn publish(&self, mirror: Uuid, published: Published, verdict: Option<(Order, Verdict)>) {
         let mut all = self.all();
         let Some(mailbox) = all.get_mut(&mirror) else { return };
-        mailbox.report = report;
-        mailbox.contact_at = contact_at;
-        match (&mut mailbox.pending, waits) {
-            (Some(pending), Some((order, waits))) if pending.order == order => pending.waits = waits,
+        mailbox.published = Some(published);
+        match (&mut mailbox.pending, verdict) {
+            (Some(pending), Some((order, verdict))) if pending.order == order => pending.verdict = verdict,
             _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_reply_keeps_the_fields_of_level_6() {
+        let old = json!({ "report": Report::default(), "waits": ["a wait"], "is_new_order": true });
+        let reply: Reply = from_value(old.clone()).unwrap();
+        assert!(reply.coverage == Coverage::Unsupported);
+        for (field, value) in old.as_object().unwrap() {
+            assert_eq!(&json!(reply)[field], value);
         }
     }
 }

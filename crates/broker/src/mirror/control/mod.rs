@@ -1,43 +1,64 @@
 //! Everything of a mirror but its records: topics, settings, the offsets of groups, ACLs, and the promotion.
 //!
-//! - Any broker takes the operator's `commands`. Before a mirror is created, each broker does a `probe` of the source.
-//! - One broker runs a `supervisor` for each mirror. In each `round` it reads the source (`reader`, `groups`), has the controller and
-//!   the coordinators (`offsets`) store what differs, and decides on a planned promotion.
+//! - Any broker takes the operator's `commands`. Before the `creation` of a mirror, each broker does a `probe` of the source.
+//! - One broker runs a `supervisor` for each mirror. In each `round` it reads the source (`reader`, `survey`), has the controller and
+//!   the coordinators (`positions`) store what differs, and gives its `verdict` on a planned promotion.
 //! - Commands and supervisors meet at the `mailbox`. All travel between brokers as `calls`.
 
 mod calls;
 mod commands;
+mod creation;
+mod defaults;
+mod epochs;
+mod error;
 mod findings;
+mod follow;
 mod gauges;
+mod group_settings;
 mod groups;
+mod late_commits;
 mod mailbox;
+mod members;
 mod offsets;
+mod positions;
 mod probe;
+mod promoted;
 mod reader;
 mod report;
 mod round;
+mod shares;
 mod supervisor;
+mod survey;
+mod verdict;
 
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use norn_core::controller::ControllerConfig;
 use norn_env::clock::{Duration, Instant};
 
-pub(crate) use self::{gauges::MirrorGauges, mailbox::Mailboxes, supervisor::supervise};
+pub(crate) use self::{commands::Executed, gauges::MirrorGauges, mailbox::Mailboxes, supervisor::supervise};
 use super::{copy::Copying, source::Sources};
-use crate::{controller::Controller, coordinator::Coordinators, partition::PartitionService, status::Board};
+use crate::{
+    config::GroupProtocols, controller::Controller, coordinator::Coordinators, partition::PartitionService,
+    status::Board,
+};
 
-/// Creates `__consumer_offsets` by a deadline, as the first client of a group would.
-pub(crate) type CreateOffsetsTopic = Box<dyn Fn(Instant) -> BoxFuture<'static, ()> + Send + Sync>;
+/// Creates an internal topic by a deadline, as the first client of a group would.
+pub(crate) type CreateInternalTopic = Box<dyn Fn(Instant) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// What commands, supervisors and the calls of other nodes share on one broker.
 pub(crate) struct Mirrors {
     pub controller: Controller,
+    /// The settings with which this broker would decide as the controller.
+    pub config: ControllerConfig,
     pub sources: Sources,
     pub copying: Arc<Copying>,
     pub partitions: Arc<PartitionService>,
     pub coordinators: Arc<Coordinators>,
-    pub create_offsets_topic: CreateOffsetsTopic,
+    pub create_offsets_topic: CreateInternalTopic,
+    pub create_share_topic: CreateInternalTopic,
+    pub group_protocols: GroupProtocols,
     pub board: Arc<Board>,
     /// `mirror.sync.interval.ms`
     pub interval: Duration,

@@ -11,14 +11,15 @@ use std::{
 };
 
 use norn_core::{
-    controller::MirrorStep,
+    controller::{Failure, MirrorStep, NoteChange},
     group::CopyMark,
-    metadata::{Image, Mirror},
+    metadata::{Exclusions, FeatureLevel, Image, Mirror, NoteKind},
     mirror::{
+        acceptance,
         api::TopicState,
-        definition::Selection,
+        difference::Differences,
         progress::Tracker,
-        status::{self, Copies},
+        status::{self, shortened, Copies},
     },
 };
 use norn_env::{
@@ -31,10 +32,12 @@ use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::{
+    error::RoundError,
     findings::Findings,
-    mailbox::Order,
+    mailbox::{Coverage, Order, Published},
     reader::Reader,
     round::{self, Memory, Round, CONTROLLER_TIMEOUT},
+    verdict::{self, Verdict, COMPARING},
     Mirrors,
 };
 use crate::status::MirrorHealth;
@@ -43,26 +46,27 @@ use crate::status::MirrorHealth;
 const PROMOTION_PAUSE: Duration = Duration::from_millis(500);
 /// Ends a round whose source answers each of many requests just in time.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(600);
+/// The lasting warnings of one mirror that health shows.
+const TROUBLES_SHOWN: usize = 3;
 
 /// Starts and ends the supervisors of this broker.
 pub(crate) async fn supervise(mirrors: Arc<Mirrors>) {
     let mut images = mirrors.controller.images();
     let node = mirrors.controller.node();
-    let mut running: BTreeMap<Uuid, (Arc<Mirror>, Handle<()>)> = BTreeMap::new();
+    let mut running: BTreeMap<Uuid, Running> = BTreeMap::new();
+    let mut image = Arc::new(Image::default());
     loop {
-        let due = {
-            let image = images.borrow_and_update();
-            if image.mirror_supervisor() == Some(node) {
-                image.mirrors().cloned().collect::<Vec<_>>()
-            } else {
-                vec![]
-            }
-        };
-        for (id, (mirror, task)) in std::mem::take(&mut running) {
-            if due.iter().any(|current| (current.id, &current.options) == (id, &mirror.options)) {
-                running.insert(id, (mirror, task));
+        let before = std::mem::replace(&mut image, images.borrow_and_update().clone());
+        let is_supervisor = image.mirror_supervisor() == Some(node);
+        mirrors.mailboxes.promoted.observe(&before, &image, is_supervisor);
+        drop(before);
+
+        for (id, supervisor) in std::mem::take(&mut running) {
+            if is_supervisor && current_epoch(&image, &supervisor.mirror, &supervisor.exclusions).is_some() {
+                running.insert(id, supervisor);
                 continue;
             }
+            let Running { mirror, task, .. } = supervisor;
             // Once it has ended, it publishes nothing more.
             task.abort();
             let _ = task.await;
@@ -71,12 +75,10 @@ pub(crate) async fn supervise(mirrors: Arc<Mirrors>) {
                 all.remove(&mirror.name);
             });
         }
-        for mirror in due {
-            running.entry(mirror.id).or_insert_with(|| {
-                let run =
-                    Supervisor::new(mirrors.clone(), mirror.clone()).run(mirrors.mailboxes.open(mirror.id));
-                (mirror, task::spawn("supervisor of a mirror", Box::pin(run)))
-            });
+        if is_supervisor {
+            for mirror in image.mirrors() {
+                running.entry(mirror.id).or_insert_with(|| Running::start(&mirrors, &image, mirror));
+            }
         }
         if task::idle(|| "a change of the mirrors".into(), images.changed()).await.is_err() {
             return;
@@ -84,71 +86,153 @@ pub(crate) async fn supervise(mirrors: Arc<Mirrors>) {
     }
 }
 
+/// The task of a supervisor, with the definition that it follows.
+struct Running {
+    mirror: Arc<Mirror>,
+    exclusions: Exclusions,
+    task: Handle<()>,
+}
+
+impl Running {
+    fn start(mirrors: &Arc<Mirrors>, image: &Image, mirror: &Arc<Mirror>) -> Running {
+        let exclusions = image.mirror_exclusions(&mirror.name);
+        let supervisor = Supervisor::new(mirrors.clone(), mirror.clone(), exclusions.clone());
+        let run = supervisor.run(mirrors.mailboxes.open(mirror.id));
+        Running {
+            mirror: mirror.clone(),
+            exclusions,
+            task: task::spawn("supervisor of a mirror", Box::pin(run)),
+        }
+    }
+}
+
+/// The mirror's epoch in the image, unless the mirror has been changed or deleted.
+fn current_epoch(image: &Image, mirror: &Mirror, exclusions: &Exclusions) -> Option<u64> {
+    let current = image.mirror(&mirror.name)?;
+    let is_same = current.id == mirror.id
+        && current.options == mirror.options
+        && image.mirror_exclusions(&mirror.name) == *exclusions;
+    is_same.then_some(current.epoch)
+}
+
 struct Supervisor {
     mirrors: Arc<Mirrors>,
     mirror: Arc<Mirror>,
-    /// It is kept only after a round without errors and without new brokers.
+    exclusions: Exclusions,
+    /// It is kept through errors, as long as the source answers it with the same cluster and no new brokers.
     reader: Option<Reader>,
     brokers: BTreeSet<NodeId>,
     memory: Memory,
     rounds: u64,
     started: Instant,
     failing_since: Option<Instant>,
+    troubled_since: Option<Instant>,
     logged_halts: BTreeSet<TopicId>,
+    differences: Arc<Differences>,
+    coverage: Coverage,
+    /// The warnings of the last round that has run to its end. A forced promotion needs them when the source is gone.
+    warnings: Vec<String>,
+    /// The topics in which a leader has skipped offsets.
+    skipped: BTreeSet<TopicId>,
 }
 
 impl Supervisor {
-    fn new(mirrors: Arc<Mirrors>, mirror: Arc<Mirror>) -> Supervisor {
+    fn new(mirrors: Arc<Mirrors>, mirror: Arc<Mirror>, exclusions: Exclusions) -> Supervisor {
         Supervisor {
             mirrors,
             mirror,
+            exclusions,
             reader: None,
             brokers: BTreeSet::new(),
             memory: Memory::default(),
             rounds: 0,
             started: clock::now(),
             failing_since: None,
+            troubled_since: None,
             logged_halts: BTreeSet::new(),
+            differences: Arc::default(),
+            coverage: Coverage::Pending,
+            warnings: vec![],
+            skipped: BTreeSet::new(),
         }
     }
 
     async fn run(mut self, ordered: Arc<Notify>) {
         loop {
             let order = self.mirrors.mailboxes.order(self.mirror.id);
-            let mut findings = Findings::default();
-            let round = Box::pin(self.round(order.as_ref(), &mut findings));
-            match clock::timeout_at(clock::now() + ROUND_TIMEOUT, round).await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => findings.error(None, &error),
-                Err(_) => findings.error(None, "the comparison with the source takes too long"),
-            }
-
             let pause = if order.is_some() {
                 PROMOTION_PAUSE.min(self.mirrors.interval)
             } else {
                 self.mirrors.interval
             };
-            self.publish(order, &findings);
+            self.step(order).await;
             let next = clock::timeout_at(clock::now() + pause, ordered.notified());
             let _ = task::idle(|| "the next round of a mirror".into(), next).await;
         }
     }
 
-    async fn round(&mut self, order: Option<&Order>, findings: &mut Findings) -> Result<(), String> {
+    /// Runs a round, and publishes its outcome.
+    async fn step(&mut self, order: Option<Order>) {
+        let accepted =
+            order.as_ref().and_then(|order| self.mirrors.mailboxes.accepted(self.mirror.id, order));
+        let mut findings = Findings::new(accepted.clone().unwrap_or_default(), self.skipped.clone());
+        // An order with a mistyped name must fail before anything is promoted.
+        if order.is_some() && accepted.is_none() {
+            findings.obstacle(None, COMPARING);
+        }
+
+        let round = Box::pin(self.round(order.as_ref(), &mut findings));
+        let outcome = clock::timeout_at(clock::now() + ROUND_TIMEOUT, round).await;
+        match outcome.unwrap_or(Err(RoundError::SlowRound)) {
+            Ok(()) => self.warnings = findings.warnings(),
+            Err(error) => {
+                findings.error(None, error);
+                // The leaders may go on copying, and forget what they have skipped at their next election.
+                let image = self.mirrors.controller.image();
+                findings.note_skipped(&self.mirrors.copies(&image, &self.mirror.name).await);
+            }
+        }
+        self.skipped.clone_from(findings.skipped());
+        if let Err(failure) = self.store_notes().await {
+            findings.error(None, failure);
+        }
+
+        let image = self.mirrors.controller.image();
+        self.memory.positions.report(
+            &image,
+            &self.mirror,
+            round::tolerance(self.mirrors.interval),
+            &mut findings,
+        );
+        let mut present = findings.differences_and_losses(&image, &self.mirror.name);
+        present.carry_over(&self.differences, |topics| findings.has_compared(topics));
+        let mut decided = None;
+        if let Some(order) = order {
+            let verdict =
+                verdict::conclude(&self.mirrors, &self.mirror, &order, accepted, &findings, &present).await;
+            decided = Some((order, verdict));
+        }
+        self.publish(&findings, present, decided);
+    }
+
+    async fn round(&mut self, order: Option<&Order>, findings: &mut Findings) -> Result<(), RoundError> {
         let epoch = self.claim().await?;
         self.rounds += 1;
         let mirrors = &*self.mirrors;
         let mirror = &*self.mirror;
         let mark = CopyMark { epoch, round: self.rounds };
-        let selection = &Selection::of(&mirror.name, &mirror.options).map_err(|error| error.to_string())?;
+        let selection = &mirrors.selection(&mirror.name, &mirror.options, &self.exclusions)?;
         let mut cluster_id = mirror.source_cluster.clone();
         let mut reader = match self.reader.take() {
-            Some(reader) => reader,
+            Some(mut reader) => {
+                reader.begin_round(&mirrors.sources).await?;
+                reader
+            }
             None => {
                 let from = mirror.options.from.as_deref();
                 let cluster = Some(mirror.source_cluster.as_str());
                 let mut reader = Reader::connect(&mirrors.sources, &mirror.name, from, cluster).await?;
-                let view = reader.view().await?;
+                let view = reader.view(selection).await?;
                 self.brokers = view.brokers;
                 cluster_id = view.cluster_id;
                 reader
@@ -160,33 +244,36 @@ impl Supervisor {
             reader.prefer(*broker).await;
         }
 
-        let view = reader.view().await?;
+        let view = reader.view(selection).await?;
         let memory = &mut self.memory;
         // Only what answers at the mirror's own addresses may halt its topics.
         if view.cluster_id != cluster_id {
-            return Err("another cluster answers at the address of one of the source's brokers".to_owned());
+            return Err(RoundError::ForeignBroker);
         }
-        Round { mirrors, mirror, selection, mark, order, reader: &mut reader, view: &view, memory, findings }
-            .run()
-            .await?;
-        if findings.errors().is_empty() && view.brokers.is_subset(&self.brokers) {
+        let round = Round {
+            mirrors,
+            mirror,
+            selection,
+            mark,
+            order,
+            reader: &mut reader,
+            view: &view,
+            memory,
+            findings,
+        };
+        let outcome = round.run().await;
+        if view.cluster_id == mirror.source_cluster && view.brokers.is_subset(&self.brokers) {
             self.reader = Some(reader);
             self.brokers = view.brokers;
         }
-        Ok(())
+        outcome
     }
 
     /// Begins an epoch of the mirror, unless the present one is this supervisor's.
-    async fn claim(&mut self) -> Result<u64, String> {
+    async fn claim(&mut self) -> Result<u64, RoundError> {
         let controller = &self.mirrors.controller;
-        let image = controller
-            .current_image(clock::now() + CONTROLLER_TIMEOUT)
-            .await
-            .map_err(|error| error.to_string())?;
-        let present = image
-            .mirror(&self.mirror.name)
-            .filter(|current| (current.id, &current.options) == (self.mirror.id, &self.mirror.options));
-        let epoch = present.ok_or("the mirror has changed")?.epoch;
+        let image = controller.current_image(clock::now() + CONTROLLER_TIMEOUT).await?;
+        let epoch = current_epoch(&image, &self.mirror, &self.exclusions).ok_or(RoundError::Redefined)?;
         if self.memory.epoch == Some(epoch) {
             return Ok(epoch);
         }
@@ -194,17 +281,69 @@ impl Supervisor {
         Ok(*self.memory.epoch.insert(epoch + 1))
     }
 
-    fn publish(&mut self, order: Option<Order>, findings: &Findings) {
+    /// Moves what only this broker remembers into the metadata, once their level allows that.
+    async fn store_notes(&mut self) -> Result<(), Failure> {
+        let mirrors = &*self.mirrors;
+        let mirror = &*self.mirror;
+        let image = mirrors.controller.image();
+        self.skipped.retain(|id| {
+            image
+                .topic(*id)
+                .is_some_and(|topic| !image.mirror_has_note(&mirror.name, NoteKind::Skipped, &topic.name))
+        });
+        if !image.has_level(FeatureLevel::CHECKED_MIRRORS) {
+            return Ok(());
+        }
+
+        let deadline = clock::now() + CONTROLLER_TIMEOUT;
+        mirrors.store_notes(mirror.id, &self.skipped, NoteChange::Skipped, deadline).await?;
+        let promoted = mirrors.mailboxes.promoted.of(mirror.id);
+        mirrors.store_notes(mirror.id, &promoted, NoteChange::Promoted, deadline).await?;
+        mirrors.mailboxes.promoted.forget(mirror.id);
+        Ok(())
+    }
+
+    /// Replaces the known differences, and logs if a new one is not accepted.
+    fn replace_differences(&mut self, image: &Image, present: Differences) {
+        let name = &self.mirror.name;
+        let present = present.bounded(image, name);
+        let new: Differences = present
+            .iter()
+            .filter(|difference| !self.differences.contains(&difference.name))
+            .cloned()
+            .collect();
+        if let Some(problem) = acceptance::problem(image, name, &new) {
+            warn!("{problem}");
+        }
+        self.differences = Arc::new(present);
+    }
+
+    fn publish(&mut self, findings: &Findings, present: Differences, verdict: Option<(Order, Verdict)>) {
         let image = self.mirrors.controller.image();
+        self.replace_differences(&image, present);
+        if self.coverage != Coverage::Complete {
+            self.coverage = if findings.has_compared(&[]) { Coverage::Complete } else { Coverage::Partial };
+        }
+
+        let mut warnings = [findings.warnings(), self.warnings.clone()].concat();
+        let mut seen = BTreeSet::new();
+        warnings.retain(|warning| seen.insert(warning.clone()));
+
         let Memory { report, trackers, contact_at, .. } = &mut self.memory;
         trackers.retain(|id, _| image.topic(*id).is_some_and(|topic| topic.mirrored().is_some()));
         report.source_ends.retain(|id, _| image.topic(*id).is_some());
         report.errors = findings.errors();
-        let waits = order.map(|order| (order.clone(), findings.waits(&order.topics)));
-        self.mirrors.mailboxes.publish(self.mirror.id, report.clone(), *contact_at, waits);
+        report.warnings = shortened(warnings);
+        let published = Published {
+            report: report.clone(),
+            contact_at: *contact_at,
+            differences: self.differences.clone(),
+            coverage: self.coverage,
+        };
+        self.mirrors.mailboxes.publish(self.mirror.id, published, verdict);
         self.log_halts(&image);
 
-        let health = self.health(&image);
+        let health = self.health(&image, findings);
         let name = &self.mirror.name;
         self.mirrors.board.mirrors.send_modify(|all| {
             let before = all.get(name).map_or(0, |former| former.problems.len());
@@ -231,11 +370,29 @@ impl Supervisor {
         }
     }
 
-    fn health(&mut self, image: &Image) -> MirrorHealth {
+    /// The round's troubles, once there have been some for a while. A round with errors does not show that they have ended.
+    fn lasting_troubles<'a>(&mut self, findings: &'a Findings) -> &'a [String] {
+        let now = clock::now();
+        if !findings.troubles().is_empty() {
+            self.troubled_since.get_or_insert(now);
+        } else if !findings.has_errors() {
+            self.troubled_since = None;
+        }
+
+        let tolerated = round::tolerance(self.mirrors.interval);
+        if self.troubled_since.is_some_and(|since| since + tolerated <= now) {
+            findings.troubles()
+        } else {
+            &[]
+        }
+    }
+
+    fn health(&mut self, image: &Image, findings: &Findings) -> MirrorHealth {
+        let troubles = self.lasting_troubles(findings);
         let name = &self.mirror.name;
         let memory = &self.memory;
         let now = clock::now();
-        let error = if round::is_promoted(image, name) { None } else { memory.report.errors.first() };
+        let error = if image.mirror_is_promoted(name) { None } else { memory.report.errors.first() };
         self.failing_since = error.map(|_| self.failing_since.unwrap_or(now));
         let tolerated = round::tolerance(self.mirrors.interval);
         let is_lasting = self.failing_since.is_some_and(|since| since + tolerated <= now);
@@ -244,6 +401,8 @@ impl Supervisor {
             .map(|error| format!("mirror {name} cannot follow its source: {error}"))
             .into_iter()
             .collect();
+        problems
+            .extend(troubles.iter().take(TROUBLES_SHOWN).map(|trouble| format!("mirror {name}: {trouble}")));
 
         let mut late = status::describe(image, &self.mirror, &memory.report, &Copies::new()).topics;
         late.retain(|topic| topic.state == TopicState::Promoted && !topic.behind.is_empty());
@@ -267,6 +426,8 @@ impl Supervisor {
             skipped_groups: memory.skipped_groups,
             late_offsets: late.fold(0, u64::saturating_add),
             is_failing: error.is_some(),
+            lasting_warnings: troubles.len(),
+            differences: self.differences.clone(),
             problems,
         }
     }

@@ -9,8 +9,11 @@ use super::super::broker::{Broker, FeatureRange};
 use super::super::mirrors::MirrorRecord;
 use super::super::partition::{PartitionChange, PartitionEpoch};
 use super::acl_fields::AclFields;
+use super::copied_setting_fields::CopiedSettingsFields;
 use super::encoding::{put_fields, take_fields};
-use super::mirror_fields::{MirrorFields, MirroredAclFields, MirroredTopicFields};
+use super::mirror_fields::{
+    MirrorExclusionsFields, MirrorFields, MirrorNoteFields, MirroredAclFields, MirroredTopicFields,
+};
 use super::node_fields::{NodeChangesFields, UnregisterBrokerFields};
 use super::partition_fields::{PartitionFields, PartitionReplicasFields};
 use super::quota_fields::ClientQuotaFields;
@@ -84,6 +87,9 @@ kinds! {
     90, 1, "MirrorRecord" => MirrorFields for Record::Mirror(MirrorRecord::Mirror { .. }),
     91, 1, "MirroredTopicRecord" => MirroredTopicFields for Record::Mirror(MirrorRecord::Topic { .. }),
     92, 1, "MirroredAclRecord" => MirroredAclFields for Record::Mirror(MirrorRecord::Acl { .. }),
+    93, 1, "MirrorExclusionsRecord" => MirrorExclusionsFields for Record::Mirror(MirrorRecord::Exclusions { .. }),
+    94, 1, "MirrorNoteRecord" => MirrorNoteFields for Record::Mirror(MirrorRecord::Note { .. }),
+    95, 1, "MirroredSettingsRecord" => CopiedSettingsFields for Record::Mirror(MirrorRecord::Settings { .. }),
     100, 1, "SnapshotHeaderRecord" => SnapshotHeaderFields for Record::SnapshotHeader { .. },
     101, 1, "SnapshotFooterRecord" => SnapshotFooterFields for Record::SnapshotFooter { .. },
 }

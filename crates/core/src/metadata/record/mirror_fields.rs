@@ -2,6 +2,7 @@
 
 use norn_protocol::types::Offset;
 
+use super::super::mirror_notes::{Exclusions, NoteKind};
 use super::super::mirrors::{Mirror, MirrorOptions, MirrorRecord, MirrorStage, Mirrored};
 use super::acl_fields::AclFields;
 use super::fields::Invalid;
@@ -209,5 +210,75 @@ impl TryFrom<MirroredAclFields> for Record {
             }
             _ => Err(Invalid("it names no ACL".to_owned())),
         }
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct MirrorExclusionsFields {
+    #[prost(string, tag = "1")]
+    mirror: String,
+    #[prost(string, tag = "2")]
+    topics: String,
+    #[prost(string, tag = "3")]
+    groups: String,
+}
+
+impl From<&Record> for MirrorExclusionsFields {
+    fn from(record: &Record) -> Self {
+        let Record::Mirror(MirrorRecord::Exclusions { mirror, exclusions }) = record else {
+            unreachable!("{} has other fields", record.name())
+        };
+        let Exclusions { topics, groups } = exclusions.clone();
+        MirrorExclusionsFields { mirror: mirror.clone(), topics, groups }
+    }
+}
+
+impl TryFrom<MirrorExclusionsFields> for Record {
+    type Error = Invalid;
+
+    fn try_from(fields: MirrorExclusionsFields) -> Result<Record, Invalid> {
+        let MirrorExclusionsFields { mirror, topics, groups } = fields;
+        Ok(Record::Mirror(MirrorRecord::Exclusions { mirror, exclusions: Exclusions { topics, groups } }))
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct MirrorNoteFields {
+    #[prost(string, tag = "1")]
+    mirror: String,
+    #[prost(uint32, tag = "2")]
+    kind: u32,
+    #[prost(string, tag = "3")]
+    subject: String,
+    #[prost(bool, tag = "4")]
+    is_removed: bool,
+}
+
+impl From<&Record> for MirrorNoteFields {
+    fn from(record: &Record) -> Self {
+        let Record::Mirror(MirrorRecord::Note { mirror, kind, subject, is_removed }) = record else {
+            unreachable!("{} has other fields", record.name())
+        };
+        let kind = match kind {
+            NoteKind::Accepted => 1,
+            NoteKind::Deleted => 2,
+            NoteKind::Skipped => 3,
+        };
+        MirrorNoteFields { mirror: mirror.clone(), kind, subject: subject.clone(), is_removed: *is_removed }
+    }
+}
+
+impl TryFrom<MirrorNoteFields> for Record {
+    type Error = Invalid;
+
+    fn try_from(fields: MirrorNoteFields) -> Result<Record, Invalid> {
+        let MirrorNoteFields { mirror, kind, subject, is_removed } = fields;
+        let kind = match kind {
+            1 => NoteKind::Accepted,
+            2 => NoteKind::Deleted,
+            3 => NoteKind::Skipped,
+            other => return Err(Invalid(format!("its kind {other} is unknown"))),
+        };
+        Ok(Record::Mirror(MirrorRecord::Note { mirror, kind, subject, is_removed }))
     }
 }

@@ -1,0 +1,124 @@
+//! Executes `norn mirror create`: each broker probes the source, and then the controller stores the mirror.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use norn_core::{
+    controller::{Failure, MirrorRequest, NoteChange},
+    metadata::{Exclusions, FeatureLevel, Image, Mirror, MirrorOptions},
+    mirror::{
+        acceptance,
+        api::MirrorStatus,
+        checked::CheckedStatus,
+        definition::{self, one_line, Selection},
+        difference::Differences,
+        losses,
+        status::{describe, Copies},
+    },
+};
+use norn_env::{clock::Instant, rand};
+use norn_protocol::ErrorCode;
+use uuid::Uuid;
+
+use super::{
+    calls::{Call, ProbeFailure},
+    probe::Probed,
+    Mirrors,
+};
+
+/// The mirror that the operator asks for.
+pub(super) struct Creation {
+    pub name: String,
+    pub options: MirrorOptions,
+    pub exclusions: Exclusions,
+    pub accept: Vec<String>,
+    pub replace: bool,
+    pub dry_run: bool,
+}
+
+pub(super) async fn create(
+    mirrors: &Mirrors,
+    image: &Image,
+    creation: Creation,
+    deadline: Instant,
+) -> Result<CheckedStatus, Failure> {
+    Selection::of(&creation.name, &creation.options)?.excluding(&creation.exclusions)?;
+    if !creation.accept.is_empty() {
+        acceptance::check_level(image)?;
+    }
+
+    let probed = probe_all(mirrors, image, &creation, deadline).await?;
+    let Creation { name, options, exclusions, accept, replace, dry_run } = creation;
+    let mirror = Mirror {
+        name: name.clone(),
+        id: Uuid::from_bytes(rand::uuid_bytes()),
+        source_cluster: probed.cluster_id,
+        options,
+        epoch: 0,
+        was_promoted: false,
+    };
+    definition::check_excluding(image, &mirror, &exclusions, replace)?;
+
+    let lost = losses::differences(image, &name, &BTreeSet::new());
+    let differences: Differences = probed.differences.into_iter().chain(lost).collect();
+    let accepted = acceptance::resolve(image, &name, &differences, &accept)?;
+    let status =
+        MirrorStatus { acls: probed.acls, ..describe(image, &mirror, &probed.report, &Copies::new()) };
+    let mut checked = CheckedStatus::new(image, status, &differences.bounded(image, &name), &accepted);
+    checked.exclusions = exclusions.clone();
+    if dry_run {
+        return Ok(checked);
+    }
+
+    let mirror = Box::new(mirror);
+    let request = if image.has_level(FeatureLevel::CHECKED_MIRRORS) {
+        MirrorRequest::CreateExcluding { mirror, exclusions, replace }
+    } else {
+        MirrorRequest::Create { mirror, replace }
+    };
+    mirrors.record(request, deadline).await?;
+    if !accepted.is_empty() {
+        // An existing mirror has kept its id.
+        let image = mirrors.controller.current_image(deadline).await?;
+        let id = definition::find(&image, &name)?.id;
+        mirrors.store_notes(id, &accepted, NoteChange::Accept, deadline).await?;
+    }
+    Ok(checked)
+}
+
+/// Lets each broker try the source, since each has its own file and its own way there. The result is that of the broker with the
+/// lowest id, which will supervise the mirror.
+async fn probe_all(
+    mirrors: &Mirrors,
+    image: &Image,
+    creation: &Creation,
+    deadline: Instant,
+) -> Result<Probed, Failure> {
+    let nodes: Vec<_> =
+        image.brokers().filter(|broker| broker.is_active()).map(|broker| broker.node).collect();
+    let mut calls = vec![];
+    for node in &nodes {
+        let call = Call::Probe {
+            name: creation.name.clone(),
+            options: creation.options.clone(),
+            exclusions: creation.exclusions.clone(),
+        };
+        calls.push(mirrors.ask::<Result<Probed, ProbeFailure>>(*node, call, deadline));
+    }
+
+    let retry = |message: String| Failure { code: ErrorCode::RequestTimedOut, message };
+    let mut first: Option<Probed> = None;
+    for (answer, node) in join_all(calls).await.into_iter().zip(nodes) {
+        let unusable = |reason: &str| Failure {
+            code: ErrorCode::BrokerNotAvailable,
+            message: one_line(&format!("broker {node} cannot use the source: {reason}")),
+        };
+        let answer = answer.ok_or_else(|| retry(format!("broker {node} does not answer")))?;
+        let probed = answer.map_err(|ProbeFailure(reason)| unusable(&reason))?;
+        if first.as_ref().is_some_and(|first| first.cluster_id != probed.cluster_id) {
+            return Err(unusable("it finds another cluster there than the other brokers"));
+        }
+        first.get_or_insert(probed);
+    }
+    first.ok_or_else(|| retry("all brokers are fenced".to_owned()))
+}

@@ -1,0 +1,98 @@
+//! Concludes a round for the planned promotion that has ordered it: what the order accepts, waits for, or fails over.
+
+use std::collections::BTreeSet;
+
+use norn_core::{
+    controller::NoteChange,
+    metadata::{Image, Mirror},
+    mirror::{
+        acceptance::{self, AcceptError},
+        difference::Differences,
+    },
+};
+use norn_env::clock;
+use serde::{Deserialize, Serialize};
+
+use super::{findings::Findings, mailbox::Order, round::CONTROLLER_TIMEOUT, Mirrors};
+
+pub(super) const COMPARING: &str = "the topics are compared with the source";
+
+/// The state of an order after its last round. The order is done once it has no waits.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Verdict {
+    pub waits: Vec<String>,
+    /// The differences that the order accepts. Its first complete round fixes them, so that `KIND:*` covers no later one.
+    pub accepted: Option<BTreeSet<String>>,
+    pub refusal: Option<AcceptError>,
+}
+
+impl Verdict {
+    pub fn waiting(text: &str) -> Verdict {
+        Verdict { waits: vec![text.to_owned()], ..Verdict::default() }
+    }
+
+    /// A broker for feature level 6 that has the command knows only the waits.
+    fn refused(error: AcceptError, accepted: Option<BTreeSet<String>>) -> Verdict {
+        Verdict { waits: vec![error.to_string()], accepted, refusal: Some(error) }
+    }
+}
+
+/// `accepted` comes from the order's former verdict.
+pub(super) async fn conclude(
+    mirrors: &Mirrors,
+    mirror: &Mirror,
+    order: &Order,
+    accepted: Option<BTreeSet<String>>,
+    findings: &Findings,
+    present: &Differences,
+) -> Verdict {
+    let mut waits = findings.waits(&order.topics);
+    let accepted = match accepted {
+        Some(names) => names,
+        None if !findings.has_compared(&[]) => return Verdict { waits, ..Verdict::default() },
+        None => match accept(mirrors, mirror, order, present).await {
+            Ok(names) => names,
+            Err(verdict) => return verdict,
+        },
+    };
+
+    let image = mirrors.controller.image();
+    if let Err(error) = acceptance::check_promotion(&image, &mirror.name, present, &accepted, &order.topics) {
+        return Verdict::refused(error, Some(accepted));
+    }
+
+    // The round may have stopped at a difference that another command has accepted since.
+    if waits.is_empty() && !order.dry_run && !is_executed(&image, &mirror.name, order) {
+        waits.push(COMPARING.to_owned());
+    }
+    Verdict { waits, accepted: Some(accepted), refusal: None }
+}
+
+/// Finds the differences that the order accepts. They are stored, except in a dry run and below feature level 7.
+async fn accept(
+    mirrors: &Mirrors,
+    mirror: &Mirror,
+    order: &Order,
+    present: &Differences,
+) -> Result<BTreeSet<String>, Verdict> {
+    let image = mirrors.controller.image();
+    let meant: Differences = present
+        .iter()
+        .filter(|difference| difference.concerns(&order.topics) || order.accept.contains(&difference.name))
+        .cloned()
+        .collect();
+    let names = acceptance::resolve(&image, &mirror.name, &meant, &order.accept)
+        .map_err(|error| Verdict::refused(error, None))?;
+
+    if !order.dry_run && acceptance::check_level(&image).is_ok() {
+        let deadline = clock::now() + CONTROLLER_TIMEOUT;
+        let stored = mirrors.store_notes(mirror.id, &names, NoteChange::Accept, deadline).await;
+        stored.map_err(|failure| Verdict::waiting(&format!("the acceptance is not stored: {failure}")))?;
+    }
+    Ok(names)
+}
+
+fn is_executed(image: &Image, mirror: &str, order: &Order) -> bool {
+    let mut left = image.topics_of_mirror(mirror).into_iter().filter(|(topic, _)| topic.mirrored().is_some());
+    !left.any(|(topic, _)| order.topics.is_empty() || order.topics.contains(&topic.name.to_string()))
+}

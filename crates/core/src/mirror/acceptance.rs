@@ -1,0 +1,170 @@
+//! Decides which differences an operator's words accept, and whether a move may end in spite of the others. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use norn_protocol::ErrorCode;
+use serde::{Deserialize, Serialize};
+
+use super::definition::one_line;
+use super::difference::{Difference, DifferenceKind, Differences};
+use crate::controller::Failure;
+use crate::health::Partitions;
+use crate::metadata::{FeatureLevel, Image, MirrorStage};
+
+/// Why a command about differences is rejected.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AcceptError {
+    #[error(
+        "mirror {mirror} has no difference {name}, so nothing is accepted: take the whole name from `norn mirror status` or \
+         `norn mirror create --dry-run`, or pass 'KIND:*'"
+    )]
+    Unknown { mirror: String, name: String },
+    #[error("{open}. Remove each cause, or repeat the command with each name, as in --accept {}", .open.example())]
+    Promotion { open: Unaccepted },
+    #[error("{open}. Remove each cause, accept it with `norn mirror accept`, or pass --force to delete the mirror anyway")]
+    Deletion { open: Unaccepted },
+    #[error(
+        "storing an acceptance needs feature level 7: raise the level with `norn cluster upgrade`, or pass --accept to \
+         `norn mirror promote`"
+    )]
+    Level,
+    #[error("the supervisor of mirror {mirror} has not compared it with its source yet")]
+    NotCompared { mirror: String },
+}
+
+impl From<AcceptError> for Failure {
+    fn from(error: AcceptError) -> Failure {
+        let code = match error {
+            AcceptError::Unknown { .. } => ErrorCode::InvalidRequest,
+            AcceptError::Promotion { .. } | AcceptError::Deletion { .. } => ErrorCode::PolicyViolation,
+            AcceptError::Level => ErrorCode::UnsupportedVersion,
+            // The client repeats the command.
+            AcceptError::NotCompared { .. } => ErrorCode::RequestTimedOut,
+        };
+        Failure { code, message: error.to_string() }
+    }
+}
+
+/// One line about any number of differences that are not accepted.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Unaccepted {
+    line: String,
+    first: String,
+}
+
+impl Unaccepted {
+    /// `None` without any differences.
+    pub fn of(differences: &[&Difference]) -> Option<Unaccepted> {
+        let first = differences.first()?;
+        let mut names = Partitions::default();
+        let mut kinds = BTreeMap::<&str, usize>::new();
+        for difference in differences {
+            names.add(&difference.name);
+            *kinds.entry(difference.kind()).or_default() += 1;
+        }
+
+        let counts: Vec<_> = kinds.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+        let line = match names.count {
+            1 => format!("the difference {names} is not accepted"),
+            count => format!("{count} differences are not accepted ({}): {names}", counts.join(", ")),
+        };
+        Some(Unaccepted { line, first: first.name.clone() })
+    }
+
+    /// The first name as one word for a shell. Any client of the source can choose the name of a group.
+    pub fn example(&self) -> String {
+        if self.first.chars().all(|c| c.is_ascii_alphanumeric() || ":._-/".contains(c)) {
+            self.first.clone()
+        } else {
+            format!("'{}'", self.first.replace('\'', r"'\''"))
+        }
+    }
+}
+
+impl fmt::Display for Unaccepted {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.line)
+    }
+}
+
+/// The names that these words accept anew. `KIND:*` stands for the present differences of that kind, which may be none.
+pub fn resolve(
+    image: &Image,
+    mirror: &str,
+    present: &Differences,
+    words: &[String],
+) -> Result<BTreeSet<String>, AcceptError> {
+    let mut kinds = BTreeSet::new();
+    let mut names = BTreeSet::new();
+    for word in words {
+        if let Some(kind) = word.strip_suffix(":*").filter(|kind| DifferenceKind::exists(kind)) {
+            kinds.insert(kind);
+        } else if present.contains(word) || image.mirror_accepts(mirror, word) {
+            names.insert(word.clone());
+        } else {
+            return Err(AcceptError::Unknown { mirror: mirror.to_owned(), name: one_line(word) });
+        }
+    }
+
+    let of_kinds = present.iter().filter(|difference| kinds.contains(difference.kind()));
+    names.extend(of_kinds.map(|difference| difference.name.clone()));
+    names.retain(|name| !image.mirror_accepts(mirror, name));
+    assert!(names.iter().all(|name| present.contains(name)), "only a present difference is accepted");
+    Ok(names)
+}
+
+/// Whether the metadata can hold an acceptance.
+pub fn check_level(image: &Image) -> Result<(), AcceptError> {
+    if image.has_level(FeatureLevel::CHECKED_MIRRORS) {
+        Ok(())
+    } else {
+        Err(AcceptError::Level)
+    }
+}
+
+/// The differences that are not accepted. One whose topics are all promoted is past, and does not count.
+pub fn open<'a>(image: &Image, mirror: &str, present: &'a Differences) -> Vec<&'a Difference> {
+    let is_open = |difference: &&Difference| {
+        !image.mirror_accepts(mirror, &difference.name) && !difference.is_past(image, mirror)
+    };
+    present.iter().filter(is_open).collect()
+}
+
+/// Whether the differences allow the planned promotion of these topics, or of all. `accepted` adds to the stored acceptance.
+pub fn check_promotion(
+    image: &Image,
+    mirror: &str,
+    present: &Differences,
+    accepted: &BTreeSet<String>,
+    topics: &[String],
+) -> Result<(), AcceptError> {
+    let mut blocking = open(image, mirror, present);
+    blocking.retain(|difference| difference.concerns(topics) && !accepted.contains(&difference.name));
+    Unaccepted::of(&blocking).map_or(Ok(()), |open| Err(AcceptError::Promotion { open }))
+}
+
+/// Whether the differences allow the deletion of the mirror, after which nothing reports them.
+pub fn check_deletion(image: &Image, mirror: &str, present: &Differences) -> Result<(), AcceptError> {
+    Unaccepted::of(&open(image, mirror, present)).map_or(Ok(()), |open| Err(AcceptError::Deletion { open }))
+}
+
+/// Whether all topics of the mirror were promoted by force. The operator has then chosen to go on without the source.
+pub fn is_abandoned(image: &Image, mirror: &str) -> bool {
+    let topics = image.topics_of_mirror(mirror);
+    !topics.is_empty()
+        && topics
+            .iter()
+            .all(|(_, origin)| matches!(origin.stage, MirrorStage::Promoted { is_forced: true, .. }))
+}
+
+/// A line for health and the log, if a difference is not accepted.
+pub fn problem(image: &Image, mirror: &str, present: &Differences) -> Option<String> {
+    let unaccepted = Unaccepted::of(&open(image, mirror, present))?;
+    let when = if check_level(image).is_ok() { "" } else { " after `norn cluster upgrade`" };
+    Some(format!(
+        "mirror {mirror} differs from its source, and {unaccepted}. See `norn mirror status {mirror}`, and remove each cause or \
+         run `norn mirror accept {mirror} NAME`{when}"
+    ))
+}

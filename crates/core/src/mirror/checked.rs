@@ -1,0 +1,190 @@
+//! The messages of `norn mirror` with exclusions and differences.
+//!
+//! Their JSON extends that of [`api`](super::api), which is all that a build for feature level 6 knows. A command that uses no
+//! addition has the same JSON in both forms, and each form reads the other's answers.
+
+use std::collections::BTreeSet;
+use std::ops::Not;
+
+use serde::{Deserialize, Serialize};
+
+use super::acceptance::Unaccepted;
+use super::api::MirrorStatus;
+use super::difference::{Difference, Differences};
+use crate::controller::Failure;
+use crate::metadata::{Exclusions, Image, MirrorOptions, NoteKind};
+
+/// What the operator asks for. Each command may be repeated, at any broker.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(tag = "command", deny_unknown_fields)]
+#[non_exhaustive]
+pub enum CheckedCommand {
+    #[serde(rename = "mirror_create")]
+    Create {
+        name: String,
+        options: MirrorOptions,
+        /// An existing mirror of the same source gets these options.
+        #[serde(default)]
+        replace: bool,
+        #[serde(default)]
+        dry_run: bool,
+        /// `None` for the existing mirror's pattern, or the default.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        exclude_topics: Option<String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        exclude_groups: Option<String>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        accept: Vec<String>,
+    },
+    /// Describes the named mirror, or all mirrors.
+    #[serde(rename = "mirror_status")]
+    Status { name: Option<String> },
+    /// A planned promotion goes on only while this command is repeated. It is done once the answer has no error and no `waits`.
+    #[serde(rename = "mirror_promote")]
+    Promote {
+        name: String,
+        /// Empty for all topics.
+        #[serde(default)]
+        topics: Vec<String>,
+        #[serde(default)]
+        force: bool,
+        #[serde(default)]
+        dry_run: bool,
+        /// A forced promotion needs no acceptance, and ignores this.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        accept: Vec<String>,
+    },
+    #[serde(rename = "mirror_delete")]
+    Delete {
+        name: String,
+        /// Differences do not prevent the deletion.
+        #[serde(default, skip_serializing_if = "Not::not")]
+        force: bool,
+    },
+    /// Each of `differences` is a name, or `KIND:*`.
+    #[serde(rename = "mirror_accept")]
+    Accept { name: String, differences: Vec<String> },
+    /// Forgets that these deleted topics were promoted.
+    #[serde(rename = "mirror_recopy")]
+    Recopy { name: String, topics: Vec<String> },
+}
+
+/// The outcome of a command. If differences are the reason for an error, the answer describes the mirror too.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CheckedAnswer {
+    /// Kafka's code, or 0.
+    pub error_code: i16,
+    pub error: String,
+    /// The answer to a promotion has only the topics that the promotion names, and their differences.
+    pub mirrors: Vec<CheckedStatus>,
+    /// What a planned promotion waits for.
+    pub waits: Vec<String>,
+}
+
+impl CheckedAnswer {
+    pub fn new(mirrors: Vec<CheckedStatus>, waits: Vec<String>, failure: Option<Failure>) -> CheckedAnswer {
+        let error_code = failure.as_ref().map_or(0, |failure| failure.code.code());
+        let error = failure.map(|failure| failure.message).unwrap_or_default();
+        CheckedAnswer { error_code, error, mirrors, waits }
+    }
+}
+
+/// One mirror, as `--json` prints it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct CheckedStatus {
+    #[serde(flatten)]
+    pub status: MirrorStatus,
+    #[serde(default)]
+    pub exclusions: Exclusions,
+    #[serde(default)]
+    pub differences: Vec<ListedDifference>,
+    /// The topics that were promoted and then deleted here, and are not copied again.
+    #[serde(default)]
+    pub deleted_topics: Vec<String>,
+}
+
+/// A difference in a status.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ListedDifference {
+    #[serde(flatten)]
+    pub difference: Difference,
+    pub accepted: bool,
+}
+
+impl CheckedStatus {
+    /// `accepted` adds to the stored acceptance.
+    pub fn new(
+        image: &Image,
+        status: MirrorStatus,
+        differences: &Differences,
+        accepted: &BTreeSet<String>,
+    ) -> CheckedStatus {
+        let mirror = status.name.clone();
+        let listed = |difference: &Difference| ListedDifference {
+            accepted: accepted.contains(&difference.name) || image.mirror_accepts(&mirror, &difference.name),
+            difference: difference.clone(),
+        };
+        let present = differences.iter().filter(|difference| !difference.is_past(image, &mirror));
+        let mut checked = CheckedStatus {
+            status,
+            exclusions: image.mirror_exclusions(&mirror),
+            differences: present.map(listed).collect(),
+            deleted_topics: image
+                .mirror_notes(&mirror, NoteKind::Deleted)
+                .into_iter()
+                .map(str::to_owned)
+                .collect(),
+        };
+
+        // A client for feature level 6 shows only the warnings.
+        if let Some(unaccepted) = checked.unaccepted() {
+            checked.status.warnings.insert(0, unaccepted.to_string());
+        }
+        checked
+    }
+
+    pub fn unaccepted(&self) -> Option<Unaccepted> {
+        let open = self.differences.iter().filter(|listed| !listed.accepted);
+        Unaccepted::of(&open.map(|listed| &listed.difference).collect::<Vec<_>>())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::super::api::{Answer, Command};
+    use super::*;
+
+    #[test]
+    fn a_command_without_additions_has_the_json_of_level_6() {
+        let name = || "old".to_owned();
+        for command in [
+            Command::Create {
+                name: name(),
+                options: MirrorOptions::default(),
+                replace: true,
+                dry_run: false,
+            },
+            Command::Status { name: None },
+            Command::Promote { name: name(), topics: vec![name()], force: true, dry_run: false },
+            Command::Delete { name: name() },
+        ] {
+            let checked: CheckedCommand = from_value(json!(command)).unwrap();
+            assert_eq!(json!(checked), json!(command));
+        }
+    }
+
+    #[test]
+    fn each_form_reads_the_answers_of_the_other() {
+        let status = MirrorStatus { name: "old".into(), last_contact_ms: Some(3), ..MirrorStatus::default() };
+        let answer = Answer { mirrors: vec![status], waits: vec!["a wait".into()], ..Answer::default() };
+        let checked: CheckedAnswer = from_value(json!(answer)).unwrap();
+        assert_eq!(from_value::<Answer>(json!(checked)).unwrap(), answer);
+    }
+}

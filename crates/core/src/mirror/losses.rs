@@ -1,0 +1,53 @@
+//! The differences that arise while records are copied. No later comparison with the source would find them, so the metadata keep
+//! their causes.
+
+use std::collections::BTreeSet;
+
+use norn_protocol::types::TopicId;
+
+use super::difference::{Difference, DifferenceKind};
+use super::status::Copies;
+use crate::metadata::{Image, NoteKind};
+
+/// The topics in which a leader has skipped offsets since it leads.
+pub fn skipped(copies: &Copies) -> BTreeSet<TopicId> {
+    let lacking =
+        copies.iter().filter(|(_, copied)| copied.iter().flatten().any(|partition| partition.skipped > 0));
+    lacking.map(|(id, _)| *id).collect()
+}
+
+/// The losses of the topics that are not promoted. The metadata need not know of the topics in `skipped` yet.
+pub fn differences(image: &Image, mirror: &str, skipped: &BTreeSet<TopicId>) -> Vec<Difference> {
+    let mut losses = vec![];
+    for (topic, _) in image.topics_of_mirror(mirror) {
+        let Some(origin) = topic.mirrored() else { continue };
+        if skipped.contains(&topic.id) || image.mirror_has_note(mirror, NoteKind::Skipped, &topic.name) {
+            losses.push(of_skipped(&topic.name));
+        }
+        if origin.may_lack_tombstones {
+            losses.push(of_tombstones(&topic.name));
+        }
+    }
+    losses
+}
+
+/// The names that the losses of this topic can have.
+pub(crate) fn names(topic: &str) -> [String; 2] {
+    [of_skipped(topic).name, of_tombstones(topic).name]
+}
+
+fn of_skipped(topic: &str) -> Difference {
+    let text = format!(
+        "the source has deleted records of topic {topic} before they were copied, so consumers here have missed them. \
+         To prevent more, raise its retention or the mirror's --rate"
+    );
+    Difference::new(DifferenceKind::Records, &format!("{topic}:skipped"), vec![topic.to_owned()], &text)
+}
+
+fn of_tombstones(topic: &str) -> Difference {
+    let text = format!(
+        "topic {topic} has lagged for longer than delete.retention.ms, so it may keep keys that the source has deleted. \
+         Raise that setting at the source, and delete the topic here to have it copied again"
+    );
+    Difference::new(DifferenceKind::Records, &format!("{topic}:tombstones"), vec![topic.to_owned()], &text)
+}

@@ -1,0 +1,105 @@
+//! `norn mirror create --wait`: follows the status until the mirror has caught up, or cannot.
+
+use std::collections::BTreeSet;
+
+use norn_core::mirror::api::{MirrorStatus, TopicState};
+use norn_core::mirror::checked::{CheckedCommand, CheckedStatus};
+use norn_core::mirror::difference::DifferenceKind;
+use norn_env::clock::{self, Duration, Instant};
+
+use super::session::Session;
+use super::{only, report, POLL_PAUSE};
+use crate::columns::Format;
+use crate::failed::Failed;
+use crate::output::{printable, warn, Meter};
+
+/// How long the mirror may have errors without any progress. It outlasts the restart of a broker.
+const STALL_MAX: Duration = Duration::from_secs(120);
+
+/// Waits until the mirror has passed the source's end offsets as first measured. The end offsets of a busy source keep moving.
+/// `probed` is the answer to the command that was sent at `asked_at`.
+pub(super) async fn wait(
+    session: &mut Session,
+    probed: &CheckedStatus,
+    asked_at: Instant,
+    format: Format,
+) -> Result<CheckedStatus, Failed> {
+    let name = &probed.status.name;
+    let probed_open = probed.unaccepted();
+    if let Some(open) = &probed_open {
+        warn(&open.to_string());
+    }
+
+    let mut meter = Meter::start();
+    let mut first = None;
+    let mut former_left = None;
+    let mut healthy_at = clock::now();
+    loop {
+        let waited = clock::now().saturating_duration_since(asked_at);
+        let checked = only(session.ask(&CheckedCommand::Status { name: Some(name.clone()) }).await?);
+        let status = awaited(&checked);
+        if let Some((topic, reason)) =
+            status.topics.iter().find_map(|topic| Some((&topic.name, topic.halt.as_ref()?)))
+        {
+            return Err(report::failure(&checked, format, &format!("topic {topic} has halted: {reason}")));
+        }
+
+        // The report of an existing mirror may be older than the command, and than what the operator has mended.
+        let is_newer = status.last_contact_ms.is_some_and(|ms| Duration::from_millis(ms) <= waited);
+        let is_current =
+            is_newer || (checked.unaccepted() == probed_open && has_all_topics(&checked, probed));
+        let left = (is_current && report::is_measured(&status))
+            .then(|| report::left(first.get_or_insert_with(|| status.clone()), &status));
+        if left == Some(0) {
+            return Ok(checked);
+        }
+
+        match status.errors.first() {
+            Some(error) if left == former_left => {
+                if healthy_at + STALL_MAX <= clock::now() {
+                    let seconds = STALL_MAX.as_secs();
+                    let error =
+                        format!("mirror {name} goes on trying, but has failed for {seconds} s: {error}");
+                    return Err(report::failure(&checked, format, &error));
+                }
+            }
+            _ => healthy_at = clock::now(),
+        }
+        meter.show(|| printable(&progress(&status, left, left == former_left)));
+        former_left = left;
+        clock::sleep(POLL_PAUSE).await;
+    }
+}
+
+/// The status without the topics and partitions that this cluster rejects. They would never catch up.
+fn awaited(checked: &CheckedStatus) -> MirrorStatus {
+    let rejections = checked
+        .differences
+        .iter()
+        .filter(|listed| listed.difference.kind() == DifferenceKind::Rejected.word());
+    let rejected: BTreeSet<&String> = rejections.flat_map(|listed| &listed.difference.topics).collect();
+
+    let mut status = checked.status.clone();
+    status.topics.retain(|topic| topic.state != TopicState::New || !rejected.contains(&topic.name));
+    for topic in status.topics.iter_mut().filter(|topic| rejected.contains(&topic.name)) {
+        topic.behind.retain(|lag| lag.partition < topic.partitions);
+    }
+    status
+}
+
+fn has_all_topics(checked: &CheckedStatus, probed: &CheckedStatus) -> bool {
+    let known: BTreeSet<&String> = checked.status.topics.iter().map(|topic| &topic.name).collect();
+    probed.status.topics.iter().all(|topic| known.contains(&topic.name))
+}
+
+/// What the command waits for. If the copy stalls without an error, a warning may have the reason, such as an open transaction.
+fn progress(status: &MirrorStatus, left: Option<u64>, is_stalled: bool) -> String {
+    match (status.errors.first(), left) {
+        (Some(error), _) => format!("waiting: {error}"),
+        (None, Some(left)) if is_stalled && !status.warnings.is_empty() => {
+            format!("{left} offsets are left to copy: `norn mirror status {}` has warnings", status.name)
+        }
+        (None, Some(left)) => format!("{left} offsets are left to copy"),
+        (None, None) => "waiting for the topics' leaders".to_owned(),
+    }
+}
