@@ -14,14 +14,15 @@ from pathlib import Path
 
 import pytest
 from acl_server import Connection
-from broker import Cluster, partitions_of
+from broker import Broker, Cluster, partitions_of
 from cluster import free_port
-from commands import Commands
+from commands import Commands, numbers
 from confluent_kafka import Consumer, Producer
 from logins import write_properties
-from mirrored import records
+from mirrored import QUICK, Mirror, records
 from mirrored_records import COMPACTED, offset, write_codecs, write_transactions, write_until_compacted
 from profiles import CLEANER
+from share_members import Librdkafka
 from waiting import wait_for
 
 pytestmark = pytest.mark.kafka_tools
@@ -45,6 +46,7 @@ def kafka_port(tmp_path):
         "log.cleaner.dedupe.buffer.size": "2000000",
         "group.initial.rebalance.delay.ms": "0",
         "transaction.state.log.min.isr": "1",
+        **{f"share.coordinator.state.topic.{name}": "1" for name in ("num.partitions", "replication.factor", "min.isr")},
         **{f"{topic}.{name}": "1" for topic in ("offsets.topic", "transaction.state.log") for name in ("num.partitions", "replication.factor")},
     })
     java = ["java", "-Xmx512m", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*"]
@@ -157,3 +159,23 @@ def test_a_move_from_kafka_keeps_each_offset_while_leaders_are_killed(kafka_port
         target.write("orders", ["after the move"])
         everything = [record[:2] for record in records(target, "orders")]
         assert sorted(read + consume(target, len(everything) - len(read))) == everything
+
+
+def test_a_share_group_of_kafka_gets_the_rest_of_its_queue_here(kafka_port, tmp_path):
+    source = Commands(f"127.0.0.1:{kafka_port}")
+    source.create("jobs")
+    source.write("jobs", numbers(10))
+    # Kafka creates its internal topics at the first request.
+    wait_for(lambda: source.run("group", "reset-offsets", "workers", "--share", "--topic", "jobs", "--to", 4), lambda it: it.returncode == 0)
+
+    with Broker(tmp_path / "norn", share__coordinator__state__topic__num__partitions=1, **QUICK) as here:
+        mirror = Mirror("old", source, Commands(here.bootstrap)).create("jobs", "--wait")
+        with Librdkafka().members(1, f"127.0.0.1:{kafka_port}", "workers", "jobs") as before:
+            wait_for(lambda: before.confirmed() == set(numbers(4, 10)))
+            wait_for(lambda: mirror.waits("--dry-run"), lambda text: "group workers has members at the source" in text)
+        source.write("jobs", numbers(10, 15))
+        mirror.promote()
+        with Librdkafka().members(1, here.bootstrap, "workers", "jobs") as after:
+            wait_for(lambda: "14" in after.confirmed())
+    # Kafka's stored start offset may lie before the last acknowledged records.
+    assert set(numbers(10, 15)) <= after.values() <= set(numbers(4, 15))

@@ -3,18 +3,48 @@
 
 use std::sync::Arc;
 
-use norn_protocol::{ErrorCode, LeaderEpoch};
+use norn_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
+use serde::{Deserialize, Serialize};
 
 use super::action::{OffsetsResponse, PartitionOutcome, Response};
 use super::append::FollowUp;
 use super::config::NAME_LEN_MAX;
 use super::context::StepContext;
+use super::coordinator::Coordinator;
 use super::event::{CopyRequest, PartitionCommit, Slot, TopicCommits};
 use super::groups::{Group, Groups};
 use super::records::Record;
 
 /// How often an unchanged copy is written again within the retention. So an offset expires only if the source no longer has it.
 const RENEWALS_PER_RETENTION: u32 = 8;
+
+/// The offset that a group has in a mirrored partition of this cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum LocalOffset {
+    Missing,
+    Copied(Offset),
+    /// A client of this cluster has set the offset, so no copy replaces it.
+    Own(Offset),
+}
+
+impl Coordinator {
+    /// A group's committed offset, and who has set it.
+    pub fn local_offset(
+        &self,
+        group: &Arc<str>,
+        topic: &Arc<str>,
+        topic_id: TopicId,
+        partition: PartitionIndex,
+    ) -> LocalOffset {
+        let stored = self.offsets.get(group, topic, partition).filter(|value| value.is_of(Some(topic_id)));
+        match (stored, self.offsets.mark(group, &(topic.clone(), partition))) {
+            (None, _) => LocalOffset::Missing,
+            (Some(value), Some(_)) => LocalOffset::Copied(value.offset),
+            (Some(value), None) => LocalOffset::Own(value.offset),
+        }
+    }
+}
 
 impl StepContext<'_> {
     /// Stores copied offsets. The response omits the offsets that need no write.

@@ -63,6 +63,7 @@ pub use consumer::{
     HeartbeatAnswer, MemberSnapshot, RemovalCause,
 };
 pub use coordinator::Coordinator;
+pub use copied::LocalOffset;
 pub use event::{
     AppendToken, CommitRequest, CopyRequest, DeleteOffsetsRequest, Event, HeartbeatRequest, JobId,
     JoinRequest, LeaveRequest, LeavingMember, PartitionCommit, Protocol, Slot, SyncRequest, TopicCommits,

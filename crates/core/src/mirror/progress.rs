@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use norn_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionIndex};
 use serde::{Deserialize, Serialize};
 
+use super::readiness::{Readiness, Wait};
 use super::topics::TopicChange;
 use crate::metadata::{Mirrored, Topic, TopicConfig};
 use crate::Millis;
@@ -58,8 +59,7 @@ impl Commit {
 /// What the supervisor remembers of a topic.
 #[derive(Clone, Debug)]
 pub struct Tracker {
-    /// The last reading, and the time since which all readings have been equal to it.
-    last: Option<(Reading, Instant)>,
+    readiness: Readiness,
     /// The source's end offsets at one moment. A busy topic never reaches the current ends, but it passes these.
     target: Option<(Vec<Offset>, Millis)>,
     caught_up_at: Millis,
@@ -68,7 +68,12 @@ pub struct Tracker {
 
 impl Tracker {
     pub fn new(origin: &Mirrored) -> Tracker {
-        Tracker { last: None, target: None, caught_up_at: origin.caught_up_at, may_lack_tombstones: false }
+        Tracker {
+            readiness: Readiness::default(),
+            target: None,
+            caught_up_at: origin.caught_up_at,
+            may_lack_tombstones: false,
+        }
     }
 
     /// The topic has all that the source had at this time.
@@ -99,9 +104,7 @@ impl Tracker {
             self.target = None;
         }
         self.target = self.target.take().or(present);
-        if self.last.as_ref().is_none_or(|(last, _)| *last != reading) {
-            self.last = Some((reading, now));
-        }
+        self.readiness.observe(reading, now);
     }
 
     /// The progress to store in the metadata for the next supervisor, usually once in each `interval`. Copied offsets expire by
@@ -123,58 +126,23 @@ impl Tracker {
     }
 
     /// The ends at which the topic may be promoted, or what it waits for. The last reading and `copied` are later than `began`.
+    pub fn final_ends(
+        &self,
+        copied: &[Option<Copied>],
+        began: Instant,
+        quiet: Duration,
+    ) -> Result<Vec<Offset>, Wait> {
+        self.readiness.check(copied, began, quiet)
+    }
+
+    /// As [`Self::final_ends`], with the wait as a line for the operator.
     pub fn ready(
         &self,
         copied: &[Option<Copied>],
         began: Instant,
         quiet: Duration,
     ) -> Result<Vec<Offset>, String> {
-        let Some((reading, since)) = &self.last else {
-            return Err("the source has not answered yet".to_owned());
-        };
-        if reading.ends.len() != copied.len() {
-            return Err(format!(
-                "it has {} partitions here and {} at the source",
-                copied.len(),
-                reading.ends.len()
-            ));
-        }
-
-        let mut ends = vec![];
-        for (index, (end, copied)) in reading.ends.iter().zip(copied).enumerate() {
-            ends.push(equal_end(*end, copied.as_ref()).map_err(|wait| format!("partition {index} {wait}"))?);
-        }
-
-        let unchanged = began.saturating_duration_since(*since);
-        if unchanged < quiet {
-            return Err(format!(
-                "its records and offsets at the source must stay the same for {} s",
-                quiet.as_secs()
-            ));
-        }
-
-        // Equal ends do not prove equal records. A fetch from the source's present leader does.
-        let is_uncompared = |partition: &Copied| partition.since_fetch.is_none_or(|time| time > unchanged);
-        match copied.iter().flatten().position(is_uncompared) {
-            Some(index) => {
-                Err(format!("partition {index} has not been compared with the source's leader yet"))
-            }
-            None => Ok(ends),
-        }
-    }
-}
-
-fn equal_end(source_end: Option<Offset>, copied: Option<&Copied>) -> Result<Offset, String> {
-    let copied = copied.ok_or("has no leader here that answers")?;
-    let end = source_end.ok_or("has no leader at the source that answers")?;
-    match (&copied.error, end.0.saturating_sub(copied.end.0)) {
-        (Some(error), _) => Err(format!("cannot be copied: {error}")),
-        (None, 0) => Ok(end),
-        (None, ..0) => Err(format!("ends at offset {} here, and at {end} at the source", copied.end)),
-        (None, _) if copied.source_stable == Some(copied.end) && copied.source_end > copied.source_stable => {
-            Err(format!("has an open transaction at the source, from offset {} on", copied.end))
-        }
-        (None, lag) => Err(format!("is {lag} offsets behind")),
+        self.final_ends(copied, began, quiet).map_err(|wait| wait.to_string())
     }
 }
 

@@ -110,7 +110,7 @@ impl Version {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
     pub version: Version,
-    /// The epoch of the leader that wrote it; `NONE` if the group coordinator did.
+    /// The epoch of the leader that wrote it; `NONE` if the group coordinator or a mirror did.
     pub leader_epoch: LeaderEpoch,
     pub progress: Progress,
 }

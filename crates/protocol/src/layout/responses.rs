@@ -20,6 +20,7 @@ pub(super) static TABLE: &[(ApiKey, &[Field])] = &[
     (ApiKey::SaslAuthenticate, SASL_AUTHENTICATE),
     (ApiKey::DescribeCluster, DESCRIBE_CLUSTER),
     (ApiKey::ConsumerGroupDescribe, CONSUMER_GROUP_DESCRIBE),
+    (ApiKey::DescribeShareGroupOffsets, DESCRIBE_SHARE_GROUP_OFFSETS),
 ];
 
 static FETCH: &[Field] = &[
@@ -309,4 +310,31 @@ static CONSUMER: &[Field] = &[
 
 static ASSIGNMENT: &[Field] = &[
     structs(&[UUID, STR, I32S]), // topic_partitions
+];
+
+static DESCRIBE_SHARE_GROUP_OFFSETS: &[Field] = &[
+    I32,                  // throttle_time_ms
+    structs(SHARE_GROUP), // groups
+];
+
+static SHARE_GROUP: &[Field] = &[
+    STR,                  // group_id
+    structs(SHARE_TOPIC), // topics
+    I16,                  // error_code
+    STR,                  // error_message
+];
+
+static SHARE_TOPIC: &[Field] = &[
+    STR,                      // topic_name
+    UUID,                     // topic_id
+    structs(SHARE_PARTITION), // partitions
+];
+
+static SHARE_PARTITION: &[Field] = &[
+    I32,         // partition_index
+    I64,         // start_offset
+    I32,         // leader_epoch
+    I64.from(1), // lag
+    I16,         // error_code
+    STR,         // error_message
 ];

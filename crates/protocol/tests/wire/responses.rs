@@ -38,6 +38,7 @@ fn the_layouts_of_responses_are_the_codecs() {
         compare::<m::SaslAuthenticateRequest>(),
         compare::<m::DescribeClusterRequest>(),
         compare::<m::ConsumerGroupDescribeRequest>(),
+        compare::<m::DescribeShareGroupOffsetsRequest>(),
     ];
     let with_layout =
         versions::TABLE.iter().map(|api| api.key).filter(|key| layout::response(*key).is_some());

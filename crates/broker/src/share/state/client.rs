@@ -61,7 +61,7 @@ impl ShareStates {
         self.ask_one(key, request, deadline).await.map(|_| replaces.next())
     }
 
-    /// One outcome for each request, in their order. None is a `Write`, and the caller limits the number of `Read`s.
+    /// One outcome for each request, in their order. No `Write` has batches, and the caller limits the number of `Read`s.
     pub async fn ask_all(&self, requests: ShareRequests, deadline: Instant) -> Vec<Outcome> {
         let id_bytes = requests.iter().map(|(key, _)| key.group.len()).max().unwrap_or(0);
         let at_once = (ID_BYTES_MAX / id_bytes.max(1)).clamp(1, REQUESTS_MAX);

@@ -13,6 +13,9 @@ use crate::group::{HeartbeatAnswer, JobId, Refusal, Slot, NAME_LEN_MAX};
 pub(super) const JOIN: i32 = 0;
 pub(super) const LEAVE: i32 = -1;
 
+/// Stands for the start offset in [`ShareEvent::add_partitions`]. No client can ask for it, and it is never stored.
+pub(super) const KEEP_START: Offset = Offset(i64::MIN);
+
 /// The most bytes of the topic names of one member, whose record must fit into `max.message.bytes`.
 const SUBSCRIPTION_BYTES_MAX: usize = 512 << 10;
 
@@ -122,6 +125,12 @@ pub enum ShareEvent {
 }
 
 impl ShareEvent {
+    /// Gives these partitions a state that starts at offset 0, unless they have one. Creates a missing group.
+    pub fn add_partitions(slot: Slot, group: Arc<str>, partitions: &[PartitionKey]) -> ShareEvent {
+        let offsets = partitions.iter().map(|key| (*key, Some(KEEP_START))).collect();
+        ShareEvent::AlterOffsets { slot, group, offsets }
+    }
+
     /// The kind of event, for logs.
     pub fn name(&self) -> &'static str {
         match self {

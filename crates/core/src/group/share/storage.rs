@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use norn_protocol::types::{ErrorCode, Offset, PartitionIndex, TopicId};
 
-use super::event::{Failures, PartitionKey, ShareAction, ShareResponse, ShareTimer, StateChange};
+use super::event::{Failures, PartitionKey, ShareAction, ShareResponse, ShareTimer, StateChange, KEEP_START};
 use super::records::ShareRecord;
 use super::state::{records_of, ShareState};
 use super::stored::{StoredPartitions, STORED_BYTES_MAX};
@@ -304,7 +304,11 @@ fn plan_resets(
             let message = "The share group has too many partitions: delete the offsets of some topics first.";
             return Err(Refusal::new(ErrorCode::PolicyViolation, message.to_owned()));
         }
-        plan.changes.push((key, StateChange::Reset(start_offset)));
+        let change = match start_offset {
+            Some(KEEP_START) => StateChange::Ensure(Some(Offset::ZERO)),
+            _ => StateChange::Reset(start_offset),
+        };
+        plan.changes.push((key, change));
     }
     Ok(plan)
 }

@@ -1,6 +1,7 @@
 //! Tests of share groups.
 
 mod assignor;
+mod copies;
 mod histories;
 mod rig;
 mod rules;

@@ -1,0 +1,241 @@
+//! Keeps the groups of this cluster in step with those of the source, and says which of them would not go on where they were.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use norn_core::{
+    group::{CopyRequest, LocalOffset},
+    health::Partitions,
+    metadata::{FeatureLevel, Image, Mirror},
+    mirror::{
+        difference::{Difference, DifferenceKind},
+        holdback::{Delay, Ends, Holdback},
+        status::Copies,
+    },
+};
+use norn_env::clock::{self, Duration};
+use norn_protocol::{types::TopicId, ErrorCode};
+
+use super::{
+    findings::Findings,
+    offsets::{self, GroupOffsets, TopicOffsets},
+    round::Round,
+    survey::Survey,
+};
+
+pub(super) type GroupIds = BTreeSet<String>;
+type ByTopic = BTreeMap<TopicId, Arc<TopicOffsets>>;
+
+/// What a supervisor remembers of the groups. It outlasts the source, since a forced promotion needs it most.
+#[derive(Default)]
+pub(super) struct Positions {
+    holdback: Holdback<Arc<TopicOffsets>>,
+    delay: Option<Delay>,
+    /// The groups that lack an offset here which they have at the source. `None` until a round has compared them.
+    lacking: Option<GroupIds>,
+    /// A warning for each group whose offsets are not replaced.
+    skipped: BTreeMap<String, String>,
+}
+
+impl Positions {
+    /// Whether each round writes all offsets of the topic that are due for their renewal.
+    pub fn renews(&self, topic: TopicId) -> bool {
+        self.holdback.released().get(&topic).is_some_and(|offsets| !offsets.is_partial)
+    }
+
+    /// Adds the warnings about groups to the findings of a round that has ended or failed.
+    pub fn report(&self, image: &Image, mirror: &Mirror, tolerance: Duration, findings: &mut Findings) {
+        if mirror.options.groups.is_empty() || image.mirror_is_promoted(&mirror.name) {
+            return;
+        }
+        let Some(lacking) = &self.lacking else {
+            return findings.warning(
+                "it is unknown whether all groups have offsets here, since this supervisor has not read the source's groups",
+            );
+        };
+
+        let is_lasting = self.delay.as_ref().is_some_and(|delay| delay.since + tolerance <= clock::now());
+        let mut lines = vec![];
+        if let Some(delay) = &self.delay {
+            if is_lasting || delay.is_stalled || !lacking.is_empty() || findings.has_errors() {
+                lines.push(format!(
+                    "the newest offsets of groups are held back until these partitions are copied, which may have their results: {}",
+                    listed(&delay.lags)
+                ));
+            }
+        }
+        if !lacking.is_empty() {
+            lines.push(format!(
+                "these groups have no offsets here in some partitions, and would begin there by their auto.offset.reset: {}",
+                listed(lacking)
+            ));
+        }
+        for line in lines {
+            if is_lasting {
+                findings.trouble(line);
+            } else {
+                findings.warning(line);
+            }
+        }
+        for line in self.skipped.values() {
+            findings.warning(line);
+        }
+    }
+}
+
+/// The first few items, and the number of the others.
+pub(super) fn listed(items: impl IntoIterator<Item = impl std::fmt::Display>) -> Partitions {
+    let mut names = Partitions::default();
+    for item in items {
+        names.add(item);
+    }
+    names
+}
+
+/// Stores the offsets whose results are copied, and compares the newest ones with those here. `copies` are later than `survey`.
+pub(super) async fn follow(round: &mut Round<'_>, image: &Image, survey: &Survey, copies: &Copies) {
+    let mut copied = Ends::new();
+    for (id, reports) in copies {
+        let Some(topic) = image.topic(*id) else { continue };
+        let ends = reports.iter().map(|report| report.as_ref().map(|report| report.end));
+        copied.insert(topic.name.to_string(), ends.collect());
+    }
+
+    let positions = &mut round.memory.positions;
+    let delay = positions.holdback.observe(survey.offsets.clone(), &survey.ends, &copied, clock::now());
+    let released = positions.holdback.released().clone();
+    let has_newer = survey.offsets.iter().any(|(id, newest)| {
+        !newest.commits.is_empty()
+            && released.get(id).is_none_or(|released| released.commits != newest.commits)
+    });
+    // A source that fails within a round must not take the warnings with it.
+    let is_partial = round.findings.has_errors();
+    if has_newer || delay.is_none() {
+        positions.delay = delay;
+    } else if !is_partial {
+        positions.delay = None;
+    }
+    positions.skipped.clear();
+
+    store(round, &released, copies, false).await;
+    compare(round, image, survey, is_partial).await;
+}
+
+/// Stores the newest offsets of topics that are ready for their planned promotion.
+pub(super) async fn store_last(round: &mut Round<'_>, last: ByTopic, copies: &Copies) {
+    for (id, offsets) in &last {
+        round.memory.positions.holdback.release_last(*id, offsets.clone());
+    }
+    store(round, &last, copies, true).await;
+    round.memory.last_offsets.extend(last);
+}
+
+async fn store(round: &mut Round<'_>, by_topic: &ByTopic, copies: &Copies, is_last: bool) {
+    // A topic may have been promoted by force since the round began.
+    let image = round.mirrors.controller.image();
+    let mut all = vec![];
+    for (id, offsets) in by_topic {
+        let topic = image.topic(*id).filter(|topic| topic.mirrored().is_some());
+        let Some((topic, copied)) = topic.zip(copies.get(id)) else { continue };
+        all.extend(GroupOffsets::of(&topic.name, *id, &offsets.capped(copied)));
+    }
+
+    for (offsets, code) in offsets::store(round.mirrors, round.mark, is_last, all).await {
+        let GroupOffsets { group, topic, .. } = &offsets;
+        let skipped = &mut round.memory.positions.skipped;
+        match code {
+            CopyRequest::COMMITTED_HERE => {
+                let text = format!("group {group} has committed offsets here, which are not replaced");
+                skipped.insert(group.clone(), text);
+            }
+            ErrorCode::NonEmptyGroup => {
+                let text = format!("group {group} has members here, so its offsets are not copied");
+                round.findings.obstacle(Some(topic), &text);
+                skipped.insert(group.clone(), text);
+            }
+            _ => note_failure(&offsets, code, round.findings),
+        }
+        // A recovery from a lost majority may have set the epoch back.
+        if code == CopyRequest::OUTDATED {
+            round.memory.epoch = None;
+        }
+    }
+    round.memory.skipped_groups = round.memory.positions.skipped.len();
+}
+
+/// Finds the groups that have no offsets here, and those whose own offsets here are behind the source's.
+async fn compare(round: &mut Round<'_>, image: &Image, survey: &Survey, is_partial: bool) {
+    let mut all = vec![];
+    for (id, offsets) in &survey.offsets {
+        let Some(topic) = image.topic(*id) else { continue };
+        all.extend(GroupOffsets::of(&topic.name, *id, offsets));
+    }
+    let found = offsets::look_up(round.mirrors, &all).await;
+
+    let positions = &mut round.memory.positions;
+    let mut lacking = GroupIds::new();
+    if is_partial {
+        lacking = positions.lacking.take().unwrap_or_default();
+        for offsets in &all {
+            lacking.remove(&offsets.group);
+        }
+    }
+    for (offsets, found) in all.iter().zip(found) {
+        let lacks = match found {
+            Ok(here) => {
+                if is_behind(offsets, &here, &survey.ends) {
+                    let text = "has its own offsets here, and has read further at the source, so it would repeat that work: \
+                                delete or reset its offsets here";
+                    round.findings.difference(difference(offsets, text));
+                }
+                here.contains(&LocalOffset::Missing)
+            }
+            Err(code) => {
+                note_failure(offsets, code, round.findings);
+                let released = positions.holdback.released().get(&offsets.topic_id);
+                released.is_none_or(|released| !released.has_group(&offsets.group))
+            }
+        };
+        if lacks {
+            lacking.insert(offsets.group.clone());
+        }
+    }
+    positions.lacking = Some(lacking);
+}
+
+/// A consumer that has moved early has begun at the source's last offset, so its own is never lower.
+fn is_behind(offsets: &GroupOffsets, here: &[LocalOffset], ends: &Ends) -> bool {
+    let ends = ends.get(&offsets.topic).map_or(&[][..], Vec::as_slice);
+    offsets.partitions.iter().zip(here).any(|((partition, offset, _), here)| {
+        match (here, ends.get(partition.0 as usize)) {
+            (LocalOffset::Own(own), Some(Some(end))) => own < offset && own < end,
+            _ => false,
+        }
+    })
+}
+
+/// Reports why a coordinator here has not stored or shown these offsets. A cause that no retry removes is a difference.
+pub(super) fn note_failure(offsets: &GroupOffsets, code: ErrorCode, findings: &mut Findings) {
+    let text = match code {
+        ErrorCode::InvalidGroupId => "is not copied, since a group of another kind has its id here: delete that group".to_owned(),
+        ErrorCode::OffsetMetadataTooLarge => "has offsets whose metadata are too long here: raise offset.metadata.max.bytes".to_owned(),
+        ErrorCode::UnsupportedVersion if offsets.is_share => format!(
+            "is a share group, whose start offsets need feature level {}: run `norn cluster upgrade`, or set them here with `norn group reset-offsets --share`",
+            FeatureLevel::CHECKED_MIRRORS.0
+        ),
+        // The offsets of other groups are stored at any level, and only the comparison is missing.
+        ErrorCode::UnsupportedVersion => return,
+        _ => {
+            let text = format!("the offsets of group {} are not stored here: {code:?}", offsets.group);
+            return findings.error(Some(&offsets.topic), text);
+        }
+    };
+    findings.difference(difference(offsets, &text));
+}
+
+fn difference(offsets: &GroupOffsets, predicate: &str) -> Difference {
+    let GroupOffsets { group, topic, .. } = offsets;
+    Difference::new(DifferenceKind::Group, group, vec![topic.clone()], &format!("group {group} {predicate}"))
+}

@@ -1,0 +1,151 @@
+//! What a round reads of its source: first the offsets of groups, then the topics, and last their ends. In that order the ends lie
+//! beyond the results of all work that the offsets cover.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use norn_core::{
+    metadata::{Image, MirrorStage},
+    mirror::{
+        difference::DifferenceKind,
+        holdback::Ends,
+        progress::Reading,
+        topics::{original, Listed},
+    },
+};
+use norn_protocol::types::TopicId;
+
+use super::{
+    error::RoundError,
+    findings::Findings,
+    groups::{self, GroupReader, SourceOffsets},
+    offsets::TopicOffsets,
+    reader::View,
+    round::Round,
+};
+use crate::groups::OFFSETS_TOPIC;
+
+/// The differences that keep a topic from being created here.
+const NEVER_CREATED: [DifferenceKind; 3] =
+    [DifferenceKind::Taken, DifferenceKind::Rejected, DifferenceKind::Format];
+
+#[derive(Default)]
+pub(super) struct Survey {
+    /// The topics that are being copied, as far as the source has described them.
+    pub readings: BTreeMap<TopicId, Reading>,
+    /// The offsets in those topics.
+    pub offsets: BTreeMap<TopicId, Arc<TopicOffsets>>,
+    /// The offsets in promoted topics, which show late commits.
+    pub promoted: BTreeMap<TopicId, TopicOffsets>,
+    /// The ends of the topics that are being copied or about to be.
+    pub ends: Ends,
+}
+
+pub(super) async fn read(round: &mut Round<'_>, image: &Image) -> Result<Survey, RoundError> {
+    let mut offsets = read_groups(round, image).await;
+    round.memory.report.groups = groups::count(&offsets);
+
+    // A group may have written to a topic or partition that is younger than the round's view.
+    let has_offsets = offsets.values().any(|topic| !topic.commits.is_empty());
+    let later = if has_offsets { Some(round.reader.view(round.selection).await?) } else { None };
+    let view = later.as_ref().unwrap_or(round.view);
+    if view.cluster_id != round.view.cluster_id {
+        return Err(RoundError::ClusterDisputed);
+    }
+
+    let coming = coming_topics(round, image, view);
+    let mut names: Vec<_> = offsets.keys().chain(&coming).cloned().collect();
+    // A broker lists only the groups that it coordinates. So all are listed only if each of their partitions is led.
+    if !round.mirror.options.groups.is_empty() && round.order.is_some() {
+        names.push(OFFSETS_TOPIC.to_owned());
+    }
+    let mut all_ends = round.reader.ends(view, &names, round.findings).await;
+    if all_ends.get(OFFSETS_TOPIC).is_some_and(|ends| ends.contains(&None)) {
+        round.findings.obstacle(None, "some groups of the source have no coordinator");
+    }
+
+    let mut survey = Survey::default();
+    for name in coming {
+        round.findings.obstacle(Some(&name), "it is not created here yet");
+        let ends = all_ends.remove(&name).unwrap_or_default();
+        survey.ends.insert(name, ends);
+    }
+    for (topic, origin) in image.topics_of_mirror(&round.mirror.name) {
+        let name: &str = &topic.name;
+        let ends = all_ends.remove(name).unwrap_or_default();
+        if origin.is_copying() {
+            survey.ends.insert(name.to_owned(), ends.clone());
+        }
+        let Some(of_topic) = offsets.remove(name) else { continue };
+        // Offsets are read by name, so they may be those of another topic now.
+        let source = original(&view.topics, topic)
+            .ok_or_else(|| RoundError::TopicChanged { topic: name.to_owned() })?;
+
+        let known = round.memory.report.source_ends.entry(topic.id).or_default();
+        known.resize(known.len().max(ends.len()), None);
+        for (known, end) in known.iter_mut().zip(&ends) {
+            *known = end.or(*known);
+        }
+        if matches!(origin.stage, MirrorStage::Promoted { is_forced: false, .. }) && ends.contains(&None) {
+            round
+                .findings
+                .obstacle(Some(name), "it is promoted, and the source must say whether it has late records");
+        }
+
+        if origin.is_copying() {
+            let reading =
+                Reading { leaders: source.leaders.clone(), ends, commits: of_topic.commits.clone() };
+            survey.readings.insert(topic.id, reading);
+            survey.offsets.insert(topic.id, Arc::new(of_topic));
+        } else {
+            survey.promoted.insert(topic.id, of_topic);
+        }
+    }
+    Ok(survey)
+}
+
+/// The result has an entry for each topic that the source still has, unless it has halted.
+async fn read_groups(round: &mut Round<'_>, image: &Image) -> SourceOffsets {
+    let mut offsets = SourceOffsets::new();
+    for (topic, origin) in image.topics_of_mirror(&round.mirror.name) {
+        if origin.halt().is_none() && original(&round.view.topics, topic).is_some() {
+            let is_promoted = !origin.is_copying();
+            offsets.insert(topic.name.to_string(), TopicOffsets { is_promoted, ..TopicOffsets::default() });
+        }
+    }
+    if round.mirror.options.groups.is_empty() || offsets.is_empty() {
+        return offsets;
+    }
+
+    // After the last promotion, the groups of the source are no obstacle and no difference any more.
+    let is_copying = offsets.values().any(|topic| !topic.is_promoted);
+    let mut ignored = Findings::default();
+    let findings = if is_copying { &mut *round.findings } else { &mut ignored };
+    let is_strict = is_copying && round.order.is_some();
+    let mut groups = GroupReader::new(round.mirrors, round.reader, &mut offsets, findings, is_strict);
+    groups.read_all(&round.view.brokers, round.selection).await;
+    offsets
+}
+
+/// The topics of the source that a later round will create here.
+fn coming_topics(round: &Round<'_>, image: &Image, view: &View) -> Vec<String> {
+    let mut left_behind = BTreeSet::new();
+    for difference in round.findings.differences() {
+        if NEVER_CREATED.iter().any(|kind| kind.word() == difference.kind()) {
+            left_behind.extend(difference.topics);
+        }
+    }
+
+    let mut coming = vec![];
+    for (name, listed) in &view.topics {
+        let is_new =
+            image.topic_by_name(name).is_none() && !image.mirror_has_promoted(&round.mirror.name, name);
+        let may_be_read = matches!(listed, Listed::Found(_) | Listed::Unavailable);
+        if is_new && may_be_read && round.selection.has_topic(name) && !left_behind.contains(name) {
+            coming.push(name.clone());
+        }
+    }
+    coming
+}

@@ -1,0 +1,68 @@
+//! Start offsets that a mirror copies, among delayed copies, resets and the writes of leaders.
+
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex};
+use proptest::prelude::*;
+
+use super::rig::{alter, done, Rig, GROUP};
+use crate::group::share::{PartitionKey, ShareEvent};
+use crate::group::{Event, LocalOffset};
+use crate::mirror::starts::{copy, local_offset};
+use crate::share_state::{Progress, Request, Snapshot};
+
+/// The start offset of members and operators here. The copies are lower.
+const OWN: Offset = Offset(100);
+
+fn add(rig: &mut Rig, key: PartitionKey) {
+    let response = rig.ask(|slot| Event::Share(ShareEvent::add_partitions(slot, GROUP.into(), &[key])));
+    assert_eq!(response, done());
+}
+
+fn state(rig: &mut Rig, key: PartitionKey) -> Snapshot {
+    rig.ask_states(key, Request::Read).unwrap().unwrap()
+}
+
+proptest! {
+    #[test]
+    fn the_last_copy_stays_unless_the_group_has_a_start_of_its_own(
+        steps in prop::collection::vec((0..16_u8, 0..3_i64), 0..12),
+        last in 0..3_i64,
+    ) {
+        let mut rig = Rig::new();
+        let key = (rig.set_topic("jobs", 1), PartitionIndex(0));
+        add(&mut rig, key);
+        prop_assert!(rig.core.share_partitions(GROUP).contains(key.0, key.1));
+
+        let mut expected = LocalOffset::Copied(Offset(last));
+        let mut delayed = vec![];
+        for (step, start) in steps {
+            let before = state(&mut rig, key);
+            match step {
+                0 => {
+                    prop_assert_eq!(rig.ask(alter(key.0, 0, OWN.0)), done());
+                    expected = LocalOffset::Own(OWN);
+                }
+                1 => {
+                    let progress = Progress { start_offset: Some(OWN), batches: vec![] };
+                    let write = Request::Write { replaces: before.version, leader_epoch: LeaderEpoch(0), progress };
+                    rig.ask_states(key, write).unwrap();
+                    expected = LocalOffset::Own(OWN);
+                }
+                2..10 => delayed.extend(copy(&before, Offset(start), false)),
+                _ => {
+                    if let Some(write) = delayed.pop() {
+                        let _ = rig.ask_states(key, write);
+                    }
+                }
+            }
+        }
+
+        if let Some(write) = copy(&state(&mut rig, key), Offset(last), true) {
+            rig.ask_states(key, write).unwrap();
+        }
+        add(&mut rig, key);
+        for write in delayed {
+            let _ = rig.ask_states(key, write);
+        }
+        prop_assert_eq!(local_offset(&state(&mut rig, key)), expected);
+    }
+}

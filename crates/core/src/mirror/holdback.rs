@@ -1,0 +1,149 @@
+//! Holds the offsets of groups back until the results of their work are copied, so that a failover skips nothing.
+//!
+//! An application writes its results before it commits. So all high watermarks that are read after an offset lie beyond its
+//! results, whichever topics have them. Last stable offsets do not: a transaction's marker may reach the group first.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Instant;
+
+use norn_protocol::types::{Offset, TopicId};
+
+/// The high watermarks of partitions, where they are known, by the names of their topics. A topic whose partitions are unknown has
+/// an empty list.
+pub type Ends = BTreeMap<String, Vec<Option<Offset>>>;
+
+/// A partition that holds offsets back.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Lag {
+    topic: String,
+    partition: usize,
+    needed: Option<Offset>,
+    copied: Option<Offset>,
+}
+
+impl fmt::Display for Lag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{} ", self.topic, self.partition)?;
+        match (self.needed, self.copied) {
+            (None, _) => write!(f, "(its end at the source is unknown)"),
+            (Some(_), None) => write!(f, "(it has no leader here)"),
+            (Some(needed), Some(copied)) => write!(f, "(at offset {copied} of {needed})"),
+        }
+    }
+}
+
+/// Why the newest offsets may not be stored.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Delay {
+    /// The offsets that were read after this time are all held back.
+    pub since: Instant,
+    /// Whether the offsets of an earlier round still wait. A wait of one round is normal for a busy source.
+    pub is_stalled: bool,
+    /// The partitions for which the oldest offsets wait. There is at least one.
+    pub lags: Vec<Lag>,
+}
+
+/// The offsets of one round, and the ends that the copies must reach for them.
+#[derive(Clone, Debug)]
+struct Waiting<T> {
+    offsets: BTreeMap<TopicId, T>,
+    needed: Ends,
+    read_at: Instant,
+}
+
+/// Decides which offsets a supervisor stores. `T` has the offsets of all groups in one topic.
+#[derive(Clone, Debug, Default)]
+pub struct Holdback<T> {
+    released: BTreeMap<TopicId, T>,
+    released_read_at: Option<Instant>,
+    /// Later offsets do not displace these, since a busy source would always be ahead of its copies.
+    waiting: Option<Waiting<T>>,
+}
+
+impl<T: Clone> Holdback<T> {
+    /// The offsets to store. Each round stores them again, so that they do not expire while later ones wait.
+    pub fn released(&self) -> &BTreeMap<TopicId, T> {
+        &self.released
+    }
+
+    /// Takes the readings of a round. `source` has the topics that are being copied or about to be. They must be listed, and their
+    /// ends read, after `offsets`. `copied` has the ends in this cluster.
+    pub fn observe(
+        &mut self,
+        offsets: BTreeMap<TopicId, T>,
+        source: &Ends,
+        copied: &Ends,
+        now: Instant,
+    ) -> Option<Delay> {
+        let newest = Waiting { offsets, needed: source.clone(), read_at: now };
+        if newest.lags(copied).is_empty() {
+            self.release(newest);
+            return None;
+        }
+
+        if let Some(waiting) = &mut self.waiting {
+            waiting.refine(source);
+        }
+        if let Some(reached) = self.waiting.take_if(|waiting| waiting.lags(copied).is_empty()) {
+            self.release(reached);
+        }
+
+        let is_stalled = self.waiting.is_some();
+        let waiting = self.waiting.get_or_insert(newest);
+        let lags = waiting.lags(copied);
+        assert!(!lags.is_empty(), "offsets wait only for a partition that lags");
+        Some(Delay { since: self.released_read_at.unwrap_or(waiting.read_at), is_stalled, lags })
+    }
+
+    /// Releases the last offsets of a topic that is ready for its planned promotion, for which other topics do not count. That
+    /// promotion may take effect rounds later, so no older offsets remain.
+    pub fn release_last(&mut self, topic: TopicId, offsets: T) {
+        if let Some(waiting) = &mut self.waiting {
+            waiting.offsets.insert(topic, offsets.clone());
+        }
+        self.released.insert(topic, offsets);
+    }
+
+    fn release(&mut self, reached: Waiting<T>) {
+        assert!(
+            self.released_read_at <= Some(reached.read_at),
+            "offsets are released in the order of their reading"
+        );
+        self.released = reached.offsets;
+        self.released_read_at = Some(reached.read_at);
+        self.waiting = None;
+    }
+}
+
+impl<T> Waiting<T> {
+    /// Any later end is as good as the first. It replaces an unknown end, and one that the source has truncated.
+    fn refine(&mut self, source: &Ends) {
+        self.needed.retain(|topic, needed| {
+            let Some(later) = source.get(topic) else { return false };
+            if needed.is_empty() {
+                needed.clone_from(later);
+            }
+            for (needed, later) in needed.iter_mut().zip(later) {
+                *needed = [*needed, *later].into_iter().flatten().min();
+            }
+            true
+        });
+    }
+
+    fn lags(&self, copied: &Ends) -> Vec<Lag> {
+        let mut lags = vec![];
+        for (topic, ends) in &self.needed {
+            let here = copied.get(topic).map_or(&[][..], Vec::as_slice);
+            for partition in 0..ends.len().max(1) {
+                let needed = ends.get(partition).copied().flatten();
+                let copied = here.get(partition).copied().flatten();
+                if needed.is_none_or(|needed| copied.unwrap_or(Offset::ZERO) < needed) {
+                    lags.push(Lag { topic: topic.clone(), partition, needed, copied });
+                }
+            }
+        }
+        lags
+    }
+}
