@@ -186,6 +186,12 @@ impl Offsets {
         self.marks.get(&(group.clone(), partition.clone())).copied()
     }
 
+    /// Whether a mirror has copied any of the group's committed offsets.
+    pub(super) fn has_copies(&self, group: &Arc<str>) -> bool {
+        let mut partitions = self.committed.get(group).into_iter().flat_map(BTreeMap::keys);
+        !self.marks.is_empty() && partitions.any(|partition| self.mark(group, partition).is_some())
+    }
+
     fn unmark(&mut self, group: &Arc<str>, partition: &Partition) {
         if !self.marks.is_empty() {
             self.marks.remove(&(group.clone(), partition.clone()));
