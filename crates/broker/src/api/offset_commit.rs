@@ -12,6 +12,7 @@ use norn_core::{
     acl::{Operation, Resource},
     group::{CommitRequest, Event, PartitionCommit, Response, TopicCommits},
     metadata::{Image, Topic},
+    mirror::epochs::Lineage,
 };
 use norn_env::clock::Instant;
 use norn_protocol::{
@@ -158,10 +159,11 @@ pub(super) async fn chunks(
 
             let metadata = strings::nullable_shared_str(&requested.committed_metadata);
             let bytes = name.len() + request.group_id.len() + metadata.as_ref().map_or(0, |text| text.len());
+            let epoch = LeaderEpoch(requested.committed_leader_epoch);
             let commit = PartitionCommit {
                 partition,
                 offset: Offset(requested.committed_offset),
-                leader_epoch: LeaderEpoch(requested.committed_leader_epoch),
+                leader_epoch: Lineage::of(topic, partition).map_or(epoch, |lineage| lineage.committed(epoch)),
                 metadata,
             };
             let new_topic = || TopicCommits { topic: name.clone(), topic_id: topic.id, partitions: vec![] };

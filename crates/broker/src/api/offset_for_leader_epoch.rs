@@ -22,7 +22,10 @@ use super::{
     },
     Call, Replicas, Yielder,
 };
-use crate::server::Reply;
+use crate::{
+    partition::{Partition, View},
+    server::Reply,
+};
 
 /// How long a request waits for the manifests of tiered partitions. Its other partitions wait with them, and the client asks again.
 const MANIFESTS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -79,8 +82,7 @@ async fn end_offset(
     }
 }
 
-/// The largest known epoch up to `epoch`, with its end offset. (-1, -1) if none is known. `current` is the leader epoch that
-/// the client knows.
+/// The answer for `epoch`, which may be one of a mirror's source. `current` is the leader epoch that the client knows.
 async fn end_of_epoch(
     lookup: &PartitionLookup,
     topic: &str,
@@ -95,12 +97,35 @@ async fn end_of_epoch(
         return Err(error);
     }
     check_epoch(view.epoch, current)?;
+
+    let lineage = lookup.lineage(&partition);
+    if lineage.is_some_and(|lineage| lineage.current() != view.epoch) {
+        // A promotion may lie between the image and the view.
+        return Err(ErrorCode::NotLeaderOrFollower);
+    }
+    let Some(copied) = lineage.and_then(|lineage| lineage.copied(epoch)) else {
+        return end_in_log(lookup, &partition, &view, epoch, deadline).await;
+    };
+    let (_, end) = end_in_log(lookup, &partition, &view, copied.ends_with, deadline).await?;
+    // The log knows no later epoch until it has recorded that of this leader.
+    let end = if end == Offset::NONE { view.epoch_start } else { end };
+    Ok((copied.epoch, end))
+}
+
+/// The log's largest epoch up to `epoch`, with its end offset. (-1, -1) if none is known.
+async fn end_in_log(
+    lookup: &PartitionLookup,
+    partition: &Partition,
+    view: &View,
+    epoch: LeaderEpoch,
+    deadline: Instant,
+) -> Result<(LeaderEpoch, Offset), ErrorCode> {
     if epoch == view.epoch {
         // The log end and not the high watermark, as in Kafka: after a failover, the high watermark may be below the
         // position of a consumer, which would then detect a truncation.
         return Ok((epoch, view.log_end));
     }
-    match lookup.remote(&partition, &view) {
+    match lookup.remote(partition, view) {
         Some(remote) => remote.end_of_epoch(epoch, deadline).await,
         None => Ok(view.log.end_of_epoch(epoch)),
     }

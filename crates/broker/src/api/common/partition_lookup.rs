@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use norn_core::metadata::{self, Image};
+use norn_core::{
+    metadata::{self, Image},
+    mirror::epochs::Lineage,
+};
 use norn_protocol::{
     types::{NodeId, PartitionIndex, TopicId},
     ErrorCode,
@@ -37,6 +40,12 @@ impl PartitionLookup {
             return None;
         }
         Some(RemoteLog { cache, partition, view })
+    }
+
+    /// The lineage of a partition that is mirrored or was promoted.
+    pub fn lineage(&self, partition: &Partition) -> Option<Lineage> {
+        let (topic, index) = partition.id();
+        Lineage::of(self.image.topic(topic)?, index)
     }
 
     /// Finds a partition by the topic name of a request, or by the topic id if the request has no name.

@@ -11,6 +11,7 @@ use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType};
 use crate::metadata::{FeatureLevel, ImageDelta, Mirror, MirrorOptions};
 use crate::mirror::acls;
 use crate::mirror::definition::{Selection, PRODUCER_ID_STEP};
+use crate::mirror::epochs::raises;
 use crate::mirror::progress::{Copied, Reading, Tracker};
 use crate::mirror::topics::{
     changes, compare, found, halt_reason, Listed, Listing, SourceTopic, TopicChange,
@@ -98,6 +99,25 @@ fn a_mirror_needs_the_level_another_cluster_and_a_name_for_a_file() {
 }
 
 #[test]
+fn a_copy_takes_over_the_epoch_of_a_promoted_source_until_its_own_promotion() {
+    let mut cluster = at_level(FeatureLevel::CHECKED_MIRRORS);
+    assert_eq!(cluster.ask(creation(mirror())), Response::Done);
+    add_topic(&mut cluster, "t", 1);
+    let topic = cluster.image().topic(id(1)).unwrap().clone();
+    let raise =
+        |epoch| supervised(MirrorStep::RaiseEpochs(raises(&topic, &[(NodeId(1), LeaderEpoch(epoch))])));
+    for (source, copy) in [(7, 0), (1_000_000_007, 1_000_000_007), (1_000_000_009, 1_000_000_007)] {
+        assert_eq!(cluster.ask(raise(source)), Response::Done);
+        assert_eq!(cluster.led(1).1, copy);
+    }
+
+    let topics = vec![Promotion::of(&topic, vec![Offset(9)])];
+    cluster.ask(Request::ChangeMirrors(MirrorRequest::Force { topics }));
+    cluster.ask(raise(1_500_000_000));
+    assert_eq!(cluster.led(1).1, 1_010_000_000);
+}
+
+#[test]
 fn a_new_supervisor_fences_the_former_one() {
     let mut cluster = mirroring();
     assert_eq!(cluster.fail(supervised(MirrorStep::Claim(NodeId(2)))).code, ErrorCode::FencedLeaderEpoch);
@@ -125,10 +145,9 @@ fn a_promotion_is_one_batch_for_the_leaders_that_were_measured() {
     assert_eq!(cluster.fail(outdated).code, ErrorCode::FencedLeaderEpoch);
 
     let before = cluster.image().clone();
-    let epoch = cluster.led(1).1;
     let current = promotion(&cluster);
     assert_eq!(cluster.ask_for(None, current).batches.len(), 1);
-    assert_eq!(cluster.led(1).1, epoch + 1);
+    assert_eq!(cluster.led(1).1, 1_000_000_000);
     assert!(cluster.image().mirror("old").unwrap().was_promoted);
     assert!(ImageDelta::between(&before, cluster.image()).changed[0].configs);
     let halt = Request::ChangeMirrors(MirrorRequest::Halt { topic: id(1), reason: "late".into() });

@@ -1,0 +1,49 @@
+//! Keeps the leader epochs of copies high enough for a promotion to begin above those of their source.
+
+use norn_core::{
+    controller::MirrorStep,
+    metadata::FeatureLevel,
+    mirror::{epochs, topics::original},
+};
+use tracing::info;
+
+use super::{
+    error::RoundError,
+    round::{request, Round},
+};
+
+/// The partitions in one request to the controller, which decides nothing else meanwhile.
+const RAISES_AT_ONCE: usize = 1000;
+
+/// Raises the epochs of the copies whose source was itself promoted.
+pub(super) async fn follow_epochs(round: &mut Round<'_>) -> Result<(), RoundError> {
+    let image = round.mirrors.controller.image();
+    let mut raises = vec![];
+    for (topic, _) in image.topics_of_mirror(&round.mirror.name) {
+        if topic.mirrored().is_none() {
+            continue;
+        }
+        let Some(source) = original(&round.view.topics, topic) else { continue };
+        raises.extend(epochs::raises(topic, &source.leaders));
+        if !source.leaders.iter().all(|(_, epoch)| epochs::has_era_after(*epoch)) {
+            round.findings.warning(format!(
+                "topic {} has used up its leader epochs at the source: restart its consumers when they move here",
+                topic.name
+            ));
+        }
+    }
+
+    if !raises.is_empty() && !image.has_level(FeatureLevel::CHECKED_MIRRORS) {
+        round.findings.warning(
+            "the source was itself promoted, and its leader epochs need feature level 7 here: \
+             raise the level, or restart the consumers when they move here",
+        );
+        return Ok(());
+    }
+    for chunk in raises.chunks(RAISES_AT_ONCE) {
+        let step = MirrorStep::RaiseEpochs(chunk.to_vec());
+        request(round.mirrors, round.mirror.id, round.mark.epoch, step).await?;
+        info!("mirror {} has raised the leader epochs of {} partitions", round.mirror.name, chunk.len());
+    }
+    Ok(())
+}

@@ -1,0 +1,236 @@
+//! Leader epochs across a failover. Pure.
+//!
+//! A consumer validates its position with the epoch of its last record (KIP-320), which may be one of the source or of the copy.
+//! Both count from 0, so the number does not say which. A promotion therefore begins an *era*, a range of epochs above both.
+//! For consumers, each earlier epoch ends where the era's first leader began. The log's own epochs store that offset, so it is
+//! replicated, truncated and tiered with the records. Followers do not use these answers.
+
+use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
+use serde::{Deserialize, Serialize};
+
+use crate::metadata::Topic;
+
+/// The first epoch of the first era. A partition that was never promoted needs 1,000 recoveries from a lost majority to get here.
+const FIRST_ERA: i32 = 1_000_000_000;
+/// The first epoch of the last era. The epochs beyond it remain for elections.
+const LAST_ERA: i32 = 2_140_000_000;
+const ERA_EPOCHS: i32 = 10_000_000;
+/// How far a source's epoch may have risen since the mirror last saw it.
+const UNSEEN_EPOCHS_MAX: i32 = ERA_EPOCHS / 2;
+
+/// The first epoch of the era that contains `epoch`.
+fn era_of(epoch: LeaderEpoch) -> Option<LeaderEpoch> {
+    (epoch.0 >= FIRST_ERA).then(|| LeaderEpoch(epoch.0 - epoch.0 % ERA_EPOCHS))
+}
+
+/// The first era that lies safely above `epoch`; `None` if all are used.
+fn era_after(epoch: LeaderEpoch) -> Option<LeaderEpoch> {
+    match era_of(LeaderEpoch(epoch.0.saturating_add(UNSEEN_EPOCHS_MAX))) {
+        None => Some(LeaderEpoch(FIRST_ERA)),
+        Some(LeaderEpoch(LAST_ERA)) => None,
+        Some(era) => Some(LeaderEpoch(era.0 + ERA_EPOCHS)),
+    }
+}
+
+/// The epoch that a promotion gives to a copy.
+pub(crate) fn promoted(copy: LeaderEpoch) -> LeaderEpoch {
+    let next = era_after(copy).unwrap_or(LeaderEpoch(copy.0 + 1));
+    assert!(next > copy, "a promotion fences the fetches of epoch {copy}");
+    next
+}
+
+/// Whether a copy has to take over its source's epoch, so that its promotion begins an era above that epoch.
+pub(crate) fn must_raise(copy: LeaderEpoch, source: LeaderEpoch) -> bool {
+    source > copy && era_after(source) > era_after(copy)
+}
+
+/// Whether a promotion can still begin an era above this epoch of a source.
+pub fn has_era_after(source: LeaderEpoch) -> bool {
+    era_after(source).is_some()
+}
+
+/// A copy takes over the epoch of a source that was itself promoted. A forced promotion could no longer ask for that epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct EpochRaise {
+    pub(crate) topic: TopicId,
+    pub(crate) index: PartitionIndex,
+    pub(crate) epoch: LeaderEpoch,
+}
+
+/// The raises that a copy needs, given the leaders of its partitions at the source.
+pub fn raises(topic: &Topic, source_leaders: &[(NodeId, LeaderEpoch)]) -> Vec<EpochRaise> {
+    let mut raises = vec![];
+    for ((index, partition), (_, epoch)) in topic.partitions().zip(source_leaders) {
+        if must_raise(partition.leader_epoch, *epoch) {
+            raises.push(EpochRaise { topic: topic.id, index, epoch: *epoch });
+        }
+    }
+    raises
+}
+
+/// What the metadata say about the epochs of a partition.
+#[derive(Clone, Copy, Debug)]
+pub struct Lineage {
+    current: LeaderEpoch,
+    is_mirrored: bool,
+}
+
+/// How a leader answers for an epoch that may be one of a source.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct CopiedEpoch {
+    /// The epoch in the answer. A client that sees one above the leader's takes all metadata for outdated.
+    pub epoch: LeaderEpoch,
+    /// The offset in the answer is the true end of this epoch in the leader's log.
+    pub ends_with: LeaderEpoch,
+}
+
+impl Lineage {
+    /// The lineage of a partition that is mirrored or was promoted. `None` for any other.
+    pub fn of(topic: &Topic, index: PartitionIndex) -> Option<Lineage> {
+        let current = topic.partition(index)?.leader_epoch;
+        let is_mirrored = topic.mirrored().is_some();
+        (is_mirrored || era_of(current).is_some()).then_some(Lineage { current, is_mirrored })
+    }
+
+    /// The epoch of the only leader for which the answers hold.
+    pub fn current(self) -> LeaderEpoch {
+        self.current
+    }
+
+    /// The answer to a consumer that asks for the end of an epoch. `None` if the log's true answer applies.
+    pub fn copied(self, requested: LeaderEpoch) -> Option<CopiedEpoch> {
+        if requested.0 < 0 {
+            return None;
+        }
+        if self.is_mirrored {
+            // All leaders of a copy write the same records, so no election has ended an epoch.
+            return Some(CopiedEpoch { epoch: requested.min(self.current), ends_with: self.current });
+        }
+        let era = era_of(self.current)?;
+        (requested < era).then_some(CopiedEpoch { epoch: requested, ends_with: LeaderEpoch(era.0 - 1) })
+    }
+
+    /// The epoch to store with a committed offset.
+    ///
+    /// With one above the leader's, Java's next consumer would read nothing. Without any, it would miss a truncation.
+    pub fn committed(self, epoch: LeaderEpoch) -> LeaderEpoch {
+        // The consumer may know of a promotion before its coordinator does.
+        if self.is_mirrored && epoch < promoted(self.current) {
+            epoch.min(self.current)
+        } else {
+            epoch
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    #[derive(Clone, Copy, Debug)]
+    enum Step {
+        Append,
+        /// The epoch rises, and the new leader lacks some of the last records.
+        Elect {
+            rise: i32,
+            lost: usize,
+        },
+    }
+
+    /// A partition, with the epoch of each record.
+    struct Model {
+        lineage: Lineage,
+        log: Vec<LeaderEpoch>,
+        /// The number of records that came from the source.
+        copied: usize,
+    }
+
+    impl Model {
+        fn copy_of(source: LeaderEpoch) -> Model {
+            let current = if must_raise(LeaderEpoch(0), source) { source } else { LeaderEpoch(0) };
+            Model { lineage: Lineage { current, is_mirrored: true }, log: vec![], copied: 0 }
+        }
+
+        fn step(&mut self, step: Step) {
+            match step {
+                Step::Append => {
+                    self.log.push(self.lineage.current);
+                    self.copied += usize::from(self.lineage.is_mirrored);
+                }
+                Step::Elect { rise, lost } => {
+                    self.lineage.current.0 += rise;
+                    self.log.truncate(self.log.len().saturating_sub(lost));
+                    self.copied = self.copied.min(self.log.len());
+                }
+            }
+        }
+
+        fn assert_end_with_the_copy(&self, epochs: &[LeaderEpoch]) {
+            for epoch in epochs {
+                let answer = self.lineage.copied(*epoch).unwrap();
+                assert!((0..=self.lineage.current.0.min(epoch.0)).contains(&answer.epoch.0));
+                assert_eq!(self.log.partition_point(|written| *written <= answer.ends_with), self.copied);
+            }
+        }
+    }
+
+    fn steps() -> impl Strategy<Value = Vec<Step>> {
+        let rise = prop_oneof![1..3_i32, 1..500_000_i32];
+        let elect = (rise, 0..3_usize).prop_map(|(rise, lost)| Step::Elect { rise, lost });
+        prop::collection::vec(prop_oneof![3 => Just(Step::Append), 1 => elect], 1..20)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn each_epoch_from_before_a_promotion_ends_with_the_copy_through_a_series_of_moves(
+            first in prop_oneof![0..5_i32, 0..2_000_000_000_i32],
+            moves in prop::collection::vec((steps(), 0..=UNSEEN_EPOCHS_MAX, steps()), 1..4),
+        ) {
+            let mut source = LeaderEpoch(first);
+            for (before, unseen, after) in moves {
+                let mut model = Model::copy_of(source);
+                let last = LeaderEpoch(source.0 + unseen);
+                let mut epochs = vec![LeaderEpoch(0), source, last];
+                for step in before {
+                    model.step(step);
+                    let committed = model.lineage.committed(last);
+                    prop_assert!(committed <= model.lineage.current);
+                    epochs.extend([model.lineage.current, committed]);
+                    model.assert_end_with_the_copy(&epochs);
+                }
+
+                let outdated = model.lineage;
+                let era = promoted(outdated.current);
+                model.lineage = Lineage { current: era, is_mirrored: false };
+                for step in after {
+                    model.step(step);
+                    model.assert_end_with_the_copy(&epochs);
+                    for epoch in [LeaderEpoch::NONE, era, model.lineage.current] {
+                        prop_assert_eq!(model.lineage.copied(epoch), None);
+                        prop_assert_eq!(outdated.committed(epoch), epoch);
+                    }
+                }
+                source = model.lineage.current;
+            }
+        }
+
+        #[test]
+        fn no_source_uses_up_the_epochs_of_its_copy(source in prop_oneof![any::<i32>(), 2_120_000_000..=i32::MAX]) {
+            let copy = Model::copy_of(LeaderEpoch(source)).lineage.current;
+            prop_assert!(!must_raise(copy, LeaderEpoch(source)));
+            prop_assert!((FIRST_ERA..=LAST_ERA).contains(&promoted(copy).0));
+            prop_assert_eq!(promoted(copy).0 > source, has_era_after(LeaderEpoch(source)));
+        }
+    }
+
+    #[test]
+    fn a_promotion_in_the_last_era_still_raises_the_epoch() {
+        assert_eq!(promoted(LeaderEpoch(LAST_ERA)), LeaderEpoch(LAST_ERA + 1));
+    }
+}

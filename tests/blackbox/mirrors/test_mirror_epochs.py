@@ -1,0 +1,128 @@
+"""What a copy tells consumers that come with a leader epoch of its source."""
+
+from contextlib import closing
+
+import pytest
+from acl_server import Connection
+from broker import Broker
+from commands import Commands, numbers
+from confluent_kafka import Consumer, KafkaError, TopicPartition
+from heartbeats import beat
+from mirrored import QUICK, Mirror
+from mirrored_records import wait_until_copied
+from tiered import Directory, TieredCluster
+from waiting import wait_for
+
+# Epochs that both clusters have used, that only the source has used, and that the mirror has never seen.
+EPOCHS = [*range(12), 3_000_000]
+
+
+def leader_epoch(node):
+    with Connection(node.port) as connection:
+        return connection.ask("Metadata", 7, topics=[{"name": "t"}])["topics"][0]["partitions"][0]["leader_epoch"]
+
+
+def ends(node, epochs):
+    """The distinct offsets at which these epochs end."""
+    found = set()
+    with Connection(node.port) as connection:
+        for epoch in epochs:
+            topics = [{"topic": "t", "partitions": [{"partition": 0, "current_leader_epoch": -1, "leader_epoch": epoch}]}]
+            answer = wait_for(lambda: connection.ask("OffsetForLeaderEpoch", 3, replica_id=-1, topics=topics)["topics"][0]["partitions"][0],
+                              lambda answer: answer["error_code"] == 0)
+            assert 0 <= answer["leader_epoch"] <= min(epoch, leader_epoch(node)), (epoch, answer)
+            found.add(answer["end_offset"])
+    return found
+
+
+def restart(node):
+    node.stop()
+    node.start()
+
+
+@pytest.fixture
+def orphan(tmp_path):
+    """A node and its mirror, whose source is gone. Each side has written the ten records in two epochs."""
+    with Broker(tmp_path / "source", **QUICK) as old, Broker(tmp_path / "target", **QUICK) as new:
+        source, target = Commands(old.bootstrap), Commands(new.bootstrap)
+        source.create("t")
+        source.write("t", numbers(4))
+        mirror = Mirror("old", source, target).create("t", "--wait")
+        for node in (old, old, old, new):
+            restart(node)
+        source.write("t", numbers(4, 10))
+        wait_until_copied(source, target, "t")
+        old.kill()
+        yield new, mirror
+
+
+def test_each_epoch_of_the_source_ends_with_the_copy_and_later_epochs_keep_their_ends(orphan):
+    node, mirror = orphan
+    assert ends(node, EPOCHS) == {10}
+    mirror.promote("--force")
+    assert ends(node, EPOCHS) == {10}
+
+    # The epoch of the promotion itself stays without records.
+    restart(node)
+    mirror.target.write("t", numbers(10, 15))
+    own = leader_epoch(node)
+    assert own > max(EPOCHS)
+    mirror.target.done("mirror", "delete", "old")
+    restart(node)
+    mirror.target.write("t", numbers(15, 20))
+    assert ends(node, EPOCHS) == {10}
+    assert ends(node, [own]) == {15}
+
+    for start, end in [(7, 10), (12, 12)]:
+        mirror.target.done("topic", "trim", "t", f"--before={start}")
+        assert ends(node, EPOCHS) == {end}
+
+
+def test_an_offset_that_is_committed_with_an_epoch_of_the_source_can_be_validated(orphan):
+    node, mirror = orphan
+
+    def stored_epoch(group):
+        with closing(Consumer({**mirror.target.settings, "group.id": group})) as consumer:
+            consumer.committed([TopicPartition("t", 0)], 60)
+            consumer.commit(offsets=[TopicPartition("t", 0, 13, leader_epoch=50)], asynchronous=False)
+            epoch = consumer.committed([TopicPartition("t", 0)], 60)[0].leader_epoch
+        assert 0 <= epoch <= leader_epoch(node)
+        return epoch
+
+    early = stored_epoch("early")
+    mirror.promote("--force")
+    mirror.target.write("t", numbers(10, 15))
+    assert ends(node, [early, stored_epoch("late")]) == {10}
+
+
+def test_a_tiered_copy_of_a_promoted_topic_ends_the_epochs_of_that_promotion_too(orphan, tmp_path):
+    node, first = orphan
+    first.promote("--force")
+    restart(node)
+    first.target.write("t", numbers(10, 15))
+    epoch = leader_epoch(node)
+    with TieredCluster(1, tmp_path / "third", Directory(tmp_path / "store"), **QUICK) as third:
+        second = Mirror("back", first.target, third.cli).create("t", "--wait")
+        node.kill()
+        second.promote("--force")
+        third.cli.done("topic", "config", "t", "remote.storage.enable=true", "local.retention.ms=1")
+        for values in ([], numbers(15, 20)):
+            third.cli.write("t", values)
+            third.wait_until_only_tiered("t")
+            assert ends(third.nodes[0], [epoch - 1, epoch, epoch + 1000]) == {15}
+
+
+def test_a_member_from_the_source_is_told_to_join_again_if_its_offsets_were_copied(tmp_path):
+    with Broker(tmp_path / "source", **QUICK) as old, Broker(tmp_path / "target", **QUICK) as new, Connection(new.port) as connection:
+        source, target = Commands(old.bootstrap), Commands(new.bootstrap)
+        source.create("t")
+        source.write("t", numbers(4))
+        with closing(Consumer({**source.settings, "group.id": "copied"})) as consumer:
+            consumer.committed([TopicPartition("t", 0)], 60)
+            consumer.commit(offsets=[TopicPartition("t", 0, 3)], asynchronous=False)
+        Mirror("old", source, target).create("t", "--wait")
+        wait_for(lambda: target.committed("copied", "t") == [3])
+
+        # Without offsets, a member that joined again would reset its position in silence.
+        assert beat(connection, "other", "member", 5)["error_code"] == KafkaError.GROUP_ID_NOT_FOUND
+        assert beat(connection, "copied", "member", 5)["error_code"] == KafkaError.UNKNOWN_MEMBER_ID
