@@ -80,7 +80,7 @@ build-old: ## build earlier releases from git's history, for the tests of upgrad
 	done
 
 ##@ Test
-.PHONY: test test-ci test-all check fmt clippy lint-standalone lint-docs lint-python semver deny unit unit-sim tools blackbox blackbox-full kafka-libs mirror-test monitoring-test minio-test page-test sweep-short corpus deadlocks
+.PHONY: test test-ci test-all check fmt clippy lint-standalone lint-docs lint-python semver deny unit unit-sim tools blackbox blackbox-full kafka-libs old-kafka-libs mirror-test monitoring-test minio-test page-test sweep-short corpus deadlocks
 test: ## run the Rust tests, with a cluster of real processes, and 20 seeds; needs only Rust and a C compiler
 	@tests/all.sh test
 
@@ -149,8 +149,12 @@ blackbox-full: build-old ## run the black-box tests at full size, and upgrade fr
 kafka-libs: ## download the jars of Apache Kafka into target/kafka (needs Maven)
 	mvn -q -B -f tests/kafka/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory=$(CURDIR)/target/kafka
 
-mirror-test: build-quick tools kafka-libs ## move from a real Apache Kafka to three nodes, and kill their leaders meanwhile
-	KAFKA_LIBS=$(CURDIR)/target/kafka NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/blackbox/mirrors/test_mirror_kafka.py
+old-kafka-libs: ## download the jars of Apache Kafka 2.8 and ZooKeeper into target/kafka-2.8 (needs Maven)
+	mvn -q -B -f tests/kafka/pom-2.8.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory=$(CURDIR)/target/kafka-2.8
+
+mirror-test: build-quick tools kafka-libs old-kafka-libs ## move from Apache Kafka 4.3 and 2.8, and fail over with running Java consumers
+	KAFKA_LIBS=$(CURDIR)/target/kafka OLD_KAFKA_LIBS=$(CURDIR)/target/kafka-2.8 NORN_TEST_FULL=1 NORN_TEST_BINARY=$(CURDIR)/$(QUICK) \
+	  $(PYTEST) $(addprefix tests/blackbox/mirrors/,test_mirror_kafka.py test_mirror_old_kafka.py test_mirror_running_consumers.py)
 
 monitoring-test: build-quick tools ## let Debian's Prometheus scrape three nodes, and check the dashboard and the alerts
 	program=$$(tests/prometheus.sh target/prometheus) && \

@@ -35,4 +35,4 @@ runs:
           ~/.cache/pip
           ~/.m2/repository
           ~/.npm
-        key: clients-${{ github.job }}-${{ hashFiles('tests/requirements.txt', 'tests/java/pom.xml', 'tests/kafka/pom.xml', 'sim/src/timeline/page/package-lock.json') }}
+        key: clients-${{ github.job }}-${{ hashFiles('tests/requirements.txt', 'tests/java/pom.xml', 'tests/kafka/pom*.xml', 'sim/src/timeline/page/package-lock.json') }}

@@ -1,0 +1,10 @@
+<!-- The jars of Apache Kafka 2.8 and its ZooKeeper, for `make old-kafka-libs`. -->
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>norn</groupId>
+  <artifactId>norn-old-kafka-libs</artifactId>
+  <version>1</version>
+  <dependencies>
+    <dependency><groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId><version>2.8.2</version></dependency>
+  </dependencies>
+</project>
