@@ -46,7 +46,12 @@ fn stores(bytes: &[u8]) {
         _ => None,
     };
     match KeyStore::from_settings(get).ok().flatten().expect("a store").decode(&content, PLATFORM) {
-        Ok(identity) => assert!(Certificate::parse(&identity.chain[0]).is_ok()),
+        Ok(identity) => {
+            assert!(Certificate::parse(&identity.chain[0]).is_ok());
+            if let Err(error) = identity.check() {
+                check_message(&error.to_string());
+            }
+        }
         Err(error) => check_message(&error.to_string()),
     }
     match TrustStore::from_settings(get).ok().flatten().expect("a store").decode(&content, PLATFORM) {

@@ -120,7 +120,8 @@ fn explain_certificate(error: &CertificateError) -> String {
             "is signed with an unsupported algorithm, such as SHA-1 or DSA: reissue it with SHA-256, and RSA or ECDSA"
         }
         _ if is_named(error, "UnsupportedCertVersion") => {
-            "is of X.509 version 1: reissue it as version 3, by giving it an extension such as subjectAltName (openssl x509 -extfile)"
+            "is not from a trusted authority, or is of X.509 version 2: add its authority to the trust store. An intermediate authority \
+             must be of version 3, with basicConstraints=CA:TRUE (openssl x509 -extfile)"
         }
         _ if is_named(error, "EndEntityUsedAsCa") => {
             "is not from a trusted authority: its issuer lacks basicConstraints=CA:TRUE. Reissue that one, or add this very certificate \

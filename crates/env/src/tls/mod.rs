@@ -8,6 +8,7 @@ mod revocation;
 mod suites;
 mod trust;
 mod verifier;
+mod version1;
 
 #[cfg(test)]
 pub(crate) mod tests;

@@ -7,6 +7,7 @@ use rustls::pki_types::{pem::PemObject, CertificateDer, CertificateRevocationLis
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use super::error::TlsError;
+use super::version1::Readable;
 use crate::crypto;
 
 /// A private key with its certificates.
@@ -29,8 +30,12 @@ impl Identity {
     }
 
     pub(super) fn certified(&self) -> Result<Arc<SingleCertAndKey>, TlsError> {
-        match CertifiedKey::from_der(self.chain.clone(), self.key.clone_key(), &crypto::provider()) {
-            Ok(key) => Ok(Arc::new(SingleCertAndKey::from(key))),
+        // `rustls` compares the key with the readable form, and peers get the original.
+        let readable = self.chain.iter().take(1).map(|own| Readable::of(own).der.into_owned()).collect();
+        match CertifiedKey::from_der(readable, self.key.clone_key(), &crypto::provider()) {
+            Ok(checked) => {
+                Ok(Arc::new(SingleCertAndKey::from(CertifiedKey::new(self.chain.clone(), checked.key))))
+            }
             Err(rustls::Error::InconsistentKeys(_)) => Err(TlsError::KeyMismatch),
             Err(rustls::Error::NoCertificatesPresented) => Err(TlsError::NoIdentity),
             Err(error @ rustls::Error::InvalidCertificate(_)) => Err(TlsError::Certificate(error)),

@@ -77,10 +77,10 @@ impl Revocations {
         Ok(())
     }
 
-    /// Whether a certificate of the trust store is revoked. Its issuer need not be known.
-    pub fn has(&self, certificate: &Cert<'_>) -> bool {
+    /// Whether a certificate of the trust store is revoked. Its issuer need not be known. `original` is the form that was signed.
+    pub fn has(&self, certificate: &Cert<'_>, original: &[u8]) -> bool {
         let is_own = |list: &List| match &list.signer {
-            Some(signer) => is_signed_by(&certificate.der(), signer),
+            Some(signer) => is_signed_by(original, signer),
             None => !list.names_other_key(certificate),
         };
         self.with_issuer_of(certificate).any(|list| list.has(certificate) && is_own(list))

@@ -11,6 +11,7 @@ use x509_cert::ext::pkix::{self, BasicConstraints};
 use super::error::TlsError;
 use super::options::TlsOptions;
 use super::revocation::{is_signed_by, PublicKey, Revocations};
+use super::version1::{Algorithm, Readable};
 use crate::crypto;
 
 /// A trust store with its revocation lists.
@@ -62,18 +63,20 @@ impl Trust {
             return Err(Error::CertRevoked);
         }
 
-        let certificate = EndEntityCert::try_from(own)?;
-        let algorithms = self.algorithms.all;
+        let readable = Readable::of(own);
+        let certificate = EndEntityCert::try_from(&readable.der)?;
+        let adapted = readable.algorithms(self.algorithms.all);
+        let algorithms: Vec<_> = adapted.iter().map(Algorithm::as_dyn).collect();
         let check = |path: &VerifiedPath<'_>| self.revocations.check_path(path);
         let chained = certificate
-            .verify_for_usage(algorithms, &self.authorities, issuers, now, usage, None, Some(&check))
+            .verify_for_usage(&algorithms, &self.authorities, issuers, now, usage, None, Some(&check))
             .map(drop);
 
         // Look for a revoked issuer in the store, which the peer need not send. The error must name the revocation, or the
         // peer's open connections would stay.
         if chained.is_err() && !is_among(&self.listed) {
             let to_revoked_issuer = certificate.verify_for_usage(
-                algorithms,
+                &algorithms,
                 &self.revoked_authorities,
                 issuers,
                 now,
@@ -90,7 +93,7 @@ impl Trust {
         }
 
         // Without any issuer, `webpki` gives these errors once it has checked the certificate's own dates.
-        match certificate.verify_for_usage(algorithms, &[], &[], now, usage, None, None).map(drop) {
+        match certificate.verify_for_usage(&algorithms, &[], &[], now, usage, None, None).map(drop) {
             Err(Error::UnknownIssuer | Error::CaUsedAsEndEntity) => Ok(()),
             alone => alone,
         }
@@ -124,10 +127,12 @@ fn revoked_among(
     store: &[CertificateDer<'static>],
     revocations: &Revocations,
 ) -> Vec<CertificateDer<'static>> {
-    let parsed = store.iter().filter_map(|der| Some((der, EndEntityCert::try_from(der).ok()?)));
+    let readable: Vec<_> = store.iter().map(|der| (der, Readable::of(der))).collect();
+    let parsed =
+        readable.iter().filter_map(|(der, form)| Some((*der, EndEntityCert::try_from(&form.der).ok()?)));
     let issued = parsed.filter(|(_, certificate)| certificate.issuer() != certificate.subject());
     let (mut revoked, mut valid): (Vec<_>, Vec<_>) =
-        issued.partition(|(_, certificate)| revocations.has(certificate));
+        issued.partition(|(der, certificate)| revocations.has(certificate, der));
     let mut next = 0;
     while let Some((_, issuer)) = revoked.get(next) {
         next += 1;

@@ -2,8 +2,10 @@
 
 use rcgen::{
     date_time_ymd, BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer,
-    DnType, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams,
+    DnType, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SigningKey,
 };
+use x509_cert::der::asn1::{AnyRef, BitStringRef};
+use x509_cert::der::{Decode, Encode};
 
 use super::{CertificateDer, CertificateRevocationListDer, Identity, PrivateKeyDer, TlsOptions};
 use crate::testing::run;
@@ -16,6 +18,8 @@ const REVOKED: &str = "is revoked";
 struct Holder {
     issuer: CertifiedIssuer<'static, KeyPair>,
     chain: Vec<CertificateDer<'static>>,
+    /// The name for which the certificate must be valid.
+    host: Option<&'static str>,
 }
 
 fn params(name: &str, serial: u64, is_ca: IsCa) -> CertificateParams {
@@ -30,7 +34,7 @@ fn params(name: &str, serial: u64, is_ca: IsCa) -> CertificateParams {
 impl Holder {
     fn of(params: CertificateParams) -> Holder {
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        Holder { chain: vec![issuer.der().clone()], issuer }
+        Holder { chain: vec![issuer.der().clone()], issuer, host: Some("localhost") }
     }
 
     fn root() -> Holder {
@@ -40,11 +44,29 @@ impl Holder {
     fn issue(&self, name: &str, serial: u64, is_ca: IsCa) -> Holder {
         let key = KeyPair::generate().unwrap();
         let issuer = CertifiedIssuer::signed_by(params(name, serial, is_ca), key, &self.issuer).unwrap();
-        Holder { chain: [&[issuer.der().clone()], &self.chain[..]].concat(), issuer }
+        Holder { chain: [&[issuer.der().clone()], &self.chain[..]].concat(), issuer, host: Some("localhost") }
     }
 
     fn leaf(&self, serial: u64) -> Holder {
         self.issue("leaf", serial, IsCa::ExplicitNoCa)
+    }
+
+    /// Signs a certificate again, without its version and its extensions.
+    fn sign_version_1(&self, mut holder: Holder) -> Holder {
+        let parts = Vec::<AnyRef<'_>>::from_der(&holder.chain[0]).unwrap();
+        let former = parts[0].to_der().unwrap();
+        let mut fields = Vec::<AnyRef<'_>>::from_der(&former).unwrap();
+        fields.remove(0);
+        fields.pop();
+        let content = fields.to_der().unwrap();
+
+        let signature = self.issuer.key().sign(&content).unwrap();
+        let signature = BitStringRef::from_bytes(&signature).unwrap().to_der().unwrap();
+        let signed = [AnyRef::from_der(&content).unwrap(), parts[1], AnyRef::from_der(&signature).unwrap()];
+        let der = signed.to_der().unwrap();
+        holder.chain[0] = der.into();
+        holder.host = None;
+        holder
     }
 
     fn list(&self, serials: &[u64]) -> CertificateRevocationListDer<'static> {
@@ -81,7 +103,7 @@ impl Holder {
             ..TlsOptions::default()
         };
         for _ in 0..2 {
-            match (options.check_own_identity(Some("localhost")), refusal) {
+            match (options.check_own_identity(self.host), refusal) {
                 (Ok(()), None) => {}
                 (Err(error), Some(cause)) if error.to_string().contains(cause) => {}
                 (outcome, _) => panic!("{outcome:?} instead of {refusal:?}"),
@@ -171,5 +193,53 @@ fn a_corrupt_list_refuses_all_certificates_of_its_authority() {
         let mut list = root.list(&[2]).to_vec();
         *list.last_mut().unwrap() ^= 1;
         root.leaf(3).assert(&[&root], &[list.into()], Some("ssl.crl.location"));
+    });
+}
+
+#[test]
+fn a_certificate_of_version_1_needs_a_chain_or_its_own_entry_and_can_be_revoked() {
+    run(|| async {
+        let root = Holder::root();
+        let upper = root.issue("upper", 2, CA);
+        let mut leaf = upper.sign_version_1(upper.leaf(3));
+        for store in [&[&root][..], &[&upper], &[&leaf], &[&upper, &leaf]] {
+            leaf.assert(store, &[upper.list(&[4])], None);
+            leaf.assert(store, &[upper.list(&[3])], Some(REVOKED));
+        }
+        leaf.assert(&[&root], &[root.list(&[2])], Some(REVOKED));
+        leaf.assert(&[&Holder::root()], &[], Some(UNTRUSTED));
+        Holder::root().sign_version_1(root.leaf(3)).assert(&[&root], &[], Some(UNTRUSTED));
+
+        leaf.host = Some("localhost");
+        leaf.assert(&[&root], &[], Some("(SAN) are none"));
+    });
+}
+
+#[test]
+fn an_issued_certificate_of_version_1_vouches_for_no_other() {
+    run(|| async {
+        let root = Holder::root();
+        let app = root.sign_version_1(root.issue("app", 2, CA));
+        for mut issued in [app.leaf(3), app.sign_version_1(app.leaf(3))] {
+            issued.chain.truncate(2);
+            issued.assert(&[&root, &app], &[], Some(UNTRUSTED));
+        }
+    });
+}
+
+#[test]
+fn a_certificate_of_version_1_with_any_changed_byte_is_rejected() {
+    run(|| async {
+        let root = Holder::root();
+        let mut leaf = root.sign_version_1(root.leaf(2));
+        leaf.chain.truncate(1);
+        leaf.assert(&[&root], &[], None);
+        let original = leaf.chain[0].to_vec();
+        for (at, byte) in original.iter().enumerate() {
+            let mut changed = original.clone();
+            changed[at] = byte ^ 1;
+            leaf.chain[0] = changed.into();
+            leaf.assert(&[&root], &[], Some("the certificate"));
+        }
     });
 }

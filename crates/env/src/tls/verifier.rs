@@ -12,6 +12,7 @@ use webpki::KeyUsage;
 use super::error::{convert_webpki_error, TlsError};
 use super::options::{ClientAuth, TlsOptions};
 use super::trust::Trust;
+use super::version1::Readable;
 
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
@@ -36,7 +37,7 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         self.trust.verify(own, issuers, KeyUsage::server_auth(), now).map_err(convert_webpki_error)?;
         if self.verifies_host {
-            verify_server_name(&ParsedCertificate::try_from(own)?, name)?;
+            verify_server_name(&ParsedCertificate::try_from(&Readable::of(own).der)?, name)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -47,7 +48,7 @@ impl ServerCertVerifier for ServerVerifier {
         own: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, own, signature, &self.trust.algorithms)
+        verify_tls12_signature(message, &Readable::of(own).der, signature, &self.trust.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -56,7 +57,7 @@ impl ServerCertVerifier for ServerVerifier {
         own: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, own, signature, &self.trust.algorithms)
+        verify_tls13_signature(message, &Readable::of(own).der, signature, &self.trust.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -101,7 +102,7 @@ impl ClientCertVerifier for ClientVerifier {
         own: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, own, signature, &self.trust.algorithms)
+        verify_tls12_signature(message, &Readable::of(own).der, signature, &self.trust.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -110,7 +111,7 @@ impl ClientCertVerifier for ClientVerifier {
         own: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, own, signature, &self.trust.algorithms)
+        verify_tls13_signature(message, &Readable::of(own).der, signature, &self.trust.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
