@@ -133,7 +133,7 @@ impl Channel {
             Some((min, max)) if has_ids && (*min..=*max).contains(&FETCH_BY_ID) => FETCH_BY_ID,
             _ => self.version_of::<FetchRequest>()?,
         };
-        if version < FETCH_WITH_EPOCHS {
+        if version < FETCH_WITH_EPOCHS && names_epochs(request) {
             return Err(ClientError::Unsupported { address: self.address.clone(), api: ApiKey::Fetch });
         }
         let (frame, permit) = self.exchange(version, request, response_timeout(), Some(budget)).await?;
@@ -282,6 +282,11 @@ impl Channel {
             })
         }
     }
+}
+
+fn names_epochs(request: &FetchRequest) -> bool {
+    let mut partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
+    partitions.any(|partition| partition.current_leader_epoch >= 0)
 }
 
 fn api_of<R: Request>() -> ApiKey {

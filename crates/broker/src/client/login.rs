@@ -7,8 +7,12 @@ use norn_env::{crypto, task};
 
 use super::error::printable;
 use super::scram::{Proven, Scram, ScramError};
-use super::token::{TokenError, TokenSource};
+use super::token::{TokenError, Tokens};
 use crate::config::Secret;
+
+pub(super) const IAM_MECHANISM: &str = "AWS_MSK_IAM";
+pub(super) const IAM_ADVICE: &str = "The IAM login of Amazon MSK is not supported: enable SASL/SCRAM or mutual TLS on that \
+    cluster, and connect to its port for SCRAM-SHA-512 or TLS. If it allows only IAM, move its topics with MirrorMaker";
 
 /// Why a login failed.
 #[derive(Debug, thiserror::Error)]
@@ -17,7 +21,7 @@ pub enum LoginError {
         "its listener has no SASL: set security.protocol=SSL or PLAINTEXT, or connect to another listener"
     )]
     NoSasl,
-    #[error("its listener does not offer {mechanism}: set sasl.mechanism to one of {}", printable(offered))]
+    #[error("its listener does not offer {mechanism}{}", mechanism_advice(offered))]
     Mechanism { mechanism: &'static str, offered: String },
     #[error("the password is wrong, or user {user} has no credential for {mechanism}; check --command-config. The broker says: {said}")]
     Password { user: String, mechanism: &'static str, said: String },
@@ -27,6 +31,14 @@ pub enum LoginError {
     Token(#[from] TokenError),
     #[error(transparent)]
     Scram(#[from] ScramError),
+}
+
+fn mechanism_advice(offered: &str) -> String {
+    if offered.contains(IAM_MECHANISM) {
+        format!(". {IAM_ADVICE}")
+    } else {
+        format!(": set sasl.mechanism to one of {}", printable(offered))
+    }
 }
 
 impl LoginError {
@@ -40,7 +52,7 @@ impl LoginError {
 pub enum Login {
     Plain { user: String, password: Secret },
     Scram { mechanism: ScramMechanism, user: String, password: Secret },
-    OAuthBearer { source: Box<TokenSource>, extensions: Vec<(String, String)> },
+    OAuthBearer { source: Box<Tokens>, extensions: Vec<(String, String)> },
 }
 
 /// What an exchange waits for.
@@ -48,7 +60,7 @@ pub enum Exchange<'a> {
     /// The broker's last message, which is empty.
     Done,
     /// The broker's answer to a token. It is empty, or says why the token is rejected.
-    TokenSent,
+    TokenSent(&'a Tokens, Secret),
     Challenge(Scram, &'a Secret),
     Signature(Proven),
 }
@@ -63,7 +75,7 @@ impl Login {
         }
     }
 
-    /// Begins an exchange, and returns its first message. Each exchange gets a new token.
+    /// Begins an exchange, and returns its first message.
     pub async fn begin(&self) -> Result<(Exchange<'_>, Vec<u8>), LoginError> {
         Ok(match self {
             Login::Plain { user, password } => {
@@ -76,9 +88,10 @@ impl Login {
                 (Exchange::Challenge(scram, password), first)
             }
             Login::OAuthBearer { source, extensions } => {
-                let mut message = format!("n,,\x01auth=Bearer {}\x01", source.token().await?.expose());
+                let token = source.token().await?;
+                let mut message = format!("n,,\x01auth=Bearer {}\x01", token.expose());
                 message.extend(extensions.iter().map(|(name, value)| format!("{name}={value}\x01")));
-                (Exchange::TokenSent, (message + "\x01").into_bytes())
+                (Exchange::TokenSent(source, token), (message + "\x01").into_bytes())
             }
         })
     }
@@ -97,13 +110,21 @@ impl Login {
 }
 
 impl Exchange<'_> {
+    /// Has the token of this exchange replaced, if it has sent one.
+    pub fn note_rejection(&self) {
+        if let Exchange::TokenSent(source, token) = self {
+            source.rejected(token);
+        }
+    }
+
     /// The next message, or `None` if the client is logged in.
     pub fn answer(&mut self, received: &[u8]) -> Result<Option<Vec<u8>>, LoginError> {
         match self {
-            Exchange::TokenSent if !received.is_empty() => {
+            Exchange::TokenSent(..) if !received.is_empty() => {
+                self.note_rejection();
                 Err(LoginError::TokenRejected(printable(&String::from_utf8_lossy(received))))
             }
-            Exchange::Done | Exchange::TokenSent => Ok(None),
+            Exchange::Done | Exchange::TokenSent(..) => Ok(None),
             Exchange::Challenge(scram, password) => {
                 let (proven, message) =
                     task::compute(true, || scram.prove(received, password.expose().as_bytes()))?;

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 
 use norn_core::metadata::ScramMechanism;
 
-use super::login::Login;
-use super::properties::{ClientSettingsError, Properties};
-use super::token::{ClientCredentials, TokenSource};
+use super::login::{Login, IAM_ADVICE, IAM_MECHANISM};
+use super::properties::{ClientSettingsError, Properties, TOKEN_URL};
+use super::token::{ClientCredentials, TokenSource, Tokens};
 use crate::config::{jaas, Secret};
 use crate::security::keys::{Platform, TrustStore};
 use crate::security::oauth::Endpoint;
 
-const TOKEN_URL: &str = "sasl.oauthbearer.token.endpoint.url";
 const CLIENT_ID: &str = "sasl.oauthbearer.client.credentials.client.id";
 const CLIENT_SECRET: &str = "sasl.oauthbearer.client.credentials.client.secret";
 
@@ -26,10 +25,16 @@ const CLASSES: [(&str, &[&str]); 4] = [
     ),
 ];
 
+/// The package of Amazon's login classes, which also work through OAUTHBEARER.
+const IAM_PACKAGE: &str = "software.amazon.msk.auth.iam.";
+
 /// The options of a login module.
 type Options = BTreeMap<String, Secret>;
 
 pub(super) fn login(properties: &Properties, platform: Platform) -> Result<Login, ClientSettingsError> {
+    if uses_iam(properties) {
+        return Err(ClientSettingsError::invalid("sasl.mechanism", &format!("changed. {IAM_ADVICE}")));
+    }
     for (name, built_in) in CLASSES {
         let is_foreign = |class: String| !built_in.contains(&class.rsplit('.').next().unwrap_or_default());
         if properties.get(name).is_some_and(is_foreign) {
@@ -68,6 +73,12 @@ pub(super) fn login(properties: &Properties, platform: Platform) -> Result<Login
         Some(mechanism) => Login::Scram { mechanism, user, password },
         None => Login::Plain { user, password },
     })
+}
+
+fn uses_iam(properties: &Properties) -> bool {
+    let mechanism = properties.get("sasl.mechanism").unwrap_or_default();
+    let mut classes = CLASSES.iter().filter_map(|(name, _)| properties.get(name));
+    mechanism.eq_ignore_ascii_case(IAM_MECHANISM) || classes.any(|class| class.starts_with(IAM_PACKAGE))
 }
 
 fn oauth(
@@ -118,7 +129,7 @@ fn oauth(
     let listed = properties.list("sasl.oauthbearer.extensions");
     let extensions = of_java.chain(listed.iter().filter_map(|extension| extension.split_once('=')));
     Ok(Login::OAuthBearer {
-        source: Box::new(TokenSource { endpoint, credentials, trust_store, lists, platform }),
+        source: Box::new(Tokens::new(TokenSource { endpoint, credentials, trust_store, lists, platform })),
         extensions: extensions.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
     })
 }

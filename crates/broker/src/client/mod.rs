@@ -16,6 +16,7 @@ mod properties;
 pub mod scram;
 mod session;
 mod token;
+mod token_cache;
 
 pub use brokers::{addresses, by_topic, host_port, str_bytes, ByTopic, Client, Partition};
 pub use connection::Connection;
@@ -23,4 +24,5 @@ pub use connector::{Configured, Connector};
 pub use deadline::until;
 pub use error::{printable, ClientError};
 pub use grant::Grant;
+pub(crate) use properties::named_file;
 pub use properties::ClientSettingsError;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use norn_env::sync::{Mutex, MutexGuard};
@@ -13,6 +13,9 @@ use crate::config::file::SettingsError;
 use crate::config::jaas::JaasError;
 use crate::config::{check_not_joined, shown_name, Layer, Source};
 use crate::security::keys::{SettingError, StoreError};
+use crate::security::oauth::Endpoint;
+
+pub(super) const TOKEN_URL: &str = "sasl.oauthbearer.token.endpoint.url";
 
 /// librdkafka's names, and Java's for the same.
 const ALIASES: [(&str, &str); 8] = [
@@ -151,6 +154,17 @@ fn check_line(layer: &Layer) -> Result<(), ClientSettingsError> {
         );
     }
     Ok(())
+}
+
+/// The file with keys, certificates or a token that a property names.
+pub(crate) fn named_file(layer: &Layer) -> Option<PathBuf> {
+    let value = layer.value.trim();
+    if layer.key == TOKEN_URL {
+        let Endpoint::File(path) = Endpoint::parse(value)? else { return None };
+        return Some(path);
+    }
+    let is_location = layer.key.starts_with("ssl.") && layer.key.ends_with(".location");
+    is_location.then(|| PathBuf::from(value))
 }
 
 pub(super) async fn read_file(what: &str, path: &Path) -> Result<Bytes, ClientSettingsError> {

@@ -141,6 +141,7 @@ async fn log_in(channel: &mut Channel, login: &Login) -> Result<Option<Instant>,
         let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
         let response = channel.call(&request, response_timeout()).await?;
         if response.error_code != 0 {
+            exchange.note_rejection();
             return Err(failed(login.rejected(response.error_message.as_deref().unwrap_or_default())));
         }
         let Some(next) = exchange.answer(&response.auth_bytes).map_err(failed)? else {

@@ -2,4 +2,5 @@
 
 pub(crate) mod control;
 pub(crate) mod copy;
+mod profile;
 pub(crate) mod source;

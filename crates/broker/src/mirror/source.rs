@@ -1,40 +1,63 @@
 //! Connects to the source of a mirror. Its secrets are in a file on each node, and that file has the address too, so that no request
 //! can send them elsewhere.
 
-use std::{
-    cell::Cell,
-    collections::BTreeMap,
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+
+use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    sync::Mutex,
 };
+use norn_protocol::{frame::FrameError, ErrorCode};
 
-use kafka_protocol::messages::MetadataRequest;
-use norn_env::{files, text};
-use norn_protocol::frame::FrameError;
-
+use super::profile::{Inputs, Profile};
 use crate::{
-    client::{addresses, printable, Client, ClientError, ClientSettingsError, Connector},
-    config::{
-        file::{self, providers, SettingsError},
-        Config, Layer,
-    },
-    security::keys::{Platform, SettingError},
+    client::{addresses, printable, until, Client, ClientError, ClientSettingsError, Connector},
+    config::Config,
+    security::keys::Platform,
 };
 
 /// The characters of an explanation. A source chooses a part of them.
 const EXPLANATION_CHARS_MAX: usize = 600;
+/// How long the source may take to accept changed settings, and the pause after it has not.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(5);
+const TRIAL_PAUSE: Duration = Duration::from_secs(2);
 
-/// How this node reaches the sources of mirrors.
+/// How this node reaches the sources of mirrors. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Sources {
     dir: Option<PathBuf>,
     platform: Platform,
+    /// An entry for each mirror that runs, and for each file that a probe has used.
+    known: Arc<Mutex<BTreeMap<String, Known>>>,
+}
+
+#[derive(Default)]
+struct Known {
+    profile: Option<Arc<Profile>>,
+    /// `None` until the mirror runs.
+    target: Option<Target>,
+    unusable: Option<Unusable>,
+}
+
+/// What the metadata say of a mirror's source.
+#[derive(Clone)]
+struct Target {
+    address: Option<String>,
+    cluster: String,
+}
+
+/// Why the changed files of a mirror have not taken effect.
+#[derive(Clone)]
+pub(super) struct Unusable {
+    pub since: Instant,
+    pub reason: String,
+    retry_at: Instant,
 }
 
 impl Sources {
     pub fn new(config: &Config) -> Sources {
-        Sources { dir: config.mirror().config_dir, platform: config.platform() }
+        Sources { dir: config.mirror().config_dir, platform: config.platform(), known: Arc::default() }
     }
 
     /// Connects as the mirror's file says now. Without a file it connects to `address`, with plaintext and no login.
@@ -45,46 +68,111 @@ impl Sources {
         address: Option<&str>,
         cluster: Option<&str>,
     ) -> Result<Client, ClientError> {
-        let file = format!("{name}.properties");
-        let plain = Connector::checking(&format!("norn-mirror-{name}"));
-        let path = if name.contains('/') { None } else { self.dir.as_ref().map(|dir| dir.join(&file)) };
-        let shown = path.as_ref().map_or(file, |path| path.display().to_string());
-        let content = match &path {
-            Some(path) => files::read(path).await,
-            None => Err(io::Error::new(
-                io::ErrorKind::NotFound,
-                "mirror.config.dir is not set; set it, or pass --from",
-            )),
-        };
-        let configured = match (content, address) {
-            (Ok(content), _) => Box::pin(self.configure(plain, &shown, &content)).await,
-            (Err(error), Some(address)) if error.kind() == io::ErrorKind::NotFound => {
-                Ok((address.to_owned(), plain))
-            }
-            (Err(source), _) => Err(ClientSettingsError::Read { what: "this file".to_owned(), source }),
-        };
-        let (address, connector) =
-            configured.map_err(|error| ClientError::Settings { path: shown, source: Box::new(error) })?;
-        Box::pin(find_cluster(addresses(&address), Arc::new(connector), cluster)).await
+        if let Some(cluster) = cluster {
+            let target = Target { address: address.map(str::to_owned), cluster: cluster.to_owned() };
+            self.known.lock().entry(name.to_owned()).or_default().target = Some(target);
+        }
+        let profile = Box::pin(self.profile(name, address)).await?;
+        self.open(name, &profile, cluster).await
     }
 
-    async fn configure(
-        &self,
-        plain: Connector,
-        path: &str,
-        content: &[u8],
-    ) -> Result<(String, Connector), ClientSettingsError> {
-        let layers = file::layers(path, content, file::parse_properties)?;
-        let layers = resolve_placeholders(layers).await?;
-        let configured = plain.configure(layers, self.platform).await?;
-        if let Some(warning) = configured.warning {
-            tracing::debug!("{path}: {}", printable(&warning));
+    /// Whether a client of a running mirror should be kept. That ends once the mirror's files have changed, and the source accepts
+    /// what they say now. A half-written file may be valid, so only a login can tell.
+    pub async fn is_current(&self, name: &str, client: &Client) -> bool {
+        let target = self.known.lock().get(name).and_then(|known| known.target.clone());
+        let Some(target) = target else { return false };
+        let former = self.unusable(name);
+        if former.as_ref().is_some_and(|former| clock::now() < former.retry_at) {
+            return true;
         }
-        let missing = || SettingError {
-            name: "bootstrap.servers",
-            allowed: "set to the address of the source".to_owned(),
+
+        let trial = self.has_replacement(name, &target, client.settings());
+        let outcome = until(clock::now() + TRIAL_TIMEOUT, trial).await;
+        let now = clock::now();
+        let unusable = outcome.as_ref().err().map(|error| Unusable {
+            since: former.map_or(now, |former| former.since),
+            reason: explain(name, error),
+            retry_at: now + TRIAL_PAUSE,
+        });
+        if let Some(known) = self.known.lock().get_mut(name) {
+            known.unusable = unusable;
+        }
+        !matches!(outcome, Ok(true))
+    }
+
+    pub(super) fn unusable(&self, name: &str) -> Option<Unusable> {
+        self.known.lock().get(name)?.unusable.clone()
+    }
+
+    /// Drops the credentials and tokens of deleted mirrors.
+    pub(super) fn forget_deleted(&self, exists: impl Fn(&str) -> bool) {
+        self.known.lock().retain(|name, known| known.target.is_none() || exists(name));
+    }
+
+    /// Whether the mirror's files give another connector than the `used` one. Fails if that one does not reach the source.
+    async fn has_replacement(
+        &self,
+        name: &str,
+        target: &Target,
+        used: &Arc<Connector>,
+    ) -> Result<bool, ClientError> {
+        let profile = self.profile(name, target.address.as_deref()).await?;
+        if Arc::ptr_eq(&profile.connector, used) {
+            return Ok(false);
+        }
+        let mut client = self.open(name, &profile, Some(&target.cluster)).await?;
+        let request = MetadataRequest::default().with_topics(Some(Vec::new()));
+        let response = client.metadata(&request).await?;
+        require_cluster(&response, &target.cluster)?;
+        Ok(true)
+    }
+
+    async fn open(
+        &self,
+        name: &str,
+        profile: &Profile,
+        cluster: Option<&str>,
+    ) -> Result<Client, ClientError> {
+        let opened =
+            Box::pin(find_cluster(addresses(&profile.address), profile.connector.clone(), cluster)).await;
+        // The system's authorities are not among a profile's inputs, so the next attempt must read them again.
+        if matches!(opened, Err(ClientError::Tls { .. })) {
+            if let Some(known) = self.known.lock().get_mut(name) {
+                known.profile = None;
+            }
+        }
+        opened
+    }
+
+    /// Reads the mirror's files. While they stay the same, all callers get the same profile.
+    async fn profile(&self, name: &str, address: Option<&str>) -> Result<Arc<Profile>, ClientError> {
+        let file = format!("{name}.properties");
+        let path = if name.contains('/') { None } else { self.dir.as_ref().map(|dir| dir.join(&file)) };
+        let shown = path.as_ref().map_or(file, |path| path.display().to_string());
+        let invalid = |error: ClientSettingsError| ClientError::Settings {
+            path: shown.clone(),
+            source: Box::new(error),
         };
-        Ok((configured.bootstrap.ok_or_else(missing)?, configured.connector))
+
+        let inputs = Inputs::read(path.as_deref(), address).await.map_err(invalid)?;
+        let cached = self.known.lock().get(name).and_then(|known| known.profile.clone());
+        if let Some(profile) = cached.filter(|profile| profile.inputs == inputs) {
+            return Ok(profile);
+        }
+        let profile = Profile::new(name, inputs, self.platform).await.map_err(invalid)?;
+        Ok(self.share(name, profile))
+    }
+
+    /// Stores a new profile, unless another caller has just made an equal one.
+    fn share(&self, name: &str, profile: Profile) -> Arc<Profile> {
+        let mut all = self.known.lock();
+        // A probe may have any name, so it leaves no entry without a file.
+        if matches!(profile.inputs, Inputs::Address(_)) && !all.contains_key(name) {
+            return Arc::new(profile);
+        }
+        let known = all.entry(name.to_owned()).or_default();
+        let equal = known.profile.take().filter(|stored| stored.inputs == profile.inputs);
+        known.profile.insert(equal.unwrap_or_else(|| Arc::new(profile))).clone()
     }
 }
 
@@ -114,35 +202,14 @@ async fn find_cluster(
     }
 }
 
-/// The providers of placeholders cannot wait for a file. So each attempt names the next one that they need.
-async fn resolve_placeholders(layers: Vec<Layer>) -> Result<Vec<Layer>, ClientSettingsError> {
-    let mut read = ReadFiles::default();
-    loop {
-        let resolved = providers::resolve(layers.clone(), &read);
-        let Some(path) = read.missing.take() else { return Ok(resolved.map_err(SettingsError::from)?) };
-        let content = files::read(&path).await.and_then(|content| Ok(text::decode(&content)?));
-        let content = content
-            .map_err(|source| ClientSettingsError::Read { what: path.display().to_string(), source })?;
-        read.files.insert(path, content);
-    }
-}
-
-#[derive(Default)]
-struct ReadFiles {
-    files: BTreeMap<PathBuf, String>,
-    missing: Cell<Option<PathBuf>>,
-}
-
-impl providers::Surroundings for ReadFiles {
-    fn file(&self, path: &Path) -> io::Result<String> {
-        self.files.get(path).cloned().ok_or_else(|| {
-            self.missing.set(Some(path.to_owned()));
-            io::ErrorKind::NotFound.into()
-        })
-    }
-
-    fn variable(&self, name: &str) -> Option<String> {
-        std::env::var(name).ok()
+pub(super) fn require_cluster(response: &MetadataResponse, cluster: &str) -> Result<(), ClientError> {
+    match response.cluster_id.as_deref().unwrap_or_default() {
+        id if id == cluster => Ok(()),
+        id => Err(ClientError::Rejected {
+            what: "the source".to_owned(),
+            code: ErrorCode::InconsistentClusterId,
+            message: Some(format!("it is the cluster {id}, and not {cluster}")),
+        }),
     }
 }
 

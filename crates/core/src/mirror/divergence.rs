@@ -26,6 +26,20 @@ pub enum Continuity {
 }
 
 impl SourceLog {
+    /// The log to compare with, if OffsetForLeaderEpoch has named no true end. Kafka answers -1 for an old message format, and some
+    /// services answer 0 to every request. Returns `None` if the answer holds.
+    ///
+    /// The same leader must have named `high_watermark` before that answer. A true end is then never below it.
+    pub fn without_epochs(self, high_watermark: Offset) -> Option<SourceLog> {
+        assert!(high_watermark >= Offset::ZERO, "the high watermark is known");
+        if self.end > Offset::ZERO || self.end == high_watermark {
+            return None;
+        }
+        // A leader that only lacks its present epoch may still know where an earlier one ends.
+        let epoch_end = if self.end < Offset::ZERO { self.epoch_end } else { None };
+        Some(SourceLog { end: high_watermark, epoch_end, ..self })
+    }
+
     /// Whether the source's log continues the mirror's at this position.
     ///
     /// Without the epoch of the last batch only the ends are compared. That misses a truncation after which the source has grown again.
@@ -50,6 +64,39 @@ impl SourceLog {
 mod tests {
     use super::Continuity::{Continues, Diverged, StartsLater};
     use super::*;
+
+    fn answered(end: i64, epoch_end: Option<(i32, i64)>) -> SourceLog {
+        SourceLog {
+            leader_epoch: LeaderEpoch(5),
+            start: Offset::ZERO,
+            end: Offset(end),
+            epoch_end: epoch_end.map(|(epoch, end)| (LeaderEpoch(epoch), Offset(end))),
+        }
+    }
+
+    #[test]
+    fn the_epochs_of_a_leader_that_names_its_true_end_always_count() {
+        for end in 0..5 {
+            for high_watermark in 0..=end {
+                assert!(answered(end, Some((3, 0))).without_epochs(Offset(high_watermark)).is_none());
+            }
+        }
+    }
+
+    #[test]
+    fn without_epochs_the_ends_are_compared() {
+        let at = Position { end: Offset(10), epoch: LeaderEpoch(3) };
+        for (source, high_watermark, expected) in [
+            (answered(-1, None), 10, Continues),
+            (answered(-1, None), 0, Diverged(Offset(0))),
+            (answered(-1, Some((3, 8))), 20, Diverged(Offset(8))),
+            (answered(0, Some((0, 0))), 20, Continues),
+            (answered(0, Some((0, 0))), 9, Diverged(Offset(9))),
+        ] {
+            let compared = source.without_epochs(Offset(high_watermark)).unwrap();
+            assert_eq!(compared.continuity(at), expected, "{source:?}");
+        }
+    }
 
     #[test]
     fn a_source_continues_a_mirror_if_it_has_its_last_offset_in_the_same_epoch() {

@@ -21,17 +21,15 @@ use norn_protocol::{frame::FrameError, types::PartitionId, ErrorCode};
 
 use super::{
     cursor::{Cursor, Need, Ticket},
-    exchange::{Asked, Exchange, Exchanged},
+    exchange::{Answer, Asked, Exchange, Exchanged},
+    failure::Failure,
     leaders::{self, Leaders, Original},
     local::Local,
     pace::Pace,
     progress::Reporter,
     Node,
 };
-use crate::{
-    client::{Client, ClientError, Connection, Connector},
-    mirror::source::explain,
-};
+use crate::client::{Client, ClientError, Connection, Connector};
 
 const TICK: Duration = Duration::from_millis(250);
 /// The source's leaders are read at least this often, since a replaced one may be silent.
@@ -66,6 +64,7 @@ enum Outcome {
 /// An exchange as it was started.
 struct Sent {
     broker: i32,
+    connector: Arc<Connector>,
     ticket: Ticket,
     at: Instant,
     is_fetch: bool,
@@ -76,7 +75,7 @@ struct Sent {
 #[derive(Default)]
 struct Broker {
     address: String,
-    connector: Connector,
+    connector: Arc<Connector>,
     connection: Option<Connection>,
     /// When the next exchange may begin; `None` during one.
     ready_at: Option<Instant>,
@@ -106,6 +105,7 @@ struct Copier {
     work: FuturesUnordered<BoxFuture<'static, Outcome>>,
     reads: usize,
     is_halting: bool,
+    has_warned_of_epochs: bool,
     ticket: Ticket,
 }
 
@@ -122,6 +122,7 @@ pub(super) async fn run(node: Arc<Node>, mirror: Arc<Mirror>) {
         work: FuturesUnordered::new(),
         reads: 0,
         is_halting: false,
+        has_warned_of_epochs: false,
         ticket: 0,
     };
     let mut tick_at = clock::now();
@@ -179,7 +180,8 @@ impl Copier {
                 let original =
                     || Original { topic: topic.name.clone(), topic_id: origin.source_id, index: index.0 };
                 let kept = former.remove(&id).filter(|cursor| cursor.local == local);
-                self.cursors.insert(id, kept.unwrap_or_else(|| Cursor::new(local, original())));
+                let cursor = kept.unwrap_or_else(|| Cursor::new(local, original(), self.node.sync_interval));
+                self.cursors.insert(id, cursor);
             }
         }
 
@@ -295,7 +297,8 @@ impl Copier {
         self.ticket += 1;
         let ticket = self.ticket;
         let asked = led.into_iter().filter_map(|(_, cursor)| cursor.begin_exchange(ticket)).collect();
-        let sent = Sent { broker: id, ticket, at: now, is_fetch: turn == Need::Fetch, asked };
+        let connector = broker.connector.clone();
+        let sent = Sent { broker: id, connector, ticket, at: now, is_fetch: turn == Need::Fetch, asked };
         broker.ready_at = None;
         broker.has_checked = turn == Need::Check;
         let exchange = Exchange {
@@ -345,10 +348,10 @@ impl Copier {
 
     fn looked_up(&mut self, topics: &BTreeSet<Arc<str>>, result: Result<(Client, Leaders), ClientError>) {
         self.lookup.is_running = false;
-        let explained = |error: ClientError| Arc::<str>::from(explain(&self.mirror.name, &error));
+        let explained = |error: ClientError| Failure::of_request(&self.mirror.name, &error);
         let result = result.map_err(explained);
         for cursor in self.cursors.values_mut().filter(|cursor| topics.contains(&cursor.original.topic)) {
-            let said = result.as_ref().map_err(Arc::clone);
+            let said = result.as_ref().map_err(Failure::clone);
             let leader = said.and_then(|(_, leaders)| leaders.of(&cursor.original).map_err(explained));
             cursor.learn_leader(leader);
         }
@@ -363,7 +366,11 @@ impl Copier {
                 .entry(id)
                 .or_insert_with(|| Broker { ready_at: Some(clock::now()), ..Broker::default() });
             broker.address = address;
-            broker.connector = connector.clone();
+            // A connection keeps the user with which it has logged in.
+            if !Arc::ptr_eq(&broker.connector, &connector) {
+                broker.connector = connector.clone();
+                broker.connection = None;
+            }
         }
     }
 
@@ -373,6 +380,15 @@ impl Copier {
             let Some(cursor) = self.cursors.get_mut(&id) else { continue };
             if !cursor.end_exchange(sent.ticket) {
                 continue;
+            }
+            if !self.has_warned_of_epochs && matches!(answer, Answer::Log { has_epochs: false, .. }) {
+                self.has_warned_of_epochs = true;
+                tracing::warn!(
+                    "the source of mirror {} has no leader epochs for partitions such as {}: the mirror notices a loss of records \
+                     there only while the source's log is shorter than the copy",
+                    self.mirror.name,
+                    cursor.local
+                );
             }
             for run in cursor.answered(&self.mirror.name, at, answer) {
                 let read = cursor.read_ticket();
@@ -390,13 +406,15 @@ impl Copier {
         }
         let ready_at = self.pace.received(sent.at, sent.asked.len(), total);
         if let Some(broker) = self.brokers.get_mut(&sent.broker) {
-            broker.connection = Some(connection);
+            if Arc::ptr_eq(&broker.connector, &sent.connector) {
+                broker.connection = Some(connection);
+            }
             broker.ready_at = Some(ready_at);
         }
     }
 
     fn exchange_failed(&mut self, sent: Sent, error: &ClientError) {
-        let explained = Arc::<str>::from(explain(&self.mirror.name, error));
+        let failure = Failure::of_request(&self.mirror.name, error);
         let is_too_long = matches!(error, ClientError::Frame { source: FrameError::TooLarge { .. }, .. });
         let is_split = is_too_long && sent.is_fetch && sent.asked.len() > 1;
         for asked in &sent.asked {
@@ -407,17 +425,10 @@ impl Copier {
             if is_split {
                 cursor.group_max = sent.asked.len() / 2;
             } else {
-                cursor.source_failed(explained.clone());
+                cursor.source_failed(failure.clone());
             }
         }
 
-        // A new client reads the mirror's file again, which may have a new password or key.
-        if matches!(
-            error,
-            ClientError::Login { .. } | ClientError::Tls { .. } | ClientError::NotAdmitted { .. }
-        ) {
-            self.lookup.client = None;
-        }
         self.brokers
             .entry(sent.broker)
             .and_modify(|broker| broker.ready_at = Some(clock::now() + RECONNECT_PAUSE));

@@ -5,7 +5,10 @@
 
 use std::sync::Arc;
 
-use norn_core::mirror::{skip_to, Continuity, ConvertError, Converted, Position, Run, SourceLog};
+use norn_core::mirror::{
+    remedy::{Attempts, Diagnosis, Remedy},
+    skip_to, Continuity, ConvertError, Converted, Position, Run, SourceLog,
+};
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::{
     types::{Offset, PartitionIndex},
@@ -15,13 +18,17 @@ use tracing::{debug, warn};
 
 use super::{
     exchange::{Answer, Asked},
+    failure::Failure,
     leaders::{Leader, Original, Suspicion},
     local::Local,
     progress::{Counts, Progress},
 };
-use crate::{backoff::Backoff, mirror::source::explain};
+use crate::backoff::Backoff;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
+/// An error that needs the operator is retried after two sync intervals, but within these bounds.
+const SLOW_PAUSE_MIN: Duration = Duration::from_secs(1);
+const SLOW_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The uncommitted appends of a partition. More would only wait in its queue, and make small writes.
 const APPENDS_MAX: usize = 16;
 
@@ -62,8 +69,12 @@ pub(super) struct Cursor {
     /// The most partitions in a fetch with this one. It is halved to find the one whose batch makes responses too long.
     pub group_max: usize,
     source_start: Offset,
+    /// The source's log end at the last check.
+    checked_end: Offset,
     pub is_trimming: bool,
+    attempts: Attempts,
     backoff: Backoff,
+    slow_pause: Duration,
     retry_at: Instant,
     failing_since: Option<Instant>,
     /// The log has not committed anything since it has rejected something.
@@ -73,7 +84,7 @@ pub(super) struct Cursor {
 }
 
 impl Cursor {
-    pub fn new(local: Local, original: Original) -> Cursor {
+    pub fn new(local: Local, original: Original, sync_interval: Duration) -> Cursor {
         Cursor {
             local,
             original,
@@ -87,8 +98,11 @@ impl Cursor {
             served: 0,
             group_max: usize::MAX,
             source_start: Offset::ZERO,
+            checked_end: Offset::ZERO,
             is_trimming: false,
+            attempts: Attempts::default(),
             backoff: BACKOFF,
+            slow_pause: (sync_interval * 2).clamp(SLOW_PAUSE_MIN, SLOW_PAUSE_MAX),
             retry_at: clock::now(),
             failing_since: None,
             is_rejected: false,
@@ -153,16 +167,17 @@ impl Cursor {
         self.leader.is_none() && self.retry_at <= now
     }
 
-    /// A broker with old metadata does not take a cursor from a leader that serves it.
-    pub fn learn_leader(&mut self, said: Result<Leader, Arc<str>>) {
+    /// A broker with old metadata does not take a cursor from a leader that serves it. A source without epochs changes its
+    /// leaders within the same one.
+    pub fn learn_leader(&mut self, said: Result<Leader, Failure>) {
         match (self.leader, said) {
-            (Some(known), Ok(leader)) if leader.epoch <= known.epoch => {}
+            (Some(known), Ok(leader)) if leader == known || leader.epoch < known.epoch => {}
             (_, Ok(leader)) => {
                 self.leader = Some(leader);
                 self.stage = Stage::Unchecked;
                 self.exchange = None;
             }
-            (None, Err(error)) => self.source_failed(error),
+            (None, Err(failure)) => self.source_failed(failure),
             (Some(_), Err(_)) => {}
         }
     }
@@ -195,18 +210,22 @@ impl Cursor {
         let converted = match answer {
             Answer::Nothing => return vec![],
             Answer::Failed(error) => {
-                self.source_failed(explain(mirror, &error).into());
+                self.source_failed(Failure::of_partition(mirror, &error));
                 return vec![];
             }
-            Answer::Log(log) => self.compare(at, log),
+            Answer::Log { log, .. } => self.compare(at, log),
             Answer::Records { start, last_stable, high_watermark, converted } => {
                 self.source_start = start;
                 self.group_max = usize::MAX;
                 self.progress.source_stable = Some(last_stable);
                 self.progress.source_end = Some(high_watermark);
                 self.progress.contact_at = Some(clock::now());
+                // A full response has no records of this partition, which does not show that they can be read again.
+                let is_intact = converted.as_ref().is_ok_and(|converted| {
+                    !converted.runs.is_empty() || at.end >= last_stable || !self.attempts.has_lasting()
+                });
                 // An append that has timed out may have succeeded, and then no other one proves that the log works.
-                if converted.is_ok()
+                if is_intact
                     && (!self.is_rejected || self.local.partition.view().high_watermark >= last_stable)
                 {
                     self.recovered();
@@ -221,15 +240,16 @@ impl Cursor {
                 self.append_bytes += runs.iter().map(|run| run.bytes.len() as u64).sum::<u64>();
                 return runs;
             }
-            Err(error @ ConvertError::OldFormat) => {
-                self.suspect(format!("{} at offset {}: {error}", self.local, at.end))
+            Err(error) => {
+                let diagnosis = Diagnosis::of_conversion(&error, self.checked_end);
+                self.source_failed(Failure::new(&format!("at offset {}, {error}", at.end), diagnosis));
             }
-            Err(error) => self.source_failed(format!("at offset {}, {error}", at.end).into()),
         }
         vec![]
     }
 
     fn compare(&mut self, at: Position, log: SourceLog) -> Result<Converted, ConvertError> {
+        self.checked_end = log.end;
         match log.continuity(at) {
             Continuity::Continues => self.stage = Stage::Checked,
             Continuity::Diverged(from) => self.suspect(format!(
@@ -237,7 +257,7 @@ impl Cursor {
                 self.local, at.end
             )),
             Continuity::StartsLater => {
-norn_env::sometimes!("mirror skips what its source has deleted");
+                norn_env::sometimes!("mirror skips what its source has deleted");
                 let gap = skip_to(at, log.start)?;
                 // What the source had deleted before the copying began is no loss. That gap is filled in multiples of 2^31 offsets.
                 if at.end.0 % (1 << 31) != 0 || self.progress.contact_at.is_some() {
@@ -293,9 +313,20 @@ norn_env::sometimes!("mirror skips what its source has deleted");
         })
     }
 
-    pub fn source_failed(&mut self, error: Arc<str>) {
+    pub fn source_failed(&mut self, failure: Failure) {
+        let remedy = self.attempts.failed(failure.remedy);
+        if remedy == Remedy::Halt {
+            return self.suspect(format!("{}: {}", self.local, failure.text));
+        }
         self.leader = None;
-        self.failed(Stage::Unchecked, error);
+        self.failed(Stage::Unchecked, failure.text);
+
+        // The first retries are quick, since a new grant or password may not have reached all brokers of the source.
+        let now = clock::now();
+        let has_lasted = self.failing_since.is_some_and(|since| since + self.slow_pause <= now);
+        if remedy == Remedy::Operator && has_lasted {
+            self.retry_at = now + self.slow_pause;
+        }
     }
 
     fn suspect(&mut self, reason: String) {
@@ -327,6 +358,7 @@ norn_env::sometimes!("mirror skips what its source has deleted");
     }
 
     fn recovered(&mut self) {
+        self.attempts = Attempts::default();
         self.backoff = BACKOFF;
         self.failing_since = None;
         self.progress.error = None;

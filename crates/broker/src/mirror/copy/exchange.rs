@@ -1,17 +1,12 @@
 //! One exchange with a broker of the source: a check of some partitions' positions, or a fetch from them. It runs as a task of its own,
 //! so that brokers do not wait for each other, and several cores convert their records.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use kafka_protocol::messages::{
     fetch_request::{FetchPartition, FetchTopic},
     fetch_response::PartitionData,
-    list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
-    offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic},
-    FetchRequest, FetchResponse, ListOffsetsRequest, OffsetForLeaderEpochRequest,
+    FetchRequest, FetchResponse,
 };
 use norn_core::{
     acl::Operation,
@@ -24,20 +19,20 @@ use norn_env::{
 };
 use norn_protocol::{
     client::topic_name,
-    types::{LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TopicId},
-    ErrorCode,
+    types::{LeaderEpoch, Offset, PartitionId, ProducerId},
 };
 
 use super::{
+    check::check,
     leaders::{self, Original},
     pace::FetchSize,
 };
-use crate::client::{by_topic, ClientError, Connection, Connector, Grant};
+use crate::{
+    client::{ClientError, Connection, Connector, Grant},
+    mirror::source::require_cluster,
+};
 
 const READ_COMMITTED: i8 = 1;
-/// The timestamp in ListOffsets that requests the log start.
-const EARLIEST: i64 = -2;
-const LIST_TIMEOUT_MS: i32 = 15_000;
 /// A longer throttle time is not taken at its word. The broker enforces its quota anyway.
 const THROTTLE_MS_MAX: i32 = 30_000;
 /// Other tasks do not wait while a longer response is converted.
@@ -54,7 +49,10 @@ pub(super) struct Asked {
 
 /// What a broker has said of one partition.
 pub(super) enum Answer {
-    Log(SourceLog),
+    Log {
+        log: SourceLog,
+        has_epochs: bool,
+    },
     Records {
         start: Offset,
         last_stable: Offset,
@@ -69,7 +67,7 @@ pub(super) enum Answer {
 pub(super) struct Exchange {
     pub mirror: Arc<Mirror>,
     pub address: String,
-    pub connector: Connector,
+    pub connector: Arc<Connector>,
     pub connection: Option<Connection>,
     pub budget: Budget,
     /// `None` for a check.
@@ -108,14 +106,14 @@ impl Exchange {
 }
 
 /// Another cluster may have taken over the address since the metadata named it.
-async fn open(address: &str, connector: &Connector, mirror: &Mirror) -> Result<Connection, ClientError> {
-    let mut connection = Connection::open(address, &Arc::new(connector.clone())).await?;
+async fn open(address: &str, connector: &Arc<Connector>, mirror: &Mirror) -> Result<Connection, ClientError> {
+    let mut connection = Connection::open(address, connector).await?;
     let request = leaders::request([]);
-    leaders::require_cluster(&connection.call(&request).await?, mirror)?;
+    require_cluster(&connection.call(&request).await?, &mirror.source_cluster)?;
     Ok(connection)
 }
 
-fn accept(asked: &Asked, code: i16) -> Result<(), ClientError> {
+pub(super) fn accept(asked: &Asked, code: i16) -> Result<(), ClientError> {
     Grant::topic(Operation::Read, &asked.original.topic).check(
         || "its leader at the source".to_owned(),
         code,
@@ -177,9 +175,10 @@ fn convert_one(asked: &Asked, data: &PartitionData) -> Answer {
         return Answer::Failed(error);
     }
 
+    // A service without transactions may name no last stable offset.
+    let stable = if data.last_stable_offset < 0 { data.high_watermark } else { data.last_stable_offset };
     let [start, last_stable, high_watermark] =
-        [data.log_start_offset, data.last_stable_offset, data.high_watermark]
-            .map(|offset| Offset(offset.max(0)));
+        [data.log_start_offset, stable, data.high_watermark].map(|offset| Offset(offset.max(0)));
     let aborted = data.aborted_transactions.iter().flatten();
     let fetched = Fetched {
         records: data.records.clone().unwrap_or_default(),
@@ -194,104 +193,4 @@ fn convert_one(asked: &Asked, data: &PartitionData) -> Answer {
     // A start above an offset that is being read would delete records on the word of a contradictory response.
     let start = if start <= asked.at.end { start } else { Offset::ZERO };
     Answer::Records { start, last_stable, high_watermark, converted }
-}
-
-/// The error code, epoch and offset that a broker has named for each partition that was asked.
-type Offsets = Vec<(i16, LeaderEpoch, Offset)>;
-
-fn in_order<'a>(asked: &'a [Asked], found: BTreeMap<(&'a str, i32), (i16, i32, i64)>) -> Offsets {
-    let missing = (ErrorCode::UnknownTopicOrPartition.code(), -1, -1);
-    let each = asked
-        .iter()
-        .map(|asked| found.get(&(&*asked.original.topic, asked.original.index)).copied().unwrap_or(missing));
-    each.map(|(code, epoch, offset)| (code, LeaderEpoch(epoch), Offset(offset))).collect()
-}
-
-/// The order matters. The start explains epochs that were missing before it was read, and cannot exceed an end that is read later.
-async fn check(connection: &mut Connection, asked: &[Asked]) -> Result<Vec<Answer>, ClientError> {
-    let epoch_ends = end_offsets(connection, asked, |asked| asked.at.epoch).await?;
-    let starts = start_offsets(connection, asked).await?;
-    let ends = end_offsets(connection, asked, |asked| asked.leader_epoch).await?;
-    // The requests above name no topic id. The start of a recreated topic would delete the copy of the former one.
-    let request = leaders::request(asked.iter().map(|asked| &asked.original.topic).collect::<BTreeSet<_>>());
-    let metadata = connection.call(&request).await?;
-    let ids: BTreeSet<_> =
-        metadata.topics.iter().map(|topic| TopicId(topic.topic_id)).chain([TopicId::NONE]).collect();
-    let log = |(at, asked): (usize, &Asked)| {
-        [epoch_ends[at], starts[at], ends[at]].iter().try_for_each(|(code, ..)| accept(asked, *code))?;
-        if !ids.contains(&asked.original.topic_id) {
-            accept(asked, ErrorCode::InconsistentTopicId.code())?;
-        }
-
-        let (_, epoch, epoch_end) = epoch_ends[at];
-        let (.., start) = starts[at];
-        let (.., end) = ends[at];
-        if !(Offset::ZERO..=end).contains(&start) {
-            accept(asked, ErrorCode::OffsetNotAvailable.code())?;
-        }
-
-        let is_known = asked.at.epoch.0 >= 0 && epoch.0 >= 0 && epoch_end.0 >= 0;
-        Ok::<_, ClientError>(SourceLog {
-            leader_epoch: asked.leader_epoch,
-            start,
-            end,
-            epoch_end: is_known.then_some((epoch, epoch_end)),
-        })
-    };
-    Ok(asked.iter().enumerate().map(log).map(|log| log.map_or_else(Answer::Failed, Answer::Log)).collect())
-}
-
-async fn end_offsets(
-    connection: &mut Connection,
-    asked: &[Asked],
-    epoch: fn(&Asked) -> LeaderEpoch,
-) -> Result<Offsets, ClientError> {
-    let mut request = OffsetForLeaderEpochRequest::default().with_replica_id(NodeId::NONE.0.into());
-    let partition = |asked: &Asked| {
-        OffsetForLeaderPartition::default()
-            .with_partition(asked.original.index)
-            .with_current_leader_epoch(asked.leader_epoch.0)
-            .with_leader_epoch(epoch(asked).0)
-    };
-    for (name, partitions) in by_topic(asked.iter().map(|asked| (&*asked.original.topic, partition(asked)))) {
-        request.topics.push(OffsetForLeaderTopic::default().with_topic(name).with_partitions(partitions));
-    }
-
-    let response = connection.call(&request).await?;
-    let mut found = BTreeMap::new();
-    for topic in &response.topics {
-        for partition in &topic.partitions {
-            found.insert(
-                (topic.topic.as_str(), partition.partition),
-                (partition.error_code, partition.leader_epoch, partition.end_offset),
-            );
-        }
-    }
-    Ok(in_order(asked, found))
-}
-
-async fn start_offsets(connection: &mut Connection, asked: &[Asked]) -> Result<Offsets, ClientError> {
-    let mut request =
-        ListOffsetsRequest::default().with_replica_id(NodeId::NONE.0.into()).with_timeout_ms(LIST_TIMEOUT_MS);
-    let partition = |asked: &Asked| {
-        ListOffsetsPartition::default()
-            .with_partition_index(asked.original.index)
-            .with_current_leader_epoch(asked.leader_epoch.0)
-            .with_timestamp(EARLIEST)
-    };
-    for (name, partitions) in by_topic(asked.iter().map(|asked| (&*asked.original.topic, partition(asked)))) {
-        request.topics.push(ListOffsetsTopic::default().with_name(name).with_partitions(partitions));
-    }
-
-    let response = connection.call(&request).await?;
-    let mut found = BTreeMap::new();
-    for topic in &response.topics {
-        for partition in &topic.partitions {
-            found.insert(
-                (topic.name.as_str(), partition.partition_index),
-                (partition.error_code, partition.leader_epoch, partition.offset),
-            );
-        }
-    }
-    Ok(in_order(asked, found))
 }

@@ -21,7 +21,7 @@ use norn_protocol::{
 use super::Node;
 use crate::{
     client::{host_port, until, Client, ClientError, Connector, Grant},
-    mirror::source::explain,
+    mirror::source::{explain, require_cluster},
 };
 
 /// After this time any other broker may answer in place of the one whose turn it is.
@@ -40,12 +40,13 @@ pub(super) struct Original {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Leader {
     pub broker: i32,
+    /// `NONE` if the source's metadata have no epochs.
     pub epoch: LeaderEpoch,
 }
 
 /// What one broker of the source has said of some topics.
 pub(super) struct Leaders {
-    pub connector: Connector,
+    pub connector: Arc<Connector>,
     pub addresses: BTreeMap<i32, String>,
     topics: BTreeMap<String, Topic>,
 }
@@ -58,7 +59,7 @@ struct Topic {
 
 impl Leaders {
     fn new(client: &Client, response: MetadataResponse, mirror: &Mirror) -> Result<Leaders, ClientError> {
-        require_cluster(&response, mirror)?;
+        require_cluster(&response, &mirror.source_cluster)?;
         let topics = response.topics.iter().filter_map(|topic| {
             let leaders = topic.partitions.iter().map(|partition| {
                 (
@@ -71,7 +72,7 @@ impl Leaders {
             Some((topic.name.as_ref()?.0.to_string(), Topic { error_code, id, leaders: leaders.collect() }))
         });
         Ok(Leaders {
-            connector: Connector::clone(client.settings()),
+            connector: client.settings().clone(),
             addresses: response
                 .brokers
                 .iter()
@@ -97,14 +98,9 @@ impl Leaders {
                 "it has another id than the one that was copied",
             ));
         }
-        match topic.leaders.get(&original.index).filter(|leader| self.addresses.contains_key(&leader.broker))
-        {
-            Some(leader) if leader.epoch.0 >= 0 => Ok(*leader),
-            Some(_) => {
-                Err(error(ErrorCode::UnknownLeaderEpoch, "it has no leader epochs, which a mirror needs"))
-            }
-            None => Err(error(ErrorCode::LeaderNotAvailable, "the partition has no leader now")),
-        }
+        let leader =
+            topic.leaders.get(&original.index).filter(|leader| self.addresses.contains_key(&leader.broker));
+        leader.copied().ok_or_else(|| error(ErrorCode::LeaderNotAvailable, "the partition has no leader now"))
     }
 }
 
@@ -112,17 +108,6 @@ pub(super) fn request<'a>(topics: impl IntoIterator<Item = &'a Arc<str>>) -> Met
     let topics =
         topics.into_iter().map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
     MetadataRequest::default().with_topics(Some(topics.collect())).with_allow_auto_topic_creation(false)
-}
-
-pub(super) fn require_cluster(response: &MetadataResponse, mirror: &Mirror) -> Result<(), ClientError> {
-    match response.cluster_id.as_deref().unwrap_or_default() {
-        id if id == mirror.source_cluster => Ok(()),
-        id => Err(ClientError::Rejected {
-            what: "the source".to_owned(),
-            code: ErrorCode::InconsistentClusterId,
-            message: Some(format!("it is the cluster {id}, and not {}", mirror.source_cluster)),
-        }),
-    }
 }
 
 async fn connect(node: &Node, mirror: &Mirror) -> Result<Client, ClientError> {
@@ -139,9 +124,13 @@ pub(super) async fn read(
     topics: &BTreeSet<Arc<str>>,
     turn: Option<i32>,
 ) -> Result<(Client, Leaders), ClientError> {
+    let is_current = match &client {
+        Some(client) => node.sources.is_current(&mirror.name, client).await,
+        None => false,
+    };
     let mut client = match client {
-        Some(client) => client,
-        None => connect(node, mirror).await?,
+        Some(client) if is_current => client,
+        _ => connect(node, mirror).await?,
     };
     if let Some(broker) = turn {
         until(clock::now() + TURN_TIMEOUT, client.prefer(broker)).await;

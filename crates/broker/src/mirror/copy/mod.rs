@@ -1,11 +1,13 @@
 //! Copies the records of the mirrored partitions that this broker leads.
 //!
 //! Each mirror has one `copier`, which owns a `cursor` for each partition. All that may wait runs beside it: `leaders` reads the source's
-//! metadata, `exchange` talks to one of its brokers, and `local` to a partition here.
+//! metadata, `exchange` and `check` talk to one of its brokers, and `local` to a partition here.
 
+mod check;
 mod copier;
 mod cursor;
 mod exchange;
+mod failure;
 mod leaders;
 mod local;
 mod pace;
@@ -42,11 +44,11 @@ pub(crate) fn start(
     config: &Config,
     controller: Controller,
     partitions: watch::Receiver<Arc<PartitionTable>>,
+    sources: Sources,
     copying: Arc<Copying>,
     metrics: Arc<Metrics>,
 ) -> Handle<()> {
     let settings = config.mirror();
-    let sources = Sources::new(config);
     let budget = Budget::new("the memory of mirrors", settings.buffer_bytes);
     let node = Node {
         controller,
@@ -65,6 +67,7 @@ async fn run(node: Arc<Node>) {
     let mut copiers: BTreeMap<(Uuid, Option<String>), Handle<()>> = BTreeMap::new();
     loop {
         let mirrors: Vec<_> = images.borrow_and_update().mirrors().cloned().collect();
+        node.sources.forget_deleted(|name| mirrors.iter().any(|mirror| mirror.name == name));
         let mut former = std::mem::take(&mut copiers);
         for mirror in mirrors {
             // Another address needs other connections.

@@ -51,13 +51,20 @@ impl Copying {
 pub(super) struct Reporter {
     node: Arc<Node>,
     id: Uuid,
+    name: String,
     label: MirrorLabel,
     has_trouble: bool,
 }
 
 impl Reporter {
     pub fn new(node: Arc<Node>, id: Uuid, name: &str) -> Reporter {
-        Reporter { node, id, label: [("mirror", label_value(name))], has_trouble: false }
+        Reporter {
+            node,
+            id,
+            name: name.to_owned(),
+            label: [("mirror", label_value(name))],
+            has_trouble: false,
+        }
     }
 
     pub fn report(&mut self, cursors: &mut BTreeMap<PartitionId, Cursor>) {
@@ -77,14 +84,20 @@ impl Reporter {
             .values()
             .filter(|cursor| cursor.failing_since().is_some_and(|at| at + after <= now))
             .collect();
-        let trouble = failing.first().map(|first| {
+        let mut trouble = failing.first().map(|first| {
             let count = failing.len();
             let error = first.progress().error.as_deref().unwrap_or_default();
             format!("mirror {name} cannot copy {count} of its partitions, such as {}: {error}", first.local)
         });
+        if trouble.is_none() && !cursors.is_empty() {
+            let unusable = self.node.sources.unusable(&self.name).filter(|files| files.since + after <= now);
+            trouble = unusable.map(|files| {
+                format!("mirror {name} cannot use its changed files, and keeps its former login until they work: {}", files.reason)
+            });
+        }
         match (std::mem::replace(&mut self.has_trouble, trouble.is_some()), &trouble) {
             (false, Some(trouble)) => warn!("{trouble}"),
-            (true, None) => info!("mirror {name} no longer fails to copy a partition"),
+            (true, None) => info!("mirror {name} copies without problems again"),
             _ => {}
         }
         metrics.failing.get_or_create(label).set(failing.len() as i64);
