@@ -1,8 +1,11 @@
 //! Why a round or a probe, or one of their steps, fails. Each message is a line for the operator.
 
 use norn_core::acl::InvalidAcl;
+use norn_core::controller::Failure;
 use norn_core::mirror::definition::MirrorError;
 use norn_protocol::types::NodeId;
+
+use crate::controller::RequestError;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum RoundError {
@@ -38,6 +41,8 @@ pub(super) enum RoundError {
     TopicChanged { topic: String },
     #[error("the controller has not answered each change of a topic")]
     ChangesUnanswered,
+    #[error(transparent)]
+    Controller(#[from] Failure),
     #[error("the source is another cluster now: its id was {expected}, and is {seen}")]
     SourceReplaced { expected: String, seen: String },
     #[error("the source's brokers disagree about topic {topic}")]
@@ -58,4 +63,10 @@ pub(super) enum RoundError {
     InvalidAcl(InvalidAcl),
     #[error("the source's ACLs take more than {max} bytes")]
     AclsTooLarge { max: usize },
+}
+
+impl From<RequestError> for RoundError {
+    fn from(error: RequestError) -> RoundError {
+        RoundError::Controller(error.into())
+    }
 }

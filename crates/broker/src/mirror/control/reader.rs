@@ -52,6 +52,8 @@ const GRANTS_AT_ONCE: usize = 2000;
 const ACL_BYTES_MAX: usize = 24 << 20;
 /// The version of OffsetFetch that Kafka 2.5 has added, which waits for transactions.
 const OFFSET_FETCH_MIN: i16 = 7;
+/// The first version of Metadata with the permitted operations. Event Hubs has an earlier one.
+const METADATA_WITH_GRANTS: i16 = 8;
 // Codes of Kafka's protocol.
 const TOPIC_RESOURCE: i8 = 2;
 const SET_ON_TOPIC: i8 = 1;
@@ -188,11 +190,13 @@ impl Reader {
         if version < OFFSET_FETCH_MIN {
             return Err(RoundError::OldSource);
         }
+        let version = async { self.client.any().await?.version_of::<MetadataRequest>() };
+        let has_grants = answered(&self.mirror, version).await? >= METADATA_WITH_GRANTS;
         let named = |name: &String| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
         Ok(MetadataRequest::default()
             .with_topics(names.map(|names| names.iter().map(named).collect()))
             .with_allow_auto_topic_creation(false)
-            .with_include_topic_authorized_operations(names.is_some()))
+            .with_include_topic_authorized_operations(has_grants && names.is_some()))
     }
 
     /// Fails if one of these topics is no longer that of the view. Settings and offsets are read by name, and may then be another's.
