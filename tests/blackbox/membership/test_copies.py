@@ -171,31 +171,23 @@ def test_copies_that_start_while_all_voters_are_down_do_not_win_over_a_broker(si
     voters = listed(addresses(3))
     copies = [site.copy(each, {VOTERS: voters}) for each in range(1, copied + 1)]
     start(*copies)
-    site.observer.wait_for_log("If the voters have moved")
+    site.observer.wait_for_log("metadata from before the start of node 4")
     start(*site.voters)
     site.assert_own_records()
 
 
-@pytest.mark.parametrize("is_named", [True, False])
-def test_a_broker_follows_its_only_voter_to_an_address_that_its_settings_name(tmp_path, is_named):
-    (voter,), (old,) = founders(tmp_path, 1)
-    new = f"127.0.0.1:{free_port()}"
-    broker = node(tmp_path, 2, {BOOTSTRAP_SERVERS: f"{old},{new}" if is_named else old})
-    with running(voter, broker):
-        voter.kill()
-        voter.settings[VOTERS] = f"1@{new}"
-        start(voter)
-        if not is_named:
-            # A copy of the voter would look the same.
-            admin = admin_of(voter.bootstrap)
-            admin.create_topics([NewTopic("t", 1, replica_assignment=[[1]])], operation_timeout=30)["t"].result()
-            wait_for(lambda: "If the voters have moved" in broker.log() or broker.metric("norn_cluster_topics") > 0)
-            assert broker.metric("norn_cluster_topics") == 0
-            broker.kill()
-            broker.settings[BOOTSTRAP_SERVERS] = new
-            start(broker)
-        wait_for(lambda: quorum(broker)[3][1] == new)
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_running_broker_follows_all_its_voters_to_addresses_that_its_settings_lack(tmp_path, count):
+    voters, peers = founders(tmp_path, count)
+    broker = node(tmp_path, 4, {BOOTSTRAP_SERVERS: ",".join(peers)})
+    with running(*voters, broker):
+        moved = addresses(count)
+        for each in voters:
+            each.kill()
+            each.settings[VOTERS] = listed(moved)
+        start(*voters)
         wait_until_healthy(broker.bootstrap)
+        wait_for(lambda: moved.items() <= quorum(broker)[3].items())
 
 
 def test_a_clone_beside_its_original_ends_its_start(site):

@@ -63,25 +63,6 @@ impl Addresses {
         stored(&self.members, member).is_some_and(|stored| stored != *claims)
     }
 
-    /// Whether these nodes include a majority of the voters.
-    pub fn are_majority(&self, nodes: &BTreeSet<u64>) -> bool {
-        let voters = self.members.voting_nodes();
-        voters.intersection(nodes).count() * 2 > voters.len()
-    }
-
-    /// Where this node expects its own cluster: at the addresses in its settings, and at the stored ones of the voters.
-    pub fn of_own_cluster(&self) -> Vec<Endpoint> {
-        let members = &self.members;
-        let voters = members.voters().filter_map(|raft_id| stored(members, members.get(raft_id)?));
-        let mut endpoints = vec![];
-        for endpoint in self.stated.values().chain(&self.servers).cloned().chain(voters) {
-            if !endpoints.contains(&endpoint) {
-                endpoints.push(endpoint);
-            }
-        }
-        endpoints
-    }
-
     /// Notes that the node at this address has refused this process as a copy.
     pub fn note_refused_as_copy(&mut self, at: &Endpoint) {
         if !self.is_refused_as_copy(at) {

@@ -255,6 +255,9 @@ impl PeerContext {
     pub(super) fn greeting(&self, to: &Endpoint) -> Greeting {
         let hello = self.hello();
         let reached = self.processes.borrow().all_reached();
+        let image = self.image.borrow().clone();
+        let broker_epochs =
+            Some(image.registrations().map(|broker| (broker.node.0, broker.epoch.0)).collect());
         let addresses = self.addresses.borrow();
         // Settings that name the other node were written for its cluster, whatever routes they have to the rest.
         let expected = if addresses.is_stated(to) {
@@ -264,7 +267,7 @@ impl PeerContext {
         };
         let listed = addresses.listed();
         let is_known_copy = addresses.is_refused_as_copy(to);
-        let company = Company { reached, expected, listed, is_known_copy };
+        let company = Company { reached, expected, listed, is_known_copy, broker_epochs };
         Greeting { company, ..Greeting::new(hello, self.endpoint.clone()) }
     }
 

@@ -1,6 +1,6 @@
 //! The first frames of a connection of the quorum. They identify both nodes, and state the endpoint of the connecting one.
 
-use std::io;
+use std::{collections::BTreeMap, io};
 
 use bytes::Bytes;
 use norn_core::metadata::Endpoint;
@@ -62,6 +62,14 @@ struct GreetingFields {
     listed: Vec<u64>,
     #[prost(bool, tag = "8")]
     is_known_copy: bool,
+    #[prost(message, optional, tag = "9")]
+    broker_epochs: Option<BrokerEpochsFields>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct BrokerEpochsFields {
+    #[prost(btree_map = "int32, int64", tag = "1")]
+    by_node: BTreeMap<i32, i64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -132,6 +140,7 @@ impl Greeting {
             is_question: self.is_question,
             listed: self.company.listed.iter().copied().collect(),
             is_known_copy: self.company.is_known_copy,
+            broker_epochs: self.company.broker_epochs.clone().map(|by_node| BrokerEpochsFields { by_node }),
         };
         fields.encode_to_vec().into()
     }
@@ -153,6 +162,7 @@ impl Greeting {
                 expected: expected.collect::<Option<_>>()?,
                 listed: fields.listed.into_iter().collect(),
                 is_known_copy: fields.is_known_copy,
+                broker_epochs: fields.broker_epochs.map(|epochs| epochs.by_node),
             };
             Some(Greeting {
                 hello: Hello::decode(&fields.hello)?,

@@ -30,6 +30,8 @@ pub(super) struct Company {
     pub listed: BTreeSet<u64>,
     /// Whether a node at the greeted address has already seen the sender's original run beside it.
     pub is_known_copy: bool,
+    /// The epoch of each registration in the sender's metadata, by node id. Older builds send none.
+    pub broker_epochs: Option<BTreeMap<i32, i64>>,
 }
 
 /// What a question at a member's address has shown, compared with the process that a greeting names.

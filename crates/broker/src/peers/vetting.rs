@@ -7,12 +7,12 @@
 //! 2. If nobody answers, the member may only be down. It then asks for each other member about which the greeting disagrees with
 //!    this node. One that runs shows that the new process belongs to a copy of the cluster.
 //! 3. If none runs, all originals may be down. Then only the greeting itself can show that.
-//! 4. A majority of the voters at new addresses is a cluster of its own, whether moved or copied. This node follows it only if the
-//!    settings of either side lead to the other, or if a voter that has stayed belongs to it.
+//! 4. Voters that have moved keep all committed metadata. So a majority at new addresses that lacks this node's registration was
+//!    started from a backup.
 
 use std::{collections::BTreeSet, io};
 
-use futures::future::{join, join_all};
+use futures::future::join_all;
 use norn_core::metadata::Endpoint;
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -21,7 +21,7 @@ use norn_env::{
 };
 use norn_protocol::types::NodeId;
 use norn_quorum::{
-    founding::{Hello, HelloError, Identity},
+    founding::{Hello, HelloError},
     Member,
 };
 use uuid::Uuid;
@@ -57,24 +57,24 @@ impl PeerContext {
         let endpoint = self.place_of(&member, Some(&greeting.endpoint));
         let mut found = vec![self.ask_for(member, Some(incarnation), endpoint).await];
         let mut evident = None;
+        let mut is_displaced_quorum = false;
         if found[0].0 == Found::Nobody {
             let disputed = self.disputed(greeting, &own).into_iter().map(|(member, named)| {
                 let endpoint = self.place_of(&member, None);
                 self.ask_for(member, named, endpoint)
             });
-            let questions = join_all(disputed.into_iter().collect::<Vec<_>>());
-            let (answers, is_unexpected) = join(questions, self.is_unexpected(greeting)).await;
-            found = answers;
+            found = join_all(disputed.into_iter().collect::<Vec<_>>()).await;
 
             let absent = found.iter().filter(|(found, ..)| *found == Found::Nobody);
             let absent: BTreeSet<u64> = absent.map(|(_, node, _)| *node).collect();
             evident = self.evident_copy(greeting, !absent.is_empty());
-            if evident.is_none() && is_unexpected {
-                evident = self.displaced_majority(greeting, absent);
-            }
+            is_displaced_quorum = self.is_displaced_quorum(greeting, absent);
         }
         if let Some((_, node, Some(at))) = found.iter().find(|(found, ..)| *found == Found::Other) {
             return Ok(Some(refusal(greeting, *node, at)));
+        }
+        if evident.is_none() && is_displaced_quorum {
+            evident = self.outdated_copy(greeting)?;
         }
         if evident.is_none() && found.iter().any(|(found, ..)| *found == Found::Unknown) {
             Err(io::Error::other("another process is still connected as that node"))
@@ -109,38 +109,41 @@ impl PeerContext {
         Some(Refusal { reason, is_copy: false })
     }
 
-    /// Whether the sender has a new address, and nothing shows that it belongs with this node. It does if it lists this node as a
-    /// voter, or if it is or reaches a process that answers where this node expects its cluster.
-    async fn is_unexpected(&self, greeting: &Greeting) -> bool {
-        let Greeting { hello, company, endpoint, .. } = greeting;
-        let is_displaced = self.addresses.borrow().is_displaced(&hello.member(), endpoint);
-        if !is_displaced || company.listed.contains(&self.hello().from.node) {
-            return false;
-        }
+    /// Whether the sender has a new address, and is a majority of the voters together with the other `displaced` nodes. Always false
+    /// on a voter, since the sender may need its vote to learn what is committed.
+    fn is_displaced_quorum(&self, greeting: &Greeting, mut displaced: BTreeSet<u64>) -> bool {
+        let own = self.hello().from.node;
+        let member = greeting.hello.member();
+        displaced.insert(member.node);
 
-        let endpoints = self.addresses.borrow().of_own_cluster();
-        let questions: Vec<_> = endpoints.iter().map(|endpoint| self.ask_at(endpoint)).collect();
-        let answers = join_all(questions).await;
-        let theirs: BTreeSet<Uuid> =
-            company.reached.values().copied().chain([hello.from.incarnation]).collect();
-        !answers.iter().flatten().any(|from| theirs.contains(&from.incarnation))
+        let addresses = self.addresses.borrow();
+        let voters = addresses.members().voting_nodes();
+        let is_majority = voters.intersection(&displaced).count() * 2 > voters.len();
+        is_majority && !voters.contains(&own) && addresses.is_displaced(&member, &greeting.endpoint)
     }
 
-    /// The refusal of an unexpected process, if it is a majority of the voters together with the other `displaced` nodes.
-    fn displaced_majority(&self, greeting: &Greeting, mut displaced: BTreeSet<u64>) -> Option<Refusal> {
-        displaced.insert(greeting.hello.from.node);
-        if !self.addresses.borrow().are_majority(&displaced) {
-            return None;
+    /// The refusal of a process whose metadata lack this node's registration. A voter that only lags is admitted once it has caught up.
+    ///
+    /// # Errors
+    /// If the sender has not loaded its metadata yet.
+    fn outdated_copy(&self, greeting: &Greeting) -> io::Result<Option<Refusal>> {
+        let own = self.hello().from.node as i32;
+        let own_epoch = self.image.borrow().broker(NodeId(own)).map(|broker| broker.epoch.0);
+        let Some(own_epoch) = own_epoch else { return Ok(None) };
+        let Some(epochs) = &greeting.company.broker_epochs else { return Ok(None) };
+        if epochs.is_empty() {
+            return Err(io::Error::other("the node has a new address, and has not loaded its metadata yet"));
+        }
+        if epochs.get(&own).is_some_and(|epoch| *epoch >= own_epoch) {
+            return Ok(None);
         }
 
-        let own = self.hello().from.node;
         let Endpoint { host, port } = &greeting.endpoint;
         let reason = format!(
-            "the process at {host}:{port} has a majority of the voters at addresses that node {own} does not know, so it may belong to \
-             a copy of the cluster. If the voters have moved, restart node {own} with their new addresses in \
-             controller.quorum.bootstrap.servers or controller.quorum.voters"
+            "the process at {host}:{port} has new addresses for most voters, and metadata from before the start of node {own}, so it \
+             belongs to a copy of the cluster: stop it, or restore node {own} from the same backup"
         );
-        Some(Refusal { reason, is_copy: false })
+        Ok(Some(Refusal { reason, is_copy: false }))
     }
 
     /// Where the member runs as far as this node knows. The settings decide for a process that claims their address, since
@@ -177,29 +180,23 @@ impl PeerContext {
         named: Option<Uuid>,
         endpoint: Option<Endpoint>,
     ) -> (Found, u64, Option<Endpoint>) {
-        if member == self.hello().member() {
+        let hello = self.hello();
+        if member == hello.member() {
             return (Found::Other, member.node, Some(self.endpoint.clone()));
         }
 
         let Some(to) = &endpoint else { return (Found::Nobody, member.node, None) };
-        let answer = self.ask_at(to).await;
-        let found =
-            self.processes.borrow().classify(&member, named, answer.as_ref().map_err(|silence| *silence));
-        (found, member.node, endpoint)
-    }
-
-    /// Asks which process runs at an address.
-    async fn ask_at(&self, to: &Endpoint) -> Result<Identity, Silence> {
-        let question = Greeting::question(self.hello(), self.endpoint.clone());
+        let question = Greeting::question(hello, self.endpoint.clone());
         let deadline = clock::now() + QUESTION_TIMEOUT;
         let asked = clock::timeout_at(deadline, question.send(&self.transport, to, Purpose::Raft, deadline));
-        let answer =
-            wait(|| format!("the process at {}:{} to identify itself", to.host, to.port), asked).await;
-        match answer {
-            Ok(Ok((answer, ..))) => Ok(answer.hello.from),
+        let answer = wait(|| format!("the process of node {} to identify itself", member.node), asked).await;
+        let answer = match &answer {
+            Ok(Ok((answer, ..))) => Ok(&answer.hello.from),
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Err(Silence::Refused),
             _ => Err(Silence::Open),
-        }
+        };
+        let found = self.processes.borrow().classify(&member, named, answer);
+        (found, member.node, endpoint)
     }
 
     /// Admits the sender of `hello` as its member's process. `reached_at` is the address at which it has answered, if any.
