@@ -84,7 +84,7 @@ impl Findings {
             Some(ClusterAuthorizationFailed | GroupAuthorizationFailed | TopicAuthorizationFailed) => {
                 self.deny(topic, operation, resource);
             }
-            Some(code) => self.error(topic, &format!("the source answers {code:?} for {resource}")),
+            Some(code) => self.error(topic, format!("the source answers {code:?} for {resource}")),
         }
         false
     }
