@@ -331,8 +331,8 @@ def test_a_backup_finds_the_later_records_although_their_manifest_is_corrupt(buc
         original.upload("t", "before")
         back_up(original, clone)
         original.upload("t", "after")
-    for name in bucket.names(".manifest"):
-        bucket.contents[name] = bucket.contents[name][:-1]
+    # The server may still be executing the broker's last deletion.
+    bucket.contents.update({name: content[:-1] for name, content in bucket.contents.copy().items() if name.endswith(".manifest")})
 
     with clone.unchecked():
         clone.upload("t", "new")
@@ -383,15 +383,19 @@ def fetch_error(cluster, offset):
     return response["responses"][0]["partitions"][0]["error_code"]
 
 
-def diverge(bucket, original, clone):
+def diverge(bucket, original, clone, is_kept_locally=False):
     """Gives each its own record at offset 1, and lets the clone merge the shared one. Returns the object with the original's."""
     with original:
         original.create("t", retention__ms=-1)
         write_at_noon(original, "shared")
         original.wait_until_only_tiered("t")
         back_up(original, clone)
+        if is_kept_locally:
+            original.cli.done("topic", "config", "t", "local.retention.ms=-2")
         write_at_noon(original, "of the original")
-        original.wait_until_only_tiered("t")
+        original.wait_until_copied("t")
+        if not is_kept_locally:
+            original.wait_until_only_tiered("t")
     shared, forked = bucket.names(".records")
 
     clone.nodes[0].settings["remote.log.startup.wait.ms"] = "100"
@@ -428,3 +432,41 @@ def test_a_diverged_original_that_owns_the_store_again_finds_the_records_that_it
         assert forks
         for fork in forks:
             assert "the only copy" in original.cli.failed("tier", "purge", fork)
+
+
+def purge_fork(bucket, clone):
+    with clone.unchecked():
+        wait_for(clone.is_owner)
+        [fork] = [row["topicId"] for row in clone.cli.json("tier", "list") if row["state"] == "fork"]
+        clone.cli.done("tier", "purge", fork)
+        wait_for(lambda: not bucket.has_record("of the original"))
+
+
+@pytest.mark.parametrize("loss", ["purged", "without its manifests"])
+def test_a_diverged_original_whose_fork_is_gone_reports_that_and_serves_no_record_of_its_clone(bucket, original, clone, loss):
+    diverge(bucket, original, clone)
+    if loss == "purged":
+        purge_fork(bucket, clone)
+    else:
+        [manifest] = bucket.names("/fork")
+        for name in bucket.names(manifest.rpartition("/")[2]):
+            del bucket.contents[name]
+
+    with original.unchecked():
+        wait_for(original.is_owner)
+        assert wait_for(lambda: fetch_error(original, 1), lambda error: error != NOT_LEADER_OR_FOLLOWER) == STORAGE_ERROR
+        original.wait_for_problem("a clone has tiered other records at the offsets from 1 up to 2")
+        assert original.try_write("t", "rejected") == NOT_LEADER_OR_FOLLOWER
+
+        original.cli.done("tier", "restore", "t", "--as", "other")
+        original.cli.done("topic", "delete", "t")
+        assert original.cli.values("other")[:2] == ["shared", "of the clone"]
+
+
+def test_a_diverged_original_whose_fork_is_purged_uploads_its_local_records_again(bucket, original, clone):
+    diverge(bucket, original, clone, is_kept_locally=True)
+    purge_fork(bucket, clone)
+    with original.unchecked():
+        original.upload("t", "later")
+        original.drop_local("t")
+        assert original.cli.values("t") == ["shared", "of the original", "later"]

@@ -106,7 +106,11 @@ impl ManifestReader<'_> {
     async fn substitute(&mut self) -> Option<Catalog> {
         let committed = self.committed;
         let listing = self.list(&committed.prefix).await?;
-        Catalog::substitute(self.newest(&committed.prefix, &listing).await?.manifest, &committed.tier)
+        let newest = self.newest(&committed.prefix, &listing).await?;
+        if newest.diverges_from(&committed.tier).is_some() {
+            return None;
+        }
+        Catalog::substitute(newest.manifest, &committed.tier)
     }
 
     /// The replacements of all objects that have `failed` or are absent, so that a long history needs only one search.
@@ -147,6 +151,11 @@ impl ManifestReader<'_> {
                 // The writer has other records in place of those that it has made a fork.
                 let forked: BTreeSet<_> = forked_objects(&newest).map(|object| object.id).collect();
                 for missing in unusable.iter().filter(|missing| !forked.contains(&missing.id)) {
+                    // In an origin, only the object's own id tells who wrote it.
+                    let id = if origin == 0 { manifest.id } else { missing.id };
+                    if newest.diverges_at(id, missing.next.min(manifest.end)).is_some() {
+                        continue;
+                    }
                     let places = catalog.find_in(&newest.manifest, missing);
                     if !places.is_empty() {
                         found.insert(missing.first, places);
@@ -170,8 +179,10 @@ impl ManifestReader<'_> {
             let Ok(rival) = self.manifest(&committed.prefix, *id).await else { continue };
             let Some(shared_end) = forked_objects(&rival).map(|object| object.first).min() else { continue };
             for missing in unusable {
+                let is_shared =
+                    missing.next <= shared_end && rival.diverges_at(missing.id, missing.next).is_none();
                 // A manifest says nothing about an object that was written after it.
-                if missing.id > *id || missing.next > shared_end {
+                if missing.id > *id || !is_shared {
                     continue;
                 }
                 let places = catalog.find_in(&rival.manifest, missing);

@@ -35,6 +35,11 @@ pub(super) enum TierError {
     )]
     OtherHistory(Offset),
     #[error(
+        "a clone has tiered other records at the offsets from {first} up to {next}, and the fork with those of this cluster is purged \
+         or lost: go on with that clone, or get its records with `norn tier restore TOPIC --as NAME` and then delete the topic"
+    )]
+    Diverged { first: Offset, next: Offset },
+    #[error(
         "{0} has objects that this cluster does not know, as after a start from an older backup, and tiering would delete them: \
          restore them into a new cluster with `norn tier restore`, or delete that folder if nobody needs it"
     )]
@@ -117,8 +122,8 @@ pub(super) enum TierError {
     )]
     Leased(String),
     #[error(
-        "{location} lacks this cluster's marker and all its other objects: mount the store, or correct remote.log.storage.url. If the \
-         objects are lost for good, create {marker} with the text {id}"
+        "{location} lacks this cluster's marker and its manifests: mount the store, or correct remote.log.storage.url. If both are \
+         right, or the objects are lost for good, create {marker} with the text {id}"
     )]
     EmptyStore { location: String, marker: String, id: Uuid },
     #[error("the remote storage has not confirmed that this cluster owns it: {0}")]

@@ -9,6 +9,7 @@ use norn_core::{
 };
 use norn_env::clock;
 use norn_log::LogView;
+use norn_protocol::types::Offset;
 use tracing::{error, info, warn};
 
 use super::{
@@ -24,6 +25,8 @@ use crate::controller::RequestError;
 enum Newest {
     Absent,
     Read(Box<Ledger>),
+    /// It has a clone's records from this offset of the tier on, and no fork has the tier's own.
+    Diverged(Box<Ledger>, Offset),
     Corrupt(ObjectId),
 }
 
@@ -40,6 +43,7 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
     let newest_id = newest_manifest(&names);
     let newest = match read_newest(led, &tier, newest_id).await? {
         Newest::Corrupt(id) => adopt_objects(led, snapshot, id).await?,
+        Newest::Diverged(ledger, first) => adopt_shared(led, snapshot, &ledger, first).await?,
         Newest::Read(ledger) if tier.is_outdated => adopt(led, snapshot, &ledger).await?,
         // The log has gone its own way since.
         Newest::Read(ledger) if Some(ledger.manifest.id) > tier.manifest => {
@@ -92,7 +96,26 @@ async fn read_newest(led: &LedPartition, tier: &Tier, id: Option<ObjectId>) -> R
         return Ok(Newest::Absent);
     }
     let displaced = forks::displaced_by(context, &newest, tier).await?;
-    Ok(Newest::Read(Box::new(displaced.unwrap_or(newest))))
+    let ledger = Box::new(displaced.unwrap_or(newest));
+    Ok(match ledger.diverges_from(tier) {
+        Some(first) => Newest::Diverged(ledger, first),
+        None => Newest::Read(ledger),
+    })
+}
+
+/// The tier without the records that a clone has from `first` on. Fails if the disk cannot provide those offsets instead.
+async fn adopt_shared(
+    led: &LedPartition,
+    snapshot: &Snapshot,
+    newest: &Ledger,
+    first: Offset,
+) -> Result<Tier, TierError> {
+    let next = snapshot.view.log.start.max(first).min(snapshot.tier.end);
+    if first.max(newest.manifest.start) < next {
+        return Err(TierError::Diverged { first, next });
+    }
+    adopt_retention(led, newest).await?;
+    Ok(newest.manifest.tier_up_to(next))
 }
 
 /// The tier of the corrupt manifest `id`, as its objects show it. The owner then rebuilds that manifest like any lost one.
@@ -109,6 +132,9 @@ async fn adopt_objects(led: &LedPartition, snapshot: &Snapshot, id: ObjectId) ->
     };
     ledger.manifest.epochs = while_mounted(context, find_epochs(led, &ledger.manifest)).await?;
 
+    if let Some(first) = ledger.diverges_from(tier) {
+        return Err(TierError::Diverged { first, next: tier.end });
+    }
     let adopted = adopt(led, snapshot, &ledger).await?;
     // Only a readable manifest becomes a fork, so the other records would be garbage.
     if adopted.end < ledger.manifest.end {

@@ -46,6 +46,7 @@ pub(super) async fn preserve(
     snapshot: &Snapshot,
     own: &Ledger,
     other: &Ledger,
+    amendments: &mut Amendments,
 ) -> Result<Vec<Dropped>, TierError> {
     let context = &led.context;
     let Snapshot { tier, view, image, .. } = snapshot;
@@ -55,9 +56,9 @@ pub(super) async fn preserve(
         Comparison::Same
     };
     let has_clones = image.tier_store().is_some_and(|store| store.is_inherited);
-    let Some(start) = own.fork_start(other, tier, view.log.start..view.log.end, last, has_clones) else {
-        return Ok(vec![]);
-    };
+    let start = own.fork_start(other, tier, view.log.start..view.log.end, last, has_clones);
+    amendments.diverge(&other.divergences_for(tier, start, last, has_clones));
+    let Some(start) = start else { return Ok(vec![]) };
 
     // The partitions of a topic that fork in one owner epoch get the same id.
     for number in 0..FORKS_MAX {
@@ -130,7 +131,8 @@ pub(super) async fn displaced_by(
     }
     // A later fork may have the records of a third clone.
     let Some(fork) = own.into_iter().min_by_key(|fork| fork.id) else { return Ok(None) };
-    let Some(mut displaced) = context.store.newest_readable(prefix, vec![fork.id]).await? else {
+    let displaced = while_mounted(context, context.store.newest_readable(prefix, vec![fork.id])).await?;
+    let Some(mut displaced) = displaced.filter(|displaced| displaced.diverges_from(tier).is_none()) else {
         return Ok(None);
     };
     // Both have the records before the fork in common, and the other writer may have deleted some since.

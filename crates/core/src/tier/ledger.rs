@@ -7,8 +7,12 @@ use norn_protocol::types::TopicId;
 use uuid::Uuid;
 
 use super::{
-    envelope::{get_list, get_text, open_up_to, put_list, put_text, require, seal_as, FormatError},
+    envelope::{
+        get_id, get_list, get_offset, get_text, open_up_to, put_id, put_list, put_text, require, seal_as,
+        FormatError,
+    },
     manifest::{get_entry, put_entry, Manifest, ObjectEntry, MAGIC},
+    Divergence,
 };
 
 const VERSION_WITH_ANNEX: u16 = 2;
@@ -35,6 +39,8 @@ pub struct Annex {
     pub dropped: Vec<Dropped>,
     /// The encoded states of the producers at the manifest's end; empty if they are unknown.
     pub producers: Bytes,
+    /// The earlier manifests of this folder that belong to other logs. An empty list is not encoded.
+    pub divergences: Vec<Divergence>,
 }
 
 /// An object that has left the log, and is still in the store.
@@ -89,6 +95,9 @@ impl Ledger {
             put_list(out, annex.dropped.iter(), put_dropped);
             out.put_u32(annex.producers.len() as u32);
             out.put_slice(&annex.producers);
+            if !annex.divergences.is_empty() {
+                put_list(out, annex.divergences.iter(), put_divergence);
+            }
         })
     }
 
@@ -111,13 +120,25 @@ fn get_annex(fields: &mut &[u8]) -> Result<Annex, FormatError> {
     let dropped = get_list(fields, get_dropped)?;
     let len = fields.try_get_u32()? as usize;
     let producers = fields.split_off(..len).ok_or(FormatError::Truncated)?;
+    let divergences = if fields.is_empty() { vec![] } else { get_list(fields, get_divergence)? };
     Ok(Annex {
         store: (!store.is_nil()).then_some(store),
         deleted_ms: (deleted_ms >= 0).then_some(deleted_ms),
         defaults: defaults.into_iter().collect(),
         dropped,
         producers: Bytes::copy_from_slice(producers),
+        divergences,
     })
+}
+
+fn put_divergence(out: &mut Vec<u8>, divergence: &Divergence) {
+    put_id(out, divergence.after);
+    put_id(out, divergence.last);
+    out.put_i64(divergence.start.0);
+}
+
+fn get_divergence(fields: &mut &[u8]) -> Result<Divergence, FormatError> {
+    Ok(Divergence { after: get_id(fields)?, last: get_id(fields)?, start: get_offset(fields)? })
 }
 
 fn put_dropped(out: &mut Vec<u8>, dropped: &Dropped) {

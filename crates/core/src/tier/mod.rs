@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | formats | `name`, `envelope`, `object`, `footer`, `manifest`, `ledger`, `lease` |
 //! | which clone of a cluster may write | `ownership`; `claim` below feature level 7 |
-//! | the manifests of other writers | `adoption`, `fork` |
+//! | the manifests of other writers | `adoption`, `fork`, `divergence` |
 //! | uploads, and the next manifest | `schedule`, `uploads`, `revision`, `description`, `commit` |
 //! | what may leave the log, the store and the disks | `retention`, `deletion`, `proof` |
 //! | small, corrupt and lost objects | `merge_plan`, `merge`, `salvage`, `rebuild` |
@@ -18,6 +18,7 @@ mod claim;
 mod commit;
 mod deletion;
 mod description;
+mod divergence;
 mod envelope;
 mod footer;
 mod fork;
@@ -56,6 +57,7 @@ pub use claim::{store_folder, Claim, ClaimStep, ClaimWatch, SILENT_CHECKS};
 pub use commit::{TierChange, TierCommit};
 pub use deletion::{Delay, Retirement};
 pub use description::Description;
+pub use divergence::Divergence;
 pub use envelope::FormatError;
 pub use footer::{Chunk, Footer};
 pub use fork::{fork_id, is_fork, is_fork_of};

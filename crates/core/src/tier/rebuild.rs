@@ -115,6 +115,7 @@ impl Ledger {
         }
         let mut ledger = Ledger::from(manifest);
         ledger.annex.dropped = dropped;
+        ledger.annex.divergences = annex.divergences;
         Some(ledger)
     }
 }

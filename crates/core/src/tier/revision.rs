@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, ops::Range};
 use norn_protocol::types::{Offset, TopicId};
 
 use super::{
-    Delay, Description, DropCause, Dropped, Ledger, Manifest, ObjectEntry, ObjectId, Retention, Span, Uploads,
+    divergence::add_divergences, Delay, Description, Divergence, DropCause, Dropped, Ledger, Manifest,
+    ObjectEntry, ObjectId, Retention, Span, Uploads,
 };
 use crate::metadata::Tier;
 
@@ -15,6 +16,8 @@ pub struct Amendments {
     replacements: Vec<Replacement>,
     forked: Vec<Dropped>,
     purged_forks: BTreeSet<TopicId>,
+    /// These cause no manifest, since the one that they describe is outranked in any case.
+    divergences: Vec<Divergence>,
     deleted: BTreeSet<ObjectId>,
 }
 
@@ -58,6 +61,11 @@ impl Amendments {
         self.apply(ledger);
     }
 
+    /// Notes that these manifests belong to other logs.
+    pub fn diverge(&mut self, found: &[Divergence]) {
+        add_divergences(&mut self.divergences, found);
+    }
+
     /// Notes that the manifest of this fork is gone, so that its objects are garbage.
     pub fn release(&mut self, fork: TopicId, ledger: &mut Ledger) {
         self.forked.retain(|dropped| dropped.fork() != Some(fork));
@@ -73,6 +81,7 @@ impl Amendments {
 
     /// Updates the committed ledger for the decisions before the next one. Replacements count only once they are committed.
     pub fn apply(&self, ledger: &mut Ledger) {
+        add_divergences(&mut ledger.annex.divergences, &self.divergences);
         let mut known = forked_keys(ledger);
         for dropped in &self.forked {
             if dropped.fork().is_some_and(|fork| known.insert((fork, dropped.object.id))) {
@@ -175,6 +184,9 @@ impl<'a> Revision<'a> {
                 Some(entry) if description.has_annex() => ledger.annex.dropped.push(entry),
                 _ => names.push(manifest.name_of(object)),
             }
+        }
+        if description.has_annex() {
+            ledger.annex.divergences.clone_from(&base.annex.divergences);
         }
         ledger.describe(description);
         (ledger, names)

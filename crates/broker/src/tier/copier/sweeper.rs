@@ -237,7 +237,7 @@ async fn inspect(
     if let Some(rival) = while_mounted(context, context.store.newest_readable(&led.prefix, later)).await? {
         // The records from before a switch were deleted on purpose.
         if !tier.is_switched_off() {
-            let forked = forks::preserve(led, snapshot, ledger, &rival).await?;
+            let forked = forks::preserve(led, snapshot, ledger, &rival, &mut base.amendments).await?;
             base.amendments.preserve(forked, ledger);
         }
         // Only now, since these entries show whether its writer has displaced records of this tier.
@@ -247,7 +247,9 @@ async fn inspect(
 
     let forked = match tier.manifest {
         Some(id) if id != ledger.manifest.id => forks::discover(context, ledger).await?,
-        Some(_) if ledger.manifest.end > tier.end => forks::preserve(led, snapshot, ledger, ledger).await?,
+        Some(_) if ledger.manifest.end > tier.end => {
+            forks::preserve(led, snapshot, ledger, ledger, &mut base.amendments).await?
+        }
         _ => vec![],
     };
     base.amendments.preserve(forked, ledger);

@@ -43,6 +43,8 @@ impl Ledger {
     pub fn restored(&self, prefix: Prefix, takes_over: bool) -> Ledger {
         let mut annex = self.annex.clone();
         annex.deleted_ms = None;
+        // They name the ids of the former folder.
+        annex.divergences.clear();
         for dropped in &mut annex.dropped {
             dropped.object.origin += 1;
         }
