@@ -298,23 +298,41 @@ def tier_corrupt_log(cluster, topic):
     cluster.wait_until_only_tiered(topic)
 
 
-def test_a_leader_that_has_deleted_more_than_the_tier_has_completes_that_deletion(tmp_path):
-    with TieredCluster(1, tmp_path, Directory(tmp_path / "store")) as single:
-        single.create("t", **{"local.retention.ms": -2})
-        single.upload("t", "uploaded")
-        single.cli.done("topic", "config", "t", "remote.log.copy.disable=true")
-        for value in ("deleted", "kept"):
-            single.cli.write("t", [value])
-        single.stop()
-        # The log is now that of a replica whose retention was ahead of its leader's when the topic became tiered.
-        start = b"%020d" % 2
-        (single.nodes[0].data / "t-0" / "log-start-offset-checkpoint").write_bytes(start + calc_crc32c(start).to_bytes(4, "big"))
-        single.start()
+def test_a_leader_that_has_deleted_more_than_the_tier_has_completes_that_deletion(tmp_path, store):
+    with TieredCluster(2, tmp_path, store) as pair:
+        pair.create("t", **{"local.retention.ms": -2, "min.insync.replicas": 2})
+        pair.upload("t", "uploaded")
+        with store.down():
+            for value in ("deleted", "kept"):
+                pair.cli.write("t", [value])
+            pair.kill()
+    # Each log is now that of a replica whose retention was ahead of its leader's when the topic became tiered.
+    start = b"%020d" % 2
+    for node in pair.nodes:
+        (node.data / "t-0" / "log-start-offset-checkpoint").write_bytes(start + calc_crc32c(start).to_bytes(4, "big"))
 
-        single.cli.done("topic", "config", "t", "remote.log.copy.disable=false")
-        single.wait_until_copied("t")
-        assert single.nodes[0].metric("norn_tier_lost_offsets_total") == 0
-        assert single.cli.values("t") == ["kept"]
+    with pair.unchecked():
+        wait_for(lambda: pair.offset("t", LATEST_TIERED) == 2)
+        assert [node.metric("norn_tier_lost_offsets_total") for node in pair.nodes] == [0, 0]
+        assert pair.cli.values("t") == ["kept"]
+
+
+def test_an_only_replica_that_has_lost_its_first_segment_keeps_its_tier(tmp_path, store):
+    with TieredCluster(1, tmp_path, store) as single:
+        single.create("t", **{"local.retention.ms": -2, "segment.bytes": 1 << 20})
+        single.upload("t", "uploaded")
+        with store.down():
+            # The second one begins a segment.
+            for word in ("lost", "kept"):
+                single.cli.write("t", [word.ljust(600_000, ".")])
+            single.stop()
+    for path in (single.nodes[0].data / "t-0").glob(f"{0:020}.*"):
+        path.unlink()
+
+    with single.unchecked():
+        wait_for(lambda: single.offset("t", LATEST_TIERED) == 2)
+        assert [single.offset("t", timestamp) for timestamp in (EARLIEST, EARLIEST_LOCAL)] == [0, 2]
+        assert "offsets 1 to 1" in single.cli.failed("tier", "verify")
 
 
 def test_corrupt_records_are_repaired_before_they_are_copied(cluster):

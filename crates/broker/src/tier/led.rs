@@ -142,10 +142,12 @@ impl Snapshot {
     }
 
     /// Whether the tier has only records that this replica has deleted for good. Metadata from a backup cannot tell.
-    pub fn has_deleted_tier(&self) -> bool {
+    pub fn has_deleted_tier(&self, index: PartitionIndex) -> bool {
         let is_original =
             self.image.tier_store().is_some_and(|store| !store.is_inherited && !store.is_superseded);
-        is_original && self.tier.was_deleted_by(self.view.log.start)
+        // An only replica also starts later after the loss of its first segments.
+        let is_replicated = self.topic.partition(index).is_some_and(|partition| partition.replicas.len() > 1);
+        is_original && is_replicated && self.tier.was_deleted_by(self.view.log.start)
     }
 
     /// The offset below which local retention wants no records, as far as they lie below `limit`.

@@ -85,7 +85,7 @@ impl Uploader {
         let offsets = waiting_offsets(draft, &snapshot);
         let first = offsets.start;
         let is_inherited = self.timer.is_inherited(first, view.log_end);
-        if !snapshot.may_copy() || offsets.is_empty() || snapshot.has_deleted_tier() {
+        if !snapshot.may_copy() || offsets.is_empty() || snapshot.has_deleted_tier(draft.led.index) {
             self.timer.stop();
             return None;
         }
@@ -98,7 +98,7 @@ impl Uploader {
             }
         }
 
-        // In a recovered tier the gap may be a loss. If its records have only expired, retention closes it.
+        // In a recovered tier or an only replica the gap may be a loss. If its records have only expired, retention closes it.
         if first < view.log.start
             && self.timer.waited(clock::now()) < 3 * draft.led.context.manifest_interval()
         {
