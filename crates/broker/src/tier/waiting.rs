@@ -62,8 +62,11 @@ impl WaitingDeletions {
         // The first image does not show what was deleted after its purges.
         for topic in image.purged_tiers().filter_map(|id| image.topic(id)) {
             let is_new = former.tier_purged_ms(topic.id) != image.tier_purged_ms(topic.id);
-            if is_new && former.topic(topic.id).is_some() {
-                history.purged.insert(topic.id, topic.clone());
+            let Some(before) = former.topic(topic.id) else { continue };
+            if is_new {
+                // A switch-off in the same image may have come after the purge.
+                let purged = if topic.is_tiered() { topic } else { before };
+                history.purged.insert(topic.id, purged.clone());
             }
         }
         for topic in &delta.deleted {
