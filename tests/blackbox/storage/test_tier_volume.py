@@ -43,6 +43,8 @@ def test_a_restore_creates_no_topic_if_the_directory_is_unmounted_meanwhile(tmp_
     fault(UNMOUNT_AT=".manifest#", MOUNT=store.path, AWAY=away.path)
     with TieredCluster(1, tmp_path / "new", store) as new:
         assert "lacks this cluster's marker" in new.cli.failed(*restore)
+        # A listing from during the unmount could otherwise end the ownership within the next command.
+        wait_for(lambda: not new.is_owner())
         exchange(store.path, away.path)
 
         new.cli.done(*restore)
@@ -72,6 +74,34 @@ def test_the_marker_of_a_directory_is_put_again_only_if_it_is_missing(tmp_path, 
 
         marker.unlink()
         wait_for(marker.exists)
+
+
+@pytest.mark.parametrize("moment", ["before", "during"])
+def test_a_reclaim_leaves_no_marker_in_the_mount_point(tmp_path, store, fault, moment):
+    with TieredCluster(1, tmp_path, store, remote__log__manager__task__interval__ms=200) as cluster:
+        cluster.create("t")
+        cluster.upload("t", "first")
+    [marker] = store.path.glob("*/*/marker")
+    marker.unlink()
+    away = Directory(tmp_path / "away")
+    # An earlier unmount during an upload has left an object in the mount point.
+    [records] = store.path.rglob("*.records")
+    stray = away.path / records.relative_to(store.path)
+    stray.parent.mkdir(parents=True)
+    shutil.copy(records, stray)
+    if moment == "before":
+        exchange(store.path, away.path)
+    else:
+        fault(UNMOUNT_AT="/marker#", MOUNT=store.path, AWAY=away.path)
+
+    with cluster.unchecked():
+        assert "mount the store" in cluster.cli.failed("tier", "reclaim")
+        assert not marker.exists()
+        exchange(store.path, away.path)
+
+        cluster.cli.done("tier", "reclaim")
+        cluster.upload("t", "second")
+        assert cluster.cli.values("t") == ["first", "second"]
 
 
 def test_copies_leave_the_space_with_which_a_trim_frees_a_full_directory(tmp_path, store, fault):

@@ -254,6 +254,23 @@ pub(super) async fn put_while_mounted(
     while_mounted(context, context.store.put(name, parts)).await
 }
 
+/// Puts a missing marker back. `check` runs afterwards, and must fail in an empty mount point, where the marker must not stay.
+pub(super) async fn put_marker_back(
+    context: &TierContext,
+    id: Uuid,
+    check: impl Future<Output = Result<(), TierError>>,
+) -> Result<(), TierError> {
+    let store = &context.store;
+    let marker = marker_name(context, id);
+    store.put(&marker, vec![Bytes::from(id.to_string())]).await?;
+    let checked = check.await;
+    // A failed request does not show an unmount.
+    if !matches!(checked, Ok(()) | Err(TierError::Store(_))) {
+        store.objects.delete(&[marker], store.deadline()).await?;
+    }
+    checked
+}
+
 /// Fails unless the store has the marker that the metadata names.
 pub(super) async fn check_marker(context: &TierContext) -> Result<(), TierError> {
     let id = context.controller.image().tier_store().map(|store| store.id).unwrap_or_default();

@@ -103,7 +103,8 @@ async fn read_receipts(context: &TierContext, image: &Image) -> Result<(Vec<Batc
     let mut names = while_mounted(context, store.list(&folder)).await?;
     names.retain(|name| topic_of(name).is_some());
     let read = |name: String| async move {
-        let receipt = sealed::read(store, &name, sealed::MARK_BYTES_MAX, Receipt::decode).await?;
+        let reading = sealed::read(store, &name, sealed::MARK_BYTES_MAX, Receipt::decode);
+        let receipt = while_mounted(context, reading).await?;
         Ok::<_, TierError>(receipt.map(|receipt| (name, receipt)))
     };
     let mut receipts: BTreeMap<String, Receipt> = BTreeMap::new();

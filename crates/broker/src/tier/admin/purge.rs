@@ -19,7 +19,12 @@ use super::{
     readers::Readers,
     refusal, CLUSTER_TIMEOUT, COMMAND_TIMEOUT, SUCCESSORS_MAX,
 };
-use crate::tier::{error::TierError, probe::while_mounted, retired::RetiredFolder, sealed, TierContext};
+use crate::tier::{
+    error::TierError,
+    probe::{check_marker, while_mounted},
+    retired::RetiredFolder,
+    sealed, TierContext,
+};
 
 /// Returns whether the topic has left the store. `asked_state` is its state when the command arrived.
 pub(super) async fn purge(
@@ -134,10 +139,12 @@ async fn owns_parent(context: &TierContext, fork: &Found) -> Result<bool, TierEr
 async fn check_unread(context: &TierContext, image: &Image, found: &Found) -> Result<(), Failure> {
     let origin = found.survey.owned.iter().copied().find(|origin| image.topic(*origin).is_some());
     let user = origin.or(Readers::default().find(context, image, &found.source, None).await?);
-    match user.and_then(|id| image.topic(id)) {
-        Some(topic) => Err(refusal(format!("topic {} reads its objects: delete that first", topic.name))),
-        None => check_parent_is_whole(context, image, found).await,
+    if let Some(topic) = user.and_then(|id| image.topic(id)) {
+        return Err(refusal(format!("topic {} reads its objects: delete that first", topic.name)));
     }
+    check_parent_is_whole(context, image, found).await?;
+    // An empty mount point passes both checks.
+    Ok(check_marker(context).await?)
 }
 
 /// Fails if a fork's topic misses objects. The fork's writer may have merged them, and readers then find them through the fork.

@@ -28,7 +28,7 @@ use uuid::Uuid;
 use super::standing::Confirmation;
 use crate::tier::{
     error::TierError,
-    probe::{other_store, put_while_mounted, while_mounted},
+    probe::{other_store, put_marker_back, put_while_mounted, while_mounted},
     reach::Reach,
     TierContext,
 };
@@ -272,7 +272,7 @@ impl Keeper {
             OwnerStep::Unknown => return Err(other_store(context, self.id)),
             OwnerStep::Mark => {
                 self.check_mounted().await?;
-                context.store.put(&marker_name(&self.folder), vec![self.id.to_string().into()]).await?;
+                put_marker_back(context, self.id, self.check_mounted()).await?;
                 info!("put the missing marker back into the remote storage {location}");
             }
             OwnerStep::Resign => context.request(TierRequest::Resign(facts.epoch)).await?,

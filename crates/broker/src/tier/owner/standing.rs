@@ -11,7 +11,7 @@ use norn_core::{
     metadata::{FeatureLevel, Image},
     tier::{
         closed_name, cluster_folder, marker_name, reopened_name, store_folder, Claim, Lease, LeaseState,
-        OwnerEpoch, CONFIRMED_INTERVALS,
+        OwnerEpoch, Prefix, CONFIRMED_INTERVALS,
     },
 };
 use norn_env::{
@@ -27,13 +27,19 @@ use uuid::Uuid;
 
 use crate::{
     status::TierWork,
-    tier::{error::TierError, probe::put_while_mounted, TierContext},
+    tier::{
+        error::TierError,
+        probe::{put_marker_back, put_while_mounted},
+        TierContext,
+    },
 };
 
 /// How long a shutdown waits for the release of the lease. Without it, the next start waits for silence.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a command keeps the ownership of a store that no topic uses. No command lasts longer.
 const WANTED_FOR: Duration = Duration::from_secs(900);
+/// The committed manifests by which a reclaim tries to recognise a directory.
+const MANIFESTS_TRIED: usize = 100;
 
 /// The keeper's last finding that this broker acts for the owner.
 #[derive(Clone, Copy)]
@@ -210,6 +216,10 @@ impl TierContext {
         if !self.is_guarded() && names.contains(&closed) {
             return Err(TierError::Closed(location));
         }
+        let has_marker = names.contains(&marker);
+        if !has_marker {
+            self.check_directory(store.id).await?;
+        }
         // Only a lease could show that this metadata is no old backup, so the leaders must look for newer manifests.
         let has_expired = !names.iter().any(|name| *name == marker || Claim::of_name(name).is_some());
         if self.is_guarded() && has_expired {
@@ -217,7 +227,9 @@ impl TierContext {
             self.request(TierRequest::Resign(epoch)).await?;
         }
 
-        self.store.put(&marker, vec![Bytes::from(store.id.to_string())]).await?;
+        if !has_marker {
+            put_marker_back(self, store.id, self.check_directory(store.id)).await?;
+        }
         if names.contains(&closed) {
             self.store.put(&reopened_name(&folder, rand::u64()), vec![self.lease_text()]).await?;
             objects.delete(&[closed], self.store.deadline()).await?;
@@ -225,6 +237,33 @@ impl TierContext {
         self.standing.is_reclaimed.store(true, SeqCst);
         self.standing.changed.notify_one();
         Ok(())
+    }
+
+    /// Fails unless a directory is closed or has a committed manifest. An unmount during a put leaves other objects in the mount point.
+    async fn check_directory(&self, id: Uuid) -> Result<(), TierError> {
+        let store = &self.store;
+        let folder = store_folder(&self.cluster, id);
+        if !store.objects.is_directory() || store.list(&folder).await?.contains(&closed_name(&folder)) {
+            return Ok(());
+        }
+
+        let image = self.controller.image();
+        let mut committed = vec![];
+        for topic in image.topics() {
+            for (index, tier) in topic.tiers() {
+                let Some(manifest) = tier.manifest else { continue };
+                let prefix = Prefix { cluster: self.cluster.clone(), topic_id: topic.id, partition: index.0 };
+                committed.push((prefix, manifest));
+            }
+        }
+        committed.truncate(MANIFESTS_TRIED);
+        for (prefix, manifest) in committed {
+            if store.newest_readable(&prefix, vec![manifest]).await?.is_some() {
+                return Ok(());
+            }
+        }
+        let location = store.objects.location().to_owned();
+        Err(TierError::EmptyStore { location, marker: marker_name(&folder), id })
     }
 
     /// Tells the next start that this process no longer changes the store.
