@@ -99,7 +99,8 @@ def test_a_cluster_whose_folder_has_expired_while_it_was_stopped_names_a_remedy_
         cluster.upload("t", "first")
         cluster.stop()
     for name in bucket.names("/store-"):
-        del bucket.contents[name]
+        # The server may still be executing the broker's last deletion.
+        bucket.contents.pop(name, None)
 
     with cluster.unchecked():
         cluster.wait_for_problem("norn tier reclaim")
