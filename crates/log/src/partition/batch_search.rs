@@ -53,7 +53,7 @@ pub(super) async fn batch_end_before(segment: &Segment, offset: Offset) -> Resul
             Next::Corrupt if end.offset < offset => {
                 // They also stay if a batch at `offset` follows them: another replica has them.
                 let mut after = BatchScanner::new(file, end.position, end.offset, segment.size(), CHUNK_LONG);
-                let is_found = after.resync(Offset(i64::MAX)).await.map_err(io())?;
+                let is_found = after.resync_with_open_end(offset, Offset(i64::MAX)).await.map_err(io())?;
                 return Ok(if is_found && after.expected_offset() == offset {
                     BatchEnd { position: after.position(), offset, ..end }
                 } else {

@@ -28,6 +28,37 @@ pub(crate) enum Next {
     End,
 }
 
+/// What a scan knows about the batches after corrupt bytes. No CRC covers their base offsets, which may be corrupt too.
+#[derive(Clone, Copy)]
+struct Surroundings {
+    /// The position and the first offset of the corrupt bytes.
+    start: u64,
+    first: Offset,
+    /// The header that the corrupt bytes begin with.
+    corrupt: Option<BatchHeader>,
+    /// The last batch of the scan ends at this offset or above.
+    end_min: Offset,
+}
+
+impl Surroundings {
+    /// Whether the base offset of the batch at `position` fits its neighbours. `following` begins with the next header, if any.
+    fn admits(&self, position: u64, header: &BatchHeader, following: &[u8]) -> bool {
+        let adjacent = self.corrupt.filter(|corrupt| self.start + corrupt.total_len() as u64 == position);
+        if let Some(before) = adjacent {
+            let offsets = i64::from(before.last_offset_delta) + 1;
+            // Two fields that agree are not the corrupt part of that batch.
+            if offsets == i64::from(before.record_count) {
+                return header.base_offset == self.first.plus(offsets);
+            }
+        }
+
+        if following.is_empty() {
+            return header.next_offset() >= self.end_min;
+        }
+        BatchHeader::parse(following).ok().is_none_or(|next| next.base_offset == header.next_offset())
+    }
+}
+
 /// A position in a segment's file, with the offset that the batch there must have.
 pub(crate) struct BatchScanner<'a> {
     file: &'a File,
@@ -104,12 +135,20 @@ impl<'a> BatchScanner<'a> {
         }
     }
 
-    /// Moves from corrupt bytes to the next valid batch whose offsets lie above the expected one and below `bound`.
-    /// Returns false, with the scanner at its end, if there is none.
+    /// Moves from corrupt bytes to the next valid batch whose offsets lie above the expected one and below `bound`, which the
+    /// scanned batches reach. Returns false, with the scanner at its end, if there is none.
     pub async fn resync(&mut self, bound: Offset) -> io::Result<bool> {
+        self.resync_with_open_end(bound, bound).await
+    }
+
+    /// As [`BatchScanner::resync`], if the scanned batches are only known to reach `end_min`.
+    pub async fn resync_with_open_end(&mut self, end_min: Offset, bound: Offset) -> io::Result<bool> {
         let start = self.position;
         let after = self.expected;
-        if self.resync_by_length(after, bound).await? {
+        self.fill(HEADER_LEN).await?;
+        let corrupt = BatchHeader::parse(self.buffered()).ok();
+        let around = Surroundings { start, first: after, corrupt, end_min };
+        if self.resync_by_length(&around, bound).await? {
             return Ok(true);
         }
         self.position = start + 1;
@@ -118,7 +157,7 @@ impl<'a> BatchScanner<'a> {
             match next_resync_point(self.buffered(), 0, after, bound) {
                 Some((skip, header)) => {
                     self.position += skip as u64;
-                    if self.resync_at(&header).await? {
+                    if self.resync_at(&header, &around).await? {
                         return Ok(true);
                     }
                     self.position += 1;
@@ -137,25 +176,25 @@ impl<'a> BatchScanner<'a> {
 
     /// Resynchronises where the corrupt batch's own length leads: right if only its content is corrupt. This is tried
     /// before any search, since a record's value may itself contain what looks like a batch.
-    async fn resync_by_length(&mut self, after: Offset, bound: Offset) -> io::Result<bool> {
+    async fn resync_by_length(&mut self, around: &Surroundings, bound: Offset) -> io::Result<bool> {
+        let Some(corrupt) = around.corrupt else { return Ok(false) };
+        self.position = self.position.saturating_add(corrupt.total_len() as u64).min(self.end);
         self.fill(HEADER_LEN).await?;
-        let Ok(header) = BatchHeader::parse(self.buffered()) else { return Ok(false) };
-        self.position = self.position.saturating_add(header.total_len() as u64).min(self.end);
-        self.fill(HEADER_LEN).await?;
-        match next_resync_point(self.buffered(), 0, after, bound) {
-            Some((0, header)) => self.resync_at(&header).await,
+        match next_resync_point(self.buffered(), 0, around.first, bound) {
+            Some((0, header)) => self.resync_at(&header, around).await,
             _ => Ok(false),
         }
     }
 
-    /// Continues with the batch that has this header at the current position, if its CRC is right.
-    async fn resync_at(&mut self, header: &BatchHeader) -> io::Result<bool> {
+    /// Continues with the batch that has this header at the current position, if its CRC and its base offset are right.
+    async fn resync_at(&mut self, header: &BatchHeader, around: &Surroundings) -> io::Result<bool> {
         let len = header.total_len();
         if len as u64 > self.end - self.position || len > RESYNC_BATCH_MAX {
             return Ok(false);
         }
-        self.fill(len).await?;
-        let is_valid = self.buffered().get(..len).is_some_and(|batch| verify_crc(batch).is_ok());
+        self.fill(len + HEADER_LEN).await?;
+        let Some((batch, following)) = self.buffered().split_at_checked(len) else { return Ok(false) };
+        let is_valid = around.admits(self.position, header, following) && verify_crc(batch).is_ok();
         if is_valid {
             self.expected = header.base_offset;
         }

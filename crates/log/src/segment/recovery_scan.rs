@@ -178,8 +178,9 @@ impl RecoveryScan<'_> {
 
     /// Reports the corrupt range that begins at `position`. Returns whether the log ends with it.
     async fn skip_corrupt(&mut self, found: Next, position: u64, first: Offset) -> io::Result<bool> {
-        let resynced = found == Next::Corrupt && self.scanner.resync(self.bound).await?;
         let durable = self.flushed.min(self.bound);
+        let resynced =
+            found == Next::Corrupt && self.scanner.resync_with_open_end(durable, self.bound).await?;
         // A valid batch above the flushed offset follows an unflushed batch that the crash has destroyed. The log ends before
         // that gap.
         let continues = resynced && self.scanner.expected_offset() <= durable;

@@ -90,6 +90,48 @@ fn records_under_unchanged_headers_are_not_verified_again() {
     });
 }
 
+/// Corrupts a byte of one of six batches, and changes the next base offset by one. Reads each offset, also after a crash.
+async fn corrupt_two_batches(root: PathBuf, hit: i64, byte: usize) {
+    let config = LogConfig::default();
+    let (mut log, _) = open(&root, &config, None).await;
+    for _ in 0..6 {
+        append_synced(&mut log, 3, 5, EPOCH).await;
+    }
+    let start_of = |batch: i64| (0..batch).map(|n| batch_at(3 * n, 3, EPOCH, 5).len() as u64).sum::<u64>();
+    let file = open_raw(&root, &segment_name(0)).await;
+    flip(&file, start_of(hit), 8 * byte).await;
+    flip(&file, start_of(hit + 1), 8 * 7).await;
+
+    for has_crashed in [false, true] {
+        if has_crashed {
+            drop(log);
+            log = open(&root, &config, Some(18)).await.0;
+        }
+        for offset in 0..18 {
+            let batch = offset / 3;
+            let read = sent(&log, offset, 1, 0).await;
+            if batch == hit || batch == hit + 1 {
+                assert!(
+                    matches!(read, Err(ReadError::Corrupt { .. })),
+                    "offset {offset}, byte {byte}: {read:?}"
+                );
+            } else {
+                assert_eq!(read.unwrap(), batch_at(3 * batch, 3, EPOCH, 5), "offset {offset}, byte {byte}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_changed_base_offset_after_a_corrupt_batch_is_not_sent() {
+    for hit in [1, 2, 4] {
+        // The base offset, the length, the magic, the last offset delta, and a record.
+        for byte in [7, 11, 16, 26, HEADER_LEN] {
+            run(move |root| corrupt_two_batches(root, hit, byte));
+        }
+    }
+}
+
 #[test]
 fn a_growing_range_ends_before_a_changed_header() {
     run(|root| async move {
