@@ -1,7 +1,8 @@
 //! Backslashes in the variables of Kafka's images. The images write each value into a properties file, so Java joins its lines and
 //! undoes its escapes.
 //!
-//! Java also drops a backslash that escapes nothing, which would change a password or widen a pattern. Such a value is meant literally.
+//! Java also drops a backslash that escapes nothing, which would widen a pattern. Such a value is meant literally. So is a secret,
+//! since nothing tells its two readings apart, and clients and key stores may depend on the literal one.
 
 use crate::config::file::{join_lines, unescape};
 use crate::config::jaas::parse_modules;
@@ -11,9 +12,15 @@ use crate::config::{env_of_property, principals};
 
 /// The characters that need a backslash in a properties file. A `u` begins the number of a character.
 const ESCAPED: &str = "\\ =:#!u";
+/// The escaped characters in a list of principals. A certificate's subject has its own escapes for the others (RFC 2253).
+const ESCAPED_IN_PRINCIPALS: &str = "\\:!u";
 
 /// The value of the setting `name`, for a variable with this text.
 pub(super) fn value_of(name: &str, text: &str) -> String {
+    if is_secret(name) || (name.ends_with(JAAS_CONFIG) && is_literal_jaas(text)) {
+        return text.to_owned();
+    }
+
     let joined = join_lines(text);
     let Ok(unescaped) = unescape(&joined) else { return joined };
     let is_literal = if name.ends_with(JAAS_CONFIG) {
@@ -21,8 +28,10 @@ pub(super) fn value_of(name: &str, text: &str) -> String {
     } else if matches!(name, "log.dirs" | "log.dir") {
         // With another path, a node that has run would start empty.
         true
+    } else if principals::SETTINGS.contains(&name) && !joined.contains(r"User\:") {
+        has_lone_backslash(&joined, ESCAPED_IN_PRINCIPALS)
     } else {
-        may_contain_backslash(name) && has_lone_backslash(&joined)
+        may_contain_backslash(name) && has_lone_backslash(&joined, ESCAPED)
     };
     if is_literal {
         joined
@@ -51,14 +60,28 @@ pub(super) fn warning(var: &str, name: &str, text: &str) -> Option<String> {
 /// Whether the setting is a password, a pattern, or a list of certificates' subjects.
 fn may_contain_backslash(name: &str) -> bool {
     principals::SETTINGS.contains(&name)
-        || name.starts_with(OPTION_PREFIX)
-        || [".password", ".pattern", ".rules"].iter().any(|ending| name.ends_with(ending))
+        || is_secret(name)
+        || name.ends_with(".pattern")
+        || name.ends_with(".rules")
 }
 
-fn has_lone_backslash(text: &str) -> bool {
+/// Whether a JAAS entry is valid as it stands, with backslashes only within its values.
+fn is_literal_jaas(text: &str) -> bool {
+    let Ok(modules) = parse_modules(text) else { return false };
+    let is_continued = text.lines().any(|line| line.ends_with('\\'));
+    let mut names = modules.iter().flat_map(|module| module.options.keys());
+    !is_continued && !names.any(|name| name.contains('\\'))
+}
+
+fn is_secret(name: &str) -> bool {
+    name.starts_with(OPTION_PREFIX) || name.ends_with(".password") || name.ends_with(".secret")
+}
+
+/// Whether a backslash precedes anything but the `escaped` characters.
+fn has_lone_backslash(text: &str, escaped: &str) -> bool {
     let mut is_escaped = false;
     for character in text.chars() {
-        if is_escaped && !ESCAPED.contains(character) {
+        if is_escaped && !escaped.contains(character) {
             return true;
         }
         is_escaped = character == '\\' && !is_escaped;
@@ -81,6 +104,9 @@ mod tests {
             (RULES, "RULE:(\\w+)/$1/,\\\n DEFAULT", r"RULE:(\w+)/$1/,DEFAULT"),
             ("super.users", r"User:CN=\u00e9\\,b", r"User:CN=é\,b"),
             ("ssl.keystore.key", r"a\nb", "a\nb"),
+            ("super.users", r"User\:CN\=a", "User:CN=a"),
+            (JAAS_CONFIG, r"A required a\=b;", "A required a=b;"),
+            (JAAS_CONFIG, "A required a=b\\\n ;", "A required a=b;"),
             ("listeners", r"A\:\/\/\:1", "A://:1"),
         ] {
             assert_eq!(value_of(name, text), value);
@@ -93,6 +119,9 @@ mod tests {
             (JAAS_CONFIG, "A required\n a=\"b\\\"c\";"),
             (RULES, r"RULE:CN=(\w+)\.a\\,/$1/"),
             ("super.users", r"User:CN=a\;b"),
+            (JAAS_CONFIG, r#"A required a="b\\c";"#),
+            ("super.users", r"User:CN=\#a\=b"),
+            ("ssl.key.password", r"a\\b\!"),
             ("ssl.key.password", r"a\tb"),
             ("ssl.key.password", r"a\user"),
             ("ssl.key.password", r"a\"),
