@@ -3,20 +3,14 @@
 set -ef
 command=$1
 
-# Only a node's start warns or fails. Other commands, such as a health check, also pass through this script.
+# Only a node's start warns. Other commands, such as a health check, also pass through this script.
 warn() {
   [ "$command" != serve ] || printf 'warning: %s\n' "$*" >&2
 }
 
-refuse() {
-  if [ "$command" = serve ]; then
-    printf 'error: %s\n' "$*" >&2
-    exit 2
-  fi
-}
-
 read_arguments() {
   settings_file=$NORN_CONFIG
+  is_file_mounted=
   has_directory_flag=
   previous=
   for argument; do
@@ -31,16 +25,20 @@ read_arguments() {
 
 # Kafka's images read a file that is mounted here. It may ask for TLS or logins, so it must not go unnoticed.
 find_settings_file() {
-  for directory in /mnt/shared/config /bitnami/kafka/config /opt/bitnami/kafka/config /etc/kafka/docker; do
-    if [ -e "$directory/server.properties" ] || [ -L "$directory/server.properties" ]; then
+  for directory in /mnt/shared/config /bitnami/kafka/config /opt/bitnami/kafka/config; do
+    if [ -e "$directory/server.properties" ]; then
       settings_file=$directory/server.properties
+      is_file_mounted=yes
       export NORN_CONFIG="$settings_file"
       return
+    elif [ -L "$directory/server.properties" ]; then
+      warn "$directory/server.properties is not read, since it links to no file: mount its target too"
     elif [ -d "$directory" ] && [ ! -x "$directory" ]; then
-      refuse "$directory may hold settings, but belongs to user $(stat -c %u "$directory"): let user $(id -u) read it"
+      warn "$directory may hold settings, but belongs to user $(stat -c %u "$directory"): let user $(id -u) read it"
     fi
   done
-  for directory in /etc/norn /etc/kafka /etc/kafka/kraft /opt/kafka/config /opt/kafka/config/kraft /opt/bitnami/kafka/config/kraft; do
+  for directory in /etc/norn /etc/kafka /etc/kafka/docker /etc/kafka/kraft /opt/kafka/config /opt/kafka/config/kraft \
+    /opt/bitnami/kafka/config/kraft; do
     if [ -e "$directory/server.properties" ]; then
       warn "$directory/server.properties is not read: set NORN_CONFIG to this path to use it"
     fi
@@ -72,10 +70,6 @@ from_variables() {
 
 # Prints the data directories that the settings name, one on each line.
 stated_directories() {
-  # In Bitnami's image this is the directory of the server's own log, so Norn ignores it.
-  if env | grep -q '^KAFKA_CFG_'; then
-    unset KAFKA_LOG_DIR
-  fi
   list=${NORN_LOG_DIR:-$(from_variables KAFKA_CFG_LOG_DIRS KAFKA_LOG_DIRS)}
   list=${list:-$(from_file log.dirs)}
   list=${list:-$(from_variables KAFKA_CFG_LOG_DIR KAFKA_LOG_DIR)}
@@ -137,67 +131,96 @@ first_with_data() {
   return 1
 }
 
+# Whether this user can write to a directory, or create it.
+is_writable() {
+  nearest=$1
+  while [ ! -e "$nearest" ] && [ "$nearest" != . ]; do
+    nearest=$(dirname -- "$nearest")
+  done
+  [ -w "$nearest" ]
+}
+
 # The node's data is in /data, while its user expects it in $1. `docker compose down` would drop an anonymous volume with all records.
-check_unused_volume() {
+warn_of_unused_volume() {
   if is_data_mounted; then
     warn "$1 is not used, since the volume at /data has this node's data: set NORN_LOG_DIRS to choose the directory"
   elif [ -e "$1/meta.properties" ]; then
-    refuse "both /data and $1 hold a node's data: set NORN_LOG_DIRS to the one to use. After an interrupted move, repeat the move."
+    warn "$1 is not used, although it holds a node's data. This node runs in /data, an anonymous volume that is lost with the" \
+      "container: set NORN_LOG_DIRS to choose the directory. After an interrupted move, empty $1 and repeat the move."
   else
-    refuse "$1 would stay empty, since this node's data is in /data, an anonymous volume that is lost with the container." \
-      "Move the data: docker run --rm --user 0 --volumes-from CONTAINER --entrypoint sh IMAGE" \
+    warn "$1 stays empty, since this node's data is in /data, an anonymous volume that is lost with the container." \
+      "Stop the container, and move the data: docker run --rm --user 0 --volumes-from CONTAINER --entrypoint sh IMAGE" \
       "-c 'mkdir -p $1 && cp -a /data/. $1 && sync && rm /data/meta.properties'." \
       "Or set NORN_LOG_DIRS: to /data to go on there, or to $1 to start empty."
   fi
 }
 
+# Whether the directory is stated as for Kafka's images. Other sources, such as a file that also serves outside of containers, may
+# rely on the image's default to override them.
+is_stated_for_image() {
+  [ -n "$KAFKA_LOG_DIRS$KAFKA_LOG_DIR$KAFKA_CFG_LOG_DIRS$KAFKA_CFG_LOG_DIR" ] ||
+    { [ -n "$is_file_mounted" ] && [ -n "$(from_file log.dirs)$(from_file log.dir)" ]; }
+}
+
+# Prints why the default directory is safer than the stated one, if it is.
+objection() {
+  if [ -e "$default/meta.properties" ]; then
+    echo "$default holds a node's data"
+  elif [ -z "$durable" ] && { [ -n "$usual" ] || is_data_mounted; }; then
+    echo "$first_stated is on no volume, while $default is on one"
+  elif [ -z "$durable" ] && ! is_writable "$first_stated"; then
+    echo "user $(id -u) may not write to $first_stated"
+  fi
+}
+
 # Prints the default for log.dirs, or nothing if the settings decide.
 data_directory() {
+  # In Bitnami's image this is the directory of the server's own log, so Norn ignores it.
+  if env | grep -q '^KAFKA_CFG_'; then
+    unset KAFKA_LOG_DIR
+  fi
   stated=$(stated_directories)
   first_stated=$(printf '%s\n' "$stated" | head -n 1)
   durable=$(stated_on_volume)
   usual=$(usual_on_volume)
+  default=${usual:-$(first_with_data /data/data /data/kafka/data || echo /data)}
 
-  if [ "$first_stated" = /data ]; then
-    return
-  elif [ -e /data/meta.properties ]; then
+  if [ -e /data/meta.properties ]; then
+    if [ -e "$first_stated/meta.properties" ] && printf '%s\n' "$stated" | grep -qxF /data; then
+      return
+    fi
     # A node that has its data here must not start empty elsewhere.
     case ${durable:-$usual} in
-      '' | /data | /data/*) ;;
-      *) check_unused_volume "${durable:-$usual}" ;;
+      '' | /data | /data/*) [ -z "$stated" ] || warn "$first_stated is not used, since /data has this node's data" ;;
+      *) warn_of_unused_volume "${durable:-$usual}" ;;
     esac
     echo /data
   elif [ -z "$stated" ]; then
-    if [ -n "$usual" ]; then
-      echo "$usual"
+    echo "$default"
+  elif [ "$first_stated" != "$default" ]; then
+    reason=$(objection)
+    if [ -z "$reason" ]; then
+      return
+    elif is_stated_for_image || [ -e "$first_stated/meta.properties" ]; then
+      warn "this node uses $first_stated as its settings say, but $reason: set NORN_LOG_DIRS to choose the directory"
     else
-      first_with_data /data/data /data/kafka/data || echo /data
-    fi
-  elif [ -z "$durable" ] && [ ! -e "$first_stated/meta.properties" ]; then
-    if [ -n "$usual" ]; then
-      replace_stated "$usual"
-    elif is_data_mounted; then
-      replace_stated /data
+      warn "this node uses $default and not $first_stated, since $reason: set NORN_LOG_DIRS to choose the directory"
+      echo "$default"
     fi
   fi
 }
 
-# The settings name a directory that ends with the container, although $1 is on a volume for data.
-replace_stated() {
-  if [ -w "$1" ] || [ -w "$(volume_of "$1")" ]; then
-    warn "$first_stated is on no volume, so this node keeps its data in $1: set NORN_LOG_DIRS to choose the directory"
-    echo "$1"
-  else
-    refuse "$first_stated is on no volume, and user $(id -u) may not write to the volume of $1: give it to that user," \
-      "or set NORN_LOG_DIRS=$first_stated to lose the records with the container"
+# Prints the default for listeners, or nothing if the settings decide.
+default_listeners() {
+  if [ -n "$(from_variables KAFKA_LISTENERS KAFKA_CFG_LISTENERS KAFKA_ADVERTISED_LISTENERS KAFKA_CFG_ADVERTISED_LISTENERS)" ] ||
+    [ -n "$(from_file host.name)$(from_file port)" ]; then
+    return
   fi
-}
-
-stated_listeners() {
-  from_variables KAFKA_LISTENERS KAFKA_CFG_LISTENERS KAFKA_ADVERTISED_LISTENERS KAFKA_CFG_ADVERTISED_LISTENERS
-  for setting in listeners host.name port; do
-    from_file "$setting"
-  done
+  if [ -n "$(from_file listeners)" ]; then
+    [ -z "$is_file_mounted" ] || return 0
+    warn "the image's default PLAINTEXT://:9092 overrides the listeners of $settings_file: set NORN_LISTENERS to an empty value to use them"
+  fi
+  echo PLAINTEXT://:9092
 }
 
 read_arguments "$@"
@@ -210,7 +233,8 @@ if [ -z "${NORN_LOG_DIRS+set}$has_directory_flag" ]; then
   NORN_LOG_DIRS=$(data_directory)
   export NORN_LOG_DIRS
 fi
-if [ -z "${NORN_LISTENERS+set}" ] && [ -z "$(stated_listeners)" ]; then
-  export NORN_LISTENERS=PLAINTEXT://:9092
+if [ -z "${NORN_LISTENERS+set}" ]; then
+  NORN_LISTENERS=$(default_listeners)
+  export NORN_LISTENERS
 fi
 exec /usr/local/bin/norn "$@"

@@ -1,4 +1,4 @@
-"""The image's entry point keeps records on the volume that its user has mounted, or refuses to start."""
+"""The image's entry point finds a node's data, obeys its settings, and names a volume that stays empty."""
 
 import os
 import re
@@ -30,16 +30,14 @@ def entry_point(root, *volumes, program=NORN):
 
 
 def defaults(root, volumes, *arguments, **variables):
-    """The data directory and the listeners that the script passes on, or None if it refuses."""
+    """The data directory and the listeners that the script passes on, and its warnings."""
     script = entry_point(root, *volumes, program="""sh -c 'echo "$NORN_LOG_DIRS"; echo "$NORN_LISTENERS"'""")
     ended = subprocess.run([script, *arguments], env={"PATH": os.defpath, **variables}, capture_output=True, text=True, timeout=60, check=False)
-    if ended.returncode == 2 and ended.stderr.startswith("error: "):
-        return None
     assert ended.returncode == 0, ended.stderr
-    return ended.stdout.replace(f"{root}/", "").splitlines()
+    return (ended.stdout + ended.stderr).replace(f"{root}/", "").splitlines()
 
 
-def test_an_added_volume_stops_the_start_until_the_advised_move_has_saved_the_records(tmp_path):
+def test_an_added_volume_is_named_and_the_advised_move_saves_the_records(tmp_path):
     node = Broker(tmp_path)
     del node.settings["log.dirs"]
     node.binary = entry_point(tmp_path)
@@ -48,8 +46,9 @@ def test_an_added_volume_stops_the_start_until_the_advised_move_has_saved_the_re
         Commands(node.bootstrap).done("topic", "produce", "orders", input="one\n")
 
     node.binary = entry_point(tmp_path, USUAL)
-    with pytest.raises(AssertionError, match="would stay empty"), node:
-        pass
+    with node:
+        assert f"{USUAL} stays empty" in node.log()
+        assert Commands(node.bootstrap).values("orders") == ["one"]
     subprocess.run(["sh", "-c", re.search("-c '(.*)'", node.log())[1].replace("&& sync", "")], check=True, timeout=60)
     with node:
         Commands(node.bootstrap).done("topic", "produce", "orders", input="two\n")
@@ -59,31 +58,39 @@ def test_an_added_volume_stops_the_start_until_the_advised_move_has_saved_the_re
         assert Commands(node.bootstrap).values("orders") == ["one", "two"]
 
 
-@pytest.mark.parametrize(("volumes", "with_data", "stated", "chosen"), [
-    (["disk"], ["data"], "disk/logs", None),
-    ([USUAL], ["data"], "logs", None),
-    ([USUAL], ["data", USUAL], "", None),
-    ([], ["data"], "logs", "data"),
-    (["data", USUAL], ["data"], "", "data"),
-    (["disk"], ["data"], "data,disk", ""),
-    ([USUAL, "bitnami"], ["bitnami/kafka/data"], "", "bitnami/kafka/data"),
-    (["var/lib/kafka"], ["var/lib/kafka"], "", "var/lib/kafka"),
-    (["data"], ["data/kafka/data"], "", "data/kafka/data"),
-    ([USUAL], [], "logs", USUAL),
-    (["data"], [], "logs", "data"),
-    ([USUAL], ["logs"], "logs", ""),
-    ([USUAL, "disk"], [], "disk/logs", ""),
-    ([], [], "logs", ""),
+def add_data(root, directories):
+    for directory in directories:
+        (root / directory).mkdir(parents=True)
+        (root / directory / "meta.properties").touch()
+
+
+@pytest.mark.parametrize(("volumes", "with_data", "stated", "outcome"), [
+    (["disk"], ["data"], "disk/logs", ("data", "disk/logs stays empty")),
+    ([USUAL], ["data"], "logs", ("data", f"{USUAL} stays empty")),
+    ([USUAL], ["data", USUAL], "", ("data", f"{USUAL} is not used")),
+    ([], ["data"], "logs", ("data", "logs is not used")),
+    (["data", USUAL], ["data"], "", ("data", f"{USUAL} is not used")),
+    (["disk"], ["data"], "data,disk", ("", None)),
+    (["disk"], ["data", "disk"], "disk,data", ("", None)),
+    ([USUAL, "bitnami"], ["bitnami/kafka/data"], "", ("bitnami/kafka/data", None)),
+    (["var/lib/kafka"], ["var/lib/kafka"], "", ("var/lib/kafka", None)),
+    (["data"], ["data/kafka/data"], "", ("data/kafka/data", None)),
+    ([USUAL], [], "logs", ("", "logs is on no volume")),
+    (["data"], [], "logs", ("", "logs is on no volume")),
+    ([USUAL], ["logs"], "logs", ("", "logs is on no volume")),
+    ([USUAL], [USUAL], USUAL, ("", None)),
+    ([USUAL, "disk"], [], "disk/logs", ("", None)),
+    ([], [], "logs", ("", None)),
 ])
-def test_the_data_directory_follows_data_and_volumes(tmp_path, volumes, with_data, stated, chosen):
-    for directory in with_data:
-        (tmp_path / directory).mkdir(parents=True)
-        (tmp_path / directory / "meta.properties").touch()
+def test_the_data_directory_follows_data_and_settings(tmp_path, volumes, with_data, stated, outcome):
+    chosen, warning = outcome
+    add_data(tmp_path, with_data)
     directories = re.sub("[^,]+", rf"{tmp_path}/\g<0>", stated)
-    found = defaults(tmp_path, volumes, "serve", KAFKA_LOG_DIRS=directories)
-    assert (found and found[0]) == chosen
-    assert defaults(tmp_path, volumes, "cluster", "health", KAFKA_LOG_DIRS=directories)
-    assert defaults(tmp_path, volumes, "serve", "--set", "log.dirs=/a", KAFKA_LOG_DIRS=directories)
+    found, listeners, *warnings = defaults(tmp_path, volumes, "serve", KAFKA_LOG_DIRS=directories)
+    assert found == chosen
+    assert warning in warnings[0] if warning else not warnings
+    assert defaults(tmp_path, volumes, "cluster", "health", KAFKA_LOG_DIRS=directories) == [chosen, listeners]
+    assert defaults(tmp_path, volumes, "serve", "--set", "log.dirs=/a", KAFKA_LOG_DIRS=directories) == ["", listeners]
 
 
 @pytest.mark.parametrize(("text", "encoding"), [
@@ -92,18 +99,28 @@ def test_the_data_directory_follows_data_and_volumes(tmp_path, volumes, with_dat
     ("log.dir={}\nport=1\n", "utf-8"),
     ('"listeners" = "SSL://:1"\n[log]\ndirs = [\n  "{}",\n] # disks\n', "utf-8"),
 ])
-def test_a_named_file_replaces_the_defaults(tmp_path, text, encoding):
+def test_a_named_file_chooses_the_directory_unless_records_would_be_lost(tmp_path, text, encoding):
     file = tmp_path / "settings"
     file.write_bytes(text.format(tmp_path / "disk").encode(encoding))
     volumes = ["disk", USUAL]
-    assert defaults(tmp_path, volumes, "serve", "--config", file) == ["", ""]
-    assert defaults(tmp_path, volumes, "serve", f"--config={file}") == ["", ""]
-    assert defaults(tmp_path, [USUAL], "serve", NORN_CONFIG=file) == [USUAL, ""]
+    assert defaults(tmp_path, volumes, "serve", "--config", file)[0] == ""
+    assert defaults(tmp_path, volumes, "serve", f"--config={file}")[0] == ""
+    assert defaults(tmp_path, [USUAL], "serve", NORN_CONFIG=file)[0] == USUAL
+    (tmp_path / USUAL / "meta.properties").touch()
+    assert defaults(tmp_path, volumes, "serve", NORN_CONFIG=file)[0] == USUAL
+
+
+def test_a_named_file_leaves_the_container_reachable(tmp_path):
+    file = tmp_path / "settings"
+    file.write_text("listeners=PLAINTEXT://127.0.0.1:9092\n")
+    _, listeners, warning = defaults(tmp_path, [], "serve", NORN_CONFIG=file)
+    assert listeners == "PLAINTEXT://:9092" and "set NORN_LISTENERS" in warning
+    assert defaults(tmp_path, [], "serve", NORN_CONFIG=file, NORN_LISTENERS="") == ["data", ""]
 
 
 def test_each_spelling_of_a_variable_replaces_its_default(tmp_path):
     file = tmp_path / "value"
-    file.write_text("/a\n")
+    file.write_text(f"{tmp_path}/logs\n")
     assert defaults(tmp_path, [], "serve", KAFKA_LOG_DIRS_FILE=file, KAFKA_CFG_LISTENERS_FILE=file) == ["", ""]
-    assert defaults(tmp_path, [], "serve", NORN_LOG_DIR="/a") == ["", "PLAINTEXT://:9092"]
+    assert defaults(tmp_path, [], "serve", NORN_LOG_DIR=tmp_path / "logs") == ["", "PLAINTEXT://:9092"]
     assert defaults(tmp_path, [], "serve", KAFKA_LOG_DIRS=" ", KAFKA_LISTENERS=" ") == ["data", "PLAINTEXT://:9092"]
