@@ -335,6 +335,29 @@ def test_an_only_replica_that_has_lost_its_first_segment_keeps_its_tier(tmp_path
         assert "offsets 1 to 1" in single.cli.failed("tier", "verify")
 
 
+def test_replicas_that_are_added_after_such_a_loss_keep_the_tier_too(tmp_path, store):
+    with TieredCluster(2, tmp_path, store) as pair:
+        create_on(pair, "t", [1], {"segment.bytes": str(1 << 20)})
+        pair.upload("t", "uploaded")
+        pair.cli.done("topic", "config", "t", "remote.log.copy.disable=true")
+        for word in ("lost", "kept"):
+            pair.cli.write("t", [word.ljust(600_000, ".")])
+        only = pair.nodes[0]
+        assert only.stop() == 0
+        for path in (only.data / "t-0").glob(f"{0:020}.*"):
+            path.unlink()
+        only.start()
+
+        only.wait_for_log("lacks records that were never uploaded")
+        with Connection(only.port) as connection:
+            moves = [{"name": "t", "partitions": [{"partition_index": 0, "replicas": [1, 2]}]}]
+            wait_for(lambda: not codes(connection.ask("AlterPartitionReassignments", 0, timeout_ms=30_000, topics=moves)))
+        wait_for(lambda: len(pair.cli.admin.list_topics(timeout=60).topics["t"].partitions[0].isrs) == 2)
+        pair.cli.done("topic", "config", "t", "remote.log.copy.disable=false")
+        pair.wait_until_copied("t")
+        assert pair.offset("t", EARLIEST) == 0
+
+
 def test_corrupt_records_are_repaired_before_they_are_copied(cluster):
     tier_corrupt_log(cluster, "repaired")
     assert cluster.cli.values("repaired") == ["first", "second", "third"]

@@ -145,9 +145,18 @@ impl Snapshot {
     pub fn has_deleted_tier(&self, index: PartitionIndex) -> bool {
         let is_original =
             self.image.tier_store().is_some_and(|store| !store.is_inherited && !store.is_superseded);
-        // An only replica also starts later after the loss of its first segments.
-        let is_replicated = self.topic.partition(index).is_some_and(|partition| partition.replicas.len() > 1);
-        is_original && is_replicated && self.tier.was_deleted_by(self.view.log.start)
+        is_original && self.is_replicated(index) && self.tier.was_deleted_by(self.view.log.start)
+    }
+
+    /// Whether a loss could later pass for such a deletion. An only replica starts after the segments whose files it has lost, and
+    /// so do the replicas that are copied from it.
+    pub fn has_unmarked_loss(&self, index: PartitionIndex) -> bool {
+        !self.is_replicated(index) && self.tier.was_deleted_by(self.view.log.start)
+    }
+
+    fn is_replicated(&self, index: PartitionIndex) -> bool {
+        let Some(partition) = self.topic.partition(index) else { return false };
+        partition.replicas.len() > partition.adding().count() + 1
     }
 
     /// The offset below which local retention wants no records, as far as they lie below `limit`.
