@@ -10,6 +10,7 @@
 //! budget: 300             (optional: number of seeds)
 //! needs: cluster          (optional: seeds with one broker cannot detect it, and are left out)
 //! needs: tiers            (optional: the same for seeds without tiered storage)
+//! needs: mirror           (optional: the same for seeds without a mirror)
 //! quick: yes              (optional: `--quick` tests this mutant for every commit)
 //! build: own              (optional: the bug cannot be enabled by `mutant!`)
 //!
@@ -25,7 +26,7 @@ use anyhow::{anyhow, Result};
 
 use crate::cli::{files_in, in_file};
 use crate::notes::Note;
-use crate::tape::{broker_count, is_tiered};
+use crate::tape::{broker_count, has_mirror, is_tiered};
 
 /// The most lines that a patch may add and remove.
 const CHANGED_MAX: usize = 40;
@@ -54,6 +55,8 @@ pub struct Mutant {
     pub needs_cluster: bool,
     /// Whether only seeds with tiered storage can detect the bug.
     pub needs_tiers: bool,
+    /// Whether only seeds with a mirror can detect the bug.
+    pub needs_mirror: bool,
     pub budget: u64,
     /// A seed that has detected the bug, and is tried first.
     pub seed: Option<u64>,
@@ -100,6 +103,7 @@ impl Mutant {
                 "quick" if value == "yes" => mutant.quick = true,
                 "needs" if value == "cluster" => mutant.needs_cluster = true,
                 "needs" if value == "tiers" => mutant.needs_tiers = true,
+                "needs" if value == "mirror" => mutant.needs_mirror = true,
                 "likelier" | "lacks" => {}
                 "budget" => mutant.budget = value.parse().map_err(|error| format!("budget: {error}"))?,
                 "seed" => mutant.seed = Some(value.parse().map_err(|error| format!("seed: {error}"))?),
@@ -116,9 +120,11 @@ impl Mutant {
         Ok(mutant)
     }
 
-    /// Whether the world of this seed has the brokers and the store that the mutant needs.
+    /// Whether the world of this seed has the brokers, the store and the mirror that the mutant needs.
     pub fn suits(&self, seed: u64) -> bool {
-        (!self.needs_cluster || broker_count(seed) > 1) && (!self.needs_tiers || is_tiered(seed))
+        (!self.needs_cluster || broker_count(seed) > 1)
+            && (!self.needs_tiers || is_tiered(seed))
+            && (!self.needs_mirror || has_mirror(seed))
     }
 
     /// Whether the header lists this checker or verdict.
@@ -165,6 +171,8 @@ mod tests {
         assert!(common.at_boot && common.everywhere && common.quick);
         let tiered = with("needs: tiers");
         assert!((1..50).all(|seed| tiered.suits(seed) == is_tiered(seed)));
+        let mirrored = with("needs: mirror");
+        assert!((1..50).all(|seed| mirrored.suits(seed) == has_mirror(seed)));
         assert_eq!(with("budget: 301\nseed: 5\nlikelier: full-disk\nlacks: a check").seed, Some(5));
     }
 

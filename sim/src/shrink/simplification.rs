@@ -59,6 +59,11 @@ impl Simplification {
             step("no scenarios", |tape| tape.clients.scenarios.clear()),
             step("no idle partitions", |tape| tape.clients.idle_partitions = 0),
             step("no mirror", |tape| tape.remove_mirrored(crate::tape::mirror::PREFIX)),
+            step("no acts of the mirror", |tape| {
+                if let Some(mirror) = &mut tape.mirror {
+                    mirror.acts = crate::tape::mirror::Acts::default();
+                }
+            }),
             step("no tiering", Tape::remove_tiering),
             step("no experiments with the store", |tape| {
                 if let Some(store) = &mut tape.world.store {

@@ -88,6 +88,9 @@ pub struct SweepArgs {
     /// Leave out the seeds whose world has no tiered storage.
     #[arg(long)]
     pub tiered: bool,
+    /// Leave out the seeds whose world has no mirror.
+    #[arg(long)]
+    pub mirrored: bool,
     /// Stop after the first failure.
     #[arg(long)]
     pub fail_fast: bool,
@@ -108,11 +111,12 @@ impl SweepArgs {
         self.shard.contains(seed)
             && (!self.clusters || crate::tape::broker_count(seed) > 1)
             && (!self.tiered || crate::tape::is_tiered(seed))
+            && (!self.mirrored || crate::tape::has_mirror(seed))
     }
 
     /// How many of these seeds the sweep runs.
     fn count_in(&self, seeds: &Range<u64>) -> u64 {
-        if self.clusters || self.tiered {
+        if self.clusters || self.tiered || self.mirrored {
             seeds.clone().filter(|seed| self.selects(*seed)).count() as u64
         } else {
             self.shard.count_in(seeds)
@@ -334,6 +338,15 @@ mod tests {
             (1..21).filter(|seed| crate::tape::Tape::draw(*seed).world.brokers.len() > 1).collect();
         assert_eq!((1..21).filter(|seed| clusters.selects(*seed)).collect::<Vec<_>>(), expected);
         assert_eq!([clusters, args(0)].map(|args| args.count_in(&(1..21))), [expected.len() as u64, 20]);
+    }
+
+    #[test]
+    fn a_sweep_of_mirrors_runs_exactly_the_worlds_with_one() {
+        let mirrored = SweepArgs { mirrored: true, ..args(0) };
+        let expected: Vec<_> =
+            (1..200).filter(|seed| crate::tape::Tape::draw(*seed).mirror.is_some()).collect();
+        assert_eq!((1..200).filter(|seed| mirrored.selects(*seed)).collect::<Vec<_>>(), expected);
+        assert_eq!(mirrored.count_in(&(1..200)), expected.len() as u64);
     }
 
     #[test]

@@ -111,6 +111,7 @@ impl Tape {
         if has_faults {
             super::tiering::draw_mishaps(&stream("tape/mishaps"), &mut tape, only_delays);
         }
+        super::mirror::draw_acts(&stream("tape/mirror-acts"), &mut tape);
         tape
     }
 
@@ -190,6 +191,13 @@ const RACKS: f64 = 0.5;
 /// The number of brokers with which the world of a seed begins.
 pub fn broker_count(seed: u64) -> usize {
     Class::of(seed).broker_count(seed)
+}
+
+/// Whether the world of a seed has a mirror.
+pub fn has_mirror(seed: u64) -> bool {
+    let stream = |name: &str| Stream::detached(seed, name);
+    let others = features::draw(&stream("tape/features"), Class::of(seed), broker_count(seed));
+    features::has_mirror(&stream("tape/has-mirror"), &others)
 }
 
 /// The clients that need no feature, for a world that begins with `count` brokers.

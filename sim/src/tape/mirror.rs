@@ -47,6 +47,22 @@ pub struct Mirror {
     /// Bytes per second.
     pub rate: Option<u64>,
     pub topics: Vec<MirroredTopic>,
+    #[serde(default)]
+    pub acts: Acts,
+}
+
+/// What happens beside the move of the topics.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Acts {
+    /// Whether the source gets a topic whose name the mirroring cluster already has.
+    pub has_taken_name: bool,
+    /// Whether the source gets a topic that the mirror excludes.
+    pub has_excluded_topic: bool,
+    /// When one more topic is promoted, and then deleted in the mirroring cluster.
+    pub retire_ms: Option<u64>,
+    /// Whether a share group has start offsets at the source.
+    pub has_share_group: bool,
 }
 
 /// A topic of the source, and its way to the mirror.
@@ -185,6 +201,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
         has_login: rng.chance(0.4),
         rate: rng.chance(0.2).then(|| rng.range(10_000..40_000)),
         topics,
+        acts: Acts::default(),
     };
 
     let mut source = mirror.source_tape(tape);
@@ -200,12 +217,34 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
     if rng.chance(0.8) {
         source.faults.retain(|timed| timed.fault.kind() != "bit-flip");
     }
+    // A reassignment may give an original that third replica too.
+    if is_small && tape.world.is_changing() {
+        source.faults.retain(|timed| timed.fault.kind() != "reassign");
+    }
     source.fit_unclean_elections(rng);
     source.fit_timeouts(false);
     mirror.source = source.world.brokers;
     mirror.faults = source.faults;
     mirror.replication_factor = source.clients.replication_factor;
     tape.mirror = Some(mirror);
+}
+
+/// Gives the world's mirror its acts, if it has one.
+pub(super) fn draw_acts(rng: &Stream, tape: &mut Tape) {
+    let Some(mirror) = &mut tape.mirror else { return };
+    let end_ms = tape.world.phases.chaos().end;
+    mirror.acts = Acts {
+        has_taken_name: rng.chance(0.35),
+        has_excluded_topic: rng.chance(0.25),
+        retire_ms: rng.chance(0.3).then(|| rng.range(end_ms / 3..end_ms * 2 / 3)),
+        // In any other world the topic of the states would have 50 partitions.
+        has_share_group: !tape.clients.share_groups().is_empty(),
+    };
+    if mirror.acts.has_share_group {
+        for host in &mut mirror.source {
+            host.config.extend(settings(&[("share.coordinator.state.topic.num.partitions", "1")]));
+        }
+    }
 }
 
 fn settings(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
@@ -300,6 +339,15 @@ mod tests {
             faults.map(|timed| timed.fault.kind()).collect::<BTreeSet<_>>(),
             SOURCE_KINDS.split(' ').collect::<BTreeSet<_>>()
         );
+    }
+
+    #[test]
+    fn a_tape_that_names_no_acts_has_none() {
+        let drawn =
+            (0..).filter_map(|seed| Tape::draw(seed).mirror).find(|mirror| mirror.acts.has_taken_name);
+        let mut json = serde_json::to_value(drawn.unwrap()).unwrap();
+        json.as_object_mut().unwrap().remove("acts");
+        assert_eq!(serde_json::from_value::<Mirror>(json).unwrap().acts, Acts::default());
     }
 
     #[test]

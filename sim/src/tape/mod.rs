@@ -36,7 +36,7 @@ use std::time::Duration;
 pub use changes::{set_listeners, BOOTSTRAP_SERVERS};
 pub use class::Class;
 pub use config::broker_ip;
-pub use draw::broker_count;
+pub use draw::{broker_count, has_mirror};
 pub use features::is_tiered;
 pub use fork::{Aim, Fork, More};
 pub use limits::OPEN_FILES_MAX;

@@ -6,10 +6,20 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use kafka_protocol::messages::alter_share_group_offsets_request::{
+    AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
+use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use kafka_protocol::messages::OffsetCommitRequest;
+use kafka_protocol::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+use kafka_protocol::messages::{
+    AlterShareGroupOffsetsRequest, BrokerId, DescribeShareGroupOffsetsRequest, OffsetCommitRequest,
+    OffsetForLeaderEpochRequest,
+};
 use kafka_protocol::protocol::Request;
 use norn_env::seeded::Stream;
 use uuid::Uuid;
@@ -175,6 +185,22 @@ impl TopicClient {
         self.or_forget(requests::listed_offset(&response))
     }
 
+    /// The offset at which a leader epoch ends for a consumer, or -1 if the leader does not know the epoch.
+    pub async fn end_of_epoch(&mut self, partition: i32, epoch: i32) -> Option<i64> {
+        let (connection, _) = self.leader(partition).await?;
+        let part = OffsetForLeaderPartition::default()
+            .with_partition(partition)
+            .with_current_leader_epoch(self.cluster.leader_epoch(&self.topic, partition))
+            .with_leader_epoch(epoch);
+        let topic =
+            OffsetForLeaderTopic::default().with_topic(topic_name(&self.topic)).with_partitions(vec![part]);
+        let request =
+            OffsetForLeaderEpochRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
+        let response = self.call(&connection, 4, request).await?;
+        let answer = response.topics.first()?.partitions.first().filter(|answer| answer.error_code == 0);
+        self.or_forget(answer.map(|answer| answer.end_offset))
+    }
+
     /// Deletes all but the last `kept` offsets.
     pub async fn trim(&mut self, partition: i32, kept: i64) -> Option<()> {
         let before = (self.end(partition).await? - kept).max(0);
@@ -228,6 +254,46 @@ impl TopicClient {
             )
         });
         Some(commits.filter(|(_, commit)| commit.offset >= 0).collect())
+    }
+
+    /// Sets the start offset of a share group without members.
+    pub async fn set_share_start(&mut self, group: &str, partition: i32, offset: i64) -> Option<()> {
+        let part = AlterShareGroupOffsetsRequestPartition::default()
+            .with_partition_index(partition)
+            .with_start_offset(offset);
+        let topic = AlterShareGroupOffsetsRequestTopic::default()
+            .with_topic_name(topic_name(&self.topic))
+            .with_partitions(vec![part]);
+        let request = AlterShareGroupOffsetsRequest::default()
+            .with_group_id(text(group).into())
+            .with_topics(vec![topic]);
+        let connection = self.coordinator(OF_GROUP, group).await?;
+        let response = self.call(&connection, 0, request).await?;
+        if response.error_code != 0 || response.responses.first()?.partitions.first()?.error_code != 0 {
+            return self.or_forget(None);
+        }
+        Some(())
+    }
+
+    /// The start offsets of a share group in those partitions that have a state.
+    pub async fn share_starts(&mut self, group: &str) -> Option<BTreeMap<i32, i64>> {
+        let asked = DescribeShareGroupOffsetsRequestGroup::default()
+            .with_group_id(text(group).into())
+            .with_topics(None);
+        let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![asked]);
+        let connection = self.coordinator(OF_GROUP, group).await?;
+        let response = self.call(&connection, 0, request).await?;
+        let described =
+            self.or_forget(response.groups.first().filter(|described| described.error_code == 0))?;
+        let topics = described.topics.iter().filter(|topic| topic.topic_name.as_str() == &*self.topic);
+        let mut starts = BTreeMap::new();
+        for partition in topics.flat_map(|topic| &topic.partitions) {
+            if partition.error_code != 0 {
+                return None;
+            }
+            starts.insert(partition.partition_index, partition.start_offset);
+        }
+        Some(starts)
     }
 
     /// Creates the ACL, or deletes it.

@@ -3,6 +3,7 @@
 //! - `mirror-progress`: a copy has the ends, starts, partitions, settings, ACLs and offsets of its source, unless it has halted. It halts
 //!   if its source has diverged.
 //! - `mirror-promote`: clients can write after a promotion. After a planned one the copy has all records, and a group goes on where it was.
+//!   Each leader epoch of the source ends where the records of the clients begin, and the topic keeps the settings that its original set.
 //! - `mirror-offsets`: no copy has replaced a local commit.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,14 +13,19 @@ use std::sync::atomic::Ordering;
 
 use norn_clients::workload::mirrored::Commit;
 use norn_core::metadata::{MirrorStage, Topic};
+use norn_core::share_state::SHARE_STATE_TOPIC;
 use norn_protocol::types::PartitionIndex;
 
 use super::reader::{Contents, Reader, COMMITTED_HERE};
 use super::writer::CHANGING;
-use super::{Cluster, Pair, MOVED_GROUP, OFFSETS, OFFSETS_TOPIC, PROMOTE, STAYING_GROUP};
-use crate::faults::Fault;
+use super::{
+    differences, Cluster, Pair, MOVED_CLIENT, MOVED_GROUP, OFFSETS, OFFSETS_TOPIC, PROMOTE, SHARE_GROUP,
+    STAYING_GROUP,
+};
 
 const NO_COORDINATOR: &str = "the offsets of a group cannot be read";
+/// Epochs that a consumer may bring from the source: those that the copy has had too, and one that the mirror has never seen.
+const SOURCE_EPOCHS: [i32; 3] = [0, 2, 1_000];
 
 fn agree<T: PartialEq + Debug>(what: &str, ours: T, theirs: T) -> Result<(), String> {
     if ours != theirs {
@@ -42,7 +48,7 @@ pub(super) fn source_offsets(pair: &Pair) -> Vec<Range<i64>> {
 }
 
 fn was_recreated(pair: &Pair) -> bool {
-    pair.shared.source.fault_log.lock().applied.contains(&Fault::Recreate { topic: pair.name().to_owned() })
+    pair.shared.source.has_recreated(pair.name())
 }
 
 pub(super) async fn caught_up(pair: &Pair, reader: &mut Reader) -> Result<(), String> {
@@ -70,7 +76,12 @@ pub(super) async fn caught_up(pair: &Pair, reader: &mut Reader) -> Result<(), St
     }
     let commits = reader.committed(STAYING_GROUP).await.ok_or(NO_COORDINATOR)?;
     let ends: Vec<_> = contents.iter().map(|content| content.offsets.end).collect();
-    compare_commits(pair, &commits, &ends)
+    // Offsets wait for the other topics too. Each of those catches up, halts or is promoted without waiting for this one.
+    compare_commits(pair, &commits, &ends)?;
+    if pair.shared.has_notes() {
+        compare_starts(pair, reader, &ends).await?;
+    }
+    Ok(())
 }
 
 fn compare_metadata(pair: &Pair, copy: &Topic, original: &Topic) -> Result<(), String> {
@@ -130,6 +141,73 @@ fn compare_commits(pair: &Pair, commits: &BTreeMap<i32, Commit>, ends: &[i64]) -
     Ok(())
 }
 
+fn may_have_lost_starts(cluster: &Cluster) -> bool {
+    cluster.may_have_lost(OFFSETS_TOPIC) || cluster.may_have_lost(SHARE_STATE_TOPIC)
+}
+
+/// The share group has the start offsets of the source, as far as the partitions reach.
+async fn compare_starts(pair: &Pair, reader: &mut Reader, ends: &[i64]) -> Result<(), String> {
+    let starts = pair.written.lock().starts.clone();
+    if starts.values().all(Option::is_none)
+        || was_recreated(pair)
+        || may_have_lost_starts(&pair.shared.source)
+    {
+        return Ok(());
+    }
+    let copied = reader.client.share_starts(SHARE_GROUP).await.ok_or(NO_COORDINATOR)?;
+    for (index, end) in (0_i32..).zip(ends) {
+        let Some(start) = starts.get(&index).copied().flatten() else { continue };
+        let what = format!("in partition {index} the share group's start offset");
+        agree(&what, copied.get(&index).copied(), Some(start.min(*end)))?;
+    }
+    Ok(())
+}
+
+/// The end of a source's leader epoch, as a consumer of a promoted partition learns it.
+struct EpochEnd {
+    partition: i32,
+    epoch: i32,
+    end: i64,
+}
+
+async fn epoch_ends(reader: &mut Reader, copy: &Topic) -> Result<Vec<EpochEnd>, String> {
+    let mut ends = vec![];
+    for partition in 0..copy.partition_count() {
+        for epoch in SOURCE_EPOCHS {
+            let end = reader.client.end_of_epoch(partition, epoch).await;
+            let end = end.ok_or(format!("partition {partition} names no end of epoch {epoch}"))?;
+            ends.push(EpochEnd { partition, epoch, end });
+        }
+    }
+    Ok(ends)
+}
+
+/// The epoch ends between the copied records and those of the clients, or at a later log start. `contents` were read after the answer.
+fn compare_epoch_end(
+    pair: &Pair,
+    copy: &Topic,
+    answer: &EpochEnd,
+    contents: &[Contents],
+) -> Result<(), String> {
+    let EpochEnd { partition, epoch, end } = *answer;
+    let Contents { offsets, records } = &contents[partition as usize];
+    let ledger = pair.shared.ledger.lock();
+    // The first write of a client may have been truncated, if the next leader had copied more.
+    let first_write =
+        ledger.copies.get(&(copy.id, PartitionIndex(partition))).and_then(|copied| copied.local_from);
+    let last_copied = records.values().rfind(|record| record.content.client != MOVED_CLIENT);
+    let first_local = records.values().find(|record| record.content.client == MOVED_CLIENT);
+
+    let lowest = last_copied.map_or(0, |record| record.offset + 1).max(first_write.unwrap_or_default());
+    let highest = first_local.map_or(offsets.end, |record| record.offset).max(offsets.start);
+    if !(lowest..=highest).contains(&end) {
+        return Err(format!(
+            "epoch {epoch} of the source ends at offset {end} of partition {partition}, which was promoted within {lowest}..={highest}"
+        ));
+    }
+    Ok(())
+}
+
 /// Checks a topic after its promotion. `asked_at` has the source's high watermarks when the promotion began.
 pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) -> Result<(), String> {
     let copy = pair.copy().ok_or("it is gone")?;
@@ -137,13 +215,26 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) ->
     for index in 0..copy.partition_count() {
         reader.produce(index).await.ok_or(format!("partition {index} takes no record"))?;
     }
+    let answers = epoch_ends(reader, &copy).await?;
     let contents = reader.read_all(&copy).await?;
     let staying = reader.committed(STAYING_GROUP).await.ok_or(NO_COORDINATOR)?;
     let moved = reader.committed(MOVED_GROUP).await.ok_or(NO_COORDINATOR)?;
     let has_records = !mirror.may_have_lost(pair.name());
     let has_offsets = !mirror.may_have_lost(OFFSETS_TOPIC);
 
+    if let Some(name) = pair
+        .spec
+        .plan
+        .configs
+        .keys()
+        .find(|name| !copy.configs.contains_key(*name) && !name.starts_with("internal."))
+    {
+        pair.fail(PROMOTE, format!("it has lost {name}, which its original sets"));
+    }
     if has_records {
+        for answer in &answers {
+            compare_epoch_end(pair, &copy, answer, &contents)?;
+        }
         for (index, offset, content) in &reader.acked {
             let Contents { offsets, records } = &contents[*index as usize];
             let may_be_gone =
@@ -168,8 +259,16 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) ->
     else {
         return Ok(());
     };
+    for name in differences::lasting(&pair.shared, pair.name()) {
+        pair.shared.note(differences::require_named(&pair.shared, &name));
+    }
+
+    let ends: Vec<_> = ends.iter().map(|end| end.0).collect();
+    let is_left_behind = differences::is_named(&pair.shared, &format!("group:{SHARE_GROUP}"));
+    if !is_left_behind && !may_have_lost_starts(mirror) {
+        compare_starts(pair, reader, &ends).await?;
+    }
     if has_offsets {
-        let ends: Vec<_> = ends.iter().map(|end| end.0).collect();
         if let Err(detail) = compare_commits(pair, &staying, &ends) {
             pair.fail(PROMOTE, format!("after a planned promotion {detail}"));
         }

@@ -1,8 +1,9 @@
 //! The invariants of a mirror, checked at each write and each change of the metadata.
 //!
 //! - `mirror-equal`: a leader writes only what its source has committed, without its producers. A copy begins with the source's cleanup
-//!   policy, and halts only if the source has lost the topic or has had an unclean election.
-//! - `mirror-promote`: clients write only after the promotion, and the mirror only before it.
+//!   policy, and halts only if the source has lost the topic or has had an unclean election. An excluded topic has no copy.
+//! - `mirror-promote`: clients write only after the promotion, and the mirror only before it. From feature level 7 on, a promoted topic
+//!   is never copied again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -11,11 +12,12 @@ use std::sync::Arc;
 use norn_broker::{DerivedObservation, Observation, ReplicaObservation};
 use norn_clients::check::Seen;
 use norn_clients::client::{decode_batches, Decoded};
-use norn_core::metadata::{Image, Topic};
+use norn_core::metadata::{FeatureLevel, Image, Topic};
 use norn_log::LogId;
 use norn_protocol::batch::{Batch, EndMarker};
-use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, TopicId};
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 
+use super::acts::EXCLUDED_TOPIC;
 use super::original::{Entry, Original};
 use super::{Checked, EQUAL, MOVED_CLIENT, PROMOTE};
 use crate::report::Finding;
@@ -27,6 +29,8 @@ pub(super) struct Ledger {
     /// The newest images.
     source: Arc<Image>,
     image: Arc<Image>,
+    /// The last image of each host of the source.
+    source_views: BTreeMap<u64, Arc<Image>>,
     /// Each cleanup policy that a topic of the source has had.
     policies: BTreeMap<TopicId, BTreeSet<String>>,
     pub originals: BTreeMap<PartitionId, Original>,
@@ -35,6 +39,10 @@ pub(super) struct Ledger {
     pub copies: BTreeMap<PartitionId, Copied>,
     /// The highest high watermark of any copy with this name.
     pub high_watermarks: BTreeMap<(String, i32), i64>,
+    /// The names of the topics that have ever halted or been promoted.
+    pub stopped: BTreeSet<String>,
+    /// The names of the promoted topics that have existed at feature level 7.
+    promoted: BTreeSet<String>,
 }
 
 /// A partition of the mirror.
@@ -59,6 +67,9 @@ fn decode(batch: &Batch, base: Offset, log_append_time: Option<i64>) -> Decoded 
 
 impl Ledger {
     pub fn observe_source(&mut self, host: u64, observation: &Observation) {
+        if let Observation::Image(image) = observation {
+            self.source_views.insert(host, image.clone());
+        }
         match observation {
             Observation::Image(image) if image.applied() > self.source.applied() => {
                 for topic in image.topics() {
@@ -99,6 +110,17 @@ impl Ledger {
             }
             _ => {}
         }
+    }
+
+    /// Whether all of the source's `hosts` know the partition, and its present leader.
+    pub fn is_agreed(&self, hosts: usize, topic: &str, partition: i32) -> bool {
+        let epoch_in = |image: &Arc<Image>| {
+            Some(image.topic_by_name(topic)?.partition(PartitionIndex(partition))?.leader_epoch)
+        };
+        let newest = epoch_in(&self.source);
+        newest.is_some()
+            && self.source_views.len() == hosts
+            && self.source_views.values().all(|image| epoch_in(image) == newest)
     }
 
     pub fn observe_mirror(&mut self, observation: &Observation) -> Checked {
@@ -143,6 +165,20 @@ impl Ledger {
         let fail = |detail: String| Err(Finding::new(EQUAL, format!("{}: {detail}", topic.name)));
         let Some(origin) = topic.origin() else { return Ok(()) };
         self.origins.insert(topic.id, origin.source_id);
+        let name: &str = &topic.name;
+        if !origin.is_copying() {
+            self.stopped.insert(name.to_owned());
+        }
+        if topic.mirrored().is_none() && self.image.has_level(FeatureLevel::CHECKED_MIRRORS) {
+            self.promoted.insert(name.to_owned());
+        }
+
+        if topic.mirrored().is_some() && self.promoted.contains(name) {
+            return Err(Finding::new(PROMOTE, format!("{name}: it is copied again after its promotion")));
+        }
+        if name == EXCLUDED_TOPIC {
+            return fail("it is copied, although the mirror excludes it".to_owned());
+        }
         if !self.policies.get(&origin.source_id).is_some_and(|known| known.contains(&policy(topic))) {
             return fail(format!(
                 "the copy has cleanup.policy={}, which its source has never had",

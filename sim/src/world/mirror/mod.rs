@@ -1,13 +1,18 @@
 //! A world's mirror. Its `source` is a second cluster with faults of its own, in which each topic has a `writer`. An `operator` leads each
-//! topic to its promotion, while a `reader` uses the copy. The `ledger` compares what the leaders of both clusters write.
+//! topic to its promotion, while a `reader` uses the copy. The `ledger` compares what the leaders of both clusters write. The `acts` add topics
+//! that must stay behind.
 //!
 //! These clients are no part of the world's history. The mirror is deleted and its source stopped before the final read.
 
+mod acts;
+mod commands;
+mod differences;
 mod goals;
 mod ledger;
 mod operator;
 mod original;
 mod reader;
+mod results;
 mod source;
 mod writer;
 
@@ -18,18 +23,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use norn_clients::workload::Phase;
-use norn_core::metadata::Topic;
+use norn_core::metadata::{FeatureLevel, Topic};
 use norn_env::sim::{node, world, Stream};
 use norn_env::sync::Mutex;
 use norn_env::{clock, task};
 use tokio::sync::watch;
 
+use self::differences::Causes;
 use self::ledger::Ledger;
+use self::results::Results;
 use self::source::Source;
 pub use self::source::SourceHosts;
 use self::writer::Written;
 use super::{addresses, on_host, BrokerHost, ConfigRejected};
 use crate::faults::injector::FaultLog;
+use crate::faults::Fault;
 use crate::report::Finding;
 use crate::tape::mirror::{Mirror, MirroredTopic};
 use crate::tape::Tape;
@@ -38,6 +46,10 @@ const EQUAL: &str = "mirror-equal";
 const PROGRESS: &str = "mirror-progress";
 const OFFSETS: &str = "mirror-offsets";
 const PROMOTE: &str = "mirror-promote";
+const DIFFERENCES: &str = "mirror-differences";
+
+/// The name of the mirror.
+const NAME: &str = "old";
 
 /// The writers that records name.
 const SOURCE_CLIENT: u32 = 1;
@@ -45,9 +57,14 @@ const MOVED_CLIENT: u32 = 2;
 /// One group commits only at the source. The other one has moved early, and commits in both clusters.
 const STAYING_GROUP: &str = "mir-staying";
 const MOVED_GROUP: &str = "mir-moved";
+const SHARE_GROUP: &str = "mir-share";
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
+/// The time limit for each step after the faults. It is that of the other changes, which may be under way meanwhile.
+const ENDS_WITHIN: Duration = Duration::from_secs(120);
+/// How long a step is tried that corrupt records may prevent.
+const TRIED_FOR: Duration = Duration::from_secs(10);
 
 type Checked = Result<(), Finding>;
 
@@ -74,6 +91,10 @@ impl Cluster {
             || (log.damaged_logs.iter().any(|(name, _)| name == topic) && log.may_have_lost(topic, true))
     }
 
+    fn has_recreated(&self, topic: &str) -> bool {
+        self.fault_log.lock().applied.contains(&Fault::Recreate { topic: topic.to_owned() })
+    }
+
     /// Whether a topic with the default `flush.mode` may have lost committed records.
     fn may_have_lost(&self, topic: &str) -> bool {
         let is_sync = self.hosts[0].setting("flush.mode").is_none_or(|mode| mode == "sync");
@@ -91,6 +112,8 @@ struct Shared {
     mirror: Cluster,
     phase: watch::Receiver<Phase>,
     ledger: Mutex<Ledger>,
+    causes: Mutex<Causes>,
+    results: Mutex<Results>,
     /// Whether the faults and the operator of the source have ended.
     is_source_healed: AtomicBool,
     /// The first finding of each check.
@@ -100,6 +123,11 @@ struct Shared {
 impl Shared {
     fn has_faults(&self) -> bool {
         *self.phase.borrow() < Phase::Heal
+    }
+
+    /// Whether the metadata can store acceptances and exclusions.
+    fn has_notes(&self) -> bool {
+        self.mirror.image().has_level(FeatureLevel::CHECKED_MIRRORS)
     }
 
     fn note(&self, checked: Checked) {
@@ -174,6 +202,8 @@ pub fn start(
             mirror: Cluster { hosts: hosts.clone(), fault_log: fault_log.clone() },
             phase: phase.clone(),
             ledger: Mutex::default(),
+            causes: Mutex::default(),
+            results: Mutex::default(),
             is_source_healed: AtomicBool::new(false),
             findings: Mutex::default(),
         };
@@ -195,11 +225,13 @@ fn observed(shared: Shared) -> Arc<Shared> {
     super::observe(&shared.source.hosts, move |value| {
         if let Some(observation) = value.downcast_ref() {
             of_source.ledger.lock().observe_source(node::current(), observation);
+            of_source.causes.lock().observe_source(observation);
         }
     });
     super::observe(&shared.mirror.hosts, move |value| {
         if let Some(observation) = value.downcast_ref() {
             of_mirror.note(of_mirror.ledger.lock().observe_mirror(observation));
+            of_mirror.causes.lock().observe_mirror(observation);
         }
     });
     shared

@@ -2,111 +2,74 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::join_all;
-use norn_clients::workload::tools::Tools;
 use norn_core::metadata::{FeatureLevel, MirrorOptions};
-use norn_core::mirror::api::{Answer, Command};
+use norn_core::share_state::SHARE_STATE_TOPIC;
 use norn_core::txn::TRANSACTION_STATE_TOPIC;
 use norn_env::clock::{self, Instant};
 use norn_env::sim::Stream;
 use norn_env::testing::write_file;
 use norn_protocol::types::TopicId;
 
+use super::commands::{Attempts, Commands};
 use super::reader::Reader;
-use super::{goals, has_come, Checked, Pair, Shared, OFFSETS_TOPIC, POLL_INTERVAL, PROGRESS, PROMOTE};
+use super::{
+    acts, goals, has_come, Checked, Pair, Shared, ENDS_WITHIN, NAME, OFFSETS_TOPIC, POLL_INTERVAL, PROGRESS,
+    PROMOTE, TRIED_FOR,
+};
 use crate::report::Finding;
 use crate::run::secrets;
 use crate::tape::mirror::{source_ip, CONFIG_DIR, LOGIN_PORT, PASSWORD, PREFIX};
 
-const NAME: &str = "old";
-/// The time limit for each step after the faults. It is that of the other changes, which may be under way meanwhile.
-const ENDS_WITHIN: Duration = Duration::from_secs(120);
-/// How long a step is tried that corrupt records may prevent.
-const TRIED_FOR: Duration = Duration::from_secs(10);
-
-/// `norn mirror`.
-struct Commands {
-    shared: Arc<Shared>,
-    tools: Tools,
-    /// The last answer, for findings.
-    said: String,
-    /// Whether the last answer has named something that a promotion waits for.
-    is_waiting: bool,
-}
-
-impl Commands {
-    fn new(shared: &Arc<Shared>, name: &str) -> Self {
-        Self {
-            shared: shared.clone(),
-            tools: Tools::new(shared.seed, name, vec![]),
-            said: "nothing".to_owned(),
-            is_waiting: false,
-        }
-    }
-
-    fn tools(&mut self) -> &mut Tools {
-        self.tools.brokers = self.shared.mirror.serving();
-        &mut self.tools
-    }
-
-    async fn send(&mut self, command: &Command) {
-        let answer = self.tools().ask(&serde_json::to_value(command).expect("a command is JSON")).await;
-        let Some(Ok(Answer { error, mirrors, waits, .. })) = answer.map(serde_json::from_value::<Answer>)
-        else {
-            return;
-        };
-        self.is_waiting = !waits.is_empty();
-        let errors = mirrors.into_iter().flat_map(|mirror| [mirror.errors, mirror.warnings].concat());
-        self.said = format!(
-            "{:?}",
-            [error]
-                .into_iter()
-                .chain(waits)
-                .chain(errors)
-                .filter(|text| !text.is_empty())
-                .collect::<Vec<_>>()
-        );
-    }
-
-    /// Repeats a command until the mirror exists, or is gone. Below its feature level it is refused, and retries end with the faults.
-    async fn repeat(&mut self, command: Command, exists: bool) -> Checked {
-        let shared = self.shared.clone();
-        let mut calm_since = clock::now();
-        tracing::info!(target: "norn_sim::fault", "{command:?}");
-        while shared.mirror.image().mirror(NAME).is_some() != exists {
-            if shared.has_faults() {
-                calm_since = clock::now();
-            } else if !shared.mirror.image().has_level(FeatureLevel::TIERS_AND_MIRRORS) {
-                break;
-            } else if clock::now() > calm_since + ENDS_WITHIN {
-                return Err(Finding::new(
-                    PROGRESS,
-                    format!("{command:?} fails after the faults: {}", self.said),
-                ));
-            }
-            self.send(&command).await;
-            clock::sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
-    }
-}
-
 pub(super) async fn run(shared: Arc<Shared>, pairs: Vec<Pair>) {
-    let mut commands = Commands::new(&shared, "mirror-operator");
-    let name = NAME.to_owned();
     shared.wait_until(shared.spec.create_ms).await;
-    let create =
-        Command::Create { name: name.clone(), options: prepare(&shared), replace: false, dry_run: false };
-    shared.note(commands.repeat(create, true).await);
+    let options = prepare(&shared);
+    shared.note(create(&shared, &options).await);
     if shared.mirror.image().mirror(NAME).is_none() {
         return;
     }
-    join_all(pairs.into_iter().map(lead)).await;
-    if shared.findings.lock().is_empty() {
-        shared.note(commands.repeat(Command::Delete { name }, false).await);
+
+    let leading = join_all(pairs.into_iter().map(lead));
+    futures::join!(leading, Box::pin(acts::run(&shared, &options)));
+    if shared.spec.acts.has_taken_name && shared.findings.lock().is_empty() {
+        shared.note(acts::promote_all(&shared).await);
     }
+    if shared.findings.lock().is_empty() {
+        shared.note(delete(&shared).await);
+    }
+}
+
+/// Below its feature level a mirror is rejected, and the attempts end with the faults.
+async fn create(shared: &Arc<Shared>, options: &MirrorOptions) -> Checked {
+    tracing::info!(target: "norn_sim::fault", "the mirror is created with {options:?}");
+    let mut commands = Commands::new(shared, "mirror-operator");
+    let mut attempts = Attempts::new(shared, PROGRESS);
+    while shared.mirror.image().mirror(NAME).is_none() {
+        if !shared.has_faults() && !shared.mirror.image().has_level(FeatureLevel::TIERS_AND_MIRRORS) {
+            break;
+        }
+        let replace = false;
+        commands.create(options, replace).await;
+        attempts.pause(&format!("the mirror is not created: {}", commands.said)).await?;
+    }
+    Ok(())
+}
+
+async fn delete(shared: &Arc<Shared>) -> Checked {
+    tracing::info!(target: "norn_sim::fault", "the mirror is deleted");
+    let mut commands = Commands::new(shared, "mirror-operator");
+    let mut attempts = Attempts::new(shared, PROGRESS);
+    while shared.mirror.image().mirror(NAME).is_some() {
+        // At feature level 6, a broker forgets a deleted topic when it restarts.
+        if acts::retired_copy(shared).is_some_and(|copy| copy.mirrored().is_some()) {
+            let force = true;
+            commands.promote(Some(acts::RETIRED_TOPIC), force).await;
+        }
+        commands.delete().await;
+        attempts.pause(&format!("the mirror is not deleted: {}", commands.said)).await?;
+    }
+    Ok(())
 }
 
 /// Gives the brokers their file if they need one, and returns the options of the mirror.
@@ -179,7 +142,7 @@ impl Operator {
             if pair.spec.promote_ms.is_some_and(has_come) {
                 self.promote(pair.spec.is_forced).await;
             } else if self.rng.chance(0.1) {
-                self.commands.send(&Command::Status { name: None }).await;
+                self.commands.status().await;
             }
             clock::sleep(POLL_INTERVAL).await;
         }
@@ -215,18 +178,16 @@ impl Operator {
             return;
         }
 
-        let command = Command::Promote {
-            name: NAME.to_owned(),
-            topics: vec![pair.name().to_owned()],
-            force,
-            dry_run: false,
-        };
+        if !force {
+            pair.shared.results.lock().planned.insert(pair.name().to_owned());
+        }
         if self.asked_at.is_none() {
-            tracing::info!(target: "norn_sim::fault", "{command:?}");
+            let how = if force { "by force" } else { "as planned" };
+            tracing::info!(target: "norn_sim::fault", "{} is promoted {how}", pair.name());
             self.asked_at =
                 Some(goals::source_offsets(pair).into_iter().map(|offsets| offsets.end).collect());
         }
-        self.commands.send(&command).await;
+        self.commands.promote(Some(pair.name()), force).await;
     }
 
     /// The command goes on after the promotion, until it has looked for late records.
@@ -274,10 +235,11 @@ impl Operator {
     }
 
     fn may_give_up(&self, began: Instant) -> bool {
-        let Shared { source, mirror, .. } = &*self.pair.shared;
+        let Shared { spec, source, mirror, .. } = &*self.pair.shared;
         let is_corrupt = |topic: &&str| source.is_corrupt(topic) || mirror.is_corrupt(topic);
         let may_be_stuck = [self.pair.name(), OFFSETS_TOPIC].iter().any(is_corrupt)
-            || source.is_corrupt(TRANSACTION_STATE_TOPIC);
+            || source.is_corrupt(TRANSACTION_STATE_TOPIC)
+            || (spec.acts.has_share_group && is_corrupt(&SHARE_STATE_TOPIC));
         may_be_stuck && clock::now() > began + TRIED_FOR
     }
 
@@ -288,7 +250,7 @@ impl Operator {
             clock::sleep(POLL_INTERVAL).await;
             return Ok(());
         }
-        self.commands.send(&Command::Status { name: Some(NAME.to_owned()) }).await;
+        self.commands.status().await;
         let name = self.pair.name();
         let said = &self.commands.said;
         Err(Finding::new(

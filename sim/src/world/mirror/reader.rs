@@ -15,7 +15,7 @@ use norn_env::clock;
 use norn_env::sim::Stream;
 use norn_protocol::types::{PartitionIndex, TopicId};
 
-use super::{Pair, EQUAL, MOVED_CLIENT, MOVED_GROUP, OFFSETS, STAYING_GROUP};
+use super::{results, Pair, EQUAL, MOVED_CLIENT, MOVED_GROUP, OFFSETS, STAYING_GROUP};
 use crate::world::addresses;
 
 /// The metadata of a commit at the mirror.
@@ -30,7 +30,7 @@ pub(super) struct Contents {
 pub(super) struct Reader {
     pair: Pair,
     rng: Stream,
-    client: TopicClient,
+    pub client: TopicClient,
     producer: Producer,
     positions: BTreeMap<i32, i64>,
     /// The partition, the offset and the first record of each acknowledged batch.
@@ -73,6 +73,7 @@ impl Reader {
         if !self.moved.contains(&partition) {
             let offset = self.positions.get(&partition).copied().unwrap_or_default();
             let commit = Commit { offset, leader_epoch: -1, metadata: COMMITTED_HERE.to_owned() };
+            self.pair.shared.causes.lock().committed_here.insert(self.pair.name().to_owned());
             self.client.commit(MOVED_GROUP, partition, commit).await?;
             self.moved.insert(partition);
         }
@@ -81,21 +82,25 @@ impl Reader {
 
     pub async fn committed(&mut self, group: &str) -> Option<BTreeMap<i32, Commit>> {
         let commits = self.client.committed(group).await?;
-        let ledger = self.pair.shared.ledger.lock();
         for (partition, commit) in commits.iter().filter(|(_, commit)| commit.metadata != COMMITTED_HERE) {
-            let end = ledger
-                .high_watermarks
-                .get(&(self.pair.name().to_owned(), *partition))
-                .copied()
-                .unwrap_or_default();
-            let at_source = commit.metadata.parse().unwrap_or(-1);
-            if commit.offset > end.min(at_source) || commit.leader_epoch >= 0 {
-                let detail =
-                    format!("{group} has {commit:?} in partition {partition}, which has never passed {end}");
-                self.pair.fail(OFFSETS, detail);
+            if let Some(flaw) = self.flaw_of_copy(*partition, commit) {
+                self.pair.fail(OFFSETS, format!("{group} has {commit:?} in partition {partition}, {flaw}"));
             }
         }
         Some(commits)
+    }
+
+    fn flaw_of_copy(&self, partition: i32, commit: &Commit) -> Option<String> {
+        let Some((at_source, number)) = results::parse(&commit.metadata) else {
+            return Some("which nobody has committed".to_owned());
+        };
+        let key = (self.pair.name().to_owned(), partition);
+        let end = self.pair.shared.ledger.lock().high_watermarks.get(&key).copied().unwrap_or_default();
+        if commit.offset > end.min(at_source) || commit.leader_epoch >= 0 {
+            return Some(format!("which has never passed {end}"));
+        }
+        let result = results::missing(&self.pair, number)?;
+        Some(format!("which was committed after {result}"))
     }
 
     /// After a failure the consumer begins at the log start again.

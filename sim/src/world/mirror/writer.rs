@@ -1,4 +1,4 @@
-//! The clients of one topic at the source: producers, two groups and an administrator, which take turns.
+//! The clients of one topic at the source: producers, groups and an administrator, which take turns.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use norn_clients::workload::TopicPlan;
 use norn_env::clock;
 use norn_env::sim::Stream;
 
-use super::{has_come, Pair, MOVED_GROUP, POLL_INTERVAL, SOURCE_CLIENT, STAYING_GROUP};
+use super::{has_come, results, Pair, MOVED_GROUP, POLL_INTERVAL, SHARE_GROUP, SOURCE_CLIENT, STAYING_GROUP};
 use crate::world::addresses;
 
 const PARTITIONS_MAX: i32 = 3;
@@ -28,6 +28,8 @@ pub(super) struct Written {
     pub acked: BTreeMap<i32, i64>,
     /// The commits that were not acknowledged, which may take effect at any time.
     pub uncertain: BTreeSet<(i32, i64)>,
+    /// The start offsets of the share group. `None` once a change was not acknowledged, which may take effect at any time.
+    pub starts: BTreeMap<i32, Option<i64>>,
     pub has_ended: bool,
 }
 
@@ -61,6 +63,7 @@ pub(super) async fn run(pair: Pair) {
         match rng.below(20) {
             0 => writer.administer().await,
             1..=3 => writer.commit().await,
+            4 | 5 if pair.shared.spec.acts.has_share_group => writer.move_share_start().await,
             _ => writer.produce().await,
         };
         clock::sleep(Duration::from_millis(rng.below(pair.spec.think_ms + 1))).await;
@@ -90,19 +93,21 @@ impl Writer {
         let partition = self.some_partition()?;
         let at = self.rng.below(self.producers.len() as u64);
         let producer = &mut self.producers[at as usize];
-        self.client.produce(producer, partition).await?;
+        let (offset, _) = self.client.produce(producer, partition).await?;
+        self.pair.shared.results.lock().acknowledge(self.pair.name(), partition, offset);
         if producer.is_in_transaction() && self.rng.chance(0.5) {
             self.client.end_transaction(producer, self.rng.chance(0.65)).await?;
         }
         Some(())
     }
 
-    /// Commits the end of a partition, rewinds, or commits beyond the end, as Kafka allows. The metadata repeat the offset.
+    /// Commits the end of a partition, rewinds, or commits beyond the end, as Kafka allows.
     async fn commit(&mut self) -> Option<()> {
         let partition = self.some_partition()?;
         let group = *self.rng.pick(&[STAYING_GROUP, STAYING_GROUP, MOVED_GROUP]);
         let offset = (self.client.end(partition).await? + self.rng.pick(&[0_i64, 0, 0, -3, -20, 10])).max(0);
-        let commit = Commit { offset, leader_epoch: 1_000, metadata: offset.to_string() };
+        let metadata = results::begin_commit(&self.pair.shared, offset);
+        let commit = Commit { offset, leader_epoch: 1_000, metadata };
         let acked = self.client.commit(group, partition, commit).await;
         match (group, acked) {
             (STAYING_GROUP, Some(())) => {
@@ -113,6 +118,17 @@ impl Writer {
             }
             _ => {}
         }
+        acked
+    }
+
+    async fn move_share_start(&mut self) -> Option<()> {
+        let partition = self.some_partition()?;
+        let offset = (self.client.end(partition).await? - self.rng.pick(&[0_i64, 3, 20])).max(0);
+        let acked = self.client.set_share_start(SHARE_GROUP, partition, offset).await;
+
+        let mut written = self.pair.written.lock();
+        let is_certain = acked.is_some() && written.starts.get(&partition).is_none_or(Option::is_some);
+        written.starts.insert(partition, is_certain.then_some(offset));
         acked
     }
 

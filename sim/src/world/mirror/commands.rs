@@ -1,0 +1,171 @@
+//! `norn mirror`, as an operator uses it who accepts a difference only after it has stopped a command.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use norn_clients::workload::tools::Tools;
+use norn_core::metadata::MirrorOptions;
+use norn_core::mirror::checked::{CheckedAnswer, CheckedCommand};
+use norn_env::clock::{self, Instant};
+use norn_env::sim::Stream;
+use norn_protocol::ErrorCode;
+
+use super::acts::EXCLUDED_TOPIC;
+use super::{differences, Checked, Shared, ENDS_WITHIN, NAME, POLL_INTERVAL};
+use crate::report::Finding;
+
+pub(super) struct Commands {
+    shared: Arc<Shared>,
+    tools: Tools,
+    rng: Stream,
+    /// The differences that the next planned promotion accepts.
+    accept: Vec<String>,
+    /// The last answer, for findings.
+    pub said: String,
+    /// Whether the last answer to a promotion has named something that it waits for.
+    pub is_waiting: bool,
+}
+
+impl Commands {
+    pub fn new(shared: &Arc<Shared>, name: &str) -> Self {
+        Self {
+            shared: shared.clone(),
+            tools: Tools::new(shared.seed, name, vec![]),
+            rng: Stream::detached(shared.seed, &format!("{name}/acceptance")),
+            accept: vec![],
+            said: "nothing".to_owned(),
+            is_waiting: false,
+        }
+    }
+
+    pub fn tools(&mut self) -> &mut Tools {
+        self.tools.brokers = self.shared.mirror.serving();
+        &mut self.tools
+    }
+
+    /// Excludes the tape's topic if the feature level allows that.
+    pub async fn create(&mut self, options: &MirrorOptions, replace: bool) {
+        let excludes = self.shared.spec.acts.has_excluded_topic && self.shared.has_notes();
+        let command = CheckedCommand::Create {
+            name: NAME.to_owned(),
+            options: options.clone(),
+            replace,
+            dry_run: false,
+            exclude_topics: excludes.then(|| EXCLUDED_TOPIC.to_owned()),
+            exclude_groups: None,
+            accept: vec![],
+        };
+        // The causes of differences are known only from the creation on.
+        self.ask(command).await;
+    }
+
+    pub async fn status(&mut self) {
+        let name = self.rng.chance(0.5).then(|| NAME.to_owned());
+        self.send(CheckedCommand::Status { name }).await;
+    }
+
+    /// Asks once for the promotion of a topic, or of all. Returns whether the command has succeeded.
+    pub async fn promote(&mut self, topic: Option<&str>, force: bool) -> bool {
+        let topics: Vec<String> = topic.into_iter().map(str::to_owned).collect();
+        let accept = if force { vec![] } else { self.accept.clone() };
+        let command =
+            CheckedCommand::Promote { name: NAME.to_owned(), topics, force, dry_run: false, accept };
+        let Some(answer) = self.send(command).await else { return false };
+        self.is_waiting = !answer.waits.is_empty();
+
+        // A named difference has ended by itself.
+        if answer.error_code == ErrorCode::InvalidRequest.code() {
+            self.accept.clear();
+        }
+        if let Some(names) = self.name_obstacles(&answer) {
+            if self.shared.has_notes() && self.rng.chance(0.5) {
+                self.send(CheckedCommand::Accept { name: NAME.to_owned(), differences: names }).await;
+            } else {
+                self.accept = names;
+            }
+        }
+        answer.error_code == 0 && answer.waits.is_empty()
+    }
+
+    /// Asks once for the deletion of the mirror. Below feature level 7, only force gets past a difference.
+    pub async fn delete(&mut self) {
+        let name = NAME.to_owned();
+        let Some(answer) = self.send(CheckedCommand::Delete { name: name.clone(), force: false }).await
+        else {
+            return;
+        };
+        let Some(names) = self.name_obstacles(&answer) else { return };
+        let remedy = if self.shared.has_notes() {
+            CheckedCommand::Accept { name, differences: names }
+        } else {
+            CheckedCommand::Delete { name, force: true }
+        };
+        self.send(remedy).await;
+    }
+
+    /// If differences have stopped a command, notes that the operator accepts them, and returns their names.
+    fn name_obstacles(&self, answer: &CheckedAnswer) -> Option<Vec<String>> {
+        let listed = &answer.mirrors.first()?.differences;
+        if answer.error_code != ErrorCode::PolicyViolation.code() || listed.is_empty() {
+            return None;
+        }
+        let names: Vec<String> = listed.iter().map(|listed| listed.difference.name.clone()).collect();
+        tracing::info!(target: "norn_sim::fault", "the operator accepts {names:?}");
+        self.shared.causes.lock().named.extend(names.clone());
+        Some(names)
+    }
+
+    /// Sends a command, and checks the differences in its answer.
+    async fn send(&mut self, command: CheckedCommand) -> Option<CheckedAnswer> {
+        let answer = self.ask(command).await?;
+        for listed in answer.mirrors.iter().flat_map(|mirror| &mirror.differences) {
+            self.shared.note(differences::judge(&self.shared, listed));
+        }
+        Some(answer)
+    }
+
+    async fn ask(&mut self, command: CheckedCommand) -> Option<CheckedAnswer> {
+        let json = serde_json::to_value(command).expect("a command is JSON");
+        let answered = self.tools().ask(&json).await?;
+        let answer: CheckedAnswer = serde_json::from_value(answered).ok()?;
+
+        let mut lines = vec![&answer.error];
+        lines.extend(&answer.waits);
+        for mirror in &answer.mirrors {
+            lines.extend(&mirror.status.errors);
+            lines.extend(&mirror.status.warnings);
+        }
+        lines.retain(|line| !line.is_empty());
+        self.said = format!("{lines:?}");
+        Some(answer)
+    }
+}
+
+/// The attempts at something that must succeed in time once the faults have ended.
+pub(super) struct Attempts {
+    shared: Arc<Shared>,
+    checker: &'static str,
+    calm_since: Instant,
+}
+
+impl Attempts {
+    pub fn new(shared: &Arc<Shared>, checker: &'static str) -> Self {
+        Self { shared: shared.clone(), checker, calm_since: clock::now() }
+    }
+
+    /// Whether the attempts have gone on for this long without faults.
+    pub fn have_lasted(&self, time: Duration) -> bool {
+        clock::now() > self.calm_since + time
+    }
+
+    /// Waits before the next attempt, or fails with what is lacking.
+    pub async fn pause(&mut self, lack: &str) -> Checked {
+        if self.shared.has_faults() {
+            self.calm_since = clock::now();
+        } else if self.have_lasted(ENDS_WITHIN) {
+            return Err(Finding::new(self.checker, format!("after {ENDS_WITHIN:?} without faults, {lack}")));
+        }
+        clock::sleep(POLL_INTERVAL).await;
+        Ok(())
+    }
+}

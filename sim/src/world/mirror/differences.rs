@@ -1,0 +1,200 @@
+//! `mirror-differences`: each listed difference has a cause in the world, and only the operator accepts it. No planned promotion passes
+//! over a difference that has held all the time, unless the operator has named it.
+//!
+//! A status may be as old as the last round that could read the source. So a cause counts if it has held at any time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use norn_broker::{Observation, ReplicaObservation};
+use norn_core::acl::Mode;
+use norn_core::metadata::FeatureLevel;
+use norn_core::mirror::checked::ListedDifference;
+use norn_core::mirror::difference::Difference;
+
+use super::acts::TAKEN_TOPIC;
+use super::{Checked, Cluster, Shared, DIFFERENCES, MOVED_GROUP, NAME, SHARE_GROUP};
+use crate::report::Finding;
+use crate::tape::mirror::{MirroredTopic, PREFIX};
+use crate::world::Secured;
+
+const FLUSH_MODE: &str = "flush.mode";
+const UNCLEAN_ELECTIONS: &str = "unclean.leader.election.enable";
+const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
+/// Longer than any run together with all jumps of its clocks.
+const LAG_MS_MAX: u64 = 36_000_000;
+
+/// The numbers of replicas that the partitions of each topic have had.
+type Replicas = BTreeMap<String, BTreeSet<usize>>;
+
+/// All that has ever been true, and may cause a difference.
+#[derive(Default)]
+pub(super) struct Causes {
+    at_source: Replicas,
+    here: Replicas,
+    /// The numbers of brokers that could get replicas while the mirror existed.
+    brokers: BTreeSet<usize>,
+    /// Whether the mirror has existed below feature level 7.
+    has_lacked_level: bool,
+    has_audited: bool,
+    /// The topics of which the source has deleted records.
+    trimmed: BTreeSet<String>,
+    /// The topics for which the moved group has sent a commit to the mirroring cluster.
+    pub committed_here: BTreeSet<String>,
+    /// The differences that the operator has asked to accept.
+    pub named: BTreeSet<String>,
+}
+
+impl Causes {
+    pub fn observe_source(&mut self, observation: &Observation) {
+        count_replicas(&mut self.at_source, observation);
+        if let Observation::Replica(log, ReplicaObservation::LogStart(start)) = observation {
+            if start.0 > 0 {
+                self.trimmed.insert(log.topic.to_string());
+            }
+        }
+    }
+
+    pub fn observe_mirror(&mut self, observation: &Observation) {
+        count_replicas(&mut self.here, observation);
+        let Observation::Image(image) = observation else { return };
+        if image.mirror(NAME).is_some() {
+            self.brokers.insert(image.brokers().filter(|broker| !image.is_leaving(broker.node)).count());
+            self.has_lacked_level |= !image.has_level(FeatureLevel::CHECKED_MIRRORS);
+            self.has_audited |= image.authorizer_mode().is_some_and(|mode| mode != Mode::Enforce);
+        }
+    }
+
+    fn fewest_brokers(&self) -> usize {
+        self.brokers.first().copied().unwrap_or(usize::MAX)
+    }
+}
+
+fn count_replicas(replicas: &mut Replicas, observation: &Observation) {
+    let Observation::Image(image) = observation else { return };
+    for topic in image.topics().filter(|topic| topic.name.starts_with(PREFIX)) {
+        let counts = replicas.entry(topic.name.to_string()).or_default();
+        for (_, partition) in topic.partitions() {
+            counts.extend([partition.replication_factor(), partition.replicas.len()]);
+        }
+    }
+}
+
+fn fewest(replicas: &Replicas, topic: &str) -> usize {
+    replicas.get(topic).and_then(|counts| counts.first()).copied().unwrap_or(usize::MAX)
+}
+
+fn most(replicas: &Replicas, topic: &str) -> usize {
+    replicas.get(topic).and_then(|counts| counts.last()).copied().unwrap_or(0)
+}
+
+/// For each host of the cluster, whether it has this setting.
+fn hosts_with(cluster: &Cluster, name: &str, value: &str) -> Vec<bool> {
+    cluster.hosts.iter().map(|host| host.setting(name).as_deref() == Some(value)).collect()
+}
+
+fn allows_everyone(cluster: &Cluster) -> bool {
+    cluster.hosts.iter().any(|host| {
+        let mut settings = host.settings();
+        Secured::current().add_settings(host.index, &mut settings);
+        settings.get(ALLOW_EVERYONE).is_some_and(|value| value == "true")
+    })
+}
+
+fn default_replicas(cluster: &Cluster) -> usize {
+    let set: Option<usize> =
+        cluster.hosts[0].setting("default.replication.factor").and_then(|factor| factor.parse().ok());
+    set.unwrap_or(cluster.hosts.len().min(3))
+}
+
+/// Whether the mirroring cluster has ever had too few brokers to create a copy.
+pub(super) fn has_lacked_brokers(shared: &Shared) -> bool {
+    shared.causes.lock().fewest_brokers() < default_replicas(&shared.mirror)
+}
+
+fn has_brief_tombstones(topic: &MirroredTopic) -> bool {
+    let kept_ms: Option<u64> = topic.plan.configs.get("delete.retention.ms").and_then(|ms| ms.parse().ok());
+    topic.plan.is_compacted() && kept_ms.is_some_and(|ms| ms < LAG_MS_MAX)
+}
+
+fn has_cause(shared: &Shared, difference: &Difference) -> bool {
+    let Shared { spec, source, mirror, .. } = shared;
+    let may_be_rejected = has_lacked_brokers(shared);
+    let causes = shared.causes.lock();
+    let words: Vec<&str> = difference.name.split(':').collect();
+    let planned = spec.topics.iter().find(|topic| words.contains(&topic.plan.name.as_str()));
+    // A tiered copy needs brokers that reach the store, and a local retention within the source's.
+    let has_local_configs = planned.is_some_and(|topic| !topic.local_configs.is_empty());
+
+    match words[..] {
+        ["taken", TAKEN_TOPIC] => causes.at_source.contains_key(TAKEN_TOPIC),
+        ["rejected", _] => may_be_rejected,
+        ["rejected", topic, "partitions"] => {
+            has_local_configs || causes.fewest_brokers() < most(&causes.here, topic)
+        }
+        ["rejected", _, "settings"] => has_local_configs,
+        ["replicas", topic] => {
+            // Until the copy exists, the difference is about the replicas that it would get.
+            let by_default = if causes.has_lacked_level { default_replicas(mirror) } else { usize::MAX };
+            let here = fewest(&causes.here, topic).min(causes.fewest_brokers()).min(by_default);
+            here < most(&causes.at_source, topic)
+        }
+        ["setting", _, FLUSH_MODE] => hosts_with(mirror, FLUSH_MODE, "async").contains(&true),
+        ["setting", _, UNCLEAN_ELECTIONS] => {
+            hosts_with(mirror, UNCLEAN_ELECTIONS, "true").contains(&true)
+                && hosts_with(source, UNCLEAN_ELECTIONS, "true").contains(&false)
+        }
+        ["records", topic, "skipped"] => causes.trimmed.contains(topic),
+        ["records", _, "tombstones"] => planned.is_some_and(has_brief_tombstones),
+        ["group", MOVED_GROUP] => {
+            !difference.topics.is_empty()
+                && difference.topics.iter().all(|topic| causes.committed_here.contains(topic))
+        }
+        ["group", SHARE_GROUP] => causes.has_lacked_level,
+        ["acls", "authorizer"] => shared.has_acls && causes.has_audited,
+        ["acls", ALLOW_EVERYONE] => shared.has_acls && allows_everyone(mirror),
+        _ => false,
+    }
+}
+
+pub(super) fn judge(shared: &Shared, listed: &ListedDifference) -> Checked {
+    let Difference { name, text, .. } = &listed.difference;
+    if !has_cause(shared, &listed.difference) {
+        return Err(Finding::new(DIFFERENCES, format!("the difference {name} has no cause: {text}")));
+    }
+    if listed.accepted && !is_named(shared, name) {
+        return Err(Finding::new(
+            DIFFERENCES,
+            format!("the difference {name} is accepted, but not by the operator"),
+        ));
+    }
+    Ok(())
+}
+
+pub(super) fn is_named(shared: &Shared, name: &str) -> bool {
+    shared.causes.lock().named.contains(name)
+}
+
+/// Checks a planned promotion that has succeeded in spite of this difference.
+pub(super) fn require_named(shared: &Shared, name: &str) -> Checked {
+    if !is_named(shared, name) {
+        return Err(Finding::new(
+            DIFFERENCES,
+            format!("a planned promotion has succeeded, although nobody has accepted {name}"),
+        ));
+    }
+    Ok(())
+}
+
+/// The differences that a copy has had all the time.
+pub(super) fn lasting(shared: &Shared, topic: &str) -> Vec<String> {
+    let causes = shared.causes.lock();
+    let mut names = vec![];
+    if most(&causes.here, topic) < fewest(&causes.at_source, topic) {
+        names.push(format!("replicas:{topic}"));
+    }
+    let is_async_here = !hosts_with(&shared.mirror, FLUSH_MODE, "async").contains(&false);
+    if is_async_here && !hosts_with(&shared.source, FLUSH_MODE, "async").contains(&true) {
+        names.push(format!("setting:{topic}:{FLUSH_MODE}"));
+    }
+    names
+}

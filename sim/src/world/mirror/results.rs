@@ -1,0 +1,69 @@
+//! `mirror-offsets`: a copied offset is never ahead of its results. Those are all records that the source had acknowledged before the
+//! commit, in any topic that is being copied.
+//!
+//! The metadata of a commit have its offset and its number, so a copy tells from which commit it comes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{differences, Pair, Shared};
+
+/// The first offset of the highest acknowledged batch, by topic and partition.
+type Acked = BTreeMap<(String, i32), i64>;
+
+#[derive(Default)]
+pub(super) struct Results {
+    acked: Acked,
+    /// The results of each commit, by its number.
+    of_commits: Vec<Acked>,
+    /// The topics whose planned promotion was requested. Their last offsets wait for no other topic.
+    pub planned: BTreeSet<String>,
+}
+
+impl Results {
+    pub fn acknowledge(&mut self, topic: &str, partition: i32, offset: i64) {
+        let highest = self.acked.entry((topic.to_owned(), partition)).or_default();
+        *highest = offset.max(*highest);
+    }
+}
+
+/// Notes the results of a commit that is about to be sent, and returns its metadata.
+pub(super) fn begin_commit(shared: &Shared, offset: i64) -> String {
+    let ledger = shared.ledger.lock();
+    let mut results = shared.results.lock();
+    let mut acked = results.acked.clone();
+    // A broker with old metadata hides a new partition from the mirror, or leads it to a deposed leader.
+    acked.retain(|(topic, partition), _| ledger.is_agreed(shared.source.hosts.len(), topic, *partition));
+
+    let number = results.of_commits.len();
+    results.of_commits.push(acked);
+    format!("{offset}/{number}")
+}
+
+/// The offset at the source, and the number of the commit.
+pub(super) fn parse(metadata: &str) -> Option<(i64, usize)> {
+    let (offset, number) = metadata.split_once('/')?;
+    Some((offset.parse().ok()?, number.parse().ok()?))
+}
+
+/// Describes a result of the commit that no copy has ever had.
+pub(super) fn missing(pair: &Pair, number: usize) -> Option<String> {
+    let shared = &*pair.shared;
+    // A rejected topic holds no offsets back.
+    let may_be_rejected = differences::has_lacked_brokers(shared);
+    let ledger = shared.ledger.lock();
+    let results = shared.results.lock();
+    let counts_others = !may_be_rejected && !results.planned.contains(pair.name());
+
+    for (key, offset) in results.of_commits.get(number)? {
+        let (topic, partition) = key;
+        let counts = (counts_others || topic == pair.name()) && !ledger.stopped.contains(topic);
+        let is_kept = !shared.source.may_have_lost(topic) && !shared.source.has_recreated(topic);
+        let copied = ledger.high_watermarks.get(key).copied().unwrap_or_default();
+        if counts && is_kept && copied <= *offset {
+            return Some(format!(
+                "offset {offset} of {topic}-{partition}, whose copy has never passed {copied}"
+            ));
+        }
+    }
+    None
+}
