@@ -34,6 +34,11 @@ def with_orders(there, config):
     return source
 
 
+def grant(source, principal):
+    source.done("acl", "add", "--allow", principal, "--operation", "read", "--operation", "describe-configs", "--topic", "*")
+    source.done("acl", "add", "--allow", principal, "--operation", "describe", "--group", "*")
+
+
 def assert_copied(source, target, value):
     source.done("topic", "produce", "orders", input=f"{value}\n")
     wait_for(lambda: value in target.values("orders"))
@@ -47,8 +52,7 @@ def test_a_new_user_takes_over_although_no_login_fails(tmp_path, here, changed):
 
         def turn_to(user):
             principal = f"User:CN={user}" if changed == "key store" else f"User:{user}"
-            source.done("acl", "add", "--allow", principal, "--operation", "read", "--operation", "describe-configs", "--topic", "*")
-            source.done("acl", "add", "--allow", principal, "--operation", "describe", "--group", "*")
+            grant(source, principal)
             if changed == "key store":
                 properties = security.certified(security.ca.issue("mirror", subject=f"/CN={user}")).java()
             else:
@@ -84,8 +88,30 @@ def test_a_half_written_file_is_reported_and_stops_nothing(tmp_path, here):
             file.write_text(part)
             wait_for(lambda: here.get("/healthz")[1], lambda health, cause=cause: "changed files" in health and cause in health)
             assert_copied(source, target, cause)
+
+        there.stop()
+        wait_for(lambda: here.get("/healthz")[1], lambda health: "cannot copy" in health)
+        there.start()
+        assert_copied(source, target, "restarted")
+        wait_for(Mirror("old", source, target).status, lambda status: not status["errors"])
         file.write_text(whole)
         wait_for(lambda: "changed files" not in here.get("/healthz")[1])
+
+
+def test_a_denial_of_the_former_user_does_not_hide_why_the_new_one_is_unused(tmp_path, here):
+    with SecuredBroker(tmp_path / "source", "SASL_PLAINTEXT", **QUICK) as there:
+        source, target = with_orders(there, there.security.admin_config), Commands(here.bootstrap)
+        file, address = tmp_path / "old.properties", {"bootstrap.servers": there.bootstrap}
+        source.done("user", "set", "first", "--password-stdin", input="secret")
+        grant(source, "User:first")
+        there.security.login("first", "secret").write(file, address)
+        target.done(*CREATE)
+        Mirror("old", source, target).wait_for("orders", state="copying", lag=0)
+        assert_copied(source, target, "before")
+
+        there.security.login("second", "wrong").write(file, address)
+        source.done("acl", "remove", "--allow", "User:first")
+        wait_for(lambda: here.get("/healthz")[1], lambda health: "cannot copy" in health and "password is wrong" in health)
 
 
 @pytest.fixture

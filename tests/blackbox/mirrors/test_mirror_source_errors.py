@@ -12,6 +12,7 @@ from waiting import wait_for
 
 FETCH, LIST_OFFSETS, METADATA, API_VERSIONS, OFFSET_FOR_LEADER_EPOCH = 1, 2, 3, 18, 23
 UNKNOWN_SERVER_ERROR, CORRUPT_MESSAGE, UNSUPPORTED_VERSION, UNSUPPORTED_FOR_MESSAGE_FORMAT = -1, 2, 35, 43
+OFFSET_NOT_AVAILABLE = 78
 
 
 @pytest.fixture
@@ -76,6 +77,23 @@ def test_a_source_without_epochs_is_copied_until_it_is_shorter_than_the_copy(it,
     it.here.start()
     assert "has lost or replaced offset 1" in it.mirror.wait_for("orders", state="halted")["halt"]
     assert it.target.values("orders") == ["first", "second"]
+
+
+def test_a_new_leader_without_epochs_halts_nothing_while_its_high_watermark_lags(it):
+    def lagging(request):
+        partition = {"partition_index": 0, "error_code": OFFSET_NOT_AVAILABLE, "offset": -1}
+        is_latest = request.topics[0].partitions[0].timestamp == -1
+        return {"topics": [{"name": "orders", "partitions": [partition]}]} if is_latest else None
+
+    it.answers |= epoch_ends(-1)
+    it.mirror.create("orders")
+    assert_copied(it, "before")
+    it.here.stop()
+    it.answers[LIST_OFFSETS] = ("ListOffsets", lagging)
+    it.here.start()
+    wait_for(lambda: it.here.get("/healthz")[1], lambda health: "cannot copy" in health and "OffsetNotAvailable" in health)
+    del it.answers[LIST_OFFSETS]
+    assert_copied(it, "after")
 
 
 def test_each_error_has_advice_and_only_a_lasting_one_halts(it):

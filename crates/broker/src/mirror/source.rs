@@ -34,7 +34,10 @@ pub(crate) struct Sources {
 
 #[derive(Default)]
 struct Known {
+    /// The profile of the files as they were last read.
     profile: Option<Arc<Profile>>,
+    /// The last profile with which the running mirror has reached its source.
+    accepted: Option<Arc<Profile>>,
     /// `None` until the mirror runs.
     target: Option<Target>,
     unusable: Option<Unusable>,
@@ -61,6 +64,7 @@ impl Sources {
     }
 
     /// Connects as the mirror's file says now. Without a file it connects to `address`, with plaintext and no login.
+    /// A running mirror keeps its former settings while its changed files do not work.
     /// `cluster` is the id of the source, if that is known.
     pub async fn connect(
         &self,
@@ -68,17 +72,43 @@ impl Sources {
         address: Option<&str>,
         cluster: Option<&str>,
     ) -> Result<Client, ClientError> {
-        if let Some(cluster) = cluster {
-            let target = Target { address: address.map(str::to_owned), cluster: cluster.to_owned() };
-            self.known.lock().entry(name.to_owned()).or_default().target = Some(target);
+        let Some(cluster) = cluster else {
+            let profile = Box::pin(self.profile(name, address)).await?;
+            return self.open(name, &profile, None).await;
+        };
+        let target = Target { address: address.map(str::to_owned), cluster: cluster.to_owned() };
+        self.known.lock().entry(name.to_owned()).or_default().target = Some(target);
+        if let Some(client) = Box::pin(self.connect_as_before(name, cluster)).await {
+            return Ok(client);
         }
+
         let profile = Box::pin(self.profile(name, address)).await?;
-        self.open(name, &profile, cluster).await
+        let client = self.open(name, &profile, Some(cluster)).await?;
+        if let Some(known) = self.known.lock().get_mut(name) {
+            known.accepted.get_or_insert(profile);
+        }
+        Ok(client)
+    }
+
+    /// Connects with the former settings of a running mirror, if they work and its changed files do not.
+    async fn connect_as_before(&self, name: &str, cluster: &str) -> Option<Client> {
+        self.unusable(name)?;
+        let former = self.known.lock().get(name)?.accepted.clone()?;
+        if !self.keeps(name, &former.connector).await {
+            return None;
+        }
+        let opened = find_cluster(addresses(&former.address), former.connector.clone(), Some(cluster)).await;
+        let client = opened.ok()?;
+        verified(client, cluster).await.ok()
     }
 
     /// Whether a client of a running mirror should be kept. That ends once the mirror's files have changed, and the source accepts
     /// what they say now. A half-written file may be valid, so only a login can tell.
     pub async fn is_current(&self, name: &str, client: &Client) -> bool {
+        self.keeps(name, client.settings()).await
+    }
+
+    async fn keeps(&self, name: &str, used: &Arc<Connector>) -> bool {
         let target = self.known.lock().get(name).and_then(|known| known.target.clone());
         let Some(target) = target else { return false };
         let former = self.unusable(name);
@@ -86,7 +116,7 @@ impl Sources {
             return true;
         }
 
-        let trial = self.has_replacement(name, &target, client.settings());
+        let trial = self.has_replacement(name, &target, used);
         let outcome = until(clock::now() + TRIAL_TIMEOUT, trial).await;
         let now = clock::now();
         let unusable = outcome.as_ref().err().map(|error| Unusable {
@@ -117,14 +147,15 @@ impl Sources {
         used: &Arc<Connector>,
     ) -> Result<bool, ClientError> {
         let profile = self.profile(name, target.address.as_deref()).await?;
-        if Arc::ptr_eq(&profile.connector, used) {
-            return Ok(false);
+        let is_other = !Arc::ptr_eq(&profile.connector, used);
+        if is_other {
+            let client = self.open(name, &profile, Some(&target.cluster)).await?;
+            verified(client, &target.cluster).await?;
         }
-        let mut client = self.open(name, &profile, Some(&target.cluster)).await?;
-        let request = MetadataRequest::default().with_topics(Some(Vec::new()));
-        let response = client.metadata(&request).await?;
-        require_cluster(&response, &target.cluster)?;
-        Ok(true)
+        if let Some(known) = self.known.lock().get_mut(name) {
+            known.accepted = Some(profile);
+        }
+        Ok(is_other)
     }
 
     async fn open(
@@ -200,6 +231,14 @@ async fn find_cluster(
             _ => return Ok(client),
         }
     }
+}
+
+/// Returns the client if this cluster answers its requests. A listener that expects a login also lets a client without one connect.
+async fn verified(mut client: Client, cluster: &str) -> Result<Client, ClientError> {
+    let request = MetadataRequest::default().with_topics(Some(Vec::new()));
+    let response = client.metadata(&request).await?;
+    require_cluster(&response, cluster)?;
+    Ok(client)
 }
 
 pub(super) fn require_cluster(response: &MetadataResponse, cluster: &str) -> Result<(), ClientError> {

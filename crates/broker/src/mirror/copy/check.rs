@@ -95,6 +95,7 @@ fn answer(asked: &Asked, said: Said) -> Result<Answer, ClientError> {
     };
     let mut without_epochs = None;
     if named.end <= Offset::ZERO {
+        // A new leader's high watermark may lie below the copy's end. Until it has caught up, Kafka answers with an error (KIP-207).
         accept(asked, high_watermark.code)?;
         require(high_watermark.offset >= Offset::ZERO, ErrorCode::OffsetNotAvailable)?;
         without_epochs = named.without_epochs(high_watermark.offset);

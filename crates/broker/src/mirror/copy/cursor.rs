@@ -167,8 +167,8 @@ impl Cursor {
         self.leader.is_none() && self.retry_at <= now
     }
 
-    /// A broker with old metadata does not take a cursor from a leader that serves it. A source without epochs changes its
-    /// leaders within the same one.
+    /// A broker with old metadata does not take a cursor from a leader that serves it. A source without epochs names
+    /// each new leader with the same epoch.
     pub fn learn_leader(&mut self, said: Result<Leader, Failure>) {
         match (self.leader, said) {
             (Some(known), Ok(leader)) if leader == known || leader.epoch < known.epoch => {}
@@ -220,14 +220,14 @@ impl Cursor {
                 self.progress.source_stable = Some(last_stable);
                 self.progress.source_end = Some(high_watermark);
                 self.progress.contact_at = Some(clock::now());
-                // A full response has no records of this partition, which does not show that they can be read again.
-                let is_intact = converted.as_ref().is_ok_and(|converted| {
-                    !converted.runs.is_empty() || at.end >= last_stable || !self.attempts.has_lasting()
-                });
+                // A response may have no space for this partition. That does not show that a lasting error has ended.
+                let is_left_out = at.end < last_stable
+                    && converted.as_ref().is_ok_and(|converted| converted.runs.is_empty());
+                let may_still_fail = is_left_out && self.attempts.has_lasting();
                 // An append that has timed out may have succeeded, and then no other one proves that the log works.
-                if is_intact
-                    && (!self.is_rejected || self.local.partition.view().high_watermark >= last_stable)
-                {
+                let log_works =
+                    !self.is_rejected || self.local.partition.view().high_watermark >= last_stable;
+                if converted.is_ok() && !may_still_fail && log_works {
                     self.recovered();
                 }
                 converted

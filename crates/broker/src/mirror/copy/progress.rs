@@ -84,17 +84,27 @@ impl Reporter {
             .values()
             .filter(|cursor| cursor.failing_since().is_some_and(|at| at + after <= now))
             .collect();
-        let mut trouble = failing.first().map(|first| {
+        let first_error =
+            failing.first().and_then(|first| first.progress().error.as_deref()).unwrap_or_default();
+        let mut problems = vec![];
+        if let Some(first) = failing.first() {
             let count = failing.len();
-            let error = first.progress().error.as_deref().unwrap_or_default();
-            format!("mirror {name} cannot copy {count} of its partitions, such as {}: {error}", first.local)
-        });
-        if trouble.is_none() && !cursors.is_empty() {
-            let unusable = self.node.sources.unusable(&self.name).filter(|files| files.since + after <= now);
-            trouble = unusable.map(|files| {
-                format!("mirror {name} cannot use its changed files, and keeps its former login until they work: {}", files.reason)
-            });
+            problems.push(format!(
+                "mirror {name} cannot copy {count} of its partitions, such as {}: {first_error}",
+                first.local
+            ));
         }
+        // Partitions may fail because the former user has lost its grants. The cause is then in the files.
+        if let Some(files) = self.node.sources.unusable(&self.name) {
+            if !cursors.is_empty() && files.since + after <= now && files.reason != first_error {
+                problems.push(format!(
+                    "mirror {name} cannot use its changed files, and keeps its former login until they work: {}",
+                    files.reason
+                ));
+            }
+        }
+
+        let trouble = if problems.is_empty() { None } else { Some(problems.join("; ")) };
         match (std::mem::replace(&mut self.has_trouble, trouble.is_some()), &trouble) {
             (false, Some(trouble)) => warn!("{trouble}"),
             (true, None) => info!("mirror {name} copies without problems again"),
