@@ -85,7 +85,7 @@ def test_nodes_accept_each_other_with_version_1(tmp_path):
         node.settings |= ANY_HOST
     with cluster:
         commands = Commands(cluster.bootstrap, "--command-config", security.admin.write(tmp_path / "client", ANY_HOST))
-        wait_for(lambda: commands.run("topic", "create", "orders", "--replication-factor", 2).returncode == 0)
+        wait_for(lambda: commands.run("topic", "create", "orders", "--replication-factor", 2, "--if-not-exists").returncode == 0)
         commands.done("topic", "produce", "orders", input="a\n")
 
 

@@ -7,11 +7,13 @@ use norn::settings::providers::{resolve, Surroundings};
 use norn::stores::PLATFORM;
 use norn_broker::config::{Layer, Source};
 use norn_broker::security::keys::{
-    revocation_lists, Certificate, Content, KeyStore, PrincipalRules, TrustStore,
+    revocation_lists, Certificate, Content, Identity, KeyStore, PrincipalRules, TrustStore,
 };
 use norn_broker::security::oauth::{Endpoint, Expected, KeySet};
 
 const PASSWORD: &str = "Hunter2x";
+/// The bytes before the secret in a private key (RFC 8410, section 10.3).
+const ED25519_HEADER: &[u8] = b"\x30\x2e\x02\x01\0\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
 /// The first byte selects a parser. None of them panics, no message has a password or a second line, and no token is valid.
 pub fn keys(input: &[u8]) {
@@ -19,7 +21,10 @@ pub fn keys(input: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let (first, second) = text.split_once('\0').unwrap_or((&*text, "CN=a,OU=b"));
     match parser % 5 {
-        0 => stores(bytes),
+        0 => {
+            stores(bytes);
+            certificate(bytes);
+        }
         1 => stores(&[b"\xfe\xed\xfe\xed\0\0\0\x02", bytes].concat()),
         2 => {
             if let Ok(rules) = PrincipalRules::parse(first) {
@@ -46,12 +51,7 @@ fn stores(bytes: &[u8]) {
         _ => None,
     };
     match KeyStore::from_settings(get).ok().flatten().expect("a store").decode(&content, PLATFORM) {
-        Ok(identity) => {
-            assert!(Certificate::parse(&identity.chain[0]).is_ok());
-            if let Err(error) = identity.check() {
-                check_message(&error.to_string());
-            }
-        }
+        Ok(identity) => assert!(Certificate::parse(&identity.chain[0]).is_ok()),
         Err(error) => check_message(&error.to_string()),
     }
     match TrustStore::from_settings(get).ok().flatten().expect("a store").decode(&content, PLATFORM) {
@@ -59,6 +59,17 @@ fn stores(bytes: &[u8]) {
         Err(error) => check_message(&error.to_string()),
     }
     assert!(revocation_lists("lists", bytes).map_or(true, |lists| !lists.is_empty()));
+}
+
+/// Reads any bytes as TLS reads a peer's certificate, which includes the conversion of X.509 version 1.
+fn certificate(bytes: &[u8]) {
+    let mut key = ED25519_HEADER.to_vec();
+    key.extend([0_u8; 32]);
+    let identity =
+        Identity { chain: vec![bytes.to_vec().into()], key: key.try_into().expect("a key in PKCS #8") };
+    if let Err(error) = identity.check() {
+        check_message(&error.to_string());
+    }
 }
 
 fn tokens(jwks: &str, token: &str) {
@@ -113,6 +124,7 @@ mod tests {
     const SAMPLES: &[&[u8]] = &[
         b"\0-----BEGIN CERTIFICATE-----\nMAMCAQE=\n-----END CERTIFICATE-----\n-----BEGIN PRIVATE KEY-----MAMCAQA=-----END PRIVATE KEY-----",
         b"\0-----BEGIN ENCRYPTED PRIVATE KEY-----\nMAMCAQE=\n-----END ENCRYPTED PRIVATE KEY-----\n",
+        b"\0\x30\x14\x30\x0d\x02\x01\x01\x30\0\x30\0\x30\0\x30\0\x30\0\x30\0\x03\x01\0",
         b"\x01\0\0\0\x01\0\0\0\x02\0\x01a\0\0\0\0\0\0\0\0\0\x05X.509\0\0\0\x02\x30\0twenty bytes of hash",
         b"\x02RULE:^CN=(?<n>.*?),OU=(.*)$/${n}\\/$2$12/L, RULE:x*/\\$/U,DEFAULT\0CN=\xc3\xa4,OU=b",
         b"\x03{\"keys\":[{\"kty\":\"EC\",\"crv\":\"P-256\",\"x\":\"AA\",\"y\":\"AA\"}]}\0eyJhbGciOiJFUzI1NiJ9.e30.AAAA",
