@@ -95,6 +95,30 @@ def test_an_offset_that_is_committed_with_an_epoch_of_the_source_can_be_validate
     assert ends(node, [early, stored_epoch("late")]) == {10}
 
 
+def test_a_group_that_commits_what_it_has_read_beyond_the_copy_resumes_at_the_end_of_the_copy(orphan):
+    node, mirror = orphan
+    target = mirror.target
+
+    def commit(group, epoch):
+        with closing(Consumer({**target.settings, "group.id": group})) as consumer:
+            consumer.committed([TopicPartition("t", 0)], 60)
+            consumer.commit(offsets=[TopicPartition("t", 0, 13, leader_epoch=epoch)], asynchronous=False)
+
+    def first_offset(group):
+        with closing(Consumer({**target.settings, "group.id": group, "enable.auto.commit": False})) as consumer:
+            consumer.assign([TopicPartition("t", 0)])
+            return consumer.poll(90).offset()
+
+    commit("early", 50)
+    mirror.promote("--force")
+    target.write("t", numbers(10, 15))
+    for group, epoch in [("late", 50), ("own", leader_epoch(node)), ("plain", -1)]:
+        commit(group, epoch)
+    assert [first_offset(group) for group in ("early", "own", "plain")] == [10, 13, 13]
+    target.done("mirror", "delete", "old")
+    assert first_offset("late") == 10
+
+
 def test_a_tiered_copy_of_a_promoted_topic_ends_the_epochs_of_that_promotion_too(orphan, tmp_path):
     node, first = orphan
     first.promote("--force")

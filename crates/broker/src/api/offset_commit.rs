@@ -159,13 +159,12 @@ pub(super) async fn chunks(
 
             let metadata = strings::nullable_shared_str(&requested.committed_metadata);
             let bytes = name.len() + request.group_id.len() + metadata.as_ref().map_or(0, |text| text.len());
-            let epoch = LeaderEpoch(requested.committed_leader_epoch);
-            let commit = PartitionCommit {
-                partition,
-                offset: Offset(requested.committed_offset),
-                leader_epoch: Lineage::of(topic, partition).map_or(epoch, |lineage| lineage.committed(epoch)),
-                metadata,
-            };
+            let leader_epoch = LeaderEpoch(requested.committed_leader_epoch);
+            let mut offset = Offset(requested.committed_offset);
+            if let Some(lineage) = Lineage::of(topic, partition) {
+                offset = lineage.resumed_offset(offset, leader_epoch);
+            }
+            let commit = PartitionCommit { partition, offset, leader_epoch, metadata };
             let new_topic = || TopicCommits { topic: name.clone(), topic_id: topic.id, partitions: vec![] };
             if let Some(commits) = chunks.topic_for_next(bytes, new_topic) {
                 commits.partitions.push(commit);

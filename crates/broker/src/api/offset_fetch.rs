@@ -19,6 +19,7 @@ use norn_core::{
     acl::{Operation, Resource},
     group::{Coordinator, FetchedOffset, FetchedPart, FetchedTopic},
     metadata::Image,
+    mirror::epochs::Lineage,
 };
 use norn_env::clock::{self, Instant};
 use norn_protocol::{
@@ -282,7 +283,10 @@ impl GroupQuery {
         while let Some(response) = self.send_next(require_stable).await {
             let receiver = response?;
             let fetched: ChunkResult = await_response(receiver, self.deadline).await.flatten()?;
-            let (chunk, image) = fetched?;
+            let (mut chunk, image) = fetched?;
+            for topic in &mut chunk.topics {
+                fit_to_copy(topic, &image);
+            }
             self.image = Some(image);
             if let Remaining::All { after, ended } = &mut self.remaining {
                 *ended = chunk.last.is_none();
@@ -307,6 +311,16 @@ impl GroupQuery {
             }
         }
         Ok(topics)
+    }
+}
+
+/// Corrects the positions that consumers have brought from a mirror's source. They may have committed before the copy had an end.
+fn fit_to_copy(offsets: &mut FetchedTopic, image: &Image) {
+    let Some(topic) = image.topic_by_name(&offsets.topic) else { return };
+    for fetched in &mut offsets.partitions {
+        let Some(lineage) = Lineage::of(topic, fetched.partition) else { continue };
+        fetched.offset = lineage.resumed_offset(fetched.offset, fetched.leader_epoch);
+        fetched.leader_epoch = lineage.resumed_epoch(fetched.leader_epoch);
     }
 }
 

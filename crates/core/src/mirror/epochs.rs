@@ -5,10 +5,10 @@
 //! For consumers, each earlier epoch ends where the era's first leader began. The log's own epochs store that offset, so it is
 //! replicated, truncated and tiered with the records. Followers do not use these answers.
 
-use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
 use serde::{Deserialize, Serialize};
 
-use crate::metadata::Topic;
+use crate::metadata::{MirrorStage, Topic};
 
 /// The first epoch of the first era. A partition that was never promoted needs 1,000 recoveries from a lost majority to get here.
 const FIRST_ERA: i32 = 1_000_000_000;
@@ -73,6 +73,8 @@ pub fn raises(topic: &Topic, source_leaders: &[(NodeId, LeaderEpoch)]) -> Vec<Ep
 pub struct Lineage {
     current: LeaderEpoch,
     is_mirrored: bool,
+    /// Where the copy ended just before its promotion. The metadata forget this with the mirror.
+    copy_end: Option<Offset>,
 }
 
 /// How a leader answers for an epoch that may be one of a source.
@@ -90,7 +92,15 @@ impl Lineage {
     pub fn of(topic: &Topic, index: PartitionIndex) -> Option<Lineage> {
         let current = topic.partition(index)?.leader_epoch;
         let is_mirrored = topic.mirrored().is_some();
-        (is_mirrored || era_of(current).is_some()).then_some(Lineage { current, is_mirrored })
+        if !is_mirrored && era_of(current).is_none() {
+            return None;
+        }
+
+        let copy_end = match topic.origin().map(|origin| &origin.stage) {
+            Some(MirrorStage::Promoted { ends, .. }) => ends.get(index.0 as usize).copied(),
+            _ => None,
+        };
+        Some(Lineage { current, is_mirrored, copy_end: copy_end.filter(|end| *end != Offset::NONE) })
     }
 
     /// The epoch of the only leader for which the answers hold.
@@ -111,10 +121,22 @@ impl Lineage {
         (requested < era).then_some(CopiedEpoch { epoch: requested, ends_with: LeaderEpoch(era.0 - 1) })
     }
 
-    /// The epoch to store with a committed offset.
+    /// The offset at which a group resumes after a commit with this epoch.
+    ///
+    /// A consumer of the source may have read beyond the copy, where this log has other records. librdkafka would start there
+    /// without a validation. Epoch 0 proves nothing, since some clients commit it with each offset.
+    pub fn resumed_offset(self, offset: Offset, epoch: LeaderEpoch) -> Offset {
+        let is_before_promotion = epoch.0 > 0 && self.copied(epoch).is_some();
+        match self.copy_end {
+            Some(end) if is_before_promotion => offset.min(end),
+            _ => offset,
+        }
+    }
+
+    /// The epoch with which a group resumes after a commit with this epoch.
     ///
     /// With one above the leader's, Java's next consumer would read nothing. Without any, it would miss a truncation.
-    pub fn committed(self, epoch: LeaderEpoch) -> LeaderEpoch {
+    pub fn resumed_epoch(self, epoch: LeaderEpoch) -> LeaderEpoch {
         // The consumer may know of a promotion before its coordinator does.
         if self.is_mirrored && epoch < promoted(self.current) {
             epoch.min(self.current)
@@ -152,7 +174,7 @@ mod tests {
     impl Model {
         fn copy_of(source: LeaderEpoch) -> Model {
             let current = if must_raise(LeaderEpoch(0), source) { source } else { LeaderEpoch(0) };
-            Model { lineage: Lineage { current, is_mirrored: true }, log: vec![], copied: 0 }
+            Model { lineage: Lineage { current, is_mirrored: true, copy_end: None }, log: vec![], copied: 0 }
         }
 
         fn step(&mut self, step: Step) {
@@ -199,7 +221,7 @@ mod tests {
                 let mut epochs = vec![LeaderEpoch(0), source, last];
                 for step in before {
                     model.step(step);
-                    let committed = model.lineage.committed(last);
+                    let committed = model.lineage.resumed_epoch(last);
                     prop_assert!(committed <= model.lineage.current);
                     epochs.extend([model.lineage.current, committed]);
                     model.assert_end_with_the_copy(&epochs);
@@ -207,13 +229,13 @@ mod tests {
 
                 let outdated = model.lineage;
                 let era = promoted(outdated.current);
-                model.lineage = Lineage { current: era, is_mirrored: false };
+                model.lineage = Lineage { current: era, is_mirrored: false, copy_end: None };
                 for step in after {
                     model.step(step);
                     model.assert_end_with_the_copy(&epochs);
                     for epoch in [LeaderEpoch::NONE, era, model.lineage.current] {
                         prop_assert_eq!(model.lineage.copied(epoch), None);
-                        prop_assert_eq!(outdated.committed(epoch), epoch);
+                        prop_assert_eq!(outdated.resumed_epoch(epoch), epoch);
                     }
                 }
                 source = model.lineage.current;
@@ -226,6 +248,17 @@ mod tests {
             prop_assert!(!must_raise(copy, LeaderEpoch(source)));
             prop_assert!((FIRST_ERA..=LAST_ERA).contains(&promoted(copy).0));
             prop_assert_eq!(promoted(copy).0 > source, has_era_after(LeaderEpoch(source)));
+        }
+    }
+
+    #[test]
+    fn only_a_commit_from_before_the_promotion_resumes_at_the_end_of_the_copy() {
+        let lineage =
+            Lineage { current: LeaderEpoch(FIRST_ERA + 1), is_mirrored: false, copy_end: Some(Offset(10)) };
+        for (offset, epoch, resumed) in
+            [(13, 5, 10), (7, 5, 7), (13, -1, 13), (13, 0, 13), (13, FIRST_ERA, 13)]
+        {
+            assert_eq!(lineage.resumed_offset(Offset(offset), LeaderEpoch(epoch)), Offset(resumed));
         }
     }
 
