@@ -74,9 +74,9 @@ def work_behind_an_open_transaction(mirror):
     with consumer(source, "app") as member:
         app.send_offsets_to_transaction([TopicPartition("jobs", 0, 10)], member.consumer_group_metadata(), 60)
     app.commit_transaction(60)
-    assert source.committed("app", "jobs") == [10]
+    wait_for(lambda: source.committed("app", "jobs") == [10])
     set_offset(source, "fresh", 5)
-    wait_for(mirror.status, lambda status: status["groups"] == 2)
+    wait_for(mirror.status, lambda status: "auto.offset.reset: fresh" in str(status["warnings"]) and not status["errors"])
     assert mirror.target.committed("app", "jobs") == [2]
     return other
 
@@ -117,6 +117,33 @@ def test_held_offsets_are_stored_once_their_results_are_copied_or_do_not_count(m
         mirror.promote("jobs")
     wait_for(lambda: [mirror.target.committed(group, "jobs") for group in ("app", "fresh")] == [[10], [5]])
     wait_for(mirror.status, lambda status: "held back" not in str(status["warnings"]))
+
+
+def test_a_group_that_begins_here_beyond_its_held_offset_is_a_difference(mirror):
+    target = mirror.target
+    other = work_behind_an_open_transaction(mirror)
+    set_offset(target, "fresh", 10)
+    other.abort_transaction(60)
+    said = target.failed("mirror", "promote", "old")
+    assert "group:fresh" in said and "may have skipped records" in said
+    set_offset(target, "fresh", 5)
+    wait_for(mirror.status, lambda status: "group:fresh" not in str(status))
+    mirror.promote()
+
+
+def test_a_share_group_whose_first_copy_is_held_back_skips_nothing(mirror, here):
+    source = mirror.source
+    source.create("results")
+    source.done("topic", "trim", "jobs", "--before=2")
+    set_offset(source, "workers", 4, "--share")
+    other = transaction(source, "other")
+    mirror.create(".*").wait_until_equal("jobs")
+    wait_for(mirror.status, lambda status: "auto.offset.reset: workers" in str(status["warnings"]) and not status["errors"])
+    assert "workers" in output(mirror.target, "mirror", "promote", "old", "--force")
+    other.abort_transaction(60)
+    mirror.target.write("jobs", ["10"])
+    with Librdkafka().members(1, here.bootstrap, "workers", "jobs") as group:
+        wait_for(lambda: group.confirmed() == set(numbers(2, 11)))
 
 
 def test_a_share_group_gets_the_rest_of_its_queue_here(mirror, there, here):
@@ -164,6 +191,7 @@ def test_each_group_that_would_not_go_on_here_is_a_difference(mirror):
 
     configure(target, "tuned")
     mirror.create("jobs").wait_until_equal("jobs")
+    wait_for(lambda: target.committed("moved", "jobs") == [4])
     set_offset(target, "moved", 6)
     set_offset(target, "behind", 3)
     accepted = [word for name in lasting for word in ("--accept", name)]

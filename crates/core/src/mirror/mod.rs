@@ -7,6 +7,7 @@ pub mod checked;
 pub mod defaults;
 pub mod definition;
 pub mod difference;
+pub mod drift;
 pub mod epochs;
 pub mod holdback;
 pub mod losses;

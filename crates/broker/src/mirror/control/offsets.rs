@@ -110,13 +110,13 @@ pub(super) fn outcome_of(code: i16) -> Stored {
     ErrorCode::try_from_code(code).map_or(Ok(()), Err)
 }
 
-/// Returns the offsets that are not all stored, each with the reason.
+/// Returns each of `all` with its outcome.
 pub(super) async fn store(
     mirrors: &Mirrors,
     mark: CopyMark,
     is_last: bool,
     all: Vec<GroupOffsets>,
-) -> Vec<(GroupOffsets, ErrorCode)> {
+) -> Vec<(GroupOffsets, Stored)> {
     if !all.is_empty() && mirrors.controller.image().topic_by_name(OFFSETS_TOPIC).is_none() {
         (mirrors.create_offsets_topic)(clock::now() + STORE_TIMEOUT).await;
     }
@@ -127,8 +127,7 @@ pub(super) async fn store(
     let of_starts = shares::store(mirrors, mark, is_last, &starts).await;
 
     let outcomes = codes.into_iter().map(|code| code.and_then(outcome_of)).chain(of_starts);
-    let all = commits.into_iter().chain(starts).zip(outcomes);
-    all.filter_map(|(offsets, outcome)| Some((offsets, outcome.err()?))).collect()
+    commits.into_iter().chain(starts).zip(outcomes).collect()
 }
 
 /// Returns what this cluster has for each of `all`, and changes nothing.

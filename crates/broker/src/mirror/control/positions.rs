@@ -11,12 +11,16 @@ use norn_core::{
     metadata::{FeatureLevel, Image, Mirror},
     mirror::{
         difference::{Difference, DifferenceKind},
+        drift::Uncopied,
         holdback::{Delay, Ends, Holdback},
         status::Copies,
     },
 };
 use norn_env::clock::{self, Duration};
-use norn_protocol::{types::TopicId, ErrorCode};
+use norn_protocol::{
+    types::{Offset, TopicId},
+    ErrorCode,
+};
 
 use super::{
     findings::Findings,
@@ -35,6 +39,8 @@ pub(super) struct Positions {
     delay: Option<Delay>,
     /// The groups that lack an offset here which they have at the source. `None` until a round has compared them.
     lacking: Option<GroupIds>,
+    /// The partitions that wait for a first copy, by topic and group.
+    uncopied: BTreeMap<(TopicId, String), Uncopied>,
     /// A warning for each group whose offsets are not replaced.
     skipped: BTreeMap<String, String>,
 }
@@ -43,6 +49,40 @@ impl Positions {
     /// Whether each round writes all offsets of the topic that are due for their renewal.
     pub fn renews(&self, topic: TopicId) -> bool {
         self.holdback.released().get(&topic).is_some_and(|offsets| !offsets.is_partial)
+    }
+
+    fn has_released(&self, offsets: &GroupOffsets) -> bool {
+        self.holdback
+            .released()
+            .get(&offsets.topic_id)
+            .is_some_and(|released| released.has_group(&offsets.group))
+    }
+
+    fn note_copied(&mut self, offsets: &GroupOffsets) {
+        let Some(uncopied) = self.uncopied.get_mut(&(offsets.topic_id, offsets.group.clone())) else {
+            return;
+        };
+        for (partition, ..) in &offsets.partitions {
+            uncopied.copied(*partition);
+        }
+    }
+
+    /// Adds a difference if the group's own offsets would repeat or skip work.
+    fn note_drift(
+        &mut self,
+        offsets: &GroupOffsets,
+        here: &[LocalOffset],
+        ends: &Ends,
+        findings: &mut Findings,
+    ) {
+        let uncopied = self.uncopied.entry((offsets.topic_id, offsets.group.clone())).or_default();
+        let ends = ends.get(&offsets.topic).map_or(&[][..], Vec::as_slice);
+        for ((partition, source, _), here) in offsets.partitions.iter().zip(here) {
+            let end = ends.get(partition.0 as usize).copied().flatten();
+            if let Some(drift) = uncopied.compare(*partition, *here, *source, end) {
+                findings.difference(difference(offsets, &drift.to_string()));
+            }
+        }
     }
 
     /// Adds the warnings about groups to the findings of a round that has ended or failed.
@@ -68,7 +108,7 @@ impl Positions {
         }
         if !lacking.is_empty() {
             lines.push(format!(
-                "these groups have no offsets here in some partitions, and would begin there by their auto.offset.reset: {}",
+                "these groups have no offsets here in some partitions, and would begin there at the first record (share groups) or by their auto.offset.reset: {}",
                 listed(lacking)
             ));
         }
@@ -120,7 +160,8 @@ pub(super) async fn follow(round: &mut Round<'_>, image: &Image, survey: &Survey
     positions.skipped.clear();
 
     store(round, &released, copies, false).await;
-    compare(round, image, survey, is_partial).await;
+    let provisional = compare(round, image, survey, is_partial).await;
+    store_parts(round, provisional, false).await;
 }
 
 /// Stores the newest offsets of topics that are ready for their planned promotion.
@@ -141,8 +182,15 @@ async fn store(round: &mut Round<'_>, by_topic: &ByTopic, copies: &Copies, is_la
         let Some((topic, copied)) = topic.zip(copies.get(id)) else { continue };
         all.extend(GroupOffsets::of(&topic.name, *id, &offsets.capped(copied)));
     }
+    store_parts(round, all, is_last).await;
+}
 
-    for (offsets, code) in offsets::store(round.mirrors, round.mark, is_last, all).await {
+async fn store_parts(round: &mut Round<'_>, all: Vec<GroupOffsets>, is_last: bool) {
+    for (offsets, stored) in offsets::store(round.mirrors, round.mark, is_last, all).await {
+        let Err(code) = stored else {
+            round.memory.positions.note_copied(&offsets);
+            continue;
+        };
         let GroupOffsets { group, topic, .. } = &offsets;
         let skipped = &mut round.memory.positions.skipped;
         match code {
@@ -165,8 +213,13 @@ async fn store(round: &mut Round<'_>, by_topic: &ByTopic, copies: &Copies, is_la
     round.memory.skipped_groups = round.memory.positions.skipped.len();
 }
 
-/// Finds the groups that have no offsets here, and those whose own offsets here are behind the source's.
-async fn compare(round: &mut Round<'_>, image: &Image, survey: &Survey, is_partial: bool) {
+/// Finds the groups that have no offsets here, and those whose own offsets have drifted. Returns the provisional starts to store.
+async fn compare(
+    round: &mut Round<'_>,
+    image: &Image,
+    survey: &Survey,
+    is_partial: bool,
+) -> Vec<GroupOffsets> {
     let mut all = vec![];
     for (id, offsets) in &survey.offsets {
         let Some(topic) = image.topic(*id) else { continue };
@@ -182,20 +235,21 @@ async fn compare(round: &mut Round<'_>, image: &Image, survey: &Survey, is_parti
             lacking.remove(&offsets.group);
         }
     }
+
+    let mut provisional = vec![];
     for (offsets, found) in all.iter().zip(found) {
+        let is_held = !positions.has_released(offsets);
         let lacks = match found {
             Ok(here) => {
-                if is_behind(offsets, &here, &survey.ends) {
-                    let text = "has its own offsets here, and has read further at the source, so it would repeat that work: \
-                                delete or reset its offsets here";
-                    round.findings.difference(difference(offsets, text));
-                }
-                here.contains(&LocalOffset::Missing)
+                positions.note_drift(offsets, &here, &survey.ends, round.findings);
+                provisional.extend(provisional_starts(image, offsets, &here));
+                let is_provisional =
+                    offsets.is_share && is_held && here.contains(&LocalOffset::Copied(Offset::ZERO));
+                is_provisional || here.contains(&LocalOffset::Missing)
             }
             Err(code) => {
                 note_failure(offsets, code, round.findings);
-                let released = positions.holdback.released().get(&offsets.topic_id);
-                released.is_none_or(|released| !released.has_group(&offsets.group))
+                is_held
             }
         };
         if lacks {
@@ -203,17 +257,34 @@ async fn compare(round: &mut Round<'_>, image: &Image, survey: &Survey, is_parti
         }
     }
     positions.lacking = Some(lacking);
+    positions.uncopied.retain(|(topic, group), uncopied| {
+        let may_exist = match survey.offsets.get(topic) {
+            Some(offsets) => offsets.is_partial || offsets.has_group(group),
+            None => image.topic(*topic).is_some_and(|topic| topic.mirrored().is_some()),
+        };
+        may_exist && !uncopied.is_empty()
+    });
+    provisional
 }
 
-/// A consumer that has moved early has begun at the source's last offset, so its own is never lower.
-fn is_behind(offsets: &GroupOffsets, here: &[LocalOffset], ends: &Ends) -> bool {
-    let ends = ends.get(&offsets.topic).map_or(&[][..], Vec::as_slice);
-    offsets.partitions.iter().zip(here).any(|((partition, offset, _), here)| {
-        match (here, ends.get(partition.0 as usize)) {
-            (LocalOffset::Own(own), Some(Some(end))) => own < offset && own < end,
-            _ => false,
+/// Offset 0 for each partition in which a share group has no start here. It is ahead of no result, and a member that comes before
+/// the first copy then skips nothing. A consumer group has no such offset, since one below the log start makes it reset.
+fn provisional_starts(image: &Image, offsets: &GroupOffsets, here: &[LocalOffset]) -> Option<GroupOffsets> {
+    if !offsets.is_share {
+        return None;
+    }
+
+    let topic = image.topic(offsets.topic_id)?;
+    let mut partitions = vec![];
+    for ((partition, ..), here) in offsets.partitions.iter().zip(here) {
+        if *here == LocalOffset::Missing && topic.partition(*partition).is_some() {
+            partitions.push((*partition, Offset::ZERO, String::new()));
         }
-    })
+    }
+    if partitions.is_empty() {
+        return None;
+    }
+    Some(GroupOffsets { partitions, ..offsets.clone() })
 }
 
 /// Reports why a coordinator here has not stored or shown these offsets. A cause that no retry removes is a difference.

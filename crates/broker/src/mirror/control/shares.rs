@@ -25,6 +25,9 @@ use crate::{
     share::state::ShareStates,
 };
 
+/// A share group queues this number of requests, and rejects further ones. It gets one for each of its topics.
+const ADDITIONS_AT_ONCE: usize = 16;
+
 /// The state of each partition of some offsets, if it has one.
 type States = Result<Vec<Option<Snapshot>>, ErrorCode>;
 
@@ -149,15 +152,20 @@ pub(super) async fn add_here(
     groups: Vec<GroupOffsets>,
     deadline: Instant,
 ) -> Vec<i16> {
-    let additions = groups.into_iter().map(|offsets| add(coordinators, offsets, deadline));
-    join_all(additions).await.into_iter().map(code_of).collect()
+    let mut codes = vec![];
+    for chunk in groups.chunks(ADDITIONS_AT_ONCE) {
+        let additions: Vec<_> = chunk.iter().map(|offsets| add(coordinators, offsets, deadline)).collect();
+        let added = join_all(additions).await;
+        codes.extend(added.into_iter().map(code_of));
+    }
+    codes
 }
 
-async fn add(coordinators: &Coordinators, offsets: GroupOffsets, deadline: Instant) -> Stored {
+async fn add(coordinators: &Coordinators, offsets: &GroupOffsets, deadline: Instant) -> Stored {
     let coordinator = coordinators.of(&offsets.group)?;
     let keys: Vec<_> =
         offsets.partitions.iter().map(|(partition, ..)| (offsets.topic_id, *partition)).collect();
-    let group: Arc<str> = offsets.group.into();
+    let group: Arc<str> = offsets.group.as_str().into();
     let event = move |slot| Event::Share(ShareEvent::add_partitions(slot, group, &keys));
     let response = coordinator.submit(deadline, event).await?;
     let Response::Share(ShareResponse::Offsets(result)) = await_response(response, deadline).await? else {
