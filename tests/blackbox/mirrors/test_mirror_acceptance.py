@@ -166,16 +166,17 @@ def test_a_promoted_topic_that_is_deleted_returns_only_on_request(pair):
 
 
 def test_topics_and_groups_are_excluded_and_service_topics_by_default(pair):
-    for topic in (CANARY, "orders", "scratch"):
+    for topic in (CANARY, "__mine", "orders", "scratch"):
         pair.source.create(topic)
     for pattern, flags, expected in [
         (".*", [], ["orders", "scratch"]),
-        (".*", ["--exclude-topics", ""], [CANARY, "orders", "scratch"]),
+        (".*", ["--exclude-topics", ""], [CANARY, "__mine", "orders", "scratch"]),
+        (".*|__mine", [], ["__mine", "orders", "scratch"]),
         (f"orders|{CANARY}", [], [CANARY, "orders"]),
     ]:
         assert topics(pair.target.json(*pair.mirror.creation(pattern, "--dry-run", *flags))) == expected
     assert "--exclude-groups is not a valid" in pair.target.failed(*pair.mirror.creation(".*", "--exclude-groups", "("))
-    pair.mirror.create(".*canary")
+    assert f"unless --topics names them: {CANARY}\n" in pair.target.done(*pair.mirror.creation(".*canary"))
     assert "no topic to promote" in pair.target.failed("mirror", "promote", "old")
 
     pair.source.write("orders", numbers(3))
@@ -199,7 +200,10 @@ def test_at_level_6_a_promotion_brings_its_own_acceptance_and_running_brokers_re
 
     del pair.here.settings[CAP]
     restart(pair.here)
-    pair.mirror.promote("--accept", "taken:orders")
+    pair.target.done("topic", "config", "moved", "unclean.leader.election.enable=true")
+    # The second command names a difference that has ended with the first.
+    for _ in range(2):
+        pair.mirror.promote("--accept", "taken:orders", "--accept", "setting:moved:unclean.leader.election.enable")
     pair.target.done("topic", "delete", "moved")
     assert topics_after_a_round(pair, "marker") == ["marker"]
     pair.target.done("cluster", "upgrade")
@@ -237,6 +241,15 @@ def test_status_names_an_open_transaction_and_an_unreachable_source_once(pair):
     pair.there.kill()
     wait_for(lambda: "cannot copy 6 of its partitions" in health(pair))
     wait_for(pair.mirror.status, lambda status: len(status["errors"]) == 1)
+
+
+def test_a_check_names_the_quotas_and_passwords_that_only_the_source_has(pair):
+    pair.source.create("orders")
+    for cluster, user in [(pair.source, "alice"), (pair.source, "bob"), (pair.target, "bob")]:
+        cluster.done("quota", "set", "--user", user, "producer_byte_rate=1000")
+        cluster.done("user", "set", user, "--password-stdin", input="of-a-user")
+    quotas, passwords = pair.target.json(*pair.mirror.creation(".*", "--dry-run"))["warnings"]
+    assert quotas.endswith("`norn quota set` for: user=alice") and passwords.endswith("`norn user set` for: alice")
 
 
 def test_a_wait_fails_with_the_reason_of_a_halt(pair):

@@ -111,6 +111,17 @@ def test_a_dry_run_names_each_setting_that_cannot_be_kept(answers, source, targe
     assert mirror.status()["errors"] == []
 
 
+def test_a_topic_that_cannot_be_compared_fails_a_dry_run_and_is_named_by_the_deletion(answers, source, target):
+    error = "topic t: the source does not describe its settings"
+    source.create("t")
+    answers.update(described({}))
+    mirror = Mirror("old", source, target)
+    assert error in target.failed(*mirror.creation(".*", "--dry-run"))
+    mirror.create(".*")
+    wait_for(mirror.status, lambda status: error in status["errors"])
+    assert error in target.done("mirror", "delete", "old")
+
+
 def test_a_copy_gets_the_replicas_of_its_source_where_the_brokers_suffice(target, tmp_path):
     weak = {**QUICK, "default.replication.factor": 1, "min.insync.replicas": 1}
     with Cluster(3, tmp_path / "old", **QUICK) as old, Cluster(3, tmp_path / "new", **weak) as new:
@@ -123,9 +134,18 @@ def test_a_copy_gets_the_replicas_of_its_source_where_the_brokers_suffice(target
         assert "replicas:payments" in differences(Mirror("old", source, target))
 
         mirror = Mirror("old", source, Commands(new.bootstrap)).create(".*", "--wait")
+        for node in new.nodes:
+            wait_for(lambda node=node: own_settings(node, "payments"))
         assert len(partitions_of(mirror.target.admin, "payments")[0].replicas) == 3
-        mirror.promote()
-        wait_for(lambda: own_settings(new.nodes[0], "payments"), lambda own: own.get("min.insync.replicas") == "2")
+
+        # The defaults of a stopped broker are unknown, so only the deletion can unset the source's.
+        mirror.target = Commands(new.nodes[0].bootstrap)
+        new.nodes[2].stop()
+        assert "keep the source's defaults" in str(mirror.promote()["warnings"])
+        new.nodes[2].start()
+        wait_until_healthy(new.bootstrap)
+        mirror.target.done("mirror", "delete", "old")
+        wait_for(lambda: own_settings(new.nodes[0], "payments"), lambda own: own == {"min.insync.replicas": "2"})
 
 
 @pytest.mark.parametrize(("settings", "name"), [
@@ -142,6 +162,29 @@ def test_acls_that_nobody_enforces_prevent_a_planned_promotion(tmp_path, setting
         assert "--acls copies them" in str(target.json(*mirror.creation(".*", "--dry-run"))["warnings"])
         mirror.create(".*", "--acls")
         assert name in target.failed("mirror", "promote", "old")
+
+
+def test_a_topic_that_moves_after_all_others_loses_no_denial(tmp_path):
+    def deny(cluster, topic):
+        cluster.done("acl", "add", "--deny", "intruder", "--operation", "read", "--topic", topic)
+
+    with Broker(tmp_path / "source", **QUICK, **GUARDED) as old, Broker(tmp_path / "target", **QUICK, **GUARDED) as new:
+        source, target = Commands(old.bootstrap), Commands(new.bootstrap)
+        for topic in ("first", "excluded"):
+            source.create(topic)
+        mirror = Mirror("old", source, target).create(".*", "--acls", "--exclude-topics", "excluded")
+        mirror.promote()
+
+        # Other exclusions begin another move, in which the ACLs follow again.
+        deny(source, "excluded")
+        mirror.create(".*", "--acls", "--exclude-topics", "", "--replace", "--wait").promote()
+        assert "User:intruder" in target.done("acl", "list")
+
+        deny(source, "late")
+        source.create("late")
+        assert "acls:late:denial" in target.failed("mirror", "promote", "old")
+        deny(target, "late")
+        mirror.promote()
 
 
 def test_the_source_checks_permitted_operations_only_on_selected_topics(answers, source, target):

@@ -30,6 +30,8 @@ pub fn mirror_source(input: &[u8]) {
     drop(decode_checked::<m::DescribeAclsRequest>(version, frame.clone()));
     drop(decode_checked::<m::DescribeConfigsRequest>(version, frame.clone()));
     drop(decode_checked::<m::SaslAuthenticateRequest>(version, frame.clone()));
+    drop(decode_checked::<m::DescribeClientQuotasRequest>(version, frame.clone()));
+    drop(decode_checked::<m::DescribeUserScramCredentialsRequest>(version, frame.clone()));
     drop(decode_checked::<m::DescribeClusterRequest>(version, frame.clone()));
     drop(decode_checked::<m::ConsumerGroupDescribeRequest>(version, frame.clone()));
     drop(decode_checked::<m::DescribeShareGroupOffsetsRequest>(version, frame.clone()));

@@ -210,7 +210,9 @@ fn create(
         Some(former) if former.options == mirror.options && keeps_exclusions => return Ok(()),
         Some(former) => {
             // Only other topics begin another move, in which the ACLs follow again.
-            let was_promoted = former.was_promoted && former.options.topics == mirror.options.topics;
+            let keeps_topics = former.options.topics == mirror.options.topics
+                && image.mirror_exclusions(&name).topics == exclusions.topics;
+            let was_promoted = former.was_promoted && keeps_topics;
             defined(Mirror { id: former.id, epoch: former.epoch + 1, was_promoted, ..mirror })
         }
         None => defined(mirror),

@@ -75,6 +75,30 @@ pub fn differences(
     all
 }
 
+/// A difference for each copy that lacks one of its original's denials, for a mirror whose ACLs no longer follow. A denial that
+/// also covers a promoted topic locks out the clients that have moved, and does not count.
+pub fn missing_denials(image: &Image, mirror: &str, source: &BTreeSet<Acl>) -> Vec<Difference> {
+    let (promoted, mirrored) = by_stage(image, mirror);
+    let mut missing: Vec<&Acl> = source.iter().filter(|acl| acl.permission == Permission::Deny).collect();
+    missing.retain(|acl| !image.acls().contains(acl) && !covers(acl, &promoted));
+
+    let mut all = vec![];
+    for topic in mirrored {
+        let Some(denial) = missing.iter().find(|acl| covers(acl, &[topic])) else { continue };
+        let text = format!(
+            "topic {topic} lacks a denial here, since ACLs no longer follow after the promotion of all earlier topics. Add it with \
+             `norn acl add`: {denial}"
+        );
+        all.push(Difference::new(
+            DifferenceKind::Acls,
+            &format!("{topic}:denial"),
+            vec![topic.to_owned()],
+            &text,
+        ));
+    }
+    all
+}
+
 fn matches_nobody(acl: &Acl) -> bool {
     !acl.principal.starts_with("User:") || (acl.host != WILDCARD && acl.host.parse::<IpAddr>().is_err())
 }

@@ -81,13 +81,15 @@ pub struct CheckedAnswer {
     pub mirrors: Vec<CheckedStatus>,
     /// What a planned promotion waits for.
     pub waits: Vec<String>,
+    /// False in the answer of a build for feature level 6, which reports no differences.
+    pub is_checked: bool,
 }
 
 impl CheckedAnswer {
     pub fn new(mirrors: Vec<CheckedStatus>, waits: Vec<String>, failure: Option<Failure>) -> CheckedAnswer {
         let error_code = failure.as_ref().map_or(0, |failure| failure.code.code());
         let error = failure.map(|failure| failure.message).unwrap_or_default();
-        CheckedAnswer { error_code, error, mirrors, waits }
+        CheckedAnswer { error_code, error, mirrors, waits, is_checked: true }
     }
 }
 
@@ -185,6 +187,7 @@ mod tests {
         let status = MirrorStatus { name: "old".into(), last_contact_ms: Some(3), ..MirrorStatus::default() };
         let answer = Answer { mirrors: vec![status], waits: vec!["a wait".into()], ..Answer::default() };
         let checked: CheckedAnswer = from_value(json!(answer)).unwrap();
+        assert!(!checked.is_checked);
         assert_eq!(from_value::<Answer>(json!(checked)).unwrap(), answer);
     }
 }

@@ -85,6 +85,8 @@ pub struct Selection {
     groups: Pattern,
     excluded_topics: Option<Pattern>,
     excluded_groups: Option<Pattern>,
+    has_default_exclusion: bool,
+    named: NamedServiceTopics,
     /// The promoted topics that the metadata would forget below feature level 7.
     promoted: BTreeSet<String>,
 }
@@ -113,6 +115,8 @@ impl Selection {
             groups: compile("groups", &options.groups)?,
             excluded_topics: None,
             excluded_groups: None,
+            has_default_exclusion: false,
+            named: NamedServiceTopics::of(&options.topics),
             promoted: BTreeSet::new(),
         })
     }
@@ -123,6 +127,7 @@ impl Selection {
         Ok(Selection {
             excluded_topics: optional("exclude-topics", &exclusions.topics)?,
             excluded_groups: optional("exclude-groups", &exclusions.groups)?,
+            has_default_exclusion: exclusions.topics == EXCLUDED_BY_DEFAULT,
             ..self
         })
     }
@@ -134,12 +139,28 @@ impl Selection {
 
     /// Whether a topic of this name is to be created here. A topic that the mirror already has follows its source in any case.
     pub fn has_topic(&self, name: &str) -> bool {
+        self.is_candidate(name) && !self.excludes_topic(name)
+    }
+
+    /// Whether only the default exclusion keeps a topic of this name from being created here.
+    pub fn excludes_by_default(&self, name: &str) -> bool {
+        self.has_default_exclusion && self.is_candidate(name) && self.excludes_topic(name)
+    }
+
+    fn is_candidate(&self, name: &str) -> bool {
         // Kafka's tiered storage keeps its state in a topic that it does not flag as internal.
         if is_internal(name) || name == "__remote_log_metadata" || self.promoted.contains(name) {
             return false;
         }
         self.topics.matches(name)
-            && self.excluded_topics.as_ref().is_none_or(|pattern| !pattern.matches(name))
+    }
+
+    fn excludes_topic(&self, name: &str) -> bool {
+        // The default must not remove a topic that the operator has named.
+        if self.has_default_exclusion && self.named.contains(name) {
+            return false;
+        }
+        self.excluded_topics.as_ref().is_some_and(|pattern| pattern.matches(name))
     }
 
     pub fn has_group(&self, name: &str) -> bool {
@@ -152,20 +173,12 @@ impl Selection {
 pub fn exclusions(
     image: &Image,
     name: &str,
-    options: &MirrorOptions,
     topics: Option<String>,
     groups: Option<String>,
 ) -> Result<Exclusions, LevelTooLow> {
-    let former = image.mirror(name);
     let mut implied = image.mirror_exclusions(name);
-    if former.is_none() && image.has_level(FeatureLevel::CHECKED_MIRRORS) {
+    if image.mirror(name).is_none() && image.has_level(FeatureLevel::CHECKED_MIRRORS) {
         implied.topics = EXCLUDED_BY_DEFAULT.to_owned();
-    }
-
-    // The default must not remove a topic that the operator has named.
-    let is_new_pattern = former.is_none_or(|former| former.options.topics != options.topics);
-    if is_new_pattern && implied.topics == EXCLUDED_BY_DEFAULT && names_service_topics(&options.topics) {
-        implied.topics.clear();
     }
 
     let exclusions =
@@ -176,10 +189,31 @@ pub fn exclusions(
     Ok(exclusions)
 }
 
-/// Whether an alternative of the pattern begins with two underscores.
-pub(super) fn names_service_topics(pattern: &str) -> bool {
-    let plain = pattern.replace(r"\Q", "").replace(['\\', '[', ']'], "").replace("_{2}", "__");
-    plain.split(['|', '(', ')', ':', '^']).any(|alternative| alternative.starts_with("__"))
+/// The topics with two leading underscores that a pattern selects on purpose. It holds the plain text with which such alternatives
+/// begin, so `.*|__mine` names `__mine` and not `__amazon_msk_canary`.
+#[derive(Clone, Debug)]
+pub(super) struct NamedServiceTopics(Vec<String>);
+
+impl NamedServiceTopics {
+    pub fn of(pattern: &str) -> NamedServiceTopics {
+        let plain = pattern.replace(r"\Q", "").replace(r"\_", "_").replace("[_]", "_").replace("_{2}", "__");
+        let alternatives = plain.split(['|', '(', ')', ':', '^']);
+        let mut beginnings = vec![];
+        for alternative in alternatives.filter(|alternative| alternative.starts_with("__")) {
+            let mut literal: String =
+                alternative.chars().take_while(|c| is_name_char(*c) && *c != '.').collect();
+            let is_last_optional = alternative[literal.len()..].starts_with(['?', '*', '{']);
+            if is_last_optional {
+                literal.pop();
+            }
+            beginnings.push(literal);
+        }
+        NamedServiceTopics(beginnings)
+    }
+
+    pub fn contains(&self, topic: &str) -> bool {
+        self.0.iter().any(|beginning| topic.starts_with(beginning.as_str()))
+    }
 }
 
 fn is_name_char(c: char) -> bool {

@@ -149,6 +149,8 @@ impl Plan {
     /// Takes the controller's answer to each of the updates.
     pub fn conclude(&mut self, results: Vec<Result<(), Failure>>) {
         assert_eq!(results.len(), self.updates.len(), "each update has an answer");
+        let mut uncreated = BTreeSet::new();
+        let mut rejections = vec![];
         for ((topic, update), result) in std::mem::take(&mut self.updates).into_iter().zip(results) {
             let Err(failure) = result else { continue };
             if is_passing(&failure) {
@@ -158,8 +160,7 @@ impl Plan {
 
             let (subject, what) = match update.change {
                 TopicChange::Create { .. } => {
-                    self.new.retain(|name| *name != topic);
-                    self.differences.retain(|difference| !difference.topics.contains(&topic));
+                    uncreated.insert(topic.clone());
                     (topic.clone(), "is not copied, since this cluster rejects it")
                 }
                 TopicChange::Grow { .. } => {
@@ -168,8 +169,14 @@ impl Plan {
                 _ => (format!("{topic}:settings"), "cannot get the source's settings"),
             };
             let text = format!("topic {topic} {what}: {failure}");
-            self.differences.push(Difference::new(DifferenceKind::Rejected, &subject, vec![topic], &text));
+            rejections.push(Difference::new(DifferenceKind::Rejected, &subject, vec![topic], &text));
         }
+
+        // The settings and replicas of a topic that does not exist here cannot differ.
+        self.new.retain(|topic| !uncreated.contains(topic));
+        self.differences
+            .retain(|difference| !difference.topics.iter().any(|topic| uncreated.contains(topic)));
+        self.differences.extend(rejections);
     }
 
     /// Topics with the same remark share a line.

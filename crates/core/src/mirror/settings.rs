@@ -213,12 +213,11 @@ impl<'a> Following<'a> {
                     .to_owned(),
             );
         }
-        if !self.image.has_level(FeatureLevel::CHECKED_MIRRORS) {
-            for name in OPTIONAL_SETTINGS.into_iter().filter(|name| self.is_local(name)) {
-                all.push(format!(
-                    "{name} is set here, but not at the source; `norn topic config --unset` removes it"
-                ));
-            }
+        // The value may be the operator's, or one that the source has unset while this cluster had feature level 6.
+        for name in OPTIONAL_SETTINGS.into_iter().filter(|name| self.is_local(name)) {
+            all.push(format!(
+                "{name} is set here, but not at the source; `norn topic config --unset` removes it"
+            ));
         }
         all
     }

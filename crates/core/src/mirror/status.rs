@@ -6,7 +6,7 @@ use norn_protocol::types::{Offset, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::api::{Behind, MirrorStatus, TopicState, TopicStatus};
-use super::definition::{names_service_topics, one_line};
+use super::definition::{one_line, NamedServiceTopics};
 use super::progress::Copied;
 use crate::health::Partitions;
 use crate::metadata::{Image, Mirror, MirrorStage, Mirrored, NoteKind, Topic};
@@ -124,12 +124,14 @@ fn open_transaction(topic: &str, copied: &[Option<Copied>]) -> Option<String> {
 /// A warning about topics such as `__amazon_msk_canary`, which the pattern may select by accident.
 fn service_topics(mirror: &Mirror, topics: &[TopicStatus]) -> Option<String> {
     let mut names = Partitions::default();
+    let named = NamedServiceTopics::of(&mirror.options.topics);
     for topic in topics {
-        if topic.name.starts_with("__") && matches!(topic.state, TopicState::New | TopicState::Copying) {
+        let is_accidental = topic.name.starts_with("__") && !named.contains(&topic.name);
+        if is_accidental && matches!(topic.state, TopicState::New | TopicState::Copying) {
             names.add(&topic.name);
         }
     }
-    if names.count == 0 || names_service_topics(&mirror.options.topics) {
+    if names.count == 0 {
         return None;
     }
     Some(format!(

@@ -46,10 +46,13 @@ pub(super) async fn wait(
 
         // The report of an existing mirror may be older than the command, and than what the operator has mended.
         let is_newer = status.last_contact_ms.is_some_and(|ms| Duration::from_millis(ms) <= waited);
-        let is_current =
-            is_newer || (checked.unaccepted() == probed_open && has_all_topics(&checked, probed));
-        let left = (is_current && report::is_measured(&status))
-            .then(|| report::left(first.get_or_insert_with(|| status.clone()), &status));
+        // A round with errors may have missed a difference that the command has found.
+        let replaces_probe = is_newer && status.errors.is_empty();
+        let agrees_with_probe = checked.unaccepted() == probed_open && has_all_topics(&checked, probed);
+        let mut left = None;
+        if report::is_measured(&status) && (first.is_some() || replaces_probe || agrees_with_probe) {
+            left = Some(report::left(first.get_or_insert_with(|| status.clone()), &status));
+        }
         if left == Some(0) {
             return Ok(checked);
         }

@@ -22,6 +22,9 @@ const POLL_PAUSE: Duration = Duration::from_millis(250);
 const WAITS_PAUSE: Duration = Duration::from_secs(1);
 /// How long a dry run waits by default. It covers the time for which the source must not change.
 const DRY_RUN_SECONDS: u32 = 15;
+/// How often the check before a move is repeated while it has errors. An election at the source causes some for a moment.
+const CHECK_REPEATS: usize = 5;
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
 const PROMOTED: &str = "the topics are promoted and writable here; only the check for late records is left";
 
 const CREATE_HELP: &str = "\
@@ -212,9 +215,7 @@ pub(crate) async fn run(command: MirrorCommand) -> Result<String, Failed> {
         MirrorCommand::Delete { name, force, format, at } => {
             let mut session = Session::open(&at, format).await?;
             let last = only(session.ask(&Command::Delete { name: name.clone(), force }).await?);
-            let json =
-                || json!({ "name": name, "differences": last.differences, "warnings": last.status.warnings });
-            Ok(format.either(json, || format!("{}deleted mirror {name}\n", report::left_behind(&last))))
+            Ok(report::deletion(&name, last, format))
         }
     }
 }
@@ -252,7 +253,11 @@ async fn create(args: CreateArgs) -> Result<String, Failed> {
         accept,
     };
     let asked_at = clock::now();
-    let mut checked = only(session.ask(&command).await?);
+    let mut checked = if dry_run {
+        check(&mut session, &command, format).await?
+    } else {
+        only(session.ask(&command).await?)
+    };
     if !dry_run && !wait {
         let last = format!("mirror {name} is copying: `norn mirror status {name}` shows its lag\n");
         return Ok(report::output(&checked, format, &last));
@@ -275,6 +280,20 @@ async fn create(args: CreateArgs) -> Result<String, Failed> {
         format!("mirror {name} has caught up, and goes on copying\n")
     };
     Ok(report::output(&checked, format, &last))
+}
+
+/// Sends the dry run of a creation. A lasting error fails it, since a part of the source was not compared.
+async fn check(session: &mut Session, command: &Command, format: Format) -> Result<CheckedStatus, Failed> {
+    let mut repeats = 0;
+    loop {
+        let checked = only(session.ask(command).await?);
+        let Some(error) = checked.status.errors.first() else { return Ok(checked) };
+        if repeats == CHECK_REPEATS {
+            return Err(report::failure(&checked, format, &format!("the check is incomplete: {error}")));
+        }
+        repeats += 1;
+        clock::sleep(CHECK_PAUSE).await;
+    }
 }
 
 async fn promote(args: PromoteArgs) -> Result<String, Failed> {

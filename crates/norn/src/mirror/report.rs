@@ -65,12 +65,22 @@ pub(super) fn status(checked: &CheckedStatus) -> String {
 }
 
 /// The lines about what the source has and this cluster may lack.
-pub(super) fn left_behind(checked: &CheckedStatus) -> String {
+fn left_behind(checked: &CheckedStatus) -> String {
     let MirrorStatus { topics, warnings, .. } = &checked.status;
     let promoted =
         topics.iter().filter(|topic| matches!(topic.state, TopicState::Promoted | TopicState::Forced));
-    let warnings = warnings.iter().map(|warning| format!("warning: {warning}"));
+    // One warning sums up the differences for older commands, which cannot list them.
+    let summary = checked.unaccepted().map(|open| open.to_string());
+    let others = warnings.iter().filter(|warning| Some(*warning) != summary.as_ref());
+    let warnings = others.map(|warning| format!("warning: {warning}"));
     lines(promoted.flat_map(missing).chain(unaccepted(checked)).chain(warnings))
+}
+
+/// The outcome of `norn mirror delete`. Nothing reports the mirror's last errors afterwards, such as a topic that it could not read.
+pub(super) fn deletion(name: &str, mut last: CheckedStatus, format: Format) -> String {
+    last.status.warnings.append(&mut last.status.errors);
+    let json = || json!({ "name": name, "differences": last.differences, "warnings": last.status.warnings });
+    format.either(json, || format!("{}deleted mirror {name}\n", left_behind(&last)))
 }
 
 /// The outcome of `norn mirror accept`.

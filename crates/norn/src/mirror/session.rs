@@ -52,7 +52,7 @@ impl Session {
                     let answer: Answer = serde_json::from_slice(&body).map_err(malformed)?;
                     self.has_answered = true;
                     match ErrorCode::try_from_code(answer.error_code) {
-                        None => return Ok(answer),
+                        None => return Ok(warn_if_unchecked(answer)),
                         // An earlier attempt has deleted the mirror.
                         Some(ErrorCode::ResourceNotFound)
                             if is_repeated && matches!(command, Command::Delete { .. }) =>
@@ -96,6 +96,19 @@ impl Session {
             waited: ANSWER_TIMEOUT,
         })?
     }
+}
+
+/// The answer of an older broker must not pass for a comparison that has found no differences.
+fn warn_if_unchecked(mut answer: Answer) -> Answer {
+    if !answer.is_checked {
+        for mirror in &mut answer.mirrors {
+            mirror
+                .status
+                .warnings
+                .push("this broker has an older build, which reports no differences".to_owned());
+        }
+    }
+    answer
 }
 
 fn denied(command: &Command) -> ClientError {

@@ -18,6 +18,8 @@ pub(super) static TABLE: &[(ApiKey, &[Field])] = &[
     (ApiKey::DescribeAcls, DESCRIBE_ACLS),
     (ApiKey::DescribeConfigs, DESCRIBE_CONFIGS),
     (ApiKey::SaslAuthenticate, SASL_AUTHENTICATE),
+    (ApiKey::DescribeClientQuotas, DESCRIBE_CLIENT_QUOTAS),
+    (ApiKey::DescribeUserScramCredentials, DESCRIBE_USER_SCRAM_CREDENTIALS),
     (ApiKey::DescribeCluster, DESCRIBE_CLUSTER),
     (ApiKey::ConsumerGroupDescribe, CONSUMER_GROUP_DESCRIBE),
     (ApiKey::DescribeShareGroupOffsets, DESCRIBE_SHARE_GROUP_OFFSETS),
@@ -264,6 +266,32 @@ static SASL_AUTHENTICATE: &[Field] = &[
     STR,         // error_message
     BYTES,       // auth_bytes
     I64.from(1), // session_lifetime_ms
+];
+
+static DESCRIBE_CLIENT_QUOTAS: &[Field] = &[
+    I32,                  // throttle_time_ms
+    I16,                  // error_code
+    STR,                  // error_message
+    structs(QUOTA_ENTRY), // entries
+];
+
+static QUOTA_ENTRY: &[Field] = &[
+    structs(&[STR, STR]), // entity
+    structs(&[STR, I64]), // values, which are doubles
+];
+
+static DESCRIBE_USER_SCRAM_CREDENTIALS: &[Field] = &[
+    I32,                 // throttle_time_ms
+    I16,                 // error_code
+    STR,                 // error_message
+    structs(SCRAM_USER), // results
+];
+
+static SCRAM_USER: &[Field] = &[
+    STR,                 // user
+    I16,                 // error_code
+    STR,                 // error_message
+    structs(&[I8, I32]), // credential_infos
 ];
 
 static DESCRIBE_CLUSTER: &[Field] = &[

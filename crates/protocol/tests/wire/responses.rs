@@ -36,6 +36,8 @@ fn the_layouts_of_responses_are_the_codecs() {
         compare::<m::DescribeAclsRequest>(),
         compare::<m::DescribeConfigsRequest>(),
         compare::<m::SaslAuthenticateRequest>(),
+        compare::<m::DescribeClientQuotasRequest>(),
+        compare::<m::DescribeUserScramCredentialsRequest>(),
         compare::<m::DescribeClusterRequest>(),
         compare::<m::ConsumerGroupDescribeRequest>(),
         compare::<m::DescribeShareGroupOffsetsRequest>(),

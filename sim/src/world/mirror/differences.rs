@@ -151,6 +151,7 @@ fn has_cause(shared: &Shared, difference: &Difference) -> bool {
         }
         ["group", SHARE_GROUP] => causes.has_lacked_level,
         ["acls", "authorizer"] => shared.has_acls && causes.has_audited,
+        ["acls", _, "denial"] => shared.has_acls,
         ["acls", ALLOW_EVERYONE] => shared.has_acls && allows_everyone(mirror),
         _ => false,
     }

@@ -64,8 +64,7 @@ impl Mirrors {
                 exclude_groups,
                 accept,
             } => {
-                let exclusions =
-                    definition::exclusions(&image, &name, &options, exclude_topics, exclude_groups)?;
+                let exclusions = definition::exclusions(&image, &name, exclude_topics, exclude_groups)?;
                 let asked = Creation { name, options, exclusions, accept, replace, dry_run };
                 vec![creation::create(self, &image, asked, deadline).await?]
             }
@@ -184,16 +183,28 @@ impl Mirrors {
         definition::check_unused(image, name)?;
         let (reply, copies) = self.inquire(image, mirror, None).await;
         let status = describe(image, mirror, &reply.report, &copies);
-        let mirrors = vec![CheckedStatus::new(image, status, &reply.differences, &BTreeSet::new())];
+        let mut last = CheckedStatus::new(image, status, &reply.differences, &BTreeSet::new());
 
         if !is_forced && !acceptance::is_abandoned(image, name) {
             reply.coverage.check_reported(name)?;
             if let Err(error) = acceptance::check_deletion(image, name, &reply.differences) {
-                return Ok(Executed { mirrors, failure: Some(error.into()), ..Executed::default() });
+                return Ok(Executed {
+                    mirrors: vec![last],
+                    failure: Some(error.into()),
+                    ..Executed::default()
+                });
             }
         }
+
+        // A promotion leaves this step out if it is interrupted, or if a broker is down.
+        let ids: Vec<_> = image.topics_of_mirror(name).iter().map(|(topic, _)| topic.id).collect();
+        let warning = defaults::inherit(self, image, &ids, deadline).await;
+        last.status
+            .warnings
+            .extend(warning.map(|text| format!("{text}. `norn topic config --unset` removes them")));
+
         self.record(MirrorRequest::Delete { name: name.clone() }, deadline).await?;
-        Ok(Executed { mirrors, ..Executed::default() })
+        Ok(Executed { mirrors: vec![last], ..Executed::default() })
     }
 
     async fn promote(
@@ -219,7 +230,7 @@ impl Mirrors {
             let ids: Vec<_> = topics.iter().map(|topic| topic.id).collect();
             self.partitions.wait_until_usable(&ids, deadline.min(clock::now() + LEADERS_TIMEOUT)).await;
             let warning = defaults::inherit(self, &after, &ids, deadline).await;
-            status.warnings.extend(warning);
+            status.warnings.extend(warning.map(|text| format!("{text}. `norn mirror delete` tries again")));
         }
 
         status.topics.retain(|topic| order.topics.is_empty() || order.topics.contains(&topic.name));

@@ -22,6 +22,7 @@ use uuid::Uuid;
 
 use super::{
     calls::{Call, ProbeFailure},
+    mailbox::Coverage,
     probe::Probed,
     Mirrors,
 };
@@ -47,7 +48,10 @@ pub(super) async fn create(
         acceptance::check_level(image)?;
     }
 
-    let probed = probe_all(mirrors, image, &creation, deadline).await?;
+    let mut probed = probe_all(mirrors, image, &creation, deadline).await?;
+    if probed.differences.is_none() {
+        probed.report.warnings.extend(Coverage::Unsupported.warning().map(str::to_owned));
+    }
     let Creation { name, options, exclusions, accept, replace, dry_run } = creation;
     let mirror = Mirror {
         name: name.clone(),
@@ -60,7 +64,7 @@ pub(super) async fn create(
     definition::check_excluding(image, &mirror, &exclusions, replace)?;
 
     let lost = losses::differences(image, &name, &BTreeSet::new());
-    let differences: Differences = probed.differences.into_iter().chain(lost).collect();
+    let differences: Differences = probed.differences.into_iter().flatten().chain(lost).collect();
     let accepted = acceptance::resolve(image, &name, &differences, &accept)?;
     let status =
         MirrorStatus { acls: probed.acls, ..describe(image, &mirror, &probed.report, &Copies::new()) };

@@ -73,9 +73,7 @@ pub(super) async fn inherit(
     } else {
         "a broker does not answer".to_owned()
     };
-    let warning = format!(
-        "the promoted topics keep the source's defaults as their own settings until you repeat `norn mirror promote`: {cause}"
-    );
+    let warning = format!("the promoted topics keep the source's defaults as their own settings: {cause}");
     warn!("{warning}");
     Some(warning)
 }

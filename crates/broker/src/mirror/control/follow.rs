@@ -44,8 +44,14 @@ pub(super) async fn follow(round: &mut Round<'_>) -> Result<(), RoundError> {
     follow_topics(round, &defaults).await?;
 
     let image = mirrors.controller.image();
-    if image.mirror(&round.mirror.name).is_some_and(|mirror| mirror.options.acls && !mirror.was_promoted) {
-        if let Err(error) = follow_acls(round, &image, &defaults).await {
+    if round.mirror.options.acls {
+        let follows = image.mirror(&round.mirror.name).is_some_and(|mirror| !mirror.was_promoted);
+        let outcome = if follows {
+            follow_acls(round, &image, &defaults).await
+        } else {
+            compare_denials(round, &image).await
+        };
+        if let Err(error) = outcome {
             round.findings.error(None, error);
         }
     }
@@ -211,6 +217,18 @@ async fn follow_acls(round: &mut Round<'_>, image: &Image, defaults: &Defaults) 
         request(round.mirrors, round.mirror.id, round.mark.epoch, MirrorStep::Acls { added, removed })
             .await?;
         info!("mirror {} has added {more} ACLs, and removed {fewer}", round.mirror.name);
+    }
+    Ok(())
+}
+
+/// Compares the denials of the topics that the mirror has got after the end of its move.
+async fn compare_denials(round: &mut Round<'_>, image: &Image) -> Result<(), RoundError> {
+    if image.mirror_is_promoted(&round.mirror.name) {
+        return Ok(());
+    }
+    let listed = round.reader.acls(None, round.findings).await?;
+    for difference in acls::missing_denials(image, &round.mirror.name, &listed.known) {
+        round.findings.difference(difference);
     }
     Ok(())
 }

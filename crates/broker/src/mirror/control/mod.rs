@@ -29,6 +29,7 @@ mod round;
 mod shares;
 mod supervisor;
 mod survey;
+mod uncopied;
 mod verdict;
 
 use std::sync::Arc;

@@ -23,7 +23,7 @@ use super::{
     groups::{self, GroupReader, SourceOffsets},
     reader::{Reader, View, SOURCE_TIMEOUT},
     report::{new_topics, note_plan},
-    Mirrors,
+    uncopied, Mirrors,
 };
 use crate::client::str_bytes;
 
@@ -39,9 +39,8 @@ pub(super) struct Probed {
     pub cluster_id: String,
     pub report: Report,
     pub acls: usize,
-    /// A broker of an earlier release reports none.
-    #[serde(default)]
-    pub differences: Vec<Difference>,
+    /// `None` from a build for feature level 6, which does not look for any.
+    pub differences: Option<Vec<Difference>>,
 }
 
 pub(super) async fn run(
@@ -112,6 +111,8 @@ async fn probe(
         findings.warning("the source's authorizer has ACLs that this cluster lacks: --acls copies them");
     }
 
+    uncopied::note(&mut reader, &view, selection, &image, &mut findings).await;
+
     let report = Report {
         last_contact_ms: Some(0),
         new,
@@ -120,7 +121,7 @@ async fn probe(
         warnings: shortened(findings.warnings()),
         ..Report::default()
     };
-    Ok(Probed { cluster_id: view.cluster_id, report, acls, differences: findings.differences() })
+    Ok(Probed { cluster_id: view.cluster_id, report, acls, differences: Some(findings.differences()) })
 }
 
 /// Asks for the alternatives of the pattern of which the source shows nothing.

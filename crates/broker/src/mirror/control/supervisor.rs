@@ -387,20 +387,29 @@ impl Supervisor {
         }
     }
 
+    /// The first error, once the rounds have had errors for a while. After the move, the source may be taken apart.
+    fn lasting_error(&mut self, image: &Image) -> Option<String> {
+        if self.memory.report.errors.is_empty() || image.mirror_is_promoted(&self.mirror.name) {
+            self.failing_since = None;
+            return None;
+        }
+        let now = clock::now();
+        let since = *self.failing_since.get_or_insert(now);
+        if now < since + round::tolerance(self.mirrors.interval) {
+            return None;
+        }
+        self.memory.report.errors.first().cloned()
+    }
+
     fn health(&mut self, image: &Image, findings: &Findings) -> MirrorHealth {
         let troubles = self.lasting_troubles(findings);
+        let error = self.lasting_error(image);
         let name = &self.mirror.name;
         let memory = &self.memory;
-        let now = clock::now();
-        let error = if image.mirror_is_promoted(name) { None } else { memory.report.errors.first() };
-        self.failing_since = error.map(|_| self.failing_since.unwrap_or(now));
-        let tolerated = round::tolerance(self.mirrors.interval);
-        let is_lasting = self.failing_since.is_some_and(|since| since + tolerated <= now);
-        let error = if is_lasting { error } else { None };
-        let mut problems: Vec<_> = error
-            .map(|error| format!("mirror {name} cannot follow its source: {error}"))
-            .into_iter()
-            .collect();
+        let mut problems = vec![];
+        if let Some(error) = &error {
+            problems.push(format!("mirror {name} cannot follow its source: {error}"));
+        }
         problems
             .extend(troubles.iter().take(TROUBLES_SHOWN).map(|trouble| format!("mirror {name}: {trouble}")));
 

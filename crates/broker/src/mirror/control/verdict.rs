@@ -81,7 +81,12 @@ async fn accept(
         .filter(|difference| difference.concerns(&order.topics) || order.accept.contains(&difference.name))
         .cloned()
         .collect();
-    let names = acceptance::resolve(&image, &mirror.name, &meant, &order.accept)
+    let mut words = order.accept.clone();
+    // A command that is repeated after its promotion names differences that are past, and that level 6 has not stored.
+    if is_executed(&image, &mirror.name, order) {
+        words.retain(|word| word.ends_with(":*") || present.contains(word));
+    }
+    let names = acceptance::resolve(&image, &mirror.name, &meant, &words)
         .map_err(|error| Verdict::refused(error, None))?;
 
     if !order.dry_run && acceptance::check_level(&image).is_ok() {

@@ -78,8 +78,8 @@ fn level_6_stores_no_note_and_no_exclusion() {
 
     let image = cluster.image();
     assert!(!image.mirror_has_promoted("old", "t") && image.mirror_is_promoted("old"));
-    assert!(definition::exclusions(image, "new", &options(".*"), None, None).unwrap().is_empty());
-    assert!(definition::exclusions(image, "new", &options(".*"), None, Some("g".into())).is_err());
+    assert!(definition::exclusions(image, "new", None, None).unwrap().is_empty());
+    assert!(definition::exclusions(image, "new", None, Some("g".into())).is_err());
 }
 
 #[test]
@@ -87,11 +87,16 @@ fn the_default_exclusion_spares_existing_mirrors_and_named_topics() {
     let mut cluster = mirroring(FeatureLevel::CHECKED_MIRRORS);
     let selects = |cluster: &Cluster, name: &str, pattern: &str| {
         let options = options(pattern);
-        let exclusions = definition::exclusions(cluster.image(), name, &options, None, None).unwrap();
+        let exclusions = definition::exclusions(cluster.image(), name, None, None).unwrap();
         Selection::of(name, &options).unwrap().excluding(&exclusions).unwrap().has_topic("__foo")
     };
     assert!(selects(&cluster, "old", ".*"));
-    assert!(!selects(&cluster, "new", ".*") && !selects(&cluster, "new", ".*|a__b"));
+    for pattern in [".*", ".*|a__b", ".*|__mine", "__mine.*|.+"] {
+        assert!(!selects(&cluster, "new", pattern), "{pattern}");
+    }
+    for pattern in [".*|__foo", "__foos?", r"__f\w+", "__[ef]oo", "__(bar|foo)", "__f.o"] {
+        assert!(selects(&cluster, "new", pattern), "{pattern}");
+    }
     for pattern in ["__foo", "a|__.*", "(?:a|__foo)", r"\Q__foo\E", "^__foo$", "[_]{2}foo"] {
         assert!(selects(&cluster, "new", pattern), "{pattern}");
     }

@@ -224,7 +224,9 @@ fn a_setting_changes_only_if_all_brokers_agree_and_one_of_the_operator_stays() {
     assert_eq!(moving.plan().disputed, ["t"]);
 
     moving.at_source("t", 1, next);
-    moving.round();
+    assert!(
+        moving.round().warnings()[0].starts_with("topic t: segment.bytes is set here, but not at the source")
+    );
     let own = ["cleanup.policy", "segment.ms", "segment.bytes"].map(|name| moving.own(name));
     assert_eq!(own, [Some("compact"), None, Some("2000000")]);
 }
