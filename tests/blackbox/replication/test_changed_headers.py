@@ -54,16 +54,20 @@ def next_offset(batches):
 
 
 def consume(node, topic, end, expected=None):
-    """All batches before `end`. Fails at the first one that differs from the `expected` ones."""
+    """All batches with records before `end`. Fails at the first one that differs from the `expected` ones."""
     batches = []
+
+    def with_records():
+        # A response that ends in a gap of a compacted log has an empty batch for it.
+        return [batch for batch in batches if len(batch) > HEADER_LEN]
 
     def is_at_end():
         batches.extend(fetch(node, topic, next_offset(batches)))
-        assert expected is None or batches == expected[: len(batches)]
+        assert expected is None or with_records() == expected[: len(with_records())]
         return next_offset(batches) >= end
 
     wait_for(is_at_end)
-    return batches
+    return with_records()
 
 
 def flip(node, topic, batch, byte):
