@@ -146,6 +146,16 @@ def test_a_share_group_whose_first_copy_is_held_back_skips_nothing(mirror, here)
         wait_for(lambda: group.confirmed() == set(numbers(2, 11)))
 
 
+def test_a_mirror_that_has_caught_up_has_the_offsets_of_its_groups(mirror, there, here):
+    here.stop()
+    here.settings["mirror.sync.interval.ms"] = 3000
+    here.start()
+    set_offset(mirror.source, "app", 4)
+    mirror.create("jobs", "--wait")
+    there.kill()
+    assert mirror.target.committed("app", "jobs") == [4]
+
+
 def test_a_share_group_gets_the_rest_of_its_queue_here(mirror, there, here):
     set_offset(mirror.source, "workers", 4, "--share")
     mirror.create("jobs", "--wait")

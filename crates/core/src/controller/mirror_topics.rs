@@ -74,6 +74,11 @@ fn update_topic(
     let TopicUpdate { change, unset, replicas, copied } = update;
     match change {
         TopicChange::Create { name, id, source_id, partitions, configs, at_ms } => {
+            // The request may be older than the promotion and the deletion of the topic.
+            if draft.image().mirror_has_promoted(mirror, &name) {
+                let message = format!("mirror {mirror} has already promoted topic {name}");
+                return Err(Failure { code: ErrorCode::TopicAlreadyExists, message });
+            }
             require_active_broker(draft.image())?;
             let configs = configs.into_iter().map(|(name, value)| (name, Some(value))).collect();
             let replication_factor = replication_factor(config, draft.image(), replicas);
@@ -102,6 +107,9 @@ fn update_topic(
         }
         TopicChange::Grow { id, total } => {
             let Some((topic, _)) = copying(draft.image(), id) else { return Ok(()) };
+            if topic.partition_count() >= total {
+                return Ok(());
+            }
             require_active_broker(draft.image())?;
             let asked = PartitionsToCreate { name: topic.name.to_string(), total, assignments: None };
             let mut placement = Placement::of(draft.image());

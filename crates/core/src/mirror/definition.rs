@@ -49,7 +49,7 @@ pub enum MirrorError {
     #[error("mirror {name} still has topics, such as {first}: promote them first, with --force if the source is gone")]
     HasTopics { name: String, first: String },
     #[error(
-        "topic {topic} has halted: {reason}. Promote it with --force, or delete it to have it copied again"
+        "topic {topic} has halted: {reason}. Accepting a difference does not end a halt. Promote this topic alone with --force, and then the others as planned, or delete it to have it copied again"
     )]
     Halted { topic: String, reason: String },
     #[error("the mirror has another supervisor by now")]

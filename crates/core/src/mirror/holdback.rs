@@ -97,6 +97,11 @@ impl<T: Clone> Holdback<T> {
         Some(Delay { since: self.released_read_at.unwrap_or(waiting.read_at), is_stalled, lags })
     }
 
+    /// Forgets the offsets that wait. The next ends may come from older metadata than theirs, and must not lower them.
+    pub fn discard_waiting(&mut self) {
+        self.waiting = None;
+    }
+
     /// Releases the last offsets of a topic that is ready for its planned promotion, for which other topics do not count. That
     /// promotion may take effect rounds later, so no older offsets remain.
     pub fn release_last(&mut self, topic: TopicId, offsets: T) {

@@ -19,6 +19,9 @@ use crate::health::Partitions;
 use crate::metadata::{ConfigMap, CopiedSettings, FeatureLevel, Image, Topic};
 use crate::Millis;
 
+const UNGROWN: &str = "cannot get the source's new partitions. Accepting this permits no planned promotion of it. Promote this \
+                       topic alone with --force, which leaves their records behind, or remove the cause";
+
 /// A change of a topic, with the parts that need [`FeatureLevel::CHECKED_MIRRORS`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -163,9 +166,7 @@ impl Plan {
                     uncreated.insert(topic.clone());
                     (topic.clone(), "is not copied, since this cluster rejects it")
                 }
-                TopicChange::Grow { .. } => {
-                    (format!("{topic}:partitions"), "cannot get the source's new partitions")
-                }
+                TopicChange::Grow { .. } => (format!("{topic}:partitions"), UNGROWN),
                 _ => (format!("{topic}:settings"), "cannot get the source's settings"),
             };
             let text = format!("topic {topic} {what}: {failure}");

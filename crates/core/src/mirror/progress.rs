@@ -13,6 +13,9 @@ use crate::Millis;
 
 /// The most notes of one topic in their usual interval.
 const NOTES_MAX: i64 = 60;
+/// A busy copy that keeps up seems to lag by two rounds. A third interval and a second allow for the time that they take.
+const UNMEASURED_INTERVALS: u32 = 3;
+const UNMEASURED_EXTRA: Duration = Duration::from_secs(1);
 
 /// What the leader of a mirrored partition reports.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -63,6 +66,12 @@ pub struct Tracker {
     /// The source's end offsets at one moment. A busy topic never reaches the current ends, but it passes these.
     target: Option<(Vec<Offset>, Millis)>,
     caught_up_at: Millis,
+    /// The source's end offsets at `caught_up_at`, if this tracker has seen them.
+    reached: Vec<Offset>,
+    /// Rounds cannot tell a lag up to this from none.
+    unmeasured_ms: i64,
+    /// Whether a leader has reported an error since `caught_up_at`.
+    has_failed: bool,
     may_lack_tombstones: bool,
 }
 
@@ -72,8 +81,17 @@ impl Tracker {
             readiness: Readiness::default(),
             target: None,
             caught_up_at: origin.caught_up_at,
+            reached: vec![],
+            unmeasured_ms: 0,
+            has_failed: false,
             may_lack_tombstones: false,
         }
+    }
+
+    /// A tracker that does not take the `interval` between its readings for a lag.
+    pub fn with_interval(origin: &Mirrored, interval: Duration) -> Tracker {
+        let unmeasured = interval * UNMEASURED_INTERVALS + UNMEASURED_EXTRA;
+        Tracker { unmeasured_ms: unmeasured.as_millis() as i64, ..Tracker::new(origin) }
     }
 
     /// The topic has all that the source had at this time.
@@ -98,8 +116,19 @@ impl Tracker {
         };
         let present = reading.ends.iter().copied().collect::<Option<Vec<_>>>().map(|ends| (ends, wall));
         let former = self.target.take_if(|target| is_reached(target));
-        if let Some((_, at)) = present.clone().filter(is_reached).or(former) {
-            self.may_lack_tombstones |= outlasts_tombstones(topic, wall.since(self.caught_up_at));
+        let is_failing = copied.iter().flatten().any(|partition| partition.error.is_some());
+        self.has_failed |= is_failing;
+        if let Some((ends, at)) = present.clone().filter(is_reached).or(former) {
+            let newest = present.as_ref().map_or(&ends, |(ends, _)| ends);
+            let is_idle = *newest == self.reached || newest.iter().all(|end| *end == Offset::ZERO);
+            let lag_ms = wall.since(self.caught_up_at);
+            let has_lagged = !is_idle && (self.has_failed || lag_ms > self.unmeasured_ms);
+            self.may_lack_tombstones |= has_lagged && outlasts_tombstones(topic, lag_ms);
+
+            if at != self.caught_up_at {
+                self.has_failed = is_failing;
+            }
+            self.reached = ends;
             self.caught_up_at = at;
             self.target = None;
         }

@@ -123,7 +123,8 @@ impl<'a> Following<'a> {
         if let Some(version) = &self.source.old_format {
             let text = format!(
                 "topic {topic} has message.format.version={version} at the source, and a mirror cannot read formats below 0.11. \
-                 Raise it there and let the old records expire, or leave the topic out with --exclude-topics"
+                 Raise it there and let the old records expire, or leave the topic out with --exclude-topics. If the copy halts, \
+                 accepting this is not enough: promote this topic alone with --force, and then the others as planned"
             );
             all.push(Difference::of_topic(DifferenceKind::Format, topic, &text));
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use norn_protocol::types::{Offset, TopicId};
+use norn_protocol::types::{LeaderEpoch, Offset, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::api::{Behind, MirrorStatus, TopicState, TopicStatus};
@@ -61,11 +61,17 @@ pub fn describe(image: &Image, mirror: &Mirror, report: &Report, copies: &Copies
     let mut topics = vec![];
     let mut errors = vec![];
     let mut warnings = vec![];
+    let mut truncated = Partitions::default();
     for (topic, origin) in image.topics_of_mirror(&mirror.name) {
         let name = &topic.name;
         let copied = copies.get(&topic.id).map_or(&[][..], Vec::as_slice);
         let source_ends = report.source_ends.get(&topic.id).map_or(&[][..], Vec::as_slice);
-        topics.push(describe_topic(topic, origin, source_ends, copied));
+        let status = describe_topic(topic, origin, source_ends, copied);
+        // While the source answers, a copy gets its lost records again.
+        if status.state == TopicState::Forced || (topic.mirrored().is_some() && !report.errors.is_empty()) {
+            add_truncated(topic, &status, &mut truncated);
+        }
+        topics.push(status);
 
         if origin.is_copying() {
             let error = copied.iter().flatten().find_map(|partition| partition.error.as_ref());
@@ -94,6 +100,14 @@ pub fn describe(image: &Image, mirror: &Mirror, report: &Report, copies: &Copies
     warnings.extend(super::acls::denials(image, &mirror.name));
     topics.extend(report.new.iter().filter(|new| image.topic_by_name(&new.name).is_none()).cloned());
     warnings.extend(service_topics(mirror, &topics));
+
+    let mut about_groups: Vec<_> = forced_alone(image, mirror).into_iter().collect();
+    if truncated.count > 0 && !mirror.options.groups.is_empty() {
+        about_groups.push(format!(
+            "an unclean election here may have removed records of {truncated} that are not copied again, so groups may be ahead \
+             of their results: check their offsets before they start here"
+        ));
+    }
     MirrorStatus {
         name: mirror.name.clone(),
         source_cluster: mirror.source_cluster.clone(),
@@ -103,8 +117,37 @@ pub fn describe(image: &Image, mirror: &Mirror, report: &Report, copies: &Copies
         groups: report.groups,
         acls: image.acls_of_mirror(&mirror.name).count(),
         errors: [report.errors.clone(), lines_by_text(errors)].concat(),
-        warnings: [report.warnings.clone(), shortened(warnings)].concat(),
+        warnings: [report.warnings.clone(), about_groups, shortened(warnings)].concat(),
     }
+}
+
+/// Adds the partitions that have had an unclean election, and are not known to have all records of the source.
+fn add_truncated(topic: &Topic, status: &TopicStatus, truncated: &mut Partitions) {
+    for (index, (_, partition)) in topic.partitions().enumerate() {
+        let is_behind = status.behind.binary_search_by_key(&index, |lag| lag.partition).is_ok();
+        if partition.last_unclean_epoch != LeaderEpoch::NONE && (is_behind || status.lag.is_none()) {
+            truncated.add(format!("{}-{index}", topic.name));
+        }
+    }
+}
+
+/// A warning about the topics that were promoted by force, if the mirror has others. No offset waits for their records.
+pub fn forced_alone(image: &Image, mirror: &Mirror) -> Option<String> {
+    let mut forced = Partitions::default();
+    let mut has_others = false;
+    for (topic, origin) in image.topics_of_mirror(&mirror.name) {
+        match origin.stage {
+            MirrorStage::Promoted { is_forced: true, .. } => forced.add(&topic.name),
+            _ => has_others = true,
+        }
+    }
+    if forced.count == 0 || !has_others || mirror.options.groups.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "since the forced promotion of {forced}, the offsets in other topics do not wait for records there, so groups that write \
+         there at the source may be ahead of their results: check their offsets before they start here"
+    ))
 }
 
 /// A warning about the first partition that has all records up to an open transaction of the source.

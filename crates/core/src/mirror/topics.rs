@@ -174,3 +174,27 @@ pub fn changes(
     }
     needed
 }
+
+/// Adds what another broker of the source knows beyond the listing: further topics and partitions, and later leaders.
+pub fn merge(listing: &mut Listing, other: Listing) {
+    for (name, said) in other {
+        match (listing.entry(name).or_insert(Listed::Missing), said) {
+            (Listed::Found(known), Listed::Found(said)) if known.id == said.id => {
+                merge_leaders(&mut known.leaders, &said.leaders);
+            }
+            (Listed::Found(_) | Listed::Denied, _) | (_, Listed::Missing) => {}
+            (known, said) => *known = said,
+        }
+    }
+}
+
+fn merge_leaders(known: &mut Vec<(NodeId, LeaderEpoch)>, said: &[(NodeId, LeaderEpoch)]) {
+    for ((leader, epoch), (said_leader, said_epoch)) in known.iter_mut().zip(said) {
+        if *said_epoch > *epoch {
+            *leader = *said_leader;
+            *epoch = *said_epoch;
+        }
+    }
+    let further = said.get(known.len()..).unwrap_or_default();
+    known.extend_from_slice(further);
+}

@@ -15,6 +15,8 @@ use crate::output::{printable, warn, Meter};
 
 /// How long the mirror may have errors without any progress. It outlasts the restart of a broker.
 const STALL_MAX: Duration = Duration::from_secs(120);
+/// How long the command waits for the offsets of groups once the records are copied: several rounds by default.
+const OFFSETS_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Waits until the mirror has passed the source's end offsets as first measured. The end offsets of a busy source keep moving.
 /// `probed` is the answer to the command that was sent at `asked_at`.
@@ -54,7 +56,12 @@ pub(super) async fn wait(
             left = Some(report::left(first.get_or_insert_with(|| status.clone()), &status));
         }
         if left == Some(0) {
-            return Ok(checked);
+            // A first round with errors may have counted no group.
+            if checked.status.groups == 0 && probed.status.groups == 0 {
+                return Ok(checked);
+            }
+            meter.show(|| "waiting for the offsets of groups".to_owned());
+            return wait_for_offsets(session, checked).await;
         }
 
         match status.errors.first() {
@@ -72,6 +79,25 @@ pub(super) async fn wait(
         former_left = left;
         clock::sleep(POLL_PAUSE).await;
     }
+}
+
+/// Offsets are held back, with a warning, until a round finds their records copied. Waits for that round.
+async fn wait_for_offsets(
+    session: &mut Session,
+    mut checked: CheckedStatus,
+) -> Result<CheckedStatus, Failed> {
+    let command = CheckedCommand::Status { name: Some(checked.status.name.clone()) };
+    let copied_at = clock::now();
+    while !checked.status.warnings.is_empty() || !checked.status.errors.is_empty() {
+        clock::sleep(POLL_PAUSE).await;
+        let waited = clock::now().saturating_duration_since(copied_at);
+        checked = only(session.ask(&command).await?);
+        let is_newer = checked.status.last_contact_ms.is_some_and(|ms| Duration::from_millis(ms) <= waited);
+        if (is_newer && checked.status.errors.is_empty()) || waited >= OFFSETS_WAIT_MAX {
+            break;
+        }
+    }
+    Ok(checked)
 }
 
 /// The status without the topics and partitions that this cluster rejects. They would never catch up.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use norn_broker::{DerivedObservation, Observation, ReplicaObservation};
 use norn_clients::check::Seen;
 use norn_clients::client::{decode_batches, Decoded};
+use norn_core::group::partition_for;
 use norn_core::metadata::{FeatureLevel, Image, Topic};
 use norn_log::LogId;
 use norn_protocol::batch::{Batch, EndMarker};
@@ -19,7 +20,7 @@ use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex, Top
 
 use super::acts::EXCLUDED_TOPIC;
 use super::original::{Entry, Original};
-use super::{Checked, EQUAL, MOVED_CLIENT, PROMOTE};
+use super::{Checked, EQUAL, MOVED_CLIENT, OFFSETS_TOPIC, PROMOTE};
 use crate::report::Finding;
 use crate::tape::mirror::PREFIX;
 
@@ -31,6 +32,8 @@ pub(super) struct Ledger {
     image: Arc<Image>,
     /// The last image of each host of the source.
     source_views: BTreeMap<u64, Arc<Image>>,
+    /// The epoch in which each host of the source believes that it leads, by the partition of the offsets topic.
+    coordinators: BTreeMap<i32, BTreeMap<u64, Option<LeaderEpoch>>>,
     /// Each cleanup policy that a topic of the source has had.
     policies: BTreeMap<TopicId, BTreeSet<String>>,
     pub originals: BTreeMap<PartitionId, Original>,
@@ -77,6 +80,9 @@ impl Ledger {
                 }
                 self.source = image.clone();
             }
+            Observation::Replica(log, ReplicaObservation::State(state)) if &*log.topic == OFFSETS_TOPIC => {
+                self.coordinators.entry(log.partition).or_default().insert(host, state.leads_in);
+            }
             Observation::Replica(log, observation) if log.topic.starts_with(PREFIX) => {
                 let original = self.originals.entry(log.partition_id()).or_default();
                 match observation {
@@ -114,13 +120,28 @@ impl Ledger {
 
     /// Whether all of the source's `hosts` know the partition, and its present leader.
     pub fn is_agreed(&self, hosts: usize, topic: &str, partition: i32) -> bool {
+        self.source_views.len() == hosts
+            && self.source_views.keys().all(|host| self.knows(*host, topic, partition))
+    }
+
+    /// Whether each host that could store a commit of the group now knows the partition, and its present leader.
+    pub fn coordinator_knows(&self, group: &str, topic: &str, partition: i32) -> bool {
+        let Some(offsets) = self.source.topic_by_name(OFFSETS_TOPIC) else { return false };
+        let index = partition_for(group, offsets.partition_count());
+        let Some((newest, hosts)) = offsets.partition(index).zip(self.coordinators.get(&index.0)) else {
+            return false;
+        };
+        newest.last_unclean_epoch == LeaderEpoch::NONE
+            && hosts.values().any(|epoch| *epoch == Some(newest.leader_epoch))
+            && hosts.iter().all(|(host, epoch)| epoch.is_none() || self.knows(*host, topic, partition))
+    }
+
+    fn knows(&self, host: u64, topic: &str, partition: i32) -> bool {
         let epoch_in = |image: &Arc<Image>| {
             Some(image.topic_by_name(topic)?.partition(PartitionIndex(partition))?.leader_epoch)
         };
         let newest = epoch_in(&self.source);
-        newest.is_some()
-            && self.source_views.len() == hosts
-            && self.source_views.values().all(|image| epoch_in(image) == newest)
+        newest.is_some() && self.source_views.get(&host).and_then(epoch_in) == newest
     }
 
     pub fn observe_mirror(&mut self, observation: &Observation) -> Checked {

@@ -27,12 +27,15 @@ impl Results {
 }
 
 /// Notes the results of a commit that is about to be sent, and returns its metadata.
-pub(super) fn begin_commit(shared: &Shared, offset: i64) -> String {
+pub(super) fn begin_commit(shared: &Shared, group: &str, offset: i64) -> String {
     let ledger = shared.ledger.lock();
     let mut results = shared.results.lock();
     let mut acked = results.acked.clone();
-    // A broker with old metadata hides a new partition from the mirror, or leads it to a deposed leader.
-    acked.retain(|(topic, partition), _| ledger.is_agreed(shared.source.hosts.len(), topic, *partition));
+    // The mirror may reach only the coordinator and a deposed leader. If both have old metadata, nothing reveals a later leader.
+    acked.retain(|(topic, partition), _| {
+        ledger.is_agreed(shared.source.hosts.len(), topic, *partition)
+            || ledger.coordinator_knows(group, topic, *partition)
+    });
 
     let number = results.of_commits.len();
     results.of_commits.push(acked);

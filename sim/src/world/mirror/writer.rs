@@ -106,7 +106,7 @@ impl Writer {
         let partition = self.some_partition()?;
         let group = *self.rng.pick(&[STAYING_GROUP, STAYING_GROUP, MOVED_GROUP]);
         let offset = (self.client.end(partition).await? + self.rng.pick(&[0_i64, 0, 0, -3, -20, 10])).max(0);
-        let metadata = results::begin_commit(&self.pair.shared, offset);
+        let metadata = results::begin_commit(&self.pair.shared, group, offset);
         let commit = Commit { offset, leader_epoch: 1_000, metadata };
         let acked = self.client.commit(group, partition, commit).await;
         match (group, acked) {

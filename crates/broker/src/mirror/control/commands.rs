@@ -12,7 +12,7 @@ use norn_core::{
         definition::{self, one_line, MirrorError},
         difference::Differences,
         losses,
-        status::{describe, Copies, Report},
+        status::{describe, forced_alone, Copies, Report},
     },
 };
 use norn_env::clock::{self, Instant};
@@ -225,6 +225,10 @@ impl Mirrors {
 
         let after = self.controller.current_image(deadline).await?;
         let mut status = describe(&after, mirror, &reply.report, &copies);
+        // Once all topics are forced, the image no longer shows that some were earlier.
+        if forced_alone(&after, mirror).is_none() {
+            status.warnings.extend(forced_alone(image, mirror));
+        }
         if waits.is_empty() && !order.dry_run {
             // A producer that starts right after the command must not meet a leader that still rejects it.
             let ids: Vec<_> = topics.iter().map(|topic| topic.id).collect();

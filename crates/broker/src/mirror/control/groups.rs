@@ -129,10 +129,16 @@ impl<'a> GroupReader<'a> {
         }
     }
 
-    pub async fn read_all(&mut self, brokers: &BTreeSet<NodeId>, selection: &Selection) {
+    /// Returns the brokers that have given offsets.
+    pub async fn read_all(&mut self, brokers: &BTreeSet<NodeId>, selection: &Selection) -> BTreeSet<NodeId> {
+        let mut coordinators = BTreeSet::new();
         for broker in brokers {
+            let bytes_before = self.bytes;
             if let Err(error) = self.read_broker(*broker, selection).await {
                 self.findings.error(None, error);
+            }
+            if self.bytes > bytes_before {
+                coordinators.insert(*broker);
             }
         }
         for (topic, read) in &mut *self.read {
@@ -146,6 +152,7 @@ impl<'a> GroupReader<'a> {
                 self.findings.obstacle(Some(topic), "two brokers of the source coordinate one of its groups");
             }
         }
+        coordinators
     }
 
     async fn read_broker(&mut self, broker: NodeId, selection: &Selection) -> Result<(), RoundError> {

@@ -18,7 +18,7 @@ use norn_core::{
 };
 use norn_env::clock::{self, Duration};
 use norn_protocol::{
-    types::{Offset, TopicId},
+    types::{NodeId, Offset, TopicId},
     ErrorCode,
 };
 
@@ -36,6 +36,8 @@ type ByTopic = BTreeMap<TopicId, Arc<TopicOffsets>>;
 #[derive(Default)]
 pub(super) struct Positions {
     holdback: Holdback<Arc<TopicOffsets>>,
+    /// The brokers of the source that have given the offsets which wait.
+    coordinators: BTreeSet<NodeId>,
     delay: Option<Delay>,
     /// The groups that lack an offset here which they have at the source. `None` until a round has compared them.
     lacking: Option<GroupIds>,
@@ -144,7 +146,14 @@ pub(super) async fn follow(round: &mut Round<'_>, image: &Image, survey: &Survey
     }
 
     let positions = &mut round.memory.positions;
+    if !positions.coordinators.is_subset(&survey.consulted) {
+        positions.holdback.discard_waiting();
+    }
     let delay = positions.holdback.observe(survey.offsets.clone(), &survey.ends, &copied, clock::now());
+    if delay.as_ref().is_none_or(|delay| !delay.is_stalled) {
+        positions.coordinators.clone_from(&survey.coordinators);
+    }
+
     let released = positions.holdback.released().clone();
     let has_newer = survey.offsets.iter().any(|(id, newest)| {
         !newest.commits.is_empty()

@@ -167,6 +167,16 @@ impl Reader {
         Ok(view)
     }
 
+    /// All topics, as this broker of the cluster in `view` sees them now. No grants are checked.
+    pub async fn list(&mut self, view: &View, broker: NodeId) -> Result<Listing, RoundError> {
+        let request = self.metadata_request(None).await?;
+        let seen = view_of(self.call(Some(broker), &request).await?)?;
+        if seen.cluster_id != view.cluster_id {
+            return Err(RoundError::ClusterDisputed);
+        }
+        Ok(seen.topics)
+    }
+
     /// These topics, as a broker of the cluster in `view` sees them now.
     pub async fn look_up(
         &mut self,

@@ -141,7 +141,11 @@ impl Round<'_> {
                 continue;
             };
 
-            let tracker = self.memory.trackers.entry(topic.id).or_insert_with(|| Tracker::new(origin));
+            let tracker = self
+                .memory
+                .trackers
+                .entry(topic.id)
+                .or_insert_with(|| Tracker::with_interval(origin, self.mirrors.interval));
             tracker.observe(topic, reading, copied, now, wall);
             match tracker.final_ends(copied, began, quiet_time(self.mirrors.interval)) {
                 Ok(ends) => {

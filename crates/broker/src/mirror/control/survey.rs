@@ -12,10 +12,10 @@ use norn_core::{
         difference::DifferenceKind,
         holdback::Ends,
         progress::Reading,
-        topics::{original, Listed},
+        topics::{merge, original, Listed},
     },
 };
-use norn_protocol::types::TopicId;
+use norn_protocol::types::{NodeId, TopicId};
 
 use super::{
     error::RoundError,
@@ -28,8 +28,7 @@ use super::{
 use crate::groups::OFFSETS_TOPIC;
 
 /// The differences that keep a topic from being created here.
-const NEVER_CREATED: [DifferenceKind; 3] =
-    [DifferenceKind::Taken, DifferenceKind::Rejected, DifferenceKind::Format];
+const NEVER_CREATED: [DifferenceKind; 2] = [DifferenceKind::Taken, DifferenceKind::Rejected];
 
 #[derive(Default)]
 pub(super) struct Survey {
@@ -41,19 +40,21 @@ pub(super) struct Survey {
     pub promoted: BTreeMap<TopicId, TopicOffsets>,
     /// The ends of the topics that are being copied or about to be.
     pub ends: Ends,
+    /// The brokers of the source that have given the offsets.
+    pub coordinators: BTreeSet<NodeId>,
+    /// The brokers that knew no later leaders than those which have given the ends.
+    pub consulted: BTreeSet<NodeId>,
 }
 
 pub(super) async fn read(round: &mut Round<'_>, image: &Image) -> Result<Survey, RoundError> {
-    let mut offsets = read_groups(round, image).await;
+    let (mut offsets, coordinators) = read_groups(round, image).await;
+    let mut survey = Survey { coordinators, ..Survey::default() };
     round.memory.report.groups = groups::count(&offsets);
 
     // A group may have written to a topic or partition that is younger than the round's view.
     let has_offsets = offsets.values().any(|topic| !topic.commits.is_empty());
-    let later = if has_offsets { Some(round.reader.view(round.selection).await?) } else { None };
+    let later = if has_offsets { Some(newest_view(round, &mut survey).await?) } else { None };
     let view = later.as_ref().unwrap_or(round.view);
-    if view.cluster_id != round.view.cluster_id {
-        return Err(RoundError::ClusterDisputed);
-    }
 
     let coming = coming_topics(round, image, view);
     let mut names: Vec<_> = offsets.keys().chain(&coming).cloned().collect();
@@ -66,7 +67,6 @@ pub(super) async fn read(round: &mut Round<'_>, image: &Image) -> Result<Survey,
         round.findings.obstacle(None, "some groups of the source have no coordinator");
     }
 
-    let mut survey = Survey::default();
     for name in coming {
         round.findings.obstacle(Some(&name), "it is not created here yet");
         let ends = all_ends.remove(&name).unwrap_or_default();
@@ -106,8 +106,33 @@ pub(super) async fn read(round: &mut Round<'_>, image: &Image) -> Result<Survey,
     Ok(survey)
 }
 
-/// The result has an entry for each topic that the source still has, unless it has halted.
-async fn read_groups(round: &mut Round<'_>, image: &Image) -> SourceOffsets {
+/// The topics and leaders that any broker knows. By the old metadata of one, a deposed leader would give too low an end.
+async fn newest_view(round: &mut Round<'_>, survey: &mut Survey) -> Result<View, RoundError> {
+    let first = round.view;
+    let mut view = round.reader.view(round.selection).await?;
+    if view.cluster_id != first.cluster_id {
+        return Err(RoundError::ClusterDisputed);
+    }
+    // The offsets in promoted topics wait for no results.
+    if round.memory.report.groups == 0 {
+        return Ok(view);
+    }
+
+    for broker in &first.brokers {
+        match round.reader.list(first, *broker).await {
+            Ok(listing) => {
+                merge(&mut view.topics, listing);
+                survey.consulted.insert(*broker);
+            }
+            Err(error) if survey.coordinators.contains(broker) => return Err(error),
+            Err(error) => round.findings.error(None, error),
+        }
+    }
+    Ok(view)
+}
+
+/// Returns an entry for each topic that the source still has, unless it has halted, and the brokers that have given offsets.
+async fn read_groups(round: &mut Round<'_>, image: &Image) -> (SourceOffsets, BTreeSet<NodeId>) {
     let mut offsets = SourceOffsets::new();
     for (topic, origin) in image.topics_of_mirror(&round.mirror.name) {
         if origin.halt().is_none() && original(&round.view.topics, topic).is_some() {
@@ -116,7 +141,7 @@ async fn read_groups(round: &mut Round<'_>, image: &Image) -> SourceOffsets {
         }
     }
     if round.mirror.options.groups.is_empty() || offsets.is_empty() {
-        return offsets;
+        return (offsets, BTreeSet::new());
     }
 
     // After the last promotion, the groups of the source are no obstacle and no difference any more.
@@ -125,8 +150,8 @@ async fn read_groups(round: &mut Round<'_>, image: &Image) -> SourceOffsets {
     let findings = if is_copying { &mut *round.findings } else { &mut ignored };
     let is_strict = is_copying && round.order.is_some();
     let mut groups = GroupReader::new(round.mirrors, round.reader, &mut offsets, findings, is_strict);
-    groups.read_all(&round.view.brokers, round.selection).await;
-    offsets
+    let coordinators = groups.read_all(&round.view.brokers, round.selection).await;
+    (offsets, coordinators)
 }
 
 /// The topics of the source that a later round will create here.

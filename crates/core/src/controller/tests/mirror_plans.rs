@@ -14,6 +14,7 @@ use crate::mirror::defaults::Defaults;
 use crate::mirror::definition::Selection;
 use crate::mirror::difference::Difference;
 use crate::mirror::plan::{Plan, TopicUpdate};
+use crate::mirror::status::{describe, Copies, Report};
 use crate::mirror::topics::{compare, Listed, Listing, SourceTopic};
 use crate::mirror::translation::SourceSettings;
 use crate::Millis;
@@ -96,7 +97,16 @@ impl Move {
     }
 
     fn round(&mut self) -> Plan {
-        let mut plan = self.plan();
+        self.execute(self.plan())
+    }
+
+    fn warnings(&self, report: &Report) -> String {
+        let mut mirror = mirror();
+        mirror.options.groups = ".*".into();
+        describe(self.cluster.image(), &mirror, report, &Copies::new()).warnings.concat()
+    }
+
+    fn execute(&mut self, mut plan: Plan) -> Plan {
         let mut rehearsed = plan.clone();
         rehearsed.rehearse(&settings(), self.cluster.image(), "old");
 
@@ -140,6 +150,70 @@ impl Move {
 
     fn assert_restores(&self) {
         assert_eq!(State::restore(self.cluster.state.snapshot(256)).unwrap(), self.cluster.state);
+    }
+}
+
+#[test]
+fn a_delayed_creation_brings_no_promoted_topic_back() {
+    let mut moving = Move::to(1, FeatureLevel::CHECKED_MIRRORS);
+    moving.at_source("t", 1, described(1, &[]));
+    let delayed = moving.plan();
+    moving.round();
+    moving.promote();
+    let deletion = delete(moving.copy().id.0.as_u128());
+    moving.cluster.ask(deletion);
+    assert!(moving.execute(delayed).differences.is_empty());
+    assert!(moving.cluster.image().topic_by_name("t").is_none());
+}
+
+#[test]
+fn a_repeated_growth_is_no_difference_and_a_rejected_one_names_the_way_out() {
+    let mut moving = Move::to(1, FeatureLevel::CHECKED_MIRRORS);
+    moving.at_source("t", 1, described(1, &[]));
+    moving.round();
+    moving.at_source("t", 2, described(1, &[]));
+    let repeated = moving.plan();
+    moving.round();
+    assert!(moving.execute(repeated).differences.is_empty());
+
+    moving.at_source("t", 20_000, described(1, &[("message.format.version", "0.10.2-IV0", true)]));
+    let differences = moving.round().differences;
+    assert_eq!(names(&differences), ["format:t", "rejected:t:partitions"]);
+    assert!(differences.iter().all(|difference| difference.text.contains("this topic alone with --force")));
+}
+
+#[test]
+fn a_topic_that_is_forced_alone_is_a_warning_about_groups() {
+    let mut moving = Move::to(1, FeatureLevel::CHECKED_MIRRORS);
+    moving.at_source("t", 1, described(1, &[]));
+    moving.at_source("jobs", 1, described(1, &[]));
+    moving.round();
+    assert_eq!(moving.warnings(&Report::default()), "");
+    moving.promote();
+    assert!(moving.warnings(&Report::default()).contains("since the forced promotion of t,"));
+}
+
+#[test]
+fn a_failover_after_an_unclean_election_warns_unless_all_is_copied_again() {
+    let mut moving = Move::to(2, FeatureLevel::CHECKED_MIRRORS);
+    moving.at_source("t", 1, described(2, &[("min.insync.replicas", "1", true)]));
+    moving.round();
+    moving.set_here("unclean.leader.election.enable", "true");
+    let topic = moving.copy().id;
+    let leader = moving.copy().partition(PartitionIndex(0)).unwrap().leader.unwrap().0;
+    let follower = 3 - leader;
+    moving.cluster.fence(follower);
+    moving.cluster.start(register(follower, 9));
+    moving.cluster.fence(leader);
+    let actions = moving.cluster.step(Event::Tick);
+    moving.cluster.commit_all(actions);
+    moving.promote();
+
+    let ending_at =
+        |end| Report { source_ends: [(topic, vec![Some(Offset(end))])].into(), ..Report::default() };
+    assert_eq!(moving.warnings(&ending_at(0)), "");
+    for report in [ending_at(5), Report::default()] {
+        assert!(moving.warnings(&report).contains("may have removed records of t-0"));
     }
 }
 

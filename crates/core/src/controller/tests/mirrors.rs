@@ -14,7 +14,7 @@ use crate::mirror::definition::{Selection, PRODUCER_ID_STEP};
 use crate::mirror::epochs::raises;
 use crate::mirror::progress::{Copied, Reading, Tracker};
 use crate::mirror::topics::{
-    changes, compare, found, halt_reason, Listed, Listing, SourceTopic, TopicChange,
+    changes, compare, found, halt_reason, merge, Listed, Listing, SourceTopic, TopicChange,
 };
 use crate::Millis;
 
@@ -188,6 +188,52 @@ fn listed() -> impl Strategy<Value = Listed> {
     prop_oneof![6 => topic, 1 => Just(Listed::Missing), 1 => Just(Listed::Denied), 1 => Just(Listed::Unavailable)]
 }
 
+/// Each round has its second, the end at the source, and the end here. Rounds are due every 10 s, and tombstones stay for 5 s.
+fn may_lack_tombstones(rounds: &[(i64, i64, i64)], error: Option<&str>) -> bool {
+    #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
+    let now = Instant::now();
+    let cluster = mirroring();
+    let topic = cluster.image().topic(id(1)).unwrap();
+    let mut tracker = Tracker::with_interval(topic.origin().unwrap(), Duration::from_secs(10));
+    for &(second, source, here) in rounds {
+        let reading = Reading { ends: vec![Some(Offset(source))], ..Reading::default() };
+        let copied = Copied { end: Offset(here), error: error.map(str::to_owned), ..Copied::default() };
+        tracker.observe(topic, reading, &[Some(copied)], now, Millis(second * 1000));
+    }
+    let note = tracker.note(topic, Duration::ZERO, true);
+    matches!(note, Some(TopicChange::CaughtUp { may_lack_tombstones: true, .. }))
+}
+
+#[test]
+fn the_time_between_rounds_loses_no_tombstone() {
+    let busy = [(0, 5, 0), (10, 9, 8), (20, 15, 14), (30, 20, 20)];
+    assert!(!may_lack_tombstones(&busy, None));
+    assert!(may_lack_tombstones(&busy, Some("no leader")));
+    assert!(!may_lack_tombstones(&[(0, 5, 5), (900, 5, 5)], Some("no leader")));
+    assert!(may_lack_tombstones(&[(0, 5, 5), (900, 6, 6)], None));
+    assert!(may_lack_tombstones(&[(0, 9, 1), (10, 9, 3), (20, 9, 5), (30, 9, 7), (40, 9, 9)], None));
+}
+
+#[test]
+fn merged_listings_have_the_latest_leaders_and_all_partitions_in_either_order() {
+    let led_in = |epochs: &[i32]| {
+        let leaders = epochs.iter().map(|epoch| (NodeId(*epoch), LeaderEpoch(*epoch))).collect();
+        Listed::Found(SourceTopic { id: id(1), leaders })
+    };
+    let one = Listing::from([("t".into(), led_in(&[1, 4])), ("u".into(), Listed::Unavailable)]);
+    let other = Listing::from([
+        ("t".into(), led_in(&[2, 3, 0])),
+        ("u".into(), led_in(&[0])),
+        ("v".into(), led_in(&[0])),
+    ]);
+    let mut newest = other.clone();
+    newest.insert("t".into(), led_in(&[2, 4, 0]));
+    for (mut listing, said) in [(one.clone(), other.clone()), (other, one)] {
+        merge(&mut listing, said);
+        assert_eq!(listing, newest);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
@@ -275,7 +321,7 @@ proptest! {
             prop_assert_eq!(tracker.ready(&copied, now, Duration::from_secs(2)).is_ok(), has_all && is_quiet);
             prop_assert!(ends[tracker.caught_up_at().0 as usize / 1000] <= here);
             prop_assert_eq!(tracker.caught_up_at() == wall, has_all);
-            if has_all && wall.since(before) > 5000 {
+            if has_all && wall.since(before) > 5000 && ends[before.0 as usize / 1000] < source {
                 prop_assert!(tracker.note(topic, Duration::from_secs(3600), true).is_some(), "a tombstone may be gone");
                 let is_held = matches!(
                     tracker.note(topic, Duration::from_secs(3600), false),
