@@ -406,6 +406,20 @@ groups:
         annotations:
           summary: "Mirror {{ $labels.mirror }} has {{ $value }} differences from its source that nobody has accepted."
           manual: docs/operating/mirrors.md
+      - alert: NornMirrorWarns
+        expr: norn_mirror_lasting_warnings{job=~"norn.*"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} holds offsets back, or groups still commit at its source."
+          manual: docs/operating/mirrors.md
+      - alert: NornMirrorFilesUnusable
+        expr: norn_mirror_unusable_files{job=~"norn.*"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} cannot use its changed credentials on {{ $labels.instance }}."
+          manual: docs/operating/mirrors.md
       - alert: NornMirrorLateRecords
         expr: norn_mirror_late_offsets{job=~"norn.*"} > 0
         for: 1m

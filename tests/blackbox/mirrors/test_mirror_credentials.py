@@ -88,6 +88,7 @@ def test_a_half_written_file_is_reported_and_stops_nothing(tmp_path, here):
             file.write_text(part)
             wait_for(lambda: here.get("/healthz")[1], lambda health, cause=cause: "changed files" in health and cause in health)
             assert_copied(source, target, cause)
+        wait_for(lambda: here.metric('norn_mirror_unusable_files{mirror="old"}') == 1)
 
         there.stop()
         wait_for(lambda: here.get("/healthz")[1], lambda health: "cannot copy" in health)

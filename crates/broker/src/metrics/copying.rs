@@ -16,6 +16,7 @@ pub(crate) struct CopyMetrics {
     pub skipped: Family<MirrorLabel, Counter>,
     pub errors: Family<MirrorLabel, Counter>,
     pub failing: Family<MirrorLabel, Gauge>,
+    pub unusable_files: Family<MirrorLabel, Gauge>,
     pub lag: Family<MirrorLabel, Gauge>,
     /// The current problem of each mirror. Never locked across an await.
     troubles: Mutex<BTreeMap<MirrorLabel, String>>,
@@ -46,6 +47,11 @@ impl CopyMetrics {
                 &self.failing,
             ),
             (
+                "norn_mirror_unusable_files",
+                "1 if the mirror's changed credentials have not worked here for six sync intervals",
+                &self.unusable_files,
+            ),
+            (
                 "norn_mirror_lag_offsets",
                 "Offsets that the partitions led here lack, as of their last fetch",
                 &self.lag,
@@ -73,6 +79,7 @@ impl CopyMetrics {
             counters.remove(mirror);
         }
         self.failing.remove(mirror);
+        self.unusable_files.remove(mirror);
         self.lag.remove(mirror);
         self.set_trouble(mirror, None);
     }

@@ -95,13 +95,14 @@ impl Reporter {
             ));
         }
         // Partitions may fail because the former user has lost its grants. The cause is then in the files.
-        if let Some(files) = self.node.sources.unusable(&self.name) {
-            if !cursors.is_empty() && files.since + after <= now && files.reason != first_error {
-                problems.push(format!(
-                    "mirror {name} cannot use its changed files, and keeps its former login until they work: {}",
-                    files.reason
-                ));
-            }
+        let unusable = self.node.sources.unusable(&self.name);
+        let unusable = unusable.filter(|files| !cursors.is_empty() && files.since + after <= now);
+        metrics.unusable_files.get_or_create(label).set(unusable.is_some().into());
+        if let Some(files) = unusable.filter(|files| files.reason != first_error) {
+            problems.push(format!(
+                "mirror {name} cannot use its changed files, and keeps its former login until they work: {}",
+                files.reason
+            ));
         }
 
         let trouble = if problems.is_empty() { None } else { Some(problems.join("; ")) };
