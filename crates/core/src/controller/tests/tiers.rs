@@ -79,7 +79,8 @@ fn switching_off_needs_consent_and_voids_commits_under_way() {
         commit(&mut cluster, 0, 0, TierChange::Manifest { base: None, written: written(1, 0, 10) }).is_err()
     );
     assert!(cluster.image().topic(id(1)).unwrap().uses_store());
-    commit(&mut cluster, 0, 1, TierChange::Cleared).unwrap();
+    let generation = tier(&cluster).generation;
+    commit(&mut cluster, 0, generation, TierChange::Cleared).unwrap();
     assert!(!cluster.image().topic(id(1)).unwrap().uses_store());
 }
 
