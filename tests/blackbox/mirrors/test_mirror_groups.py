@@ -169,6 +169,17 @@ def test_a_share_group_gets_the_rest_of_its_queue_here(mirror, there, here):
     assert group.values() == set(numbers(10, 15))
 
 
+@pytest.mark.parametrize("here", [{"change.internal.topics.enable": "true"}], indirect=True)
+def test_a_share_group_is_copied_again_after_its_coordinator_has_lost_it(mirror):
+    target = mirror.target
+    set_offset(mirror.source, "workers", 4, "--share")
+    mirror.create("jobs", "--wait")
+    assert "jobs" in output(target, "group", "describe", "workers")
+    target.done("topic", "delete", "__consumer_offsets")
+    mirror.promote()
+    assert "jobs" in output(target, "group", "describe", "workers")
+
+
 def test_no_copy_replaces_the_progress_of_a_share_group_that_has_moved_early(mirror, here):
     mirror.create("jobs", "--wait")
     set_offset(mirror.source, "workers", 4, "--share")

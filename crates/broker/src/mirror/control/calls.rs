@@ -50,6 +50,8 @@ pub(super) enum Call {
     LookUp(Vec<GroupOffsets>),
     /// To the coordinator of these share groups, from feature level 7 on.
     AddShares(Vec<GroupOffsets>),
+    /// To the coordinator of these share groups, from feature level 7 on.
+    UnlistedShares(Vec<GroupOffsets>),
     /// To each broker, from feature level 7 on.
     Defaults,
 }
@@ -83,6 +85,9 @@ impl Handler<MirrorCall> for Mirrors {
                 encoded(&offsets::look_up_here(&self.coordinators, groups, deadline).await)
             }
             Call::AddShares(groups) => encoded(&shares::add_here(&self.coordinators, groups, deadline).await),
+            Call::UnlistedShares(groups) => {
+                encoded(&shares::unlisted_here(&self.coordinators, groups, deadline).await)
+            }
             Call::Store { mark, is_last, groups } => {
                 encoded(&offsets::store_here(&self.coordinators, mark, is_last, groups, deadline).await)
             }

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use norn_core::{
     group::{
         share::{ShareEvent, ShareResponse},
-        CopyMark, CopyRequest, Event, LocalOffset, Response,
+        Coordinator, CopyMark, CopyRequest, Event, LocalOffset, Response,
     },
     metadata::FeatureLevel,
     mirror::starts,
@@ -59,13 +59,20 @@ pub(super) async fn read(mirrors: &Mirrors, all: &[GroupOffsets]) -> Vec<States>
     states
 }
 
-/// As [`read`], after the groups' coordinators have created the missing states.
+/// As [`read`], after the groups' coordinators have listed the partitions and created the missing states.
 async fn read_or_create(mirrors: &Mirrors, all: &[GroupOffsets]) -> Vec<States> {
     let mut states = read(mirrors, all).await;
+    // A state outlasts the group's record of it if `__consumer_offsets` loses records.
+    let unlisted: Vec<Result<bool, ErrorCode>> =
+        ask_coordinators(mirrors, all, FeatureLevel::CHECKED_MIRRORS, Call::UnlistedShares).await;
     let mut places = vec![];
     let mut lacking = vec![];
     for (place, offsets) in all.iter().enumerate() {
-        if states[place].as_ref().is_ok_and(|states| states.contains(&None)) {
+        if unlisted[place] == Err(ErrorCode::CoordinatorNotAvailable) {
+            states[place] = Err(ErrorCode::CoordinatorNotAvailable);
+        } else if unlisted[place] == Ok(true)
+            || states[place].as_ref().is_ok_and(|states| states.contains(&None))
+        {
             places.push(place);
             lacking.push(offsets.clone());
         }
@@ -144,6 +151,30 @@ async fn is_supervising(mirrors: &Mirrors, mark: CopyMark, all: &[GroupOffsets])
             .and_then(|origin| image.mirror(&origin.mirror))
             .is_some_and(|mirror| mirror.epoch == mark.epoch)
     })
+}
+
+/// Returns for each of `groups` whether its list may lack one of the partitions.
+pub(super) async fn unlisted_here(
+    coordinators: &Coordinators,
+    groups: Vec<GroupOffsets>,
+    deadline: Instant,
+) -> Vec<bool> {
+    let queries = groups.into_iter().map(|offsets| is_unlisted(coordinators, offsets, deadline));
+    join_all(queries).await.into_iter().map(|answer| answer != Ok(false)).collect()
+}
+
+async fn is_unlisted(
+    coordinators: &Coordinators,
+    offsets: GroupOffsets,
+    deadline: Instant,
+) -> Result<bool, ErrorCode> {
+    let coordinator = coordinators.of(&offsets.group)?;
+    let lacks_one = move |state: &Coordinator| {
+        let listed = state.share_partitions(&offsets.group);
+        offsets.partitions.iter().any(|(partition, ..)| !listed.contains(offsets.topic_id, *partition))
+    };
+    let response = coordinator.query(deadline, lacks_one).await?;
+    await_response(response, deadline).await?
 }
 
 /// Has each group create the states that it lacks. Returns a code for each of `groups`.
