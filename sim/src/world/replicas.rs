@@ -11,7 +11,7 @@ use norn_env::clock;
 use norn_log::LogId;
 use norn_protocol::batch::BatchHeader;
 
-use super::stored::{self, BatchKey, StoredLog};
+use super::stored::{self, BatchContent, BatchKey, StoredLog};
 use super::BrokerHost;
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
@@ -29,6 +29,20 @@ const KEPT_TOPIC: &str = "t0";
 struct Batches {
     batches: Vec<BatchKey>,
     end: i64,
+}
+
+impl Batches {
+    /// The batches as a replica gets them that begins at `start`: its leader shortens an empty batch which spans that offset.
+    fn shortened_at(&self, start: i64) -> Batches {
+        let mut batches = self.batches.clone();
+        for batch in &mut batches {
+            if batch.content == BatchContent::Empty && (batch.base_offset..batch.next_offset).contains(&start)
+            {
+                batch.base_offset = start;
+            }
+        }
+        Batches { batches, end: self.end }
+    }
 }
 
 /// Waits until all replicas agree, and reports those that do not.
@@ -76,6 +90,8 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
             .map(|(broker, log)| (broker, log, Batches { batches: log.keys_from(cleaned_end), end: log.end }))
             .collect();
         for ((first, whole, one), (second, other_whole, other)) in stored::pairs(&logs) {
+            let one = &one.shortened_at(other_whole.start());
+            let other = &other.shortened_at(whole.start());
             let how = if fault_log.has_flipped(topic, partition) {
                 difference_beside(one, other, was_corrupted)
             } else if topic == KEPT_TOPIC && !fault_log.tiers.has_offloaded(topic) {
@@ -144,7 +160,7 @@ fn difference(one: &Batches, other: &Batches) -> Option<String> {
 
 /// How two logs differ in where they begin.
 fn other_start(one: &Batches, other: &Batches) -> Option<String> {
-    let [one, other] = [one, other].map(|log| log.batches.first().map_or(log.end, |batch| batch.0));
+    let [one, other] = [one, other].map(|log| log.batches.first().map_or(log.end, |batch| batch.base_offset));
     (one != other).then(|| format!("they begin at {one} and {other}, and nothing deletes their records"))
 }
 
@@ -152,14 +168,14 @@ fn other_start(one: &Batches, other: &Batches) -> Option<String> {
 /// keep a replica from catching up.
 fn difference_beside(one: &Batches, other: &Batches, was_corrupted: impl Fn(i64) -> bool) -> Option<String> {
     let valid = |log: &Batches| {
-        log.batches.iter().copied().filter(|batch| !was_corrupted(batch.0)).collect::<BTreeSet<_>>()
+        log.batches.iter().copied().filter(|batch| !was_corrupted(batch.base_offset)).collect::<BTreeSet<_>>()
     };
     let one = valid(one);
     let other = valid(other);
-    let start = one.first()?.0.max(other.first()?.0);
-    let end = one.last()?.0.min(other.last()?.0);
+    let start = one.first()?.base_offset.max(other.first()?.base_offset);
+    let end = one.last()?.base_offset.min(other.last()?.base_offset);
     let covered = start..=end;
-    let mut different = one.symmetric_difference(&other).filter(|batch| covered.contains(&batch.0));
+    let mut different = one.symmetric_difference(&other).filter(|batch| covered.contains(&batch.base_offset));
     different.next().map(|batch| format!("only one of them has {batch:?}"))
 }
 
@@ -167,9 +183,33 @@ fn difference_beside(one: &Batches, other: &Batches, was_corrupted: impl Fn(i64)
 mod tests {
     use super::*;
 
+    fn key(base_offset: i64, leader_epoch: i32, hash: u64) -> BatchKey {
+        BatchKey {
+            base_offset,
+            next_offset: base_offset + 1,
+            leader_epoch,
+            content: BatchContent::Hash(hash),
+        }
+    }
+
+    #[test]
+    fn a_log_may_begin_only_within_an_empty_batch_of_the_same_epoch() {
+        let log = |base_offset, leader_epoch, content| Batches {
+            batches: vec![BatchKey { base_offset, next_offset: 5, leader_epoch, content }],
+            end: 5,
+        };
+        let empty = log(2, 0, BatchContent::Empty).shortened_at(4);
+        assert_eq!(difference(&empty, &log(4, 0, BatchContent::Empty)), None);
+        assert!(difference(&empty, &log(4, 1, BatchContent::Empty)).is_some());
+        assert!(difference(&empty, &log(4, 0, BatchContent::Hash(7))).is_some());
+
+        let full = log(2, 0, BatchContent::Hash(7)).shortened_at(4);
+        assert!(difference(&full, &log(4, 0, BatchContent::Hash(7))).is_some());
+    }
+
     #[test]
     fn logs_may_begin_but_not_end_or_go_on_differently() {
-        let batch = |first, epoch| (first, first + 1, epoch, 7);
+        let batch = |first, epoch| key(first, epoch, 7);
         let log = |batches: &[BatchKey], end| Batches { batches: batches.to_vec(), end };
         let all = [batch(0, 0), batch(1, 0), batch(2, 1)];
         assert_eq!(difference(&log(&all, 3), &log(&all[1..], 3)), None);
@@ -181,7 +221,7 @@ mod tests {
     #[test]
     fn a_corrupted_batch_excuses_only_itself() {
         let log = |batches: &[(i64, u64)]| Batches {
-            batches: batches.iter().map(|(first, hash)| (*first, first + 1, 0, *hash)).collect(),
+            batches: batches.iter().map(|(first, hash)| key(*first, 0, *hash)).collect(),
             end: 4,
         };
         let differs = |batches| {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use norn_env::sim::DiskCtl;
 use norn_log::segment::SegmentName;
 use norn_log::LogId;
-use norn_protocol::batch::{decode_records, verify_crc, BatchHeader, Record};
+use norn_protocol::batch::{decode_records, empty_batch, verify_crc, BatchHeader, Record};
 
 use super::{disks, BrokerHost};
 
@@ -19,8 +19,22 @@ pub fn segment_name(path: &str) -> Option<SegmentName> {
     SegmentName::parse(path.rsplit('/').next()?)
 }
 
-/// A batch: offset, next offset, leader epoch, and the hash of all its bytes.
-pub(super) type BatchKey = (i64, i64, i32, u64);
+/// What two replicas of a batch have in common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct BatchKey {
+    pub base_offset: i64,
+    pub next_offset: i64,
+    pub leader_epoch: i32,
+    pub content: BatchContent,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum BatchContent {
+    /// Exactly the bytes of [`empty_batch`].
+    Empty,
+    /// The hash of all bytes of any other batch.
+    Hash(u64),
+}
 
 /// One replica's log.
 #[derive(Default)]
@@ -46,7 +60,15 @@ impl StoredLog {
     pub fn keys_from(&self, offset: i64) -> Vec<BatchKey> {
         let key = |(header, bytes): &(BatchHeader, Bytes)| {
             let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(bytes);
-            (header.base_offset.0, header.next_offset().0, header.leader_epoch.0, hash)
+            let is_empty = header.is_empty()
+                && header.base_offset < header.next_offset()
+                && empty_batch(header.base_offset, header.next_offset(), header.leader_epoch).bytes == *bytes;
+            BatchKey {
+                base_offset: header.base_offset.0,
+                next_offset: header.next_offset().0,
+                leader_epoch: header.leader_epoch.0,
+                content: if is_empty { BatchContent::Empty } else { BatchContent::Hash(hash) },
+            }
         };
         self.batches.iter().filter(|(header, _)| header.base_offset.0 >= offset).map(key).collect()
     }
