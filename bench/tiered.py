@@ -38,6 +38,8 @@ SETTINGS = {
     "remote.log.cache.bytes": str(CACHE_BYTES),
     "remote.log.copy.buffer.bytes": str(COPY_BUFFER_BYTES),
     "remote.log.copy.interval.ms": "2000",
+    # Each round waits until the objects of the one before have left the store.
+    "remote.log.delete.delay.ms": "0",
     "follower.fetch.last.tiered.offset.enable": "true",
     "min.insync.replicas": "1",
 }
