@@ -202,7 +202,7 @@ degraded: build tools ## measure the cost of a dead or slow peer and of a slow d
 	$(VENV)/bin/python cluster/degraded.py
 
 ##@ Simulation, fuzzing and benchmarks
-.PHONY: sweep sim-coverage mutants board mutants-quick model-mutants bench fuzz
+.PHONY: sweep sim-coverage mutants board mutants-quick mutants-random model-mutants bench fuzz
 sweep: build-sim ## run the seeds SEEDS=1..2001, or as many as fit into MINUTES=n
 	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS) $(if $(filter command line,$(origin MINUTES)),--minutes $(MINUTES))
 
@@ -225,6 +225,9 @@ board: build-sim ## count the seeds that detect each known bug: target/mutants/b
 
 mutants-quick: build-sim ## compile all known bugs, and search for a tenth of them
 	$(NSIM) mutants --quick --stall-limit 5 --jobs $(JOBS) $(ARGS)
+
+mutants-random: build-sim ## draw 100 bugs at random, and report which lines the seeds guard: target/mutants/random/draw-1.md
+	$(NSIM) mutants --random 100 --jobs $(JOBS) $(ARGS)
 
 model-mutants: ## put known bugs into the state machines, and check that their model tests fail
 	tests/model-mutants.sh core

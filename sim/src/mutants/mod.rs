@@ -2,11 +2,12 @@
 //!
 //! All patches of `sim/mutants` are applied to one copy of the tree, each behind `mutant!("id")`, and built once. An
 //! environment variable enables one of them in a process. [`patch`] describes the files, [`hunt`] what counts as
-//! detected, and [`search`] which seeds are run.
+//! detected, and [`search`] which seeds are run. [`random`] makes bugs of its own instead.
 
 mod hunt;
 mod ledger;
 mod patch;
+mod random;
 mod search;
 mod table;
 mod tree;
@@ -42,7 +43,7 @@ const QUICK_BUDGET_MAX: u64 = 40;
 #[derive(Debug, Args)]
 pub struct MutantsArgs {
     /// Only these mutants.
-    #[arg(value_name = "ID")]
+    #[arg(value_name = "ID", group = "selection")]
     only: Vec<String>,
     /// The number of seeds for each mutant, instead of the one in its header.
     #[arg(long)]
@@ -66,8 +67,8 @@ pub struct MutantsArgs {
     #[arg(long)]
     quick: bool,
     /// Build the named mutants only, as target/mutants/lean/bin/norn-sim. This compiles only the crates that they change, with less
-    /// optimisation.
-    #[arg(long, requires = "only", conflicts_with = "build")]
+    /// optimisation. With --random, it only lowers the optimisation.
+    #[arg(long, requires = "selection", conflicts_with = "build")]
     lean: bool,
     /// Cargo's profile to build with.
     #[arg(long, default_value = "release")]
@@ -94,12 +95,17 @@ pub struct MutantsArgs {
     /// Test nothing: print the last build's runs in a file of `--json` as a table in Markdown, or compare two.
     #[arg(long, value_name = "FILE", num_args = 1..=2, exclusive = true)]
     table: Vec<PathBuf>,
+    #[command(flatten)]
+    random: random::RandomArgs,
 }
 
 /// Builds the mutants, tests them, and prints the results. Every mutant must apply and be detected.
 pub fn run(args: &MutantsArgs) -> Result<Verdict> {
     if let Some((first, second)) = args.table.split_first() {
         return print_table(first, second.first());
+    }
+    if let Some(count) = args.random.random {
+        return random::run(args, count);
     }
 
     let all = load_all(args.only.iter().map(String::as_str))?;

@@ -70,7 +70,8 @@ pub fn comparison(before: &[Trial], after: &[Trial]) -> String {
     )
 }
 
-fn shortened(finding: &str) -> String {
+/// The beginning of a text, for a cell of a table.
+pub fn shortened(finding: &str) -> String {
     let mut report: String = finding.chars().take(REPORT_CHARS_MAX).collect();
     if report.len() < finding.len() {
         report.push('…');

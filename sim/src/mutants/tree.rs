@@ -4,10 +4,10 @@
 //! crates, and then the patches. Only changed files are written, and new ones keep their times, so that cargo rebuilds as
 //! little as possible.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 
 use anyhow::{anyhow, ensure, Context, Result};
 
@@ -15,7 +15,7 @@ use super::patch::Mutant;
 use crate::cli::in_file;
 
 /// The crate with `mutant!`. It reads the environment variable once, at its first use. Without a mutant, each use says
-/// once that it was reached.
+/// once that it was reached. Commas separate several mutants. Random bugs call `constant` and `compare`.
 const MACRO_CRATE: &str = r#"//! `mutant!("id")` is true in a process that was started with this mutant on.
 #[macro_export]
 macro_rules! mutant {
@@ -30,7 +30,19 @@ pub fn is_on(id: &str) -> bool {
     if on.is_empty() {
         println!("reached={id}");
     }
-    on == id
+    on.split(',').any(|one| one == id)
+}
+pub fn constant(right: bool, wrong: bool, is_on: impl FnOnce() -> bool) -> bool {
+    if right != wrong && is_on() { wrong } else { right }
+}
+pub fn compare<A: ?Sized, B: ?Sized>(
+    a: &A,
+    b: &B,
+    right: fn(&A, &B) -> bool,
+    wrong: fn(&A, &B) -> bool,
+    is_on: impl FnOnce() -> bool,
+) -> bool {
+    constant(right(a, b), wrong(a, b), is_on)
 }
 "#;
 
@@ -79,6 +91,14 @@ impl Tree {
         Ok(tree)
     }
 
+    /// A copy in `dir`, in which only these crates can have mutants.
+    pub fn of_crates(dir: &Path, crates: &BTreeSet<&str>, is_lean: bool) -> Result<Self> {
+        let tree =
+            Self { dir: dir.to_owned(), root: root()?, options: if is_lean { &LEAN_PROFILE } else { &[] } };
+        tree.copy(&crates.iter().copied().collect::<Vec<_>>())?;
+        Ok(tree)
+    }
+
     /// Checks that each patch applies to the current tree.
     pub fn check<'a>(&self, mutants: impl Iterator<Item = &'a Mutant>) -> Result<()> {
         let stage = self.stage()?;
@@ -113,18 +133,39 @@ impl Tree {
             apply(&stage, mutant, &[])?;
         }
 
+        let ids = mutants.iter().map(|mutant| mutant.id.as_str()).collect::<Vec<_>>().join(", ");
+        run(&mut self.cargo(&stage, profile)?, &format!("the tree with {ids} does not compile"))?;
+        self.keep(name, profile)
+    }
+
+    /// Tries to build `norn-sim` with these texts in place of their files. The output has the compiler's messages as JSON.
+    pub fn compile(&self, files: &BTreeMap<String, String>, profile: &str) -> Result<Output> {
+        let stage = self.stage()?;
+        for (file, text) in files {
+            write(&stage.join(file), text)?;
+        }
+        output(self.cargo(&stage, profile)?.arg("--message-format=json"))
+    }
+
+    /// Prepares a build of the staged files, and returns its command.
+    fn cargo(&self, stage: &Path, profile: &str) -> Result<Command> {
         let tree = self.dir.join("tree");
-        mirror(&stage, &tree)?;
-        let target = self.dir.join("build");
-        let built = target.join(if profile == "dev" { "debug" } else { profile });
-        copy_dependencies(&built)?;
+        mirror(stage, &tree)?;
+        copy_dependencies(&self.built(profile))?;
         let mut cargo = Command::new("bash");
         cargo.current_dir(&tree).args(["sim/cargo.sh", "build", "--offline", "--quiet"]);
-        cargo.args(["--profile", profile, "--target-dir"]).arg(&target).args(self.options);
+        cargo.args(["--profile", profile, "--target-dir"]).arg(self.dir.join("build")).args(self.options);
+        Ok(cargo)
+    }
 
-        let ids = mutants.iter().map(|mutant| mutant.id.as_str()).collect::<Vec<_>>().join(", ");
-        run(&mut cargo, &format!("the tree with {ids} does not compile"))?;
-        let built = built.join("norn-sim");
+    /// The directory of cargo's output.
+    fn built(&self, profile: &str) -> PathBuf {
+        self.dir.join("build").join(if profile == "dev" { "debug" } else { profile })
+    }
+
+    /// Copies the last build of `norn-sim`, and returns the path of the copy.
+    pub fn keep(&self, name: &str, profile: &str) -> Result<PathBuf> {
+        let built = self.built(profile).join("norn-sim");
         let kept = self.dir.join("bin").join(name);
         make_parent(&kept)?;
         fs::copy(&built, &kept).map_err(in_file(&built))?;
@@ -268,11 +309,13 @@ fn files_below(root: &Path, dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn edit(path: &Path) -> Result<String> {
+/// Reads a file.
+pub fn edit(path: &Path) -> Result<String> {
     fs::read_to_string(path).map_err(in_file(path))
 }
 
-fn write(path: &Path, text: &str) -> Result<()> {
+/// Writes a file, and makes its directory.
+pub fn write(path: &Path, text: &str) -> Result<()> {
     make_parent(path)?;
     fs::write(path, text).map_err(in_file(path))
 }
@@ -282,11 +325,14 @@ fn make_parent(path: &Path) -> Result<()> {
     fs::create_dir_all(parent).map_err(in_file(parent))
 }
 
+/// Runs a command, which may fail.
+pub fn output(command: &mut Command) -> Result<Output> {
+    command.output().map_err(|error| anyhow!("cannot run {}: {error}", command.get_program().display()))
+}
+
 /// Runs a command. If it fails, the error begins with `failure`.
 fn run(command: &mut Command, failure: &str) -> Result<()> {
-    let out = command
-        .output()
-        .map_err(|error| anyhow!("cannot run {}: {error}", command.get_program().display()))?;
+    let out = output(command)?;
     ensure!(out.status.success(), "{failure}:\n{}", String::from_utf8_lossy(&out.stderr));
     Ok(())
 }

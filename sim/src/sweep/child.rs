@@ -41,6 +41,8 @@ pub struct Job {
     pub wall_limit: Duration,
     /// The limit on real time without progress of virtual time.
     pub stall_limit: Duration,
+    /// The limit on the child's memory. An allocation beyond it ends the child.
+    pub memory_bytes_max: Option<u64>,
     /// The enabled mutant, by default this process's own.
     pub mutant: Option<String>,
     /// Additional arguments of `norn-sim run`.
@@ -72,7 +74,18 @@ impl Job {
         let stall_limit = Duration::from_secs(stall_s);
         let mutant = std::env::var(MUTANT_VAR).ok();
         let confirmed = Arc::default();
-        Self { exe, seed, fork: None, aslr: false, wall_limit, stall_limit, mutant, args: vec![], confirmed }
+        Self {
+            exe,
+            seed,
+            fork: None,
+            aslr: false,
+            wall_limit,
+            stall_limit,
+            memory_bytes_max: None,
+            mutant,
+            args: vec![],
+            confirmed,
+        }
     }
 
     /// The same job for another seed or fork.
@@ -174,11 +187,16 @@ impl Job {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
 
         let aslr = self.aslr;
+        let memory_bytes_max = self.memory_bytes_max;
         // SAFETY: the closure calls system calls only and allocates nothing.
         unsafe {
             command.pre_exec(move || {
                 // The child dies with the sweep.
                 libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
+                if let Some(bytes) = memory_bytes_max {
+                    // This fails only if a lower limit is in force.
+                    libc::setrlimit(libc::RLIMIT_DATA, &libc::rlimit { rlim_cur: bytes, rlim_max: bytes });
+                }
                 // If the system forbids this, the report says so (`aslr`), and the seed runs nevertheless.
                 let persona = libc::personality(ASK_PERSONA);
                 let fixed = persona | libc::ADDR_NO_RANDOMIZE;

@@ -1,0 +1,264 @@
+//! Measures the simulator against bugs that nobody chose.
+//!
+//! [`places`] lists the possible bugs, [`draw`] chooses some, and [`bug`] puts them behind switches in one build. [`search`] decides
+//! which runs the [`runner`] executes, and [`results`] says which lines are guarded.
+
+mod bug;
+mod draw;
+mod places;
+mod results;
+mod runner;
+mod search;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{anyhow, bail, ensure, Result};
+use clap::Args;
+
+use self::bug::Bug;
+use self::draw::Diagnostic;
+use self::results::{Harmless, Results};
+use self::runner::Processes;
+use self::search::{Run, Search};
+use super::tree::{self, Tree};
+use super::MutantsArgs;
+use crate::cli::in_file;
+use crate::report::{Verdict, COMMIT};
+use crate::sweep::child::Job;
+use crate::sweep::jobs;
+
+/// The crates that get bugs.
+const CRATES: [&str; 4] = ["core", "log", "quorum", "broker"];
+/// The directory of the copy, its builds and the results.
+const DIR: &str = "target/mutants/random";
+const HARMLESS: &str = "sim/mutants/harmless.txt";
+/// The number of seeds without `--budget`.
+const SEEDS: u64 = 500;
+/// The limit on attempts to compile. Each crate may need a few, since rustc reports errors in phases.
+const ATTEMPTS_MAX: usize = 16;
+/// The limit on a run's memory. A bug may allocate in an endless loop, and would fill the machine before its time limit.
+const MEMORY_BYTES_MAX: u64 = 4 << 30;
+
+/// Selects random bugs.
+#[derive(Debug, Args)]
+pub struct RandomArgs {
+    /// Draw N bugs at random instead, and report in target/mutants/random which of them the seeds find: 500 seeds, or --budget.
+    #[arg(long, value_name = "N", group = "selection")]
+    #[arg(conflicts_with_all = ["quick", "build", "controls", "update", "detections"])]
+    pub random: Option<usize>,
+    /// The seed that draws the random bugs.
+    #[arg(long, value_name = "SEED", default_value_t = 1, requires = "random")]
+    draw: u64,
+    /// Draw only in the lines that have changed since this commit.
+    #[arg(long, value_name = "COMMIT", requires = "random")]
+    since: Option<String>,
+    /// Draw only in this file or directory, such as crates/core/src/txn.
+    #[arg(long, value_name = "PATH", requires = "random")]
+    within: Option<PathBuf>,
+}
+
+/// Draws `count` bugs, builds them, searches for them, and writes the reports. Survivors are a result, and no failure.
+pub fn run(args: &MutantsArgs, count: usize) -> Result<Verdict> {
+    ensure!(args.first_seed.len() <= 1, "--random makes one search: give one --first-seed");
+    let first = args.first_seed.first().copied().unwrap_or(1);
+    let seeds: Vec<_> = (first..first.saturating_add(args.budget.unwrap_or(SEEDS))).collect();
+    ensure!(!seeds.is_empty(), "there is no seed to run: give a --budget of at least 1");
+
+    let root = tree::root()?;
+    let dir = root.join(DIR);
+    let mut sources = Sources::read(&root)?;
+    let harmless = read_harmless(&root, &sources.bugs)?;
+    sources.narrow(&root, &args.random)?;
+    println!("drawing {} of {} possible bugs", count.min(sources.bugs.len()), sources.bugs.len());
+    let command = command_line(args, count, &seeds);
+    let Some((exe, bugs)) = build(args, count, &sources, &dir)? else {
+        let search = Search { is_complete: true, ..Search::default() };
+        publish(&Results::new(command, &[], &search, &harmless, |_| String::new()), &dir, args.random.draw)?;
+        return Ok(Verdict::Pass);
+    };
+    println!("{} has {} bugs", exe.display(), bugs.len());
+    if args.check {
+        return Ok(Verdict::Pass);
+    }
+
+    let job = Job {
+        memory_bytes_max: Some(MEMORY_BYTES_MAX),
+        ..Job::new(exe, 0, args.wall_limit, args.stall_limit)
+    };
+    let replay = |run: &Run| runner::job_of(&job, run).again(Verdict::Correctness);
+    let until = args.minutes.map(|minutes| Instant::now() + Duration::from_secs(minutes * 60));
+    let ledger = args.json.clone().unwrap_or_else(|| dir.join("runs.json"));
+    let mut processes = Processes::open(job.clone(), jobs(args.jobs), until, &ledger)?;
+    let by_id: BTreeMap<_, _> = bugs.iter().map(|bug| (bug.id.as_str(), bug)).collect();
+    let search = Search::through(&seeds, &|a, b| by_id[a].overlaps(by_id[b]), &mut processes);
+    processes.status?;
+    ensure!(search.red_seeds != seeds, "all seeds fail without a bug: see {}", replay(&Run::new(first, &[])));
+
+    publish(&Results::new(command, &bugs, &search, &harmless, replay), &dir, args.random.draw)?;
+    Ok(if search.is_complete { Verdict::Pass } else { Verdict::NotJudged })
+}
+
+/// The files that may get bugs, by their paths, and the possible bugs.
+#[derive(Default)]
+struct Sources {
+    texts: BTreeMap<String, String>,
+    bugs: Vec<Bug>,
+}
+
+impl Sources {
+    /// Follows the declarations of modules, and so reads only files that the simulator's build has.
+    fn read(root: &Path) -> Result<Self> {
+        let mut sources = Self::default();
+        let mut modules = CRATES.map(|krate| format!("crates/{krate}/src")).to_vec();
+        while let Some(module) = modules.pop() {
+            let names = [".rs", "/mod.rs", "/lib.rs"].map(|end| format!("{module}{end}"));
+            let Some(file) = names.into_iter().find(|name| root.join(name).is_file()) else {
+                println!("{module} gets no bugs, since no file has the name of this module");
+                continue;
+            };
+            let text = tree::edit(&root.join(&file))?;
+            let places = places::find(&file, &text)
+                .map_err(|error| anyhow!("{file}:{}: {error}", error.span().start().line))?;
+            modules.extend(places.modules.iter().map(|name| format!("{module}/{name}")));
+            sources.bugs.extend(places.bugs);
+            sources.texts.insert(file, text);
+        }
+        Ok(sources)
+    }
+
+    /// Keeps the bugs that the arguments allow.
+    fn narrow(&mut self, root: &Path, args: &RandomArgs) -> Result<()> {
+        if let Some(path) = &args.within {
+            self.bugs.retain(|bug| root.join(&bug.file).starts_with(root.join(path)));
+            ensure!(
+                !self.bugs.is_empty(),
+                "{} has no place for a bug: give a path in crates/{{{}}}",
+                path.display(),
+                CRATES.join(",")
+            );
+        }
+        if let Some(commit) = &args.since {
+            let mut git = Command::new("git");
+            git.current_dir(root).args(["diff", "--unified=0", "--no-prefix", "--no-color", "--no-ext-diff"]);
+            git.args(["--relative", "--find-renames", "--end-of-options", commit, "--", "crates"]);
+            let diff = tree::output(&mut git)?;
+            ensure!(
+                diff.status.success(),
+                "cannot compare with {commit}: {}",
+                String::from_utf8_lossy(&diff.stderr)
+            );
+            let changed = draw::changed(&String::from_utf8_lossy(&diff.stdout));
+            self.bugs.retain(|bug| changed.iter().any(|lines| lines.touch(bug)));
+        }
+        Ok(())
+    }
+
+    /// The new texts of the files with these bugs, which are sorted by file.
+    fn rewritten(&self, bugs: &[&Bug]) -> BTreeMap<String, String> {
+        let mut files = BTreeMap::new();
+        for bugs in bugs.chunk_by(|a, b| a.file == b.file) {
+            let file = &bugs[0].file;
+            files.insert(file.clone(), bug::rewrite(&self.texts[file], bugs.to_vec()));
+        }
+        files
+    }
+}
+
+fn read_harmless(root: &Path, all: &[Bug]) -> Result<Harmless> {
+    let text = tree::edit(&root.join(HARMLESS))?;
+    let harmless = results::parse_harmless(&text).map_err(|error| anyhow!("{HARMLESS}: {error}"))?;
+    for id in harmless.keys().filter(|id| !all.iter().any(|bug| bug.id == **id)) {
+        println!("{HARMLESS}: the code of {id} has changed; delete its line");
+    }
+    Ok(harmless)
+}
+
+/// Builds a draw, and returns the binary and its bugs, unless there are none. Bugs that do not compile are replaced.
+///
+/// A failed attempt costs only a check of the failing crate: rustc generates no code for it, and the crates below it stay built.
+fn build<'a>(
+    args: &MutantsArgs,
+    count: usize,
+    sources: &'a Sources,
+    dir: &Path,
+) -> Result<Option<(PathBuf, Vec<&'a Bug>)>> {
+    let seed = args.random.draw;
+    // A resumed search begins with the bugs that have compiled, and so with the same binary.
+    let inputs = bug::hash(&format!("{:?} {:?}", args.random, sources.texts));
+    let note = dir.join(format!("rejected/{inputs:016x}"));
+    let noted = fs::read_to_string(&note).unwrap_or_default();
+    let mut rejected: BTreeSet<_> = noted.lines().map(str::to_owned).collect();
+
+    let crates =
+        draw::draw(&sources.bugs, seed, count, &BTreeSet::new()).into_iter().map(Bug::krate).collect();
+    let tree = Tree::of_crates(dir, &crates, args.lean)?;
+    for _ in 0..ATTEMPTS_MAX {
+        let bugs = draw::draw(&sources.bugs, seed, count, &rejected);
+        if bugs.is_empty() {
+            return Ok(None);
+        }
+        let cargo = tree.compile(&sources.rewritten(&bugs), &args.profile)?;
+        if cargo.status.success() {
+            tree::write(&note, &rejected.into_iter().collect::<Vec<_>>().join("\n"))?;
+            return Ok(Some((tree.keep(&format!("norn-sim-{seed}"), &args.profile)?, bugs)));
+        }
+
+        let errors = Diagnostic::errors(&String::from_utf8_lossy(&cargo.stdout));
+        let suspects: Vec<_> = errors.iter().flat_map(|error| error.suspects(&bugs)).collect();
+        if suspects.is_empty() {
+            let messages: String = errors.into_iter().filter_map(|error| error.rendered).collect();
+            bail!("the copy does not compile:\n{messages}{}", String::from_utf8_lossy(&cargo.stderr));
+        }
+        for bug in suspects {
+            if rejected.insert(bug.id.clone()) {
+                println!("{}:{}: {} does not compile, and is replaced", bug.file, bug.lines.start(), bug.id);
+            }
+        }
+    }
+    bail!("the copy does not compile after {ATTEMPTS_MAX} attempts: try another --draw")
+}
+
+/// The command that draws the same bugs and runs the same seeds.
+fn command_line(args: &MutantsArgs, count: usize, seeds: &[u64]) -> String {
+    let mut command = format!("norn-sim mutants --random {count} --draw {}", args.random.draw);
+    if let Some(commit) = &args.random.since {
+        command += &format!(" --since {commit}");
+    }
+    if let Some(path) = &args.random.within {
+        command += &format!(" --within {}", path.display());
+    }
+    format!("{command} --first-seed {} --budget {}  # commit {COMMIT}", seeds[0], seeds.len())
+}
+
+/// Writes the page and the JSON, and prints the summary.
+fn publish(results: &Results, dir: &Path, draw: u64) -> Result<()> {
+    let page = dir.join(format!("draw-{draw}.md"));
+    tree::write(&page, &results.page())?;
+    let json = page.with_extension("json");
+    fs::write(&json, serde_json::to_string_pretty(results)? + "\n").map_err(in_file(&json))?;
+    println!("{}\nThe report is {}, and its JSON is beside it.", results.summary(), page.display());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lean_build_needs_either_named_or_random_bugs() {
+        let accepts = |flags: &str| {
+            let command = MutantsArgs::augment_args(clap::Command::new("test").no_binary_name(true));
+            command.try_get_matches_from(flags.split_whitespace()).is_ok()
+        };
+        for flags in ["", "--lean a b", "--lean --random 3 --draw 2", "--table a"] {
+            assert!(accepts(flags), "{flags}");
+        }
+        for flags in ["--lean", "--random 3 a", "--random 3 --quick", "--since HEAD"] {
+            assert!(!accepts(flags), "{flags}");
+        }
+    }
+}
