@@ -36,7 +36,8 @@ impl Batches {
     fn shortened_at(&self, start: i64) -> Batches {
         let mut batches = self.batches.clone();
         for batch in &mut batches {
-            if batch.content == BatchContent::Empty && (batch.base_offset..batch.next_offset).contains(&start)
+            if matches!(batch.content, BatchContent::Empty(_))
+                && (batch.base_offset..batch.next_offset).contains(&start)
             {
                 batch.base_offset = start;
             }
@@ -198,9 +199,10 @@ mod tests {
             batches: vec![BatchKey { base_offset, next_offset: 5, leader_epoch, content }],
             end: 5,
         };
-        let empty = log(2, 0, BatchContent::Empty).shortened_at(4);
-        assert_eq!(difference(&empty, &log(4, 0, BatchContent::Empty)), None);
-        assert!(difference(&empty, &log(4, 1, BatchContent::Empty)).is_some());
+        let empty = log(2, 0, BatchContent::Empty(5)).shortened_at(4);
+        assert_eq!(difference(&empty, &log(4, 0, BatchContent::Empty(5))), None);
+        assert!(difference(&empty, &log(4, 0, BatchContent::Empty(-1))).is_some());
+        assert!(difference(&empty, &log(4, 1, BatchContent::Empty(5))).is_some());
         assert!(difference(&empty, &log(4, 0, BatchContent::Hash(7))).is_some());
 
         let full = log(2, 0, BatchContent::Hash(7)).shortened_at(4);

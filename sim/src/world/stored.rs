@@ -30,10 +30,24 @@ pub(super) struct BatchKey {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum BatchContent {
-    /// Exactly the bytes of [`empty_batch`].
-    Empty,
+    /// Exactly the bytes of [`empty_batch`] with this base sequence, in which a mirror keeps its source's epoch.
+    Empty(i32),
     /// The hash of all bytes of any other batch.
     Hash(u64),
+}
+
+impl BatchContent {
+    fn of(header: &BatchHeader, bytes: &[u8]) -> BatchContent {
+        if header.is_empty() && header.base_offset < header.next_offset() {
+            let mut expected: Vec<u8> = vec![];
+            let empty = empty_batch(header.base_offset, header.next_offset(), header.leader_epoch);
+            empty.write_detached(header.base_sequence.0, &mut expected);
+            if expected == bytes {
+                return BatchContent::Empty(header.base_sequence.0);
+            }
+        }
+        BatchContent::Hash(BuildHasherDefault::<DefaultHasher>::default().hash_one(bytes))
+    }
 }
 
 /// One replica's log.
@@ -58,17 +72,11 @@ impl StoredLog {
 
     /// The batches that begin at this offset or later.
     pub fn keys_from(&self, offset: i64) -> Vec<BatchKey> {
-        let key = |(header, bytes): &(BatchHeader, Bytes)| {
-            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(bytes);
-            let is_empty = header.is_empty()
-                && header.base_offset < header.next_offset()
-                && empty_batch(header.base_offset, header.next_offset(), header.leader_epoch).bytes == *bytes;
-            BatchKey {
-                base_offset: header.base_offset.0,
-                next_offset: header.next_offset().0,
-                leader_epoch: header.leader_epoch.0,
-                content: if is_empty { BatchContent::Empty } else { BatchContent::Hash(hash) },
-            }
+        let key = |(header, bytes): &(BatchHeader, Bytes)| BatchKey {
+            base_offset: header.base_offset.0,
+            next_offset: header.next_offset().0,
+            leader_epoch: header.leader_epoch.0,
+            content: BatchContent::of(header, bytes),
         };
         self.batches.iter().filter(|(header, _)| header.base_offset.0 >= offset).map(key).collect()
     }

@@ -5,7 +5,7 @@ use norn_core::replica::EpochEnd;
 use norn_log::ReadError;
 use norn_protocol::{
     batch::{empty_batch, BatchIter},
-    types::Offset,
+    types::{Offset, Sequence},
 };
 
 use super::{links::Records, tail::next_pieces};
@@ -73,8 +73,12 @@ fn beginning_at(offset: Offset, batches: Bytes) -> Bytes {
         return batches;
     };
     norn_env::sometimes!("empty batch shortened for another replica");
-    let shortened = empty_batch(offset, first.next_offset(), first.leader_epoch);
-    [&shortened.bytes[..], &batches[first.total_len()..]].concat().into()
+    // Without a producer, the field may have the epoch of a mirror's source, which the next leader needs to find a divergence.
+    let note = if first.producer_id.is_some() { Sequence::NONE } else { first.base_sequence };
+    let mut shortened = Vec::with_capacity(batches.len());
+    empty_batch(offset, first.next_offset(), first.leader_epoch).write_detached(note.0, &mut shortened);
+    shortened.extend_from_slice(&batches[first.total_len()..]);
+    shortened.into()
 }
 
 #[cfg(test)]
@@ -99,6 +103,17 @@ mod tests {
         assert_eq!(beginning_at(Offset(30), stored), [empty(30, 50), empty(50, 60)].concat());
         let records = build_batch(&[Record::default(), Record::default()], BatchOptions::default()).unwrap();
         assert_eq!(beginning_at(Offset(1), records.clone()), records);
+    }
+
+    #[test]
+    fn a_shortened_batch_of_a_mirror_keeps_the_epoch_of_the_source() {
+        let source_epoch = 5;
+        let copied = |first| {
+            let mut bytes = vec![];
+            empty_batch(Offset(first), Offset(7), LeaderEpoch(3)).write_detached(source_epoch, &mut bytes);
+            Bytes::from(bytes)
+        };
+        assert_eq!(beginning_at(Offset(6), copied(2)), copied(6));
     }
 
     #[test]
