@@ -27,6 +27,7 @@ mod phase;
 mod plain;
 mod plan;
 mod plan_subset;
+mod position;
 pub mod racks;
 mod read_back;
 mod reading;

@@ -8,9 +8,10 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse, OffsetForLeaderEpochRequest};
-use norn_env::clock::{self, Duration, Instant};
+use norn_env::clock::{self, Duration};
 
 use super::errors::{passes, CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE};
+use super::position::PartitionPosition;
 use super::racks::ReadReplicas;
 use super::{requests, Actor};
 use crate::check::{AskedTime, Event, Reader, Span, TopicPartition};
@@ -30,19 +31,6 @@ const WITH_LEADER_EPOCH: i16 = 9;
 
 /// What a Fetch asks for, by topic and partition.
 type Wanted = BTreeMap<(String, i32), FetchFrom>;
-
-/// A reader's position in a partition.
-#[derive(Clone, Debug)]
-pub struct PartitionPosition {
-    pub tp: TopicPartition,
-    pub position: i64,
-    pub pass: u32,
-    /// When the record at the position was first found corrupt.
-    corrupt_since: Option<Instant>,
-}
-
-/// How long a reader asks for a corrupt record. The broker may find no replica that has it, and ask again after some seconds.
-const CORRUPT_FOR: Duration = Duration::from_secs(30);
 
 /// The share of its time that a Fetch without news waits at least: the clocks of brokers drift.
 const WAITED_AT_LEAST: f64 = 0.9;
@@ -89,8 +77,7 @@ impl Reading {
 
     /// Adds a partition, or changes its position.
     pub fn seek(&mut self, actor: &mut Actor, tp: &TopicPartition, position: i64) {
-        let partition =
-            PartitionPosition { tp: tp.clone(), position, pass: actor.new_pass(), corrupt_since: None };
+        let partition = PartitionPosition::new(tp.clone(), position, actor.new_pass());
         self.partitions.insert((tp.topic.to_string(), tp.partition), partition);
     }
 
@@ -240,8 +227,7 @@ impl Reading {
                 let decoded = decode(actor, &part.records, position, &mut self.partition_bytes_min);
                 polled.records += decoded.records.len();
                 if let Some(last) = decoded.records.last() {
-                    partition.position = last.offset + 1;
-                    partition.corrupt_since = None;
+                    partition.advance_past(last.offset);
                     let hw = part.high_watermark;
                     let records = decoded.records;
                     actor.record(Event::Read { reader, tp: tp.clone(), position, hw, records, span });
@@ -280,13 +266,12 @@ impl Reading {
     /// Skips a corrupt record. In a cluster it first asks again, as clients do, since another replica may have the record.
     fn pass_corrupt(&mut self, actor: &mut Actor, tp: &TopicPartition, offset: i64, polled: &mut Polled) {
         if let Some(partition) = self.partitions.get_mut(&(tp.topic.to_string(), tp.partition)) {
-            let since = *partition.corrupt_since.get_or_insert_with(clock::now);
-            if actor.plan.replication_factor > 1 && clock::now() < since + CORRUPT_FOR {
+            if actor.plan.replication_factor > 1 && partition.awaits_repair(clock::now()) {
                 polled.stale = true;
-                return;
+            } else {
+                partition.skip(offset, actor.new_pass());
             }
         }
-        self.seek(actor, tp, offset + 1);
     }
 }
 
