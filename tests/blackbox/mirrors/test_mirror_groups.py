@@ -124,8 +124,9 @@ def test_a_group_that_begins_here_beyond_its_held_offset_is_a_difference(mirror)
     other = work_behind_an_open_transaction(mirror)
     set_offset(target, "fresh", 10)
     other.abort_transaction(60)
-    said = target.failed("mirror", "promote", "old")
-    assert "group:fresh" in said and "may have skipped records" in said
+    refused = target.run("mirror", "promote", "old")
+    assert refused.returncode == 1 and "--accept group:fresh" in refused.stderr
+    assert "may have skipped records" in refused.stdout
     set_offset(target, "fresh", 5)
     wait_for(mirror.status, lambda status: "group:fresh" not in str(status))
     mirror.promote()
