@@ -7,6 +7,7 @@ import pytest
 from broker import NORN, Broker, free_port
 from confluent_kafka.admin import AdminClient
 from logins import PLAIN_MODULE
+from waiting import wait_for
 
 JAAS = "KAFKA_LISTENER_NAME_SASL__PLAINTEXT_PLAIN_SASL_JAAS_CONFIG"
 
@@ -62,6 +63,7 @@ def test_a_file_from_the_time_of_zookeeper_starts_a_node_at_its_address(tmp_path
         admin = AdminClient({"bootstrap.servers": node.bootstrap})
         broker = admin.list_topics(timeout=60).brokers[0]
         assert (broker.host, broker.port) == ("localhost", node.port)
+        wait_for(lambda: node.log().count("removed in Kafka 4") >= len(removed))
     assert node.log().count("removed in Kafka 4") == len(removed) and "s3cret" not in node.log()
 
 
