@@ -105,6 +105,8 @@ struct Pending {
     order: Order,
     until: Instant,
     verdict: Verdict,
+    /// Whether a round has begun since the order arrived. An earlier round may have had an equal order, and has read an older source.
+    has_round: bool,
 }
 
 #[derive(Default)]
@@ -162,7 +164,12 @@ impl Mailboxes {
         let is_new_order = mailbox.pending.is_none();
         let pending = mailbox.pending.get_or_insert_with(|| {
             mailbox.ordered.notify_one();
-            Pending { order: order.clone(), until: now, verdict: Verdict::waiting(COMPARING) }
+            Pending {
+                order: order.clone(),
+                until: now,
+                verdict: Verdict::waiting(COMPARING),
+                has_round: false,
+            }
         });
         if pending.order != order {
             let verdict = Verdict::waiting("another promotion of this mirror is under way");
@@ -177,10 +184,16 @@ impl Mailboxes {
         Some(Reply { verdict, is_new_order, ..reply })
     }
 
+    /// Returns the order of the round that begins now.
+    pub(super) fn begin_round(&self, mirror: Uuid) -> Option<Order> {
+        self.all().get_mut(&mirror)?.pending.as_mut()?.has_round = true;
+        self.order(mirror)
+    }
+
     /// The order to work on. A refused one must not be executed while its command fails.
     pub(super) fn order(&self, mirror: Uuid) -> Option<Order> {
         let all = self.all();
-        let pending = all.get(&mirror)?.pending.as_ref()?;
+        let pending = all.get(&mirror)?.pending.as_ref().filter(|pending| pending.has_round)?;
         (clock::now() < pending.until && pending.verdict.refusal.is_none()).then(|| pending.order.clone())
     }
 
@@ -200,7 +213,9 @@ impl Mailboxes {
         let Some(mailbox) = all.get_mut(&mirror) else { return };
         mailbox.published = Some(published);
         match (&mut mailbox.pending, verdict) {
-            (Some(pending), Some((order, verdict))) if pending.order == order => pending.verdict = verdict,
+            (Some(pending), Some((order, verdict))) if pending.has_round && pending.order == order => {
+                pending.verdict = verdict
+            }
             _ => {}
         }
     }
@@ -211,6 +226,34 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn an_order_gets_no_verdict_of_a_round_that_began_before_it() {
+        let mailboxes = Mailboxes::default();
+        let mirror = Uuid::nil();
+        let order = Order { topics: vec![], dry_run: false, accept: vec![] };
+        let is_done = || mailboxes.ask(mirror, Some(order.clone())).unwrap().verdict.waits.is_empty();
+        let end_round = || {
+            let published = Published {
+                report: Report::default(),
+                contact_at: None,
+                differences: Arc::default(),
+                coverage: Coverage::Complete,
+            };
+            mailboxes.publish(mirror, published, Some((order.clone(), Verdict::default())));
+        };
+        mailboxes.open(mirror);
+        assert!(!is_done());
+        end_round();
+        assert!(!is_done());
+
+        // The order must not lapse if this thread stalls.
+        mailboxes.all().get_mut(&mirror).unwrap().pending.as_mut().unwrap().until +=
+            Duration::from_secs(3600);
+        assert_eq!(mailboxes.begin_round(mirror), Some(order.clone()));
+        end_round();
+        assert!(is_done());
+    }
 
     #[test]
     fn a_reply_keeps_the_fields_of_level_6() {

@@ -159,7 +159,7 @@ impl Supervisor {
 
     async fn run(mut self, ordered: Arc<Notify>) {
         loop {
-            let order = self.mirrors.mailboxes.order(self.mirror.id);
+            let order = self.mirrors.mailboxes.begin_round(self.mirror.id);
             let pause = if order.is_some() {
                 PROMOTION_PAUSE.min(self.mirrors.interval)
             } else {
