@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use norn_core::{
-    controller::{Failure, MirrorRequest, MirrorStep, Promotion, Request, Response},
+    controller::{MirrorRequest, MirrorStep, Promotion, Request, Response},
     group::CopyMark,
     metadata::{Image, Mirror},
     mirror::{
@@ -230,8 +230,7 @@ pub(super) async fn request(
     step: MirrorStep,
 ) -> Result<Response, RoundError> {
     let request = Request::ChangeMirrors(MirrorRequest::Supervised { mirror, epoch, step });
-    let response = mirrors.controller.request(request, clock::now() + CONTROLLER_TIMEOUT).await;
-    Ok(response.map_err(Failure::from)?)
+    Ok(mirrors.controller.request(request, clock::now() + CONTROLLER_TIMEOUT).await?)
 }
 
 /// How long an error may last without consequences: several rounds, and longer than an election at the source.
