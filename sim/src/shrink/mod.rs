@@ -6,6 +6,7 @@ mod operations;
 mod reduction;
 mod search;
 mod simplification;
+mod suspects;
 mod symptom;
 
 use std::collections::BTreeMap;
@@ -85,7 +86,7 @@ pub fn run(args: &ShrinkArgs) -> Result<Verdict> {
 
 /// The finding that the symptom describes.
 fn finding(report: &Report, symptom: &Symptom) -> String {
-    let found = report.findings.iter().find(|finding| finding.checker == symptom.checker);
+    let found = report.findings.iter().find(|finding| symptom.describes(finding));
     found.map(ToString::to_string).unwrap_or_default()
 }
 

@@ -10,10 +10,10 @@ use anyhow::{anyhow, Result};
 use norn_env::sync::{Mutex, MutexGuard};
 use tempfile::TempDir;
 
-use super::ddmin;
 use super::reduction::{shortened, Part};
 use super::simplification::Simplification;
 use super::symptom::Symptom;
+use super::{ddmin, suspects};
 use crate::report::{Finding, Report, Verdict};
 use crate::sweep::child::Job;
 use crate::sweep::progress::Progress;
@@ -25,6 +25,9 @@ const KNOWN_HANG_AFTER: Duration = Duration::from_secs(1);
 
 /// The other schedules with which a large removal is tried. It may have lost only the timing of the failure.
 const OTHER_SCHEDULES: u64 = 2;
+
+/// The guesses at the faults that matter. A failure that shows in one of 40 schedules is then nearly always found again.
+const GUESSES: u64 = 160;
 
 /// A search with its results so far.
 pub struct Search {
@@ -72,7 +75,11 @@ impl Search {
             self.job.stall_limit = self.job.stall_limit.min(KNOWN_HANG_AFTER);
         }
 
-        let best = self.shorten(tape, symptom, found_ms)?;
+        let few = tape.faults.len() / 3;
+        let best = self.simplify(vec![Simplification::no_final_checks()], tape, symptom, 0)?;
+        let best = self.without_late_faults(best, symptom, found_ms)?;
+        let best = self.shorten(best, symptom, found_ms)?;
+        let best = self.isolate(best, symptom, few.max(1))?;
         let mut best = self.simplify(Simplification::large(&best), best, symptom, OTHER_SCHEDULES)?;
         for round in 0.. {
             let before = sizes(&best);
@@ -92,6 +99,35 @@ impl Search {
         let best = self.without(Part::Operations, best, symptom, 0)?;
         self.progress().clear();
         Ok(best)
+    }
+
+    /// Finds the last fault that the symptom needs, by bisection. Up to the first removed fault a run keeps its schedule.
+    fn without_late_faults(&self, mut best: Tape, symptom: &Symptom, found_ms: u64) -> Result<Tape> {
+        let found_ms = found_ms.saturating_sub(best.world.phases.chaos().start);
+        let before_finding = best.faults.partition_point(|timed| timed.at_ms <= found_ms);
+        let mut likely = [0, before_finding].into_iter();
+        let mut fewest = 0;
+        while fewest < best.faults.len() {
+            let open = fewest..best.faults.len();
+            let count = likely.find(|count| open.contains(count)).unwrap_or(open.start.midpoint(open.end));
+            let mut tape = best.clone();
+            tape.faults.truncate(count);
+            match self.first_failing(&[tape], 0, symptom, &format!("{} faults", open.end))? {
+                Some((_, found)) => best = found,
+                None => fewest = count + 1,
+            }
+        }
+        Ok(best)
+    }
+
+    /// Looks for `count` faults that show the symptom in some schedule.
+    fn isolate(&self, tape: Tape, symptom: &Symptom, count: usize) -> Result<Tape> {
+        if tape.faults.len() <= count {
+            return Ok(tape);
+        }
+        let guesses: Vec<_> = (0..GUESSES).map(|number| suspects::guess(&tape, count, number)).collect();
+        let found = self.first_failing(&guesses, 0, symptom, &format!("{} faults", tape.faults.len()))?;
+        Ok(found.map_or(tape, |(_, found)| found))
     }
 
     /// Ends the faults as soon as the symptom allows.

@@ -48,6 +48,15 @@ fn step(name: impl ToString, change: impl Fn(&mut Tape) + 'static) -> Simplifica
 }
 
 impl Simplification {
+    /// Removes all that follows the final read. A run that fails earlier keeps its schedule.
+    pub fn no_final_checks() -> Self {
+        step("no experiments or scenarios", |tape| {
+            tape.experiments = Some(vec![]);
+            tape.clients.scenarios.clear();
+            remove_store_experiments(tape);
+        })
+    }
+
     /// The removals that make each later run much cheaper: experiments, features and brokers.
     pub fn large(tape: &Tape) -> Vec<Self> {
         let brokers = &tape.world.brokers;
@@ -65,13 +74,7 @@ impl Simplification {
                 }
             }),
             step("no tiering", Tape::remove_tiering),
-            step("no experiments with the store", |tape| {
-                if let Some(store) = &mut tape.world.store {
-                    store.has_drill = false;
-                    store.ends_dead = false;
-                    store.act = None;
-                }
-            }),
+            step("no experiments with the store", remove_store_experiments),
             step("no TLS", |tape| tape.world.security.tls = None),
             step("no logins", |tape| tape.world.security.auth = None),
         ];
@@ -148,6 +151,14 @@ impl Simplification {
         let mut tape = before.clone();
         (self.change)(&mut tape);
         (serde_json::to_value(&tape).ok() != serde_json::to_value(before).ok()).then_some(tape)
+    }
+}
+
+fn remove_store_experiments(tape: &mut Tape) {
+    if let Some(store) = &mut tape.world.store {
+        store.has_drill = false;
+        store.ends_dead = false;
+        store.act = None;
     }
 }
 

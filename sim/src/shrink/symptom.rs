@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use crate::report::{Report, Verdict};
+use crate::report::{Finding, Report, Verdict};
+use crate::signature::masked;
 
 /// The verdict of a failure and the failed check. For a panic or a hang, also its location. A lost record is the same
 /// failure in any partition.
@@ -23,15 +24,20 @@ impl Symptom {
             Verdict::Crash | Verdict::Hang => true,
             Verdict::Correctness | Verdict::Liveness | Verdict::Nondeterminism => exact,
         };
-        let checker = report.findings.first()?.checker.clone();
-        Some(Self { verdict: report.verdict, checker, signature: placed.then(|| report.signature()) })
+        let first = report.findings.first()?;
+        let signature = placed.then(|| masked(&first.detail));
+        Some(Self { verdict: report.verdict, checker: first.checker.clone(), signature })
     }
 
     /// Whether `report` shows this symptom.
     pub fn shows_in(&self, report: &Report) -> bool {
-        let fired = report.findings.iter().any(|finding| finding.checker == self.checker);
-        let same = self.signature.as_ref().is_none_or(|signature| *signature == report.signature());
-        report.verdict == self.verdict && fired && same
+        report.verdict == self.verdict && report.findings.iter().any(|finding| self.describes(finding))
+    }
+
+    /// Whether the finding is of this symptom. It need not be the first, since one bug has its effects in any order.
+    pub fn describes(&self, finding: &Finding) -> bool {
+        let is_same = self.signature.as_ref().is_none_or(|signature| *signature == masked(&finding.detail));
+        finding.checker == self.checker && is_same
     }
 }
 
@@ -48,7 +54,6 @@ impl fmt::Display for Symptom {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::Finding;
 
     fn report(verdict: Verdict, checker: &str, detail: &str) -> Report {
         Report::bare(1, verdict, Finding::new(checker, detail))
@@ -71,9 +76,9 @@ mod tests {
 
     #[test]
     fn a_check_counts_beside_another_failure() {
-        let symptom = Symptom::of(&report(Verdict::Correctness, "order", "x"), false).unwrap();
+        let symptom = Symptom::of(&report(Verdict::Correctness, "order", "offset 1"), true).unwrap();
         let mut both = report(Verdict::Correctness, "acked-durable", "y");
-        both.findings.push(Finding::new("order", "z"));
+        both.findings.push(Finding::new("order", "offset 2"));
         assert!(symptom.shows_in(&both));
     }
 

@@ -1,0 +1,95 @@
+//! Guesses which few faults cause a failure.
+//!
+//! The removal of a fault changes the schedule from its time on, and most failures show in only some schedules. Delta debugging
+//! then needs luck at each of its many steps. A guess needs it once: it keeps a third of the faults, and has a schedule of its own.
+
+use norn_env::sim::Stream;
+
+use super::reduction::Part;
+use crate::tape::{Reseed, Tape};
+
+/// The time from the start of the faults to the first one of a guess that is moved forward.
+const LEAD_MS: u64 = 1_000;
+/// The time after the last fault of such a guess. It lets the brokers' timeouts notice that fault.
+const TAIL_MS: u64 = 6_000;
+
+/// The guess with this `number`. It keeps `count` faults of a tape whose last fault is needed.
+pub fn guess(tape: &Tape, count: usize, number: u64) -> Tape {
+    let rng = Stream::detached(number, "shrink/guess");
+    let mut guess = Part::Faults.keep(tape, &suspects(tape, count, number, &rng));
+    // A short run is cheap, but its logs may be too short for the failure.
+    if number.is_multiple_of(2) {
+        move_forward(&mut guess);
+    }
+    // The start stays the same, and with it the leaders that the faults strike.
+    let at_ms = tape.world.phases.chaos().start;
+    guess.reseeds.retain(|reseed| reseed.at_ms < at_ms);
+    guess.reseeds.push(Reseed { at_ms, salt: number });
+    guess
+}
+
+/// The indexes of the kept faults, in order.
+fn suspects(tape: &Tape, count: usize, number: u64, rng: &Stream) -> Vec<usize> {
+    let mut ranked: Vec<usize> = (0..tape.faults.len()).rev().collect();
+    let kind = |index: usize| tape.faults[index].fault.kind();
+    if let Some((last, earlier)) = ranked.split_first_mut() {
+        match number % 5 {
+            // The last steps of a sequence.
+            0 | 1 => {}
+            // Several chances for the same strike.
+            2 => earlier.sort_by_key(|index| kind(*index) != kind(*last)),
+            // An early fault may have left damage that the last one exposes.
+            _ => earlier.sort_by_cached_key(|index| rng.below(100 * (3 + *last - *index) as u64)),
+        }
+    }
+    ranked.truncate(count);
+    ranked.sort_unstable();
+    ranked
+}
+
+/// Removes the calm before the first fault and after the last. A mirror has times of its own, so its tape stays.
+fn move_forward(tape: &mut Tape) {
+    if tape.mirror.is_some() {
+        return;
+    }
+    let saved_ms = tape.faults.first().map_or(0, |first| first.at_ms.saturating_sub(LEAD_MS));
+    for timed in &mut tape.faults {
+        timed.at_ms -= saved_ms;
+    }
+    let last_ms = tape.faults.last().map_or(0, |last| last.at_ms);
+    let phases = &mut tape.world.phases;
+    phases.chaos_ms = phases.chaos_ms.saturating_sub(saved_ms).min(last_ms + TAIL_MS);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn tapes() -> impl Iterator<Item = Tape> {
+        (0..).map(Tape::draw).filter(|tape| (6..15).contains(&tape.faults.len())).take(20)
+    }
+
+    #[test]
+    fn a_guess_is_a_valid_tape_with_the_last_fault_and_its_own_schedule() {
+        for tape in tapes() {
+            for number in 0..10 {
+                let guess = guess(&tape, 2, number);
+                assert_eq!(guess.contradictions(), [""; 0]);
+                assert_eq!(guess.faults.len(), 2);
+                assert_eq!(guess.faults[1].fault, tape.faults.last().unwrap().fault);
+                assert_eq!(guess.reseeds.last().unwrap().salt, number);
+            }
+        }
+    }
+
+    #[test]
+    fn each_fault_is_suspected_at_some_time() {
+        for tape in tapes() {
+            let of_guess = |number| suspects(&tape, 4, number, &Stream::detached(number, "test"));
+            let suspected: BTreeSet<_> = (0..300).flat_map(of_guess).collect();
+            assert_eq!(suspected.len(), tape.faults.len());
+        }
+    }
+}
