@@ -141,6 +141,7 @@ impl EffectiveConfig {
         let config = TopicConfig::resolve_stored(&layers).unwrap_or_else(|cause| {
             if self.is_new_problem(topic.id, Problem::Frozen, cause.to_string()) {
                 error!(
+                    code = "topic-settings-unsupported",
                     topic = %topic.name,
                     "this node cannot honour the topic's settings, so it accepts no records for the topic and deletes none; correct \
                      the setting, or upgrade this node: {cause}"

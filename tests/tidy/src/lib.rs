@@ -1,5 +1,5 @@
 //! Checks rules about the source tree: dependencies, the use of the two builds, banned and private words, idioms, lengths,
-//! probes, and the commands in documents.
+//! probes, error codes, and the commands in documents.
 //!
 //! Each check is a function from text (or `cargo metadata`) to a list of violations, with tests beside it.
 //! `tests/tree.rs` applies all of them to the tree.
@@ -11,6 +11,7 @@ pub mod builds;
 pub mod code;
 pub mod deps;
 pub mod documents;
+pub mod error_codes;
 pub mod idioms;
 pub mod layers;
 pub mod lengths;

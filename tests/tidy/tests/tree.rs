@@ -5,7 +5,8 @@
 use std::{collections::BTreeMap, fs};
 
 use norn_tidy::{
-    builds, deps, documents, idioms, layers, lengths, links, probes, source, terms, words, Violation,
+    builds, deps, documents, error_codes, idioms, layers, lengths, links, probes, source, terms, words,
+    Violation,
 };
 
 #[track_caller]
@@ -66,6 +67,11 @@ fn banned_words_are_not_used() {
 #[test]
 fn the_crates_use_the_terms_of_the_field() {
     nothing(terms::check(&tree()));
+}
+
+#[test]
+fn every_error_line_has_a_code() {
+    nothing(error_codes::check(&tree()));
 }
 
 #[test]

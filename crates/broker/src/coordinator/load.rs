@@ -173,6 +173,11 @@ async fn read_later(partition: &Partition, offset: Offset, pause: Duration) -> O
 }
 
 fn storage_error<M: Machine>(cause: &dyn std::fmt::Display) -> ErrorCode {
-    error!("could not read {0} metadata, the {0}s of this partition have no coordinator: {cause}", M::KIND);
+    error!(
+        code = "coordinator-load-failed",
+        topic = M::TOPIC,
+        "could not read {0} metadata, the {0}s of this partition have no coordinator: {cause}",
+        M::KIND
+    );
     ErrorCode::KafkaStorageError
 }

@@ -99,7 +99,10 @@ impl<M: Machine> CoordinatorManager<M> {
                 _ = shutdown.signaled() => return,
                 Some((name, ended)) = self.tasks.join_next(), if !self.tasks.is_empty() => match ended {
                     Ok((index, end)) => self.ended(index, &end),
-                    Err(_) => error!("{name} was aborted, its {}s have no coordinator until the next start", M::KIND),
+                    Err(_) => error!(
+                        code = "coordinator-aborted",
+                        "{name} was aborted, its {}s have no coordinator until the next start", M::KIND
+                    ),
                 },
                 _ = clock::sleep_until(retry.unwrap_or_else(clock::now)), if retry.is_some() => {
                     let now = clock::now();

@@ -61,7 +61,10 @@ pub(crate) async fn open_all(config: &Config, open: &mut OpenDirs) -> Result<(),
                 | BrokerError::Dir(DirError::Disk { .. } | DirError::Offline { .. })),
             ) if !open.dirs.is_empty() => {
                 norn_env::sometimes!("start without a data directory");
-                error!("{error}; its partitions are offline, all others stay available");
+                error!(
+                    code = "directory-open-failed",
+                    "{error}; its partitions are offline, all others stay available"
+                );
                 open.unavailable.push((path.display().to_string(), error.to_string()));
             }
             Err(error) => return Err(error),

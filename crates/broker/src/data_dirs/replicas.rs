@@ -80,6 +80,7 @@ pub(crate) fn find_missing_dirs(
         let all = missing.len() + ids.len();
         for (id, replicas) in &missing {
             error!(
+                code = "directory-missing",
                 "1 of {all} data directories of this node is missing (id {id}): its {replicas} replicas are offline. Mount \
                  the disk that was there. To go on without their records, run an unclean leader election, or delete their topics"
             );

@@ -117,6 +117,8 @@ impl Machine for Coordinator {
 
     fn skip_lost_records(loader: &mut Loader, cause: &dyn std::fmt::Display) {
         error!(
+            code = "group-state-lost",
+            topic = OFFSETS_TOPIC,
             "skipped a corrupt batch of group metadata, its groups and committed offsets are lost: {cause}"
         );
         loader.skip_lost_records();

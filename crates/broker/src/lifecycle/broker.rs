@@ -117,8 +117,14 @@ impl Broker {
                 Some((_, exit)) = self.dirs.tasks.join_next(), if !self.dirs.tasks.is_empty() => {
                     offline += 1;
                     match exit {
-                        Ok(Err(cause)) => error!("{cause}; its partitions are offline, all others stay available"),
-                        _ => error!("the task of a data directory ended unexpectedly; its partitions are offline"),
+                        Ok(Err(cause)) => error!(
+                            code = "directory-offline",
+                            "{cause}; its partitions are offline, all others stay available"
+                        ),
+                        _ => error!(
+                            code = "directory-task-ended",
+                            "the task of a data directory ended unexpectedly; its partitions are offline"
+                        ),
                     }
                     if offline == self.dirs.dirs.len() {
                         return Err(BrokerError::TaskEnded("every data directory"));

@@ -90,7 +90,7 @@ pub fn start_with_loggers(
         if let Err(error) = listening {
             // All logs are open by now. The next start need not recover them.
             if let Err(unclean) = broker.close().await {
-                error!("{unclean}");
+                error!(code = "shutdown-unclean", "{unclean}");
             }
             return Err(error);
         }

@@ -74,7 +74,11 @@ impl Availability {
             Failure::Lasting => "the broker is restarted",
         };
         norn_env::sometimes!("log taken offline");
-        error!(%log, "the log is offline: {cause}; this partition is unavailable until {until}");
+        error!(
+            code = "log-offline",
+            %log,
+            "the log is offline: {cause}; this partition is unavailable until {until}"
+        );
     }
 
     /// The manager orders the task to stop.

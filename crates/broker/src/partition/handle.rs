@@ -129,12 +129,15 @@ impl Partition {
         if let ReadError::Corrupt { first, .. } = cause {
             self.report_corrupt(*first);
         }
-        match self.read_errors.add(cause) {
-            LogLine::Write => error!(%topic, partition = index, "{cause}"),
-            LogLine::WriteLast => {
-                error!(%topic, partition = index, "{cause}; further read errors of this partition are not logged")
-            }
-            LogLine::Skip => {}
+        let note = match self.read_errors.add(cause) {
+            LogLine::Write => "",
+            LogLine::WriteLast => "; further read errors of this partition are not logged",
+            LogLine::Skip => return,
+        };
+        if matches!(cause, ReadError::Corrupt { .. }) {
+            error!(code = "read-corrupt", %topic, partition = index, "{cause}{note}");
+        } else {
+            error!(code = "read-failed", %topic, partition = index, "{cause}{note}");
         }
     }
 

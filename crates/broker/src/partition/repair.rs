@@ -238,7 +238,11 @@ impl Repairs {
             }
             SearchEnd::Missing(offset) => {
                 if self.records.mark_missing(offset) {
-                    error!(log = %context.id, %offset, "no other replica has the corrupt records: consumers get CORRUPT_MESSAGE");
+                    error!(
+                        code = "repair-impossible",
+                        log = %context.id, %offset,
+                        "no other replica has the corrupt records: consumers get CORRUPT_MESSAGE"
+                    );
                 }
                 return Some(Consequence::Lost(Loss::at(offset, replica)));
             }

@@ -61,7 +61,11 @@ pub(crate) async fn renew_log(
         }
         task::wait(|| "a majority of the voters".into(), clock::sleep(ASK_PAUSE)).await;
     }
-    error!("the metadata log in {root} cannot be used: {}", loss.without_remedy());
+    error!(
+        code = "metadata-log-lost",
+        "the metadata log in {root} cannot be used: {}",
+        loss.without_remedy()
+    );
     norn_env::sometimes!("metadata log is lost, before its quarantine");
 
     let kept = dir.renew_metadata_log().await?;

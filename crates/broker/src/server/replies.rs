@@ -193,7 +193,10 @@ async fn close(
     idle_timeout: Duration,
 ) -> SendEnd {
     if let Unsent::Broken(reason) = &unsent {
-        error!("could not encode a response, its connection is closed: {reason}");
+        error!(
+            code = "response-encoding-failed",
+            "could not encode a response, its connection is closed: {reason}"
+        );
     }
     let _it_ends_either_way = flush(wr, buffer, idle_timeout).await;
     unsent.into()

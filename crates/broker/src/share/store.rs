@@ -168,7 +168,7 @@ async fn write(led: Arc<Led>, replaces: Version, progress: Progress) -> Stored {
     match until_answered(&led, attempt).await {
         Ok(version) => return Stored::Written(version),
         Err(cause @ StateError::Invalid) => {
-            error!("share-partition {} cannot be stored: {cause}", led.name())
+            error!(code = "share-state-invalid", "share-partition {} cannot be stored: {cause}", led.name())
         }
         Err(cause) => {
             info!("share-partition {} drops its locks, and reads its state again: {cause}", led.name())

@@ -141,6 +141,7 @@ async fn adopt_objects(led: &LedPartition, snapshot: &Snapshot, id: ObjectId) ->
         return Err(TierError::CorruptNewest(name));
     }
     error!(
+        code = "tier-manifest-corrupt",
         log = %led.name, known_start = %tier.start, start = %adopted.start, end = %adopted.end,
         "{name} is corrupt: the partition gets the records of the objects in its folder, which are readable once this cluster has \
          taken the remote storage over"
@@ -243,6 +244,7 @@ pub(super) async fn begin_anew(led: &LedPartition, snapshot: &Snapshot) -> Resul
     let start = tier.start.max(snapshot.view.log.start);
     if tier.start < start {
         error!(
+            code = "tier-records-deleted",
             log = %led.name,
             "the records from offset {} up to {start} are gone: the topic was deleted or its tiering switched off after the backup, \
              and the remote storage no longer has them. The partition keeps only the records on its disks",

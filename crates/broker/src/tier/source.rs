@@ -106,7 +106,11 @@ impl Source {
         };
         now.partition.report_corrupt(unread.at);
         self.await_repair(led, now, unread.at)?;
-        error!(log = %led.name, offset = %unread.at, "transactions whose markers may be lost are copied to the remote storage as aborted");
+        error!(
+            code = "tier-markers-lost",
+            log = %led.name, offset = %unread.at,
+            "transactions whose markers may be lost are copied to the remote storage as aborted"
+        );
         Ok((unread.at.min(view.last_stable), with_unfinished(view, first, unread.at).await?))
     }
 

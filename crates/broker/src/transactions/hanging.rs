@@ -234,6 +234,7 @@ impl HangingTransactions {
         }
         self.metrics.transactions.hanging_aborted.inc();
         error!(
+            code = "hanging-transaction-aborted",
             %topic, partition = index, producer_id, first,
             "aborted a hanging transaction, which no coordinator vouches for. Its marker may have been lost, by an unclean election or \
              with flush.mode=async; other partitions may have committed it"

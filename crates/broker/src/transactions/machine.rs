@@ -78,6 +78,8 @@ impl Machine for TxnMachine {
     fn may_skip(loader: &mut TxnLoader, cause: &dyn std::fmt::Display) -> bool {
         if loader.blocked.is_none() {
             error!(
+                code = "transaction-state-unreadable",
+                topic = TRANSACTION_STATE_TOPIC,
                 partition = loader.index.0,
                 "the transactional ids of this partition of {TRANSACTION_STATE_TOPIC} have no coordinator, since a record cannot be \
                  read: {cause}. Start a replica that has it. If there is none, delete the topic with \

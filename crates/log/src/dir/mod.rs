@@ -389,7 +389,11 @@ async fn last_process(
     let (plan, journal) = journal::replay::replay(files, config).await?;
     for (file, at) in &journal.corrupt {
         norn_env::sometimes!("corrupt journal found");
-        tracing::error!(dir = files.dir(), file, at, "a journal file is corrupt or missing: entries are lost, and logs verify their leader epochs against their records");
+        tracing::error!(
+            code = "journal-corrupt",
+            dir = files.dir(), file, at,
+            "a journal file is corrupt or missing: entries are lost, and logs verify their leader epochs against their records"
+        );
     }
     report.journal_frames = journal.frames;
     report.bytes_replayed = journal.bytes_written;

@@ -91,7 +91,11 @@ impl FoundCleaning {
             let Some(end) = self.name(files[at].0).rewritten.map(|rewritten| rewritten.end) else { continue };
             if files.get(at + 1).is_none_or(|(next, _)| *next > end) {
                 let path = path(&open.dir, end, LOG_SUFFIX);
-                tracing::error!(log = %open.id, "a segment of the log is missing: {path} takes its place");
+                tracing::error!(
+                    code = "segment-missing",
+                    log = %open.id,
+                    "a segment of the log is missing: {path} takes its place"
+                );
                 open.disk
                     .open_file(&path, Open::Create)
                     .await

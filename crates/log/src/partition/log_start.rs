@@ -18,7 +18,11 @@ pub(super) async fn read(open: &OpenLog) -> Result<Offset, LogError> {
         Found::Body(text) => std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok()),
     };
     if start.is_none() {
-        tracing::error!(log = %id, "the checkpoint of the log start offset is corrupt: records that were deleted may be readable again");
+        tracing::error!(
+            code = "log-start-corrupt",
+            log = %id,
+            "the checkpoint of the log start offset is corrupt: records that were deleted may be readable again"
+        );
     }
     Ok(start.map_or(Offset::ZERO, Offset))
 }

@@ -84,7 +84,11 @@ impl OpenLog {
         let path = path(&self.dir, start, LOG_SUFFIX);
         // A loss of power during the creation may leave the metadata file without the segment, whose name is synced with it.
         if end > start {
-            tracing::error!(log = %self.id, "the first segment of the log is missing: {path} takes its place");
+            tracing::error!(
+                code = "segment-missing",
+                log = %self.id,
+                "the first segment of the log is missing: {path} takes its place"
+            );
         }
         self.disk.open_file(&path, Open::Create).await.map_err(LogError::io("create", path.as_str()))?;
         self.disk.sync_dir(&self.dir).await.map_err(LogError::io("sync", &*self.dir))?;

@@ -213,6 +213,8 @@ impl SegmentRecovery<'_> {
             let next = range.next.0;
             norn_env::sometimes!("corrupt records found at a start");
             tracing::error!(
+                code = "segment-corrupt",
+                log = %self.open.id,
                 file = range.file,
                 position = range.position,
                 first,

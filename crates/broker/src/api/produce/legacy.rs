@@ -52,7 +52,11 @@ pub(super) async fn convert(
             Err(UpConvertError::TooLarge) => return Err(ErrorCode::MessageTooLarge.into()),
             Err(UpConvertError::Invalid(error)) => return Err(error.into()),
             Err(error @ UpConvertError::Compress(_)) => {
-                tracing::error!(topic = %partition.topic(), "a message set was not converted: {error}");
+                tracing::error!(
+                    code = "conversion-failed",
+                    topic = %partition.topic(),
+                    "a message set was not converted: {error}"
+                );
                 return Err(ErrorCode::UnknownServerError.into());
             }
         }

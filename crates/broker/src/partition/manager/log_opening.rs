@@ -169,6 +169,8 @@ async fn open(
         Err(LogError::Unidentified { .. }) if replica.origin == Origin::Found => {
             norn_env::sometimes!("partition.metadata written again");
             error!(
+                code = "partition-metadata-corrupt",
+                log = %id,
                 "{}/{id}/partition.metadata is missing or corrupt. As no other data directory contains a log of {id}, the \
                  broker uses this one, and writes the file again",
                 dir.disk().root().display()

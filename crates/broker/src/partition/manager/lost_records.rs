@@ -67,7 +67,11 @@ impl ReplicaToOpen {
         if self.is_replicated {
             warn!(%log, "{lost}. It is copied again from the other replicas");
         } else {
-            error!(%log, "{lost}. It has no other replica, and begins anew at offset 0, or after its tiered records");
+            error!(
+                code = "log-reset",
+                %log,
+                "{lost}. It has no other replica, and begins anew at offset 0, or after its tiered records"
+            );
         }
         if let Some(name) = dir.discard_lost(log).await? {
             let root = dir.disk().root().display();

@@ -224,7 +224,7 @@ impl PartitionManager {
                 Some(renamed) = self.deletions.next_renamed(), if self.deletions.renaming_count() > 0 => self.log_renamed(renamed),
                 Some((name, exit)) = self.tasks.join_next(), if !self.tasks.is_empty() => match exit {
                     Ok((id, exit)) => self.task_ended(id, exit),
-                    Err(_) => error!("{name} was stopped"),
+                    Err(_) => error!(code = "partition-task-aborted", "{name} was stopped"),
                 },
                 _ = self.started.changed(), if !self.starting.is_empty() => self.publish_started(),
                 // Each partition checks its files first.
@@ -268,7 +268,11 @@ impl PartitionManager {
             }
             PartitionExit::DiskFull => OfflineCause::DiskFull,
             PartitionExit::Closed(_) => {
-                error!(log = %open.log, ?exit, "the partition is offline: its task ended unexpectedly");
+                error!(
+                    code = "partition-task-ended",
+                    log = %open.log, ?exit,
+                    "the partition is offline: its task ended unexpectedly"
+                );
                 OfflineCause::Failed
             }
         };

@@ -51,6 +51,7 @@ impl PartitionManager {
         let dirs = existing.map_or_else(|| self.dirs_for_new_log(&log), |dir| vec![dir]);
         let Some(first) = dirs.first() else {
             error!(
+                code = "log-directory-missing",
                 %log,
                 "the partition is offline: the data directory of its log is missing. Mount its disk and restart the broker"
             );
@@ -114,13 +115,18 @@ impl PartitionManager {
         let is_still_taken = cause == OfflineCause::NameTaken && former_cause == Some(cause);
         if cause == OfflineCause::LostRecords {
             error!(
+                code = "log-incomplete",
                 %log,
                 "{error}. No other replica is known to have every committed record, so the partition is offline. Put the files back and \
                  restart the broker, or elect another replica: kafka-leader-election.sh --election-type unclean"
             );
         } else if !is_still_taken {
             norn_env::sometimes!("log cannot be opened");
-            error!(%log, "the log cannot be opened, its partition is offline: {error}");
+            error!(
+                code = "log-open-failed",
+                %log,
+                "the log cannot be opened, its partition is offline: {error}"
+            );
         }
         self.take_offline(log.clone(), Some(dir), cause);
         self.release_name(&log);

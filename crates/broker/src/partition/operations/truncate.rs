@@ -97,6 +97,7 @@ async fn truncated(
             "truncated acknowledged records, which flush.mode=async has lost with the leader's page cache"
         ),
         _ => error!(
+            code = "committed-records-truncated",
             log = %id, %from, %end, lost,
             "truncated committed records, which an unclean election has lost"
         ),

@@ -225,7 +225,9 @@ impl ReloadingTls {
         let logged = std::mem::replace(&mut self.state().logged, expiry);
         match expiry {
             Expiry::Near if expiry > logged => warn!("{}", self.expiry_text("expires")),
-            Expiry::Past if expiry > logged => error!("{}", self.expiry_text("expired")),
+            Expiry::Past if expiry > logged => {
+                error!(code = "certificate-expired", "{}", self.expiry_text("expired"))
+            }
             _ => {}
         }
     }

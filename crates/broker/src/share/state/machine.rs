@@ -76,6 +76,8 @@ impl Machine for ShareMachine {
 
     fn skip_lost_records(loader: &mut ShareLoader, cause: &dyn std::fmt::Display) {
         error!(
+            code = "share-state-lost",
+            topic = SHARE_STATE_TOPIC,
             partition = loader.index.0,
             "skipped corrupt records of {SHARE_STATE_TOPIC} that no replica has: {cause}. Share groups continue from an older \
              state or from the start of their logs, so accepted records may return. Check their offsets with `norn group \

@@ -122,7 +122,7 @@ impl Replacer {
             None if !is_straddler && offsets.end <= local_start => {
                 // The object stays listed, so that the operator can put it back.
                 let lost = TierError::LostRecords { name, first: offsets.start, next: offsets.end };
-                error!(log = %led.name, "{lost}");
+                error!(code = "tier-object-lost", log = %led.name, "{lost}");
                 context.metrics.tier.errors.inc();
                 led.proofs.lock().mark_lost(object.id);
                 return Ok(());
@@ -145,6 +145,7 @@ impl Replacer {
             warn!(log = %led.name, "{name} is missing or corrupt: its records were uploaded again");
         } else {
             error!(
+                code = "tier-object-partly-lost",
                 log = %led.name,
                 "{name} is missing or corrupt, and the disks lack {lost} of its offsets: the others were uploaded again, and \
                  `norn tier verify` names the lost ones"

@@ -68,7 +68,11 @@ impl Uploader {
         context.metrics.tier.copied_objects.inc();
         context.metrics.tier.copied_bytes.inc_by(entry.bytes);
         if entry.bytes == 0 {
-            error!(log = %led.name, first = %entry.first, next = %entry.next, "no replica has these offsets: the remote storage lists them as lost");
+            error!(
+                code = "tier-offsets-lost",
+                log = %led.name, first = %entry.first, next = %entry.next,
+                "no replica has these offsets: the remote storage lists them as lost"
+            );
             context.metrics.tier.lost_offsets.inc_by(entry.next.0.abs_diff(entry.first.0));
         }
         if entry.next < due.offsets.end {

@@ -190,7 +190,11 @@ impl Cache {
         let synced = descriptor.sync_data().await;
         self.table().sync_ended(id, synced.as_ref().map(|()| changes).map_err(|_| FailedSync::WriteBack));
         if let Err(error) = synced {
-            tracing::error!(file = descriptor.path(), %error, "sync of a file failed before it was closed");
+            tracing::error!(
+                code = "write-back-failed",
+                file = descriptor.path(), %error,
+                "sync of a file failed before it was closed"
+            );
             self.failure_count.fetch_add(1, Relaxed);
             self.write_back_failed.notify_one();
         }

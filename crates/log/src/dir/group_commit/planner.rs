@@ -411,7 +411,11 @@ impl Planner {
     /// A segment's sync has failed. What is durable of the segment is unknown, so its log goes offline.
     fn fail(&mut self, key: SegmentKey, error: &io::Error) {
         let (name, segment) = &key;
-        tracing::error!(log = %name, segment = segment.0, %error, "sync of a segment failed: its log is offline until the next start");
+        tracing::error!(
+            code = "segment-sync-failed",
+            log = %name, segment = segment.0, %error,
+            "sync of a segment failed: its log is offline until the next start"
+        );
         let error = SyncError::new(format!("sync of segment {} of {name} failed: {error}", segment.0));
         self.failed.insert(name.clone(), error.clone());
         self.recovered.remove(name);
