@@ -7,7 +7,7 @@ use norn_env::sim::DiskCtl;
 use super::injector::FaultLog;
 use crate::report::Finding;
 use crate::run::waits;
-use crate::world::BrokerHost;
+use crate::world::{BrokerHost, Exit};
 
 /// The time limit for a clean shutdown, whatever the clients do.
 pub const STOP_MAX: Duration = Duration::from_secs(60);
@@ -26,7 +26,7 @@ pub async fn overdue(host: &BrokerHost) -> Finding {
 /// directory with a failed operation may lack its marker.
 pub fn missing(host: &BrokerHost, fault_log: &FaultLog) -> Option<Finding> {
     let last = host.exits().pop()?;
-    let closed = last.error.as_ref().is_none_or(|error| error.contains("the shutdown was not clean"));
+    let closed = last.error.is_none() || last.code == Exit::UNCLEAN;
     // A log that found no space for its next records is offline, although no operation has failed.
     if !host.served() || !closed || host.met_full_disk() || fault_log.any(&ANYWHERE) {
         return None;

@@ -36,7 +36,7 @@ pub async fn run(tape: Tape, pulse: Pulse, moments: Moments, fault_log: Arc<Mute
         let lines = logs::errors(judged);
         judged += lines.len();
         let found = errors::judge(&lines, &fault_log.lock());
-        if let Some(finding) = &found {
+        for finding in &found {
             sim::probes::observe(finding);
         }
 

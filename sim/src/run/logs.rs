@@ -1,6 +1,7 @@
 //! Collects the error lines in the world's log for the report, and all lines for a page. Prints log lines on demand, with virtual times.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use madsim::time::TimeHandle;
 use norn_env::sim::node;
 use norn_env::sync::Mutex;
+use norn_log::LogId;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::filter::{filter_fn, LevelFilter, Targets};
@@ -20,17 +22,53 @@ use tracing_subscriber::EnvFilter;
 
 use super::secrets::{self, Search};
 
-/// The most errors that are kept.
+/// The most errors of one code that are kept. A limit for all codes would let excused errors hide another one.
 const ERRORS_MAX: usize = 1_000;
 
-/// An error line.
-#[derive(Clone, Debug)]
+/// An error line, or the error with which a process has ended.
+#[derive(Clone, Debug, Default)]
 pub struct Logged {
     /// The virtual time of the line.
     pub at: Duration,
     /// The number of the node in `norn_env::sim`.
     pub node: u64,
+    /// The text, which only reports use.
     pub line: String,
+    /// The field `code`; empty if the line has none.
+    pub code: String,
+    /// The subject, from the field `log` or from the fields with these names.
+    pub topic: Option<String>,
+    pub partition: Option<i32>,
+    pub file: Option<String>,
+}
+
+impl Logged {
+    /// Whether the error concerns this partition. An error that names only a topic concerns all its partitions.
+    pub fn concerns(&self, topic: &str, partition: i32) -> bool {
+        self.topic.as_deref() == Some(topic) && self.partition.is_none_or(|own| own == partition)
+    }
+}
+
+impl Visit for Logged {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        match field.name() {
+            "code" => self.code = value.to_owned(),
+            "topic" => self.topic = Some(value.to_owned()),
+            "partition" => self.partition = value.parse().ok(),
+            "file" => self.file = Some(value.to_owned()),
+            "log" => {
+                if let Some((topic, partition)) = LogId::parse_dir_name(value) {
+                    self.topic = Some(topic.to_owned());
+                    self.partition = Some(partition);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        self.record_str(field, &format!("{value:?}"));
+    }
 }
 
 /// The target of lines that name the world's phases.
@@ -70,6 +108,8 @@ pub type Lines = Arc<Mutex<Vec<LogLine>>>;
 thread_local! {
     /// The errors of the world on this thread.
     static ERRORS: RefCell<Vec<Logged>> = const { RefCell::new(vec![]) };
+    /// The number of errors with each code.
+    static COUNTS: RefCell<BTreeMap<String, usize>> = const { RefCell::new(BTreeMap::new()) };
     /// All lines, if the run is recorded.
     static LINES: Lines = Lines::default();
 }
@@ -141,9 +181,14 @@ impl<S: Subscriber> Layer<S> for Keep {
             TimeHandle::try_current().map_or((Duration::ZERO, 0), |time| (time.elapsed(), node::current()));
         let mut line = Line(format!("{:.3}s {}:", at.as_secs_f64(), event.metadata().target()));
         event.record(&mut line);
-        ERRORS.with_borrow_mut(|errors| {
-            if errors.len() < ERRORS_MAX {
-                errors.push(Logged { at, node, line: line.0 });
+        let mut error = Logged { at, node, line: line.0, ..Logged::default() };
+        event.record(&mut error);
+
+        COUNTS.with_borrow_mut(|counts| {
+            let count = counts.entry(error.code.clone()).or_default();
+            *count += 1;
+            if *count <= ERRORS_MAX {
+                ERRORS.with_borrow_mut(|errors| errors.push(error));
             }
         });
     }

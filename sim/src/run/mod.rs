@@ -1,6 +1,6 @@
 //! Runs one seed in this process: creates the runtime, runs the world, and determines the verdict.
 
-mod errors;
+pub mod errors;
 mod heartbeat;
 pub mod logs;
 mod panics;

@@ -238,7 +238,10 @@ fn an_error_line_is_a_finding_at_the_next_heartbeat() {
         simulate(tape, RunOptions { first_finding: true, ..RunOptions::default() }, pulse, Arc::default())
     };
     let report = watchdog::watch("errors".to_owned(), None, world).unwrap();
-    assert!(report.first_finding().contains("it broke number=7 (at 0.000 s"), "{report:?}");
+    assert!(
+        report.first_finding().contains("it broke number=7 (accepted causes: []) (at 0.000 s"),
+        "{report:?}"
+    );
     assert!(report.verdict == Verdict::Correctness && report.virtual_s < 1.0, "{report:?}");
 }
 

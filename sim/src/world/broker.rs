@@ -45,6 +45,10 @@ pub struct Exit {
     pub at: Duration,
     /// The process's error; `None` after a clean shutdown.
     pub error: Option<String>,
+    /// The code of that error if a fault can explain it, or else empty.
+    pub code: &'static str,
+    /// The file that the error concerns.
+    pub file: Option<String>,
     /// Whether a request to stop or an injected fault explains the end.
     pub explained: bool,
 }

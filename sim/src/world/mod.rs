@@ -42,7 +42,6 @@ pub use clients::Clients;
 pub use disks::{stored_batches, topic_id, FRAME_AT};
 pub use ending::Ending;
 pub use newest::Newest;
-use norn_clients::broker_name;
 use norn_clients::check::{self, CheckContext, Event, FaultSpan, History, Stats};
 use norn_clients::workload::{Phase, Plan, Workload, WorldShape};
 use norn_env::sim::{self, world, ClockCtl};
@@ -58,6 +57,7 @@ use crate::faults::injector::{FaultInjector, FaultLog, FaultPeriod};
 use crate::faults::{clean_shutdown, operator, Unclean};
 use crate::invariants::Invariants;
 use crate::report::{Finding, Terms};
+use crate::run::errors::judge_exit;
 use crate::run::logs::PHASES;
 use crate::run::waits;
 use crate::tape::{Experiment, Tape};
@@ -107,6 +107,7 @@ pub async fn execute(
     let watcher = recovery::Watcher::new(&tape, brokers.clone(), fault_log.clone());
     managers.spawn("watcher of recoveries", watcher.run());
     managers.spawn("sampler of troubles", troubles::run(tape.clone(), brokers.clone(), fault_log.clone()));
+    crate::rules::watch(&tape, &brokers, &fault_log, &mut managers);
     for broker in brokers.iter() {
         managers.spawn(format!("manager of {}", sim::node::name(broker.key)), broker.clone().manage());
     }
@@ -290,7 +291,7 @@ async fn conclude(
     }
 
     let exits = brokers.iter().flat_map(BrokerHost::exits);
-    findings.extend(exits.filter(|exit| !is_explained(exit, &fault_log)).map(|exit| unexplained(&exit)));
+    findings.extend(exits.filter_map(|exit| judge_exit(&exit, &fault_log)));
     findings.extend(Secured::current().leaks());
     Outcome { judged: true, findings, fault_log, context, stats: history.with(Stats::of), terms: None, waits }
 }
@@ -383,25 +384,6 @@ async fn stop_brokers(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Findi
         }
     }
     findings
-}
-
-/// Whether a fault explains the exit.
-/// A node cannot start without its keys. And unlike a leader, a follower that restores a snapshot has no state to write it again from.
-fn is_explained(exit: &Exit, fault_log: &FaultLog) -> bool {
-    let Some(error) = &exit.error else { return exit.explained };
-    let is_named = |(broker, name): &(usize, String)| {
-        *broker == exit.broker && error.contains(&format!("{name} is corrupt"))
-    };
-    exit.explained
-        || (!exit.served && fault_log.explains_key_error(error, exit.at))
-        || fault_log.flipped_in_followers.iter().any(is_named)
-}
-
-fn unexplained(exit: &Exit) -> Finding {
-    let Exit { broker, at, error, .. } = exit;
-    let error = error.as_deref().unwrap_or("it returned");
-    let detail = format!("the broker ended on its own: {error} ({}, at {at:?})", broker_name(*broker));
-    Finding::new("no-error-log-unexplained", detail)
 }
 
 /// What [`CheckContext::latencies_max`] is in this world.

@@ -8,10 +8,10 @@ use norn_env::clock;
 use norn_env::sim::{ClockCtl, NetCtl};
 use norn_env::task::Tasks;
 
-use super::injector::{FaultInjector, FaultLog};
+use super::injector::FaultInjector;
 use super::Fault;
-use crate::world::security::{directory, Keys, Visitor};
 pub use crate::world::security::{KeyHarm, Stranger};
+use crate::world::security::{Keys, Visitor};
 
 pub const KINDS: [&str; 6] =
     ["tls-rotation", "tls-expiry", "tls-file-damage", "tls-stall", "tls-stranger", "secure-cluster"];
@@ -19,18 +19,6 @@ pub const KINDS: [&str; 6] =
 /// How long a certificate that is about to expire stays valid after the broker has loaded it. Certificates count whole seconds.
 pub const EXPIRES_AFTER_MS: u64 = 2_000;
 const POLL_MS: u64 = 50;
-
-impl FaultLog {
-    /// Whether a text names a key file that a fault had spoilt by this time.
-    pub fn explains_key_error(&self, text: &str, at: Duration) -> bool {
-        self.periods.iter().filter(|period| *period.span.start() <= at).any(|period| match period.fault {
-            Fault::TlsExpiry { broker, .. } | Fault::TlsFileDamage { broker, .. } => {
-                text.contains(&directory(broker))
-            }
-            _ => false,
-        })
-    }
-}
 
 impl FaultInjector {
     /// Applies a fault of one of [`KINDS`], unless the world is still being secured.

@@ -8,13 +8,46 @@ use norn_broker::BrokerError;
 use norn_env::sim::world;
 use norn_env::sync::Mutex;
 use norn_env::task;
+use norn_quorum::QuorumError;
 use tokio::sync::watch;
 
 use super::{ConfigRejected, Exit, Presence, Process, State};
 use crate::world::security::Secured;
 
-/// A part of the error with which a removed node ends.
-const REMOVED: &str = "was removed from its cluster";
+/// The codes of the errors with which a process may end.
+impl Exit {
+    pub const KEYS_UNUSABLE: &'static str = "keys-unusable";
+    pub const REMOVED: &'static str = "node-removed";
+    pub const SNAPSHOT_CORRUPT: &'static str = "metadata-snapshot-corrupt";
+    pub const UNCLEAN: &'static str = "shutdown-unclean";
+}
+
+/// The fields of an [`Exit`] that tell how its process ended. The default is a clean shutdown.
+#[derive(Default)]
+struct End {
+    error: Option<String>,
+    code: &'static str,
+    file: Option<String>,
+}
+
+impl End {
+    fn without_code(error: String) -> Self {
+        Self { error: Some(error), ..Self::default() }
+    }
+
+    fn of(prefix: &str, error: BrokerError) -> Self {
+        let end = Self::without_code(format!("{prefix}{error}"));
+        match error {
+            BrokerError::Keys { .. } => Self { code: Exit::KEYS_UNUSABLE, ..end },
+            BrokerError::Unclean(_) => Self { code: Exit::UNCLEAN, ..end },
+            BrokerError::Quorum(QuorumError::MembershipEnded) => Self { code: Exit::REMOVED, ..end },
+            BrokerError::Quorum(QuorumError::SnapshotCorrupt { file, .. }) => {
+                Self { code: Exit::SNAPSHOT_CORRUPT, file: Some(file), ..end }
+            }
+            _ => end,
+        }
+    }
+}
 
 /// Runs one process of the broker.
 pub(super) async fn run(
@@ -43,7 +76,7 @@ pub(super) async fn run(
 
     let shared = state.clone();
     let broker = task::spawn("broker", async move {
-        let config = config(&settings).map_err(|error| error.to_string())?;
+        let config = config(&settings).map_err(|error| End::without_code(error.to_string()))?;
         match norn_broker::start(config, shutdown, watch::Sender::default()).await {
             Ok(broker) => {
                 {
@@ -52,16 +85,16 @@ pub(super) async fn run(
                     state.monitor = Some(broker.monitor());
                     state.starts.push(world().elapsed());
                 }
-                broker.run().await.map_err(|error| error.to_string())
+                broker.run().await.map_err(|error| End::of("", error))
             }
             Err(BrokerError::StartCancelled) => Ok(()),
-            Err(error) => Err(format!("start: {error}")),
+            Err(error) => Err(End::of("start: ", error)),
         }
     });
-    let error = match task::idle(|| "the end of the broker".into(), broker).await {
-        Ok(Ok(())) => None,
-        Ok(Err(error)) => Some(error),
-        Err(stopped) => Some(stopped.to_string()),
+    let End { error, code, file } = match task::idle(|| "the end of the broker".into(), broker).await {
+        Ok(Ok(())) => End::default(),
+        Ok(Err(end)) => end,
+        Err(stopped) => End::without_code(stopped.to_string()),
     };
     let incarnation = {
         let mut state = state.lock();
@@ -69,18 +102,15 @@ pub(super) async fn run(
         state.restarts.push(world().elapsed());
 
         // A broker that serves goes on when its disk is full. One that starts or stops may not find the space that it needs.
-        let is_of_shutdown =
-            error.as_ref().is_some_and(|error| error.starts_with("the shutdown was not clean"));
-        let stops = state.told_to_stop || (state.presence != Presence::Member && is_of_shutdown);
+        let stops = state.told_to_stop || (state.presence != Presence::Member && code == Exit::UNCLEAN);
         let found_no_space = state.met_full_disk && (!state.served || stops);
-        let has_left =
-            state.presence != Presence::Member && error.as_ref().is_none_or(|error| error.contains(REMOVED));
+        let has_left = state.presence != Presence::Member && (error.is_none() || code == Exit::REMOVED);
         let explained =
             state.disk_failed || found_no_space || has_left || (state.told_to_stop && error.is_none());
         let incarnation = state.incarnation;
         let served = state.served;
         let at = world().elapsed();
-        state.exits.push(Exit { broker: index, incarnation, served, at, error, explained });
+        state.exits.push(Exit { broker: index, incarnation, served, at, error, code, file, explained });
         incarnation
     };
     changed.send_replace(incarnation);

@@ -16,6 +16,7 @@ use crate::faults::injector::{FaultInjector, FaultLog};
 use crate::faults::operator;
 use crate::invariants::Invariants;
 use crate::report::Finding;
+use crate::run::errors::judge_exit;
 use crate::tape::mirror::at_source;
 use crate::tape::Tape;
 use crate::world::{self, on_host, recovery, BrokerHost, Clients, ConfigRejected};
@@ -74,8 +75,7 @@ impl Source {
         }
         let fault_log = self.cluster.fault_log.lock().clone();
         let exits = self.cluster.hosts.iter().flat_map(BrokerHost::exits);
-        let exits =
-            exits.filter(|exit| !world::is_explained(exit, &fault_log)).map(|exit| world::unexplained(&exit));
+        let exits = exits.filter_map(|exit| judge_exit(&exit, &fault_log));
         let findings = self.invariants.findings().into_iter().chain(fault_log.findings.clone()).chain(exits);
         findings
             .map(|finding| Finding {

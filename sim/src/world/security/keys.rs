@@ -34,7 +34,7 @@ impl KeyHarm {
 }
 
 /// The directory of the files of the host with this index. It is on none of the disks that faults strike.
-pub fn directory(index: usize) -> String {
+fn directory(index: usize) -> String {
     format!("/etc/{}/", broker_name(index))
 }
 

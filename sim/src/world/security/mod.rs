@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-pub use keys::{directory, KeyHarm, Keys};
+pub use keys::{KeyHarm, Keys};
 use norn_clients::client::{Access, AccessSource};
 use norn_env::sim::provided::provide;
 use norn_env::sync::Mutex;

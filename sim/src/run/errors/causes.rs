@@ -1,0 +1,152 @@
+//! The table of the faults that explain each error code, on which subject, and until when.
+//!
+//! No excuse depends on when the broker recovers. A passing fault explains errors for a fixed time. Damage and losses explain
+//! theirs from then on, since they stay until a read or a start meets them.
+
+use std::time::Duration;
+
+use crate::faults::injector::{FaultLog, FaultPeriod};
+use crate::faults::{Fault, FileKind};
+use crate::run::logs::Logged;
+use crate::world::Exit;
+
+/// How long after the end of a passing fault its node may still report it.
+const REPORTED_WITHIN: Duration = Duration::from_secs(10);
+
+/// The causes that explain an error with this code. No fault explains a code that is not listed.
+pub(super) fn of(code: &str) -> &'static [Cause] {
+    use Cause::*;
+    const BAD_DISK: Cause = Passing(&["disk-error", "disk-full", "bad-start"]);
+
+    match code {
+        "directory-open-failed" | "directory-offline" | "log-open-failed" | "log-offline" => &[BAD_DISK],
+        "read-failed" | "segment-sync-failed" | "write-back-failed" => &[BAD_DISK],
+        "directory-missing" | "log-directory-missing" => &[BAD_DISK, WipedNodes],
+        "coordinator-load-failed" => &[BAD_DISK, CorruptRecords],
+
+        "journal-corrupt" => &[DamagedFile(FileKind::Journal)],
+        "partition-metadata-corrupt" => &[DamagedFile(FileKind::PartitionMetadata), DamagedLog],
+        "log-start-corrupt" => &[DamagedLog],
+        "segment-missing" => &[LostSegment, DamagedLog],
+        "segment-corrupt" => &[CorruptRecords, DamagedLog, LostTruncation],
+        "log-incomplete" | "log-reset" => &[CorruptRecords, DamagedLog],
+        // A failed sync may drop bytes that a reader still expects.
+        "read-corrupt" => &[CorruptRecords, DamagedLeader, Passing(&["disk-error"])],
+        "repair-impossible" | "group-state-lost" | "share-state-lost" | "transaction-state-unreadable" => {
+            &[CorruptRecords, DamagedLeader]
+        }
+        "tier-offsets-lost" | "tier-markers-lost" | "tier-object-lost" | "tier-object-partly-lost" => {
+            &[CorruptRecords, DamagedLeader]
+        }
+
+        "committed-records-truncated" => &[DeclaredLoss],
+        "hanging-transaction-aborted" => {
+            &[CorruptRecords, DeclaredLoss, LostCoordinatorState, LostAsyncMarker]
+        }
+
+        "metadata-log-lost" => &[DamagedMetadata],
+        Exit::SNAPSHOT_CORRUPT => &[FlippedFollowerSnapshot],
+        "certificate-expired" | Exit::KEYS_UNUSABLE => &[Passing(&["tls-expiry", "tls-file-damage"])],
+        _ => &[],
+    }
+}
+
+/// What faults have done to the subject of an error.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Cause {
+    /// The node has a fault of one of these kinds, or had one within [`REPORTED_WITHIN`].
+    Passing(&'static [&'static str]),
+    /// Nodes are returning from a lost majority with empty disks, and the metadata still count on their replicas.
+    WipedNodes,
+    /// A file of this kind was damaged on the node.
+    DamagedFile(FileKind),
+    /// The node's metadata log was damaged.
+    DamagedMetadata,
+    /// A bit flipped in this snapshot of the node. Unlike a leader, a follower has no state to write it again from.
+    FlippedFollowerSnapshot,
+    /// A replica of the partition got a flipped bit, or lost a segment.
+    CorruptRecords,
+    /// A replica of the partition lost a segment.
+    LostSegment,
+    /// The fault `log-damage` struck a replica of the partition.
+    DamagedLog,
+    /// An unclean election may have chosen such a replica before its repair.
+    DamagedLeader,
+    /// The replica truncated its log, then its journal was damaged, and then it lost power. That looks like lost records.
+    LostTruncation,
+    /// The operator gave up records of the partition.
+    DeclaredLoss,
+    /// The operator gave up records of an internal topic, or a recovery began an unclean epoch in all partitions.
+    LostCoordinatorState,
+    /// Unsynced bytes were lost, and the topic has `flush.mode=async`.
+    LostAsyncMarker,
+}
+
+impl Cause {
+    pub(super) fn explains(self, error: &Logged, log: &FaultLog) -> bool {
+        let broker = log.host_keys.iter().position(|key| *key == error.node);
+        let mut begun = log.periods.iter().filter(|period| *period.span.start() <= error.at);
+        let mut own = begun.clone().filter(|period| broker.is_some() && period.fault.broker() == broker);
+        let mut flips = log
+            .corrupted
+            .iter()
+            .filter(|flip| flip.at <= error.at && error.concerns(&flip.topic, flip.partition));
+        let mut declared = log.declared_losses.iter().filter(|loss| *loss.span.start() <= error.at);
+
+        match self {
+            Self::Passing(kinds) => own.any(|period| {
+                kinds.contains(&period.fault.kind()) && error.at <= *period.span.end() + REPORTED_WITHIN
+            }),
+            Self::WipedNodes => begun.any(|period| {
+                matches!(period.fault, Fault::LostMajority { is_wiped: true, .. })
+                    && period.span.contains(&error.at)
+            }),
+            Self::DamagedFile(kind) => own.any(|period| damages(period, kind)),
+            Self::DamagedMetadata => {
+                log.damaged_metadata.iter().any(|(node, at)| *node == error.node && *at <= error.at)
+            }
+            Self::FlippedFollowerSnapshot => log.flipped_in_followers.iter().any(|(follower, name)| {
+                broker == Some(*follower) && error.file.as_ref().is_some_and(|file| file.ends_with(name))
+            }),
+            Self::CorruptRecords => flips.next().is_some(),
+            // No bit flips in the first byte of a segment.
+            Self::LostSegment => flips.any(|flip| flip.position == 0),
+            Self::DamagedLog => {
+                begun.any(|period| matches!(period.fault, Fault::LogDamage { .. }))
+                    && log.damaged_logs.iter().any(|(topic, partition)| error.concerns(topic, *partition))
+            }
+            Self::DamagedLeader => {
+                Self::DamagedLog.explains(error, log) && Self::DeclaredLoss.explains(error, log)
+            }
+            Self::LostTruncation => own.any(|period| {
+                damages(period, FileKind::Journal) && is_truncation_lost(error, *period.span.start(), log)
+            }),
+            Self::DeclaredLoss => declared.any(|loss| error.concerns(&loss.topic, loss.partition)),
+            Self::LostCoordinatorState => {
+                declared.any(|loss| loss.topic.starts_with("__") || log.any(&["lost-majority"]))
+            }
+            Self::LostAsyncMarker => {
+                let is_async = error.topic.as_ref().is_some_and(|topic| log.async_txn_topics.contains(topic));
+                let mut losses = log.losses.iter().map(|(_, loss)| loss.start()).chain(log.blackout.get());
+                // The loss of a failing disk is recorded only at the end of its fault.
+                let is_failing = Self::Passing(&["disk-error"]).explains(error, log);
+                is_async && (is_failing || losses.any(|at| *at <= error.at))
+            }
+        }
+    }
+}
+
+fn damages(period: &FaultPeriod, kind: FileKind) -> bool {
+    matches!(period.fault, Fault::FileDamage { file, .. } if file == kind)
+}
+
+/// Whether the replica truncated its log before its journal was `damaged`, and lost unsynced bytes afterwards.
+fn is_truncation_lost(error: &Logged, damaged: Duration, log: &FaultLog) -> bool {
+    log.truncations.iter().any(|((broker, node, topic, partition), truncated)| {
+        let mut losses = log.losses.iter().filter(|(loser, _)| loser == broker);
+        *node == error.node
+            && error.concerns(topic, *partition)
+            && *truncated <= damaged
+            && losses.any(|(_, loss)| (damaged..=error.at).contains(loss.start()))
+    })
+}

@@ -1,0 +1,122 @@
+use std::time::Duration;
+
+use super::*;
+use crate::faults::bit_flip::Corrupted;
+use crate::faults::injector::FaultPeriod;
+use crate::faults::{Fault, FileKind};
+
+fn secs(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+/// An error of node 1 about the partition `t0-1`.
+fn error(code: &str, at_s: u64) -> Logged {
+    let topic = Some("t0".to_owned());
+    Logged { at: secs(at_s), node: 1, code: code.to_owned(), topic, partition: Some(1), ..Logged::default() }
+}
+
+/// The nodes 1 and 2, with a fault from 10 to 15 s.
+fn with_fault(fault: Fault) -> FaultLog {
+    let periods = vec![FaultPeriod { fault, span: secs(10)..=secs(15) }];
+    FaultLog { periods, host_keys: vec![1, 2], ..FaultLog::default() }
+}
+
+fn full_disk() -> FaultLog {
+    with_fault(Fault::DiskFull { broker: 0, room_bytes: 0, for_ms: 5_000 })
+}
+
+#[test]
+fn a_disk_fault_explains_errors_of_its_node_for_a_fixed_time() {
+    let explained = |at_s| is_explained(&error("log-offline", at_s), &full_disk());
+    assert_eq!([9, 10, 25, 26].map(explained), [false, true, true, false]);
+    assert!(!is_explained(&Logged { node: 2, ..error("log-offline", 12) }, &full_disk()));
+}
+
+#[test]
+fn each_foreign_or_unknown_code_is_reported_once() {
+    let errors = ["log-offline", "segment-corrupt", "new", "new", ""].map(|code| error(code, 12));
+    let found = unexplained(&errors, &full_disk());
+    let codes: Vec<&str> = found.iter().map(|error| error.code.as_str()).collect();
+    assert_eq!(codes, ["segment-corrupt", "new", ""]);
+}
+
+#[test]
+fn a_lost_truncation_needs_its_three_steps_in_order_on_that_replica() {
+    let explained = |partition, truncated_s, lost_s| {
+        let fault =
+            Fault::FileDamage { broker: 0, file: FileKind::Journal, is_lost: true, choice: 0, down_ms: 0 };
+        let fault_log = FaultLog {
+            truncations: [((0, 1, "t0".to_owned(), partition), secs(truncated_s))].into(),
+            losses: vec![(0, secs(lost_s)..=secs(lost_s))],
+            ..with_fault(fault)
+        };
+        is_explained(&error("segment-corrupt", 30), &fault_log)
+    };
+    assert!(explained(1, 5, 20));
+    assert_eq!([explained(2, 5, 20), explained(1, 16, 20), explained(1, 5, 6)], [false; 3]);
+}
+
+#[test]
+fn damaged_metadata_explains_errors_of_that_node_only() {
+    let explained = |node, at_s| {
+        let fault_log = FaultLog { damaged_metadata: vec![(node, secs(10))], ..FaultLog::default() };
+        is_explained(&error("metadata-log-lost", at_s), &fault_log)
+    };
+    assert_eq!([explained(1, 11), explained(1, 9), explained(2, 11)], [true, false, false]);
+}
+
+#[test]
+fn a_power_loss_explains_a_hanging_transaction_only_in_an_async_topic() {
+    let explained = |topic: &str, at_s| {
+        let losses = vec![(0, secs(10)..=secs(11))];
+        let fault_log = FaultLog { losses, async_txn_topics: vec![topic.to_owned()], ..FaultLog::default() };
+        is_explained(&error("hanging-transaction-aborted", at_s), &fault_log)
+    };
+    assert_eq!([explained("t0", 20), explained("t0", 9), explained("t1", 20)], [true, false, false]);
+}
+
+#[test]
+fn a_flipped_bit_explains_only_later_corruption_of_its_partition() {
+    let flip = Corrupted {
+        broker: 0,
+        at: secs(10),
+        topic: "t0".to_owned(),
+        topic_id: String::new(),
+        partition: 1,
+        first_offset: 0,
+        last_offset: 3,
+        path: "/data/0/t0-1/00.log".to_owned(),
+        position: 70,
+        crc: 0,
+    };
+    let fault_log = FaultLog { corrupted: vec![flip], ..FaultLog::default() };
+    assert!(is_explained(&error("read-corrupt", 11), &fault_log));
+
+    let elsewhere = Logged { partition: Some(11), ..error("read-corrupt", 11) };
+    for other in [elsewhere, error("read-corrupt", 9), error("log-offline", 11), error("segment-missing", 11)]
+    {
+        assert!(!is_explained(&other, &fault_log), "{other:?}");
+    }
+}
+
+#[test]
+fn an_expired_certificate_explains_only_an_exit_for_the_keys_of_its_node() {
+    let fault_log = with_fault(Fault::TlsExpiry { broker: 0, for_ms: 5_000 });
+    let passes = |broker, code| {
+        let error = Some(String::new());
+        let exit = Exit {
+            broker,
+            incarnation: 1,
+            served: false,
+            at: secs(12),
+            error,
+            code,
+            file: None,
+            explained: false,
+        };
+        judge_exit(&exit, &fault_log).is_none()
+    };
+    assert!(passes(0, Exit::KEYS_UNUSABLE));
+    assert!(!passes(1, Exit::KEYS_UNUSABLE));
+    assert!(!passes(0, Exit::SNAPSHOT_CORRUPT));
+}
