@@ -17,19 +17,19 @@ struct Observation {
 }
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
-    let mut starts: BTreeMap<&TopicPartition, Vec<(Duration, i64)>> = BTreeMap::new();
-    let mut observations: BTreeMap<&TopicPartition, Vec<Observation>> = BTreeMap::new();
+    let mut starts: BTreeMap<&TopicPartition, Vec<(Span, i64)>> = BTreeMap::new();
+    let mut observations: BTreeMap<_, Vec<Observation>> = BTreeMap::new();
     for event in log.events {
         let (tp, span, offset, what) = match event {
             Event::Start { tp, start, deleted, span } => {
                 if *deleted || ctx.single_broker {
-                    starts.entry(tp).or_default().push((span.done, *start));
+                    starts.entry(tp).or_default().push((*span, *start));
                 }
                 (tp, span, *start, "the log start")
             }
             Event::Bounds { tp, start: Some(start), span, .. } => {
                 if ctx.single_broker {
-                    starts.entry(tp).or_default().push((span.done, *start));
+                    starts.entry(tp).or_default().push((*span, *start));
                 }
                 (tp, span, *start, "the log start")
             }
@@ -42,17 +42,31 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         // Only deletions count in a cluster, so most partitions have nothing to compare with.
         if starts.contains_key(tp) {
             let informed = ctx.deletions_known_by(*span);
-            observations.entry(tp).or_default().push(Observation { span: *span, informed, offset, what });
+            let lost_until = lost_until(ctx, tp, span.done);
+            observations.entry((tp, lost_until)).or_default().push(Observation {
+                span: *span,
+                informed,
+                offset,
+                what,
+            });
         }
     }
-    // An unclean leader may not have heard of a deletion.
-    starts
-        .into_iter()
-        .filter(|(tp, _)| {
-            !ctx.declared_losses.iter().any(|loss| *loss.topic == *tp.topic && loss.partition == tp.partition)
-        })
-        .flat_map(|(tp, starts)| decreases(tp, starts, observations.remove(tp).unwrap_or_default()))
-        .collect()
+
+    let mut found = vec![];
+    for ((tp, lost_until), observations) in observations {
+        // An unclean leader may not have heard of an earlier deletion.
+        let binding = starts[tp].iter().filter(|(span, _)| lost_until.is_none_or(|until| until < span.sent));
+        let binding = binding.map(|(span, start)| (span.done, *start)).collect();
+        found.extend(decreases(tp, binding, observations));
+    }
+    found
+}
+
+/// The end of the partition's declared losses that had begun by this time.
+fn lost_until(ctx: &CheckContext, tp: &TopicPartition, by: Duration) -> Option<Duration> {
+    let own =
+        ctx.declared_losses.iter().filter(|loss| *loss.topic == *tp.topic && loss.partition == tp.partition);
+    own.filter(|loss| *loss.span.start() <= by).map(|loss| *loss.span.end()).max()
 }
 
 /// Reports each observation below a log start offset that was known before its request.
@@ -135,6 +149,22 @@ mod tests {
         };
         assert_eq!([found(&[]), found(&[(9, 15)]), found(&[(14, 22)])], [1, 1, 1]);
         assert_eq!([found(&[(9, 22)]), found(&[(9, 15), (14, 22)])], [0, 0]);
+    }
+
+    #[test]
+    fn only_a_declared_loss_of_the_partition_in_between_excuses_a_fall() {
+        let found = |partition, at| {
+            let loss = crate::check::DeclaredLoss {
+                topic: "t".into(),
+                partition,
+                first: 0,
+                span: secs(at)..=secs(at),
+            };
+            let context = CheckContext { declared_losses: vec![loss], ..ctx() };
+            verdict_in(check, &[start(3, 10, 12), start(2, 20, 22)], &context)
+        };
+        assert_eq!([found(0, 11), found(0, 15), found(0, 21)], [0; 3]);
+        assert_eq!([found(0, 9), found(0, 23), found(1, 15)], [1; 3]);
     }
 
     #[test]

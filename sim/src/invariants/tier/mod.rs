@@ -208,7 +208,10 @@ impl PartitionTier {
         // In a cluster another replica has what one has lost, unless the operator has given that up.
         let may_be_lost = |offset: Offset| {
             let is_alone = faults.host_keys.len() == 1
-                || faults.declared_losses.iter().any(|loss| *loss.topic == *topic.name);
+                || faults
+                    .declared_losses
+                    .iter()
+                    .any(|loss| *loss.topic == *topic.name && loss.partition == prefix.partition);
             let is_damaged = faults.damaged_logs.contains(&(topic.name.to_string(), prefix.partition));
             is_alone
                 && (is_damaged

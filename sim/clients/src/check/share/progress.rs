@@ -77,7 +77,7 @@ fn may_have_lost(log: &Log<'_>, ctx: &CheckContext, topic: &str) -> bool {
 /// The records of the final read that every leader has had.
 fn retained(log: &Log<'_>, ctx: &CheckContext, keys: &Keys<'_>, tp: &TopicPartition) -> Records {
     // Each replica loses its own records, and expires them by its own clock.
-    let has_lost = may_have_lost(log, ctx, &tp.topic);
+    let has_lost = log.may_lose(ctx, tp, Duration::ZERO);
     if log.was_deleted(tp)
         || ctx.has_given_up(STATE_TOPIC, Duration::ZERO)
         || (!ctx.single_broker && (has_lost || log.facts(&tp.topic).trim == Trim::Retention))
