@@ -1,14 +1,15 @@
 //! The simulated world below `norn-env`: one per madsim runtime, determined by one seed.
 //!
-//! [`install`] adds it to a runtime before any node exists. All its state is in madsim simulators and none in
-//! statics, so that one process can run several worlds, one after the other.
+//! [`install`] adds it to a runtime before any node exists. madsim's simulators own all its state, and no
+//! static does, so that one process can run several worlds, one after the other.
 //!
 //! For authors of simulators: madsim calls `Simulator::{new, create_node, reset_node}` with its table of simulators
-//! locked, and timer callbacks with its timer locked. [`world`] and functions that use it hang in these callbacks.
+//! locked, and timer callbacks with its timer locked. Functions that need either hang in these callbacks.
 //! Get what they need once, before (see [`World`]).
 
 mod alarm;
 pub mod clock;
+mod deadlines;
 pub mod disk;
 mod files;
 pub mod interpose;

@@ -1,6 +1,5 @@
 //! Sleeps: one queue of deadlines for the whole world. A dropped sleep leaves the queue.
 
-use std::collections::BTreeMap;
 use std::future::{poll_fn, Future};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,6 +9,7 @@ use std::time::{Duration, Instant};
 use madsim::time::TimeHandle;
 
 use super::alarm::Alarm;
+use super::deadlines::{Deadlines, Key};
 use super::node;
 use super::trace::{Event, Trace};
 use super::world::{world, World};
@@ -19,25 +19,17 @@ use crate::sync::Mutex;
 /// The shortest sleep. A loop around sleeps that take no time would stop the virtual clock.
 const SLEEP_MIN: Duration = Duration::from_micros(1);
 
-/// The end of a sleep, then the order in which sleeps began.
-type Key = (Instant, u64);
-
-#[derive(Default)]
-struct Queue {
-    next: u64,
-    sleeps: BTreeMap<Key, (u64, Waker)>,
-}
-
 pub(crate) struct Timers {
     time: TimeHandle,
     trace: Arc<Trace>,
     alarm: Alarm,
-    queue: Mutex<Queue>,
+    /// The node and the waker of each sleep.
+    queue: Mutex<Deadlines<(u64, Waker)>>,
 }
 
 impl Timers {
     pub(crate) fn new(time: TimeHandle, trace: Arc<Trace>) -> Self {
-        Self { alarm: Alarm::new(time.clone()), time, trace, queue: Mutex::default() }
+        Self { alarm: Alarm::new(&time), time, trace, queue: Mutex::new(Deadlines::new()) }
     }
 
     /// Spawns the task that ends the sleeps on the current (the main) node, which is never killed or paused.
@@ -46,55 +38,48 @@ impl Timers {
         madsim::task::spawn(poll_fn(move |cx| {
             let timers = &world.timers;
             timers.alarm.drive(cx.waker());
-            while let Some((node, waker)) = timers.take_due() {
+            let now = timers.time.now_instant();
+            while let Some((node, waker)) = timers.take_due(now) {
                 timers.trace.fold(Event::Timer { node });
                 waker.wake();
             }
             if let Some(next) = timers.earliest() {
-                timers.alarm.arm(next);
+                timers.alarm.arm(next, now);
             }
             Poll::<()>::Pending
         }));
     }
 
-    fn take_due(&self) -> Option<(u64, Waker)> {
-        let now = self.time.now_instant();
-        let mut queue = self.queue.lock();
-        let first = queue.sleeps.first_entry().filter(|first| first.key().0 <= now)?;
-        Some(first.remove())
+    fn take_due(&self, now: Instant) -> Option<(u64, Waker)> {
+        self.queue.lock().take_due(now)
     }
 
     fn earliest(&self) -> Option<Instant> {
-        let queue = self.queue.lock();
-        queue.sleeps.first_key_value().map(|(key, _)| key.0)
+        self.queue.lock().earliest()
     }
 
-    fn insert(&self, at: Instant, node: u64, waker: Waker) -> Key {
-        let mut queue = self.queue.lock();
-        let key = (at, queue.next);
-        queue.next += 1;
-        queue.sleeps.insert(key, (node, waker));
-        drop(queue);
-        self.alarm.arm(at);
+    fn insert(&self, at: Instant, node: u64, waker: Waker, now: Instant) -> Key {
+        let key = self.queue.lock().insert(at, (node, waker));
+        self.alarm.arm(at, now);
         key
     }
 
     fn update(&self, key: Key, waker: &Waker) {
         let mut queue = self.queue.lock();
-        let old = queue.sleeps.get_mut(&key).filter(|entry| !entry.1.will_wake(waker));
+        let old = queue.get_mut(key).filter(|entry| !entry.1.will_wake(waker));
         let old = old.map(|entry| std::mem::replace(&mut entry.1, waker.clone()));
         drop(queue);
         drop(old);
     }
 
     fn remove(&self, key: Key) {
-        let removed = self.queue.lock().sleeps.remove(&key);
+        let removed = self.queue.lock().remove(key);
         drop(removed);
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.queue.lock().sleeps.len()
+        self.queue.lock().len()
     }
 }
 
@@ -124,7 +109,7 @@ impl Future for Sleep {
         match self.key {
             None => {
                 self.at = self.at.max(now + SLEEP_MIN);
-                self.key = Some(self.world.timers.insert(self.at, self.node, cx.waker().clone()));
+                self.key = Some(self.world.timers.insert(self.at, self.node, cx.waker().clone(), now));
                 Poll::Pending
             }
             Some(_) if now >= self.at => Poll::Ready(()),

@@ -1,8 +1,9 @@
 //! One simulated world: the state that its subsystems share, and its installation in a madsim runtime.
 
+use std::cell::RefCell;
 use std::ops::Range;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use madsim::plugin::{self, Simulator};
@@ -23,6 +24,11 @@ use super::random::RandomStreams;
 use super::timers::Timers;
 use super::trace::Trace;
 use crate::wait_report::Registry;
+
+thread_local! {
+    /// The world that this thread has installed last. Nearly every event needs it, and madsim's table of simulators is slow to search.
+    static INSTALLED: RefCell<Weak<World>> = const { RefCell::new(Weak::new()) };
+}
 
 /// The options of a world.
 #[derive(Clone, Debug, Default)]
@@ -124,7 +130,7 @@ impl Simulator for WorldSim {
     }
 }
 
-/// Installs a new world in `rt`. Call it once, before nodes are created.
+/// Installs a new world in `rt`. Call it once, before nodes are created, on the thread that runs the world.
 ///
 /// Kill a node before restarting it: madsim's `restart` alone does not inform the simulators.
 pub fn install(rt: &Runtime, seed: u64, options: Options) {
@@ -135,6 +141,7 @@ pub fn install(rt: &Runtime, seed: u64, options: Options) {
         let world = Arc::new(World::new(seed, TimeHandle::current(), &options));
         let set = plugin::simulator::<WorldSim>().0.set(world.clone());
         assert!(set.is_ok(), "the new holder is empty");
+        INSTALLED.set(Arc::downgrade(&world));
         super::trace::capture(options.capture);
         if options.record {
             world.trace.start_recording();
@@ -146,9 +153,9 @@ pub fn install(rt: &Runtime, seed: u64, options: Options) {
 
 /// The current world.
 ///
-/// Panics outside of a runtime that [`install`] prepared, and hangs inside of `Simulator` callbacks.
+/// Panics unless this thread has a runtime that [`install`] prepared.
 pub fn world() -> Arc<World> {
-    plugin::simulator::<WorldSim>().0.get().expect("norn_env::sim::install prepares the runtime").clone()
+    INSTALLED.with_borrow(Weak::upgrade).expect("norn_env::sim::install prepares the runtime")
 }
 
 /// The current world; `None` outside of a simulation, as in a plain unit test of a simulation build.

@@ -27,6 +27,7 @@ pub(crate) fn note_explained() {
 }
 
 /// Runs a poll, and returns also whether it has called [`note_explained`].
+#[inline]
 pub(super) fn explained<T>(poll: impl FnOnce() -> T) -> (T, bool) {
     let before = EXPLAINED.get();
     let polled = poll();
@@ -70,6 +71,8 @@ pub(super) struct Task {
     polled_ns: AtomicU64,
     /// Whether the latest poll was [`explained`]. Without a named wait, the task then sleeps.
     is_explained: AtomicBool,
+    /// Whether a reader has ever asked this task. Until then its waits have no questions to look for.
+    was_asked: AtomicBool,
     /// Only the task and a reader of the report take this lock, so it is hardly ever contended.
     waits: Mutex<Slab<PendingWait>>,
 }
@@ -97,6 +100,8 @@ impl Task {
             kind,
             age: lived.saturating_sub(Duration::from_nanos(since_ns)),
         };
+        // The wakeups below make this visible to the task.
+        self.was_asked.store(true, Relaxed);
         let mut wakers = vec![];
         for (_, wait) in self.waits.lock().iter_mut() {
             // A task that never runs must not collect the questions of readers that have left.
@@ -127,7 +132,9 @@ impl Registered {
         let polled_ns = AtomicU64::new(0);
         let waits = Mutex::default();
         let is_explained = AtomicBool::new(false);
-        let task = Arc::new(Task { node, name, spawned_at, began, polled_ns, is_explained, waits });
+        let was_asked = AtomicBool::new(false);
+        let task =
+            Arc::new(Task { node, name, spawned_at, began, polled_ns, is_explained, was_asked, waits });
         let registry = Registry::current();
         let key = registry.0.lock().insert(task.clone());
         Self { registry, key, task }
@@ -154,6 +161,13 @@ impl Drop for Registered {
 pub(super) struct WaitEntry {
     task: Arc<Task>,
     key: usize,
+    /// The [`identity`] of the stored waker.
+    waker: [usize; 2],
+}
+
+/// The addresses that [`Waker::will_wake`] compares. They are cheaper to keep than a clone.
+fn identity(waker: &Waker) -> [usize; 2] {
+    [waker.data().addr(), std::ptr::from_ref(waker.vtable()).addr()]
 }
 
 impl WaitEntry {
@@ -163,11 +177,16 @@ impl WaitEntry {
         let since_ns = task.polled_ns.load(Relaxed);
         let wait = PendingWait { at, kind, since_ns, waker: waker.clone(), questions: vec![] };
         let key = task.waits.lock().insert(wait);
-        Some(Self { task, key })
+        Some(Self { task, key, waker: identity(waker) })
     }
 
     /// Stores the waker of a later poll, and returns the questions that have arrived since the last.
-    pub(super) fn take_questions(&self, waker: &Waker) -> Vec<Answer> {
+    pub(super) fn take_questions(&mut self, waker: &Waker) -> Vec<Answer> {
+        if self.waker == identity(waker) && !self.task.was_asked.load(Relaxed) {
+            return vec![];
+        }
+
+        self.waker = identity(waker);
         let wait = &mut self.task.waits.lock()[self.key];
         wait.waker.clone_from(waker);
         std::mem::take(&mut wait.questions)

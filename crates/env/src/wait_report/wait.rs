@@ -60,8 +60,8 @@ struct Listing {
 
 impl Listing {
     /// Answers the readers of the report. An unnamed wait returns their questions instead, since an inner wait may replace it.
-    fn before_poll(&self, waker: &Waker, describe: Describe<'_>) -> Vec<Answer> {
-        let Some(entry) = &self.entry else { return vec![] };
+    fn before_poll(&mut self, waker: &Waker, describe: Describe<'_>) -> Vec<Answer> {
+        let Some(entry) = &mut self.entry else { return vec![] };
         let questions = entry.take_questions(waker);
         if self.kind == WaitKind::Unnamed {
             return questions;

@@ -101,7 +101,7 @@ pub(crate) struct Net {
 impl Net {
     pub(crate) fn new(config: NetConfig, random: Stream, time: TimeHandle, trace: Arc<Trace>) -> Self {
         let state = Mutex::new(State::new(config, random, trace, time.now_instant()));
-        Self { alarm: Alarm::new(time.clone()), time, state }
+        Self { alarm: Alarm::new(&time), time, state }
     }
 
     /// Spawns the task that moves the bytes on the current (the main) node, which is never killed or paused.
@@ -117,7 +117,8 @@ impl Net {
     /// Changes the state, then wakes the affected tasks once it is unlocked.
     fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
-        state.now = self.time.now_instant();
+        let now = self.time.now_instant();
+        state.now = now;
         let result = f(&mut state);
         let woken = std::mem::take(&mut state.woken);
         let dropped = std::mem::take(&mut state.dropped);
@@ -126,7 +127,7 @@ impl Net {
         woken.into_iter().for_each(std::task::Waker::wake);
         drop(dropped);
         if let Some(at) = next {
-            self.alarm.arm(at);
+            self.alarm.arm(at, now);
         }
         result
     }
