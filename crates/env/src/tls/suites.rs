@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 use rustls::version::{TLS12, TLS13};
-use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
+use rustls::{NamedGroup, SupportedCipherSuite, SupportedProtocolVersion};
 
 use super::options::TlsOptions;
 use crate::crypto;
@@ -45,5 +45,11 @@ pub(super) fn select(options: &TlsOptions) -> (Arc<CryptoProvider>, Vec<&'static
             versions.push(version);
         }
     }
-    (Arc::new(CryptoProvider { cipher_suites, ..crypto::provider() }), versions)
+
+    let mut provider = CryptoProvider { cipher_suites, ..crypto::provider() };
+    if cfg!(madsim) {
+        // The library prefers P-384, whose key exchange takes most of the CPU time of a handshake.
+        provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
+    }
+    (Arc::new(provider), versions)
 }

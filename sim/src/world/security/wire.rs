@@ -49,6 +49,11 @@ impl Records {
     }
 }
 
+fn begins_value(window: &[u8]) -> bool {
+    // The first byte spares nearly all windows a call of `memcmp`.
+    window[0] == VALUE_BEGINS[0] && window == VALUE_BEGINS
+}
+
 impl Wire {
     /// Reads the connections whose first bytes are sent while `is_secured` returns true.
     pub fn watch(&self, is_secured: impl Fn() -> bool + Send + 'static) {
@@ -68,7 +73,7 @@ impl Wire {
             let is_tls = records[side].continue_with(bytes);
             let what = if !is_tls {
                 "bytes outside of TLS"
-            } else if searched.any(|window| window == VALUE_BEGINS) {
+            } else if searched.any(begins_value) {
                 "a readable record"
             } else {
                 return;
