@@ -98,7 +98,7 @@ fn measure_disks(
 
 fn measure_memory(broker: &BrokerHost, history: &History, gauge: impl Fn(&str, u64, u64)) {
     let Some(monitor) = broker.monitor() else { return };
-    let metrics = monitor.metrics();
+    let metrics = monitor.metrics_without_requests();
     if let Some(limit) = broker.setting("remote.log.cache.bytes").and_then(|bytes| bytes.parse::<u64>().ok())
     {
         let bytes = stability::value(&metrics, "norn_tier_cache_used_bytes");

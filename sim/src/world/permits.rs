@@ -19,7 +19,7 @@ pub async fn record_budgets(brokers: &[BrokerHost], history: &History) {
         let bound = clock::now() + broker.duration("connections.max.idle.ms", 600_000) + CONNECTION_END_MAX;
         let mut pause = POLL_INTERVAL;
         while let Some(monitor) = broker.monitor() {
-            let used = used_budgets(&monitor.metrics());
+            let used = used_budgets(&monitor.metrics_without_requests());
             if (!used.is_empty() && used.iter().all(|(_, bytes)| *bytes == 0)) || clock::now() >= bound {
                 history.record(Event::Permits { broker: broker.index, used, at: history.now() });
                 break;

@@ -65,12 +65,14 @@ pub fn has_time(brokers: &[BrokerHost], latency: Duration) -> bool {
 pub fn fenced_brokers(brokers: &[BrokerHost]) -> Option<u64> {
     let monitors = brokers.iter().filter_map(BrokerHost::monitor);
     monitors
-        .map(|monitor| value(&monitor.metrics(), "kafka_controller_kafkacontroller_fencedbrokercount"))
+        .map(|monitor| {
+            value(&monitor.metrics_without_requests(), "kafka_controller_kafkacontroller_fencedbrokercount")
+        })
         .max()
 }
 
 fn values(monitor: &Monitor) -> [u64; 2] {
-    let metrics = monitor.metrics();
+    let metrics = monitor.metrics_without_requests();
     METRICS.map(|(name, _)| value(&metrics, name))
 }
 

@@ -50,9 +50,19 @@ impl Monitor {
 
     /// All metrics in Prometheus' text format.
     pub fn metrics(&self) -> String {
+        self.update_gauges();
+        self.metrics.render()
+    }
+
+    /// The [`metrics`](Self::metrics) without the counts and times of requests, which take longest to render.
+    pub fn metrics_without_requests(&self) -> String {
+        self.update_gauges();
+        self.metrics.render_without_requests()
+    }
+
+    fn update_gauges(&self) {
         self.metrics.active_controller(self.is_controller());
         self.metrics.offline_dirs(self.problems.offline_dirs());
-        self.metrics.render()
     }
 
     /// `Ok` unless clients should use another node, since this one is fenced or isolated.

@@ -29,7 +29,10 @@ use norn_env::clock::{self, Instant};
 use norn_env::sync::Mutex;
 use prometheus_client::{
     collector::Collector,
-    encoding::{text::encode, EncodeLabelSet},
+    encoding::{
+        text::{encode, encode_registry},
+        EncodeLabelSet,
+    },
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::Registry,
 };
@@ -67,6 +70,8 @@ struct ApiMetrics {
 
 pub(crate) struct Metrics {
     registry: Mutex<Registry>,
+    /// The metrics of each API, which make up most of the text.
+    request_registry: Mutex<Registry>,
     bytes_in: Counter,
     bytes_out: Counter,
     messages_in: Counter,
@@ -119,6 +124,7 @@ impl Metrics {
             .collect();
         let metrics = Metrics {
             registry: Mutex::new(Registry::default()),
+            request_registry: Mutex::default(),
             bytes_in: Counter::default(),
             bytes_out: Counter::default(),
             messages_in: Counter::default(),
@@ -218,7 +224,7 @@ impl Metrics {
         r.register(controller, "1 on the broker that is the controller", self.active_controller.clone());
         let compacted = "Bytes in compacted topics";
         r.register("norn_log_compacted_topics_bytes", compacted, self.compacted_bytes.clone());
-        self.register_requests(r);
+        self.register_requests(&mut self.request_registry.lock());
     }
 
     fn register_requests(&self, r: &mut Registry) {
@@ -254,12 +260,18 @@ impl Metrics {
         registry.register_collector(Box::new(collector));
     }
 
-    /// The registry in Prometheus' text format.
+    /// The metrics in Prometheus' text format.
     pub fn render(&self) -> String {
-        let mut text = String::new();
-        let registry = self.registry.lock();
+        let mut text = self.render_without_requests();
         // Writing to a `String` cannot fail.
-        let _ = encode(&mut text, &registry);
+        let _ = encode(&mut text, &self.request_registry.lock());
+        text
+    }
+
+    /// The first part of [`Self::render`], before the metrics of each API and the end mark.
+    pub fn render_without_requests(&self) -> String {
+        let mut text = String::new();
+        let _ = encode_registry(&mut text, &self.registry.lock());
         text
     }
 
