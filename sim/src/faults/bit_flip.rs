@@ -8,12 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use bytes::Bytes;
 use norn_clients::check::Flip;
 use norn_clients::workload::COMPACTED_TOPIC;
 use norn_env::clock;
 use norn_env::sim::disk::DiskFile;
 use norn_env::sim::{world, DiskCtl};
 use norn_log::dir::{data_directory_of, recorded_recovery_points, RecoveryPoint};
+use norn_log::frames::{self, Tail};
 use norn_log::segment::SegmentName;
 use norn_log::LogId;
 use norn_protocol::batch::{BatchHeader, HEADER_LEN};
@@ -30,6 +32,8 @@ const EPOCH_AT: [u64; 4] = [12, 14, 15, 15];
 
 /// The interval between searches for a batch in which the replicas differ. Each search reads the journals of all brokers.
 const UNEVEN_POLL: Duration = Duration::from_millis(400);
+/// The first read of a journal file has this length. Each further read is four times as long.
+const FIRST_READ_BYTES: usize = 16 << 10;
 /// How long after its request a move may be missing in the metadata.
 const MOVE_KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
@@ -347,14 +351,29 @@ fn recovery_points(key: u64, files: &[DiskFile]) -> BTreeMap<String, RecoveryPoi
     let mut records: BTreeMap<&str, Vec<_>> = BTreeMap::new();
     for file in files {
         if let Some((root, name)) = data_directory_of(&file.path) {
-            let bytes = DiskCtl::current().read_raw(key, &file.path, 0, file.durable_len as usize);
-            records.entry(root).or_default().push((name, bytes));
+            records.entry(root).or_default().push((name, read_frames(key, file)));
         }
     }
     let recorded = records.into_iter().flat_map(|(root, files)| {
         recorded_recovery_points(&files).into_iter().map(move |(log, point)| (format!("{root}/{log}"), point))
     });
     recorded.collect()
+}
+
+/// The durable bytes of a file, as far as it has frames. The rest of a journal file may be megabytes of zeros.
+fn read_frames(key: u64, file: &DiskFile) -> Bytes {
+    let disks = DiskCtl::current();
+    let durable_len = file.durable_len as usize;
+    let mut len = FIRST_READ_BYTES;
+    while len * 4 <= durable_len {
+        let bytes = disks.read_raw(key, &file.path, 0, len);
+        let scan = frames::scan(&bytes, 0, None);
+        if scan.tail == Tail::Clean && scan.end + frames::HEADER_LEN <= len {
+            return bytes;
+        }
+        len *= 4;
+    }
+    disks.read_raw(key, &file.path, 0, durable_len)
 }
 
 fn candidate(file: &DiskFile, recovery_points: &BTreeMap<String, RecoveryPoint>) -> Option<Candidate> {
