@@ -5,6 +5,7 @@ use std::io::Read;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,7 +23,9 @@ pub const MUTANT_VAR: &str = "NORN_MUTANT";
 /// The prefix of the lines in which a build with mutants names those that its run reaches.
 const REACHED_MARK: &str = "reached=";
 
-/// The real time between two checks of a running child.
+/// The real time between two checks for the deadline and for an interrupt, while a child runs.
+const INTERRUPT_POLL: Duration = Duration::from_millis(50);
+/// The real time between two checks of a child that has closed its pipes.
 const LOOK: Duration = Duration::from_millis(2);
 /// How much of the end of a child's stderr is kept, in bytes.
 const TAIL_MAX: usize = 4 << 10;
@@ -148,8 +151,10 @@ impl Job {
                 return Report::bare(self.seed, Verdict::Harness, Finding::new("harness", detail));
             }
         };
-        let stdout = drain(child.stdout.take());
-        let stderr = drain(child.stderr.take());
+        let (open, pipes) = mpsc::sync_channel(0);
+        let stdout = drain(child.stdout.take(), open.clone());
+        let stderr = drain(child.stderr.take(), open);
+        wait_until_closed(&pipes, began + self.wall_limit);
         let (status, cpu_s) = wait(&mut child, began + self.wall_limit);
         let stdout = stdout.join().unwrap_or_default();
         let stderr = stderr.join().unwrap_or_default();
@@ -209,16 +214,26 @@ impl Job {
     }
 }
 
-/// Reads a pipe on its own thread, so that the child never blocks on a full one.
-fn drain(pipe: Option<impl Read + Send + 'static>) -> std::thread::JoinHandle<String> {
+/// Reads a pipe on its own thread, so that the child never blocks on a full one. Drops `open` at the end of the pipe.
+fn drain(pipe: Option<impl Read + Send + 'static>, open: SyncSender<()>) -> std::thread::JoinHandle<String> {
     std::thread::spawn(move || {
         let mut bytes = vec![];
         if let Some(mut pipe) = pipe {
             // After an error, the bytes read so far are returned.
             let _ = pipe.read_to_end(&mut bytes);
         }
+        drop(open);
         String::from_utf8_lossy(&bytes).into_owned()
     })
+}
+
+/// Waits until a child has closed its pipes, the deadline has passed, or the user interrupts. This needs fewer wakeups than [`wait`].
+fn wait_until_closed(pipes: &Receiver<()>, deadline: Instant) {
+    while Instant::now() < deadline && !interrupt::asked() {
+        if pipes.recv_timeout(INTERRUPT_POLL) == Err(RecvTimeoutError::Disconnected) {
+            return;
+        }
+    }
 }
 
 /// Waits for the child. Kills it at the deadline or on an interrupt, and then returns `None`. Also returns its CPU
