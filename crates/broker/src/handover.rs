@@ -15,6 +15,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
+    duty::Duty,
     select, task,
 };
 use norn_protocol::{
@@ -325,8 +326,10 @@ pub(crate) async fn hand_over_tiered(
 /// Elects preferred leaders once per interval while this node is the controller (Kafka's
 /// `ReplicationControlManager.maybeBalancePartitionLeaders`).
 pub(crate) async fn balance_leaders(controller: Controller, interval: Duration) {
+    let duty = Duty::new("leader balance rounds");
     loop {
-        task::idle(|| "the next check of preferred leaders".into(), clock::sleep(interval)).await;
+        duty.due_in(interval);
+        task::idle(|| "the next check of preferred leaders".into(), clock::idle_for(interval)).await;
         if controller.quorum().leader == u64::try_from(controller.node().0).ok() {
             elect_all_preferred(&controller).await;
         }

@@ -51,3 +51,4 @@ pub use observation::{
     CoordinatorObservation, DerivedObservation, GroupObservation, Observation, ProducersAwaited,
     ReplicaObservation, ShareObservation,
 };
+pub use partition::{ReplicaProgress, ShownReplica};

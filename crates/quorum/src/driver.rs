@@ -16,6 +16,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::disk::Disk;
+use norn_env::duty::Duty;
 use norn_env::task::{self, Handle, Shutdown};
 use raft::eraftpb::{Message, SnapshotMetadata};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -130,6 +131,7 @@ impl<S: StateMachine> Driver<S> {
         let mut is_closing = false;
         let shown = norn_env::pending::PendingWork::of("the quorum");
         let reads_max = norn_env::limit!("reads of the quorum", READS_MAX, 16..32);
+        let duty = Duty::new("quorum ticks");
         loop {
             self.drive()?;
             shown.show(|| self.pending_work());
@@ -150,6 +152,7 @@ impl<S: StateMachine> Driver<S> {
                 }
                 Wakeup::Tick => {
                     self.step(Event::Tick)?;
+                    duty.due_in(self.tick);
                     tick = self.next_tick();
                 }
                 other => {
@@ -175,7 +178,7 @@ impl<S: StateMachine> Driver<S> {
     }
 
     fn next_tick(&self) -> Tick {
-        Box::pin(clock::sleep_until(clock::now() + self.tick))
+        Box::pin(clock::idle_until(clock::now() + self.tick))
     }
 
     /// Handles what has woken the driver, and further items from the same source.

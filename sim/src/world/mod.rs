@@ -342,7 +342,7 @@ async fn inspect(
     if baseline.is_some() && runs(Experiment::Throttle) {
         findings.extend(changes::check_throttle(tape.seed, hosts, &fault_log.newest).await);
     }
-    findings.extend(retention::check(&tape.clients.topics, brokers, fault_log).await);
+    findings.extend(retention::check(&tape.clients.topics, brokers, fault_log));
     disks::record_logs(brokers, &workload.history, began).await;
     findings.extend(orphans::check(nodes).await);
     permits::record_budgets(brokers, &workload.history).await;

@@ -1,16 +1,14 @@
-//! `retention`, on the disks: a log from which `retention.bytes` has removed segments still has that size, and segments beyond
-//! `retention.bytes` or `retention.ms` go. What clients see does not tell it: they take whatever is gone for expired.
+//! `retention`, on the disks: a log from which `retention.bytes` has removed segments still has that size. What clients see does not tell
+//! it: they take whatever is gone for expired. The leader of a tiered partition applies the local limits in the same way.
 //!
-//! The leader of a tiered partition applies the local limits in the same way. `tier-tidy` judges its followers and its store.
+//! `keeps-up` checks that expired segments go.
 
 use norn_clients::workload::{TopicPlan, TrimPlan};
-use norn_env::clock;
 use norn_env::sim::disk::DiskFile;
-use norn_env::sim::{ClockCtl, DiskCtl};
+use norn_env::sim::DiskCtl;
 use norn_log::LogId;
 use norn_protocol::types::PartitionIndex;
 
-use super::replicas::{lasting, AGREED_WITHIN};
 use super::{disks, segment_name, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
@@ -24,21 +22,11 @@ struct RetainedLog<'a> {
     segments: Vec<DiskFile>,
 }
 
-/// Inspects the logs of these topics on all disks. Waits for retention to remove what has expired by now.
-pub async fn check(topics: &[TopicPlan], brokers: &[BrokerHost], fault_log: &FaultLog) -> Option<Finding> {
-    let logs = || brokers.iter().flat_map(|broker| retained_logs(topics, broker, fault_log));
+/// Inspects the logs of these topics on the disks.
+pub fn check(topics: &[TopicPlan], brokers: &[BrokerHost], fault_log: &FaultLog) -> Option<Finding> {
     // Retention counts records at the end too, which a loss of power or another leader may take away.
-    let can_lose = brokers.len() > 1 || !fault_log.losses.is_empty();
-    let began = clock::now();
-    let now_ms = clock::wall_ms();
-    let limit = brokers[0].duration("log.retention.check.interval.ms", 300_000) + AGREED_WITHIN;
-    let too_much =
-        lasting(began + limit, || async { logs().find_map(|log| log.keeps_too_much(now_ms)) }).await;
-    let detail = match too_much {
-        Some(detail) => detail,
-        None if can_lose => return None,
-        None => logs().find_map(|log| log.keeps_too_little())?,
-    };
+    let ([broker], []) = (brokers, &fault_log.losses[..]) else { return None };
+    let detail = retained_logs(topics, broker, fault_log).iter().find_map(RetainedLog::keeps_too_little)?;
     Some(Finding::new("retention", detail))
 }
 
@@ -94,24 +82,5 @@ impl RetainedLog<'_> {
             return Some(format!("{left} bytes are left from {oldest} on, with retention.bytes={kept}"));
         }
         None
-    }
-
-    /// Why the oldest segment had expired at this true time (Unix ms), if it had.
-    fn keeps_too_much(&self, true_ms: i64) -> Option<String> {
-        let (DiskFile { path, len, .. }, later) = self.segments.split_first()?;
-        let after: u64 = later.iter().map(|segment| segment.len).sum();
-        if let Some(kept) = self.setting("retention.bytes").filter(|kept| after >= *kept && *len > 0) {
-            return Some(format!(
-                "{path} stays, although {after} bytes follow it, with retention.bytes={kept}"
-            ));
-        }
-
-        let kept = self.setting("retention.ms")? as i64;
-        let bytes = DiskCtl::current().read_cached(self.broker.key, path, 0, *len as usize);
-        let newest =
-            super::stored_batches(&bytes).into_iter().map(|(_, header)| header.max_timestamp).max()?;
-        let age_ms = true_ms + ClockCtl::current().error_ms(self.broker.key) - newest;
-        (age_ms > kept)
-            .then(|| format!("{path} stays, although it was {age_ms} ms old, with retention.ms={kept}"))
     }
 }

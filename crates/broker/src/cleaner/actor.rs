@@ -13,6 +13,7 @@ use std::{
 use norn_core::metadata::FeatureLevel;
 use norn_env::{
     clock::{self, Duration, Instant},
+    duty::Duty,
     select, task,
 };
 use norn_log::LogId;
@@ -98,6 +99,7 @@ impl Cleaner {
         let mut images = self.node.setup.controller.images();
         let mut checked_at = clock::now();
         let mut was_running = false;
+        let duty = Duty::new("cleaner rounds");
         loop {
             let settings = self.node.settings();
             let has_level = images.borrow_and_update().has_level(FeatureLevel::EXACTLY_ONCE);
@@ -117,6 +119,7 @@ impl Cleaner {
                 }
             }
             was_running = is_running;
+            duty.due_at(is_running.then(|| checked_at + settings.backoff));
             if let Some(partition) = self.due.take_most_urgent() {
                 Box::pin(self.clean(&partition, settings.backoff)).await;
                 continue;
@@ -125,7 +128,7 @@ impl Cleaner {
             let next = async {
                 select! {
                     () = self.inbox.changed() => {}
-                    _ = clock::sleep_until(checked_at + settings.backoff), if is_running => {}
+                    _ = clock::idle_until(checked_at + settings.backoff), if is_running => {}
                     // The level or a setting may have changed.
                     Ok(()) = images.changed() => {}
                 }

@@ -23,6 +23,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
+    duty::Duty,
     pending::PendingWork,
     select,
     task::{self, Handle},
@@ -165,7 +166,9 @@ impl ControllerActor {
             };
         }
         let in_flight_max = norn_env::limit!("the controller's batches in flight", IN_FLIGHT_MAX, 6..12);
+        let duty = Duty::new("controller ticks");
         loop {
+            duty.due_at(Some(self.next_tick));
             self.show_pending();
             let has_capacity = self.controller.in_flight() + self.confirmations.len() < in_flight_max;
             select! {
@@ -197,7 +200,7 @@ impl ControllerActor {
                         self.step(event);
                     }
                 }
-                _ = clock::sleep_until(self.next_tick) => {
+                _ = clock::idle_until(self.next_tick) => {
                     self.next_tick = clock::now() + SESSION_TICK;
                     self.step(Event::Tick);
                 }
@@ -206,7 +209,7 @@ impl ControllerActor {
                 }
                 Some(submission) = self.requests.recv(), if has_capacity => {
                     if let Some(delay) = norn_env::fail_point!("controller is slow") {
-                        clock::sleep(delay).await;
+                        clock::idle_for(delay).await;
                     }
                     self.request(submission);
                 }
@@ -342,7 +345,7 @@ impl ControllerActor {
         // A session with a broker that cannot be reached lasts until its timeout.
         let Some((peers, endpoint)) = self.reach(node) else { return };
         let dial = async move {
-            clock::sleep(pause).await;
+            clock::idle_for(pause).await;
             let event = match peers.identify(node, &endpoint, clock::now() + DIAL_TIMEOUT).await {
                 Ok(incarnation) => SessionEvent::Hello { incarnation },
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => SessionEvent::DialRefused,

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
 use norn_core::group::{AppendToken, Slot, TopicShapes, TransactionWrite};
-use norn_env::{clock, log_limit::LogLimit, pending::PendingWork, select, task};
+use norn_env::{clock, duty::Duty, log_limit::LogLimit, pending::PendingWork, select, task};
 use norn_protocol::{
     batch::Batch,
     types::{LeaderEpoch, Offset, PartitionIndex},
@@ -99,6 +99,7 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
     let seat = actor.seat;
     let loader = move || M::loader(&context, &seat);
     let mut loading = load::load::<M>(partition.clone(), epoch, actor.setup.incarnation, loader).boxed();
+    let duty = Duty::about("coordinator loads and timers", || partition.id());
     let end = loop {
         actor.show_pending();
         let view = partition.view();
@@ -108,6 +109,9 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
         actor.show_if_idle();
 
         let deadline = actor.state.as_ref().and_then(M::deadline);
+        if actor.state.is_some() {
+            duty.due_at(deadline);
+        }
         let is_due = deadline.is_some_and(|at| at <= clock::now());
         let deadline_is_next = actor.deadline_order.deadline_is_next(is_due, actor.setup.queue.len());
         select! {
@@ -138,7 +142,7 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
                 }
                 None => break CoordinatorEnd::Shutdown,
             },
-            _ = clock::sleep_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() && !is_due => {}
+            _ = clock::idle_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() && !is_due => {}
             _ = moved.changed() => {
                 moved.take();
             }

@@ -11,6 +11,7 @@ use std::sync::{
 use norn_env::{
     clock::{self, Duration},
     disk::Disk,
+    duty::Duty,
 };
 use norn_log::{dir::LogDir, reserve};
 use tracing::{info, warn};
@@ -73,7 +74,9 @@ impl FreeSpace {
         let min = self.0.min;
         let root = disk.root().display();
         let mut is_low = false;
+        let duty = Duty::new("free space checks");
         loop {
+            duty.due_in(MEASURE_PAUSE);
             // After an error the last value remains valid. The directory's logs will report the broken disk.
             if let Ok(free) = disk.free_space().await {
                 self.0.bytes.store(free, Relaxed);
@@ -98,7 +101,7 @@ impl FreeSpace {
                     let _ = reserve::keep(disk, reserve_bytes).await;
                 }
             }
-            clock::sleep(MEASURE_PAUSE).await;
+            clock::idle_for(MEASURE_PAUSE).await;
         }
     }
 }

@@ -14,6 +14,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
+    duty::Duty,
     select,
     task::{self, Handle},
 };
@@ -90,8 +91,7 @@ async fn probe_quorum(controller: &Controller, confirm: watch::Sender<Instant>) 
         if controller.current_image(began + PROBE_TIMEOUT).await.is_ok() {
             confirm.send_replace(began);
         }
-        task::idle(|| "the next probe of the quorum".into(), clock::sleep_until(began + PROBE_INTERVAL))
-            .await;
+        task::idle(|| "the next probe of the quorum".into(), clock::idle_until(began + PROBE_INTERVAL)).await;
     }
 }
 
@@ -118,7 +118,7 @@ async fn watch_single_node(watched: &Watched) {
         watched.board.publish(report);
 
         let next = async {
-            clock::sleep(TICK).await;
+            clock::idle_for(TICK).await;
             select! {
                 // After an error the quorum has ended, and reports why.
                 Ok(()) = images.changed() => {}
@@ -139,7 +139,9 @@ async fn watch_cluster(
     let mut frozen = FrozenTopics::default();
     let mut images = watched.controller.images();
     let mut short = vec![];
+    let duty = Duty::new("health checks");
     loop {
+        duty.due_in(TICK);
         log_short_topics(&mut short, watched.factors.short_topics(&watched.controller.image()));
         let quorum_at = *confirmed.borrow_and_update();
         let departures = images.borrow().node_changes().departures.clone();
@@ -149,7 +151,7 @@ async fn watch_cluster(
         let departed =
             async { images.wait_for(|image| image.node_changes().departures != departures).await.is_ok() };
         select! {
-            _ = task::idle(|| "the next check of the cluster's health".into(), clock::sleep(TICK)) => {}
+            _ = task::idle(|| "the next check of the cluster's health".into(), clock::idle_for(TICK)) => {}
             Ok(()) = confirmed.changed(), if isolation.lasts() => {}
             true = task::idle(|| "the next stage of a removal".into(), departed) => {}
         }

@@ -8,6 +8,7 @@ use futures::{future::BoxFuture, FutureExt};
 use norn_core::controller::Request;
 use norn_env::{
     clock::{self, Duration},
+    duty::Duty,
     select, task,
 };
 use tokio::sync::watch;
@@ -31,7 +32,9 @@ pub(crate) async fn run(
     let mut images = controller.images();
     let mut unfencing: Option<BoxFuture<'static, ()>> = None;
     let mut heartbeat = clock::now();
+    let duty = Duty::new("heartbeats");
     loop {
+        duty.due_at(Some(heartbeat));
         let registered = images
             .borrow_and_update()
             .broker(controller.node())
@@ -45,7 +48,7 @@ pub(crate) async fn run(
             unfencing = Some(unfence(controller.clone()).boxed());
         }
         select! {
-            _ = clock::sleep_until(heartbeat) => {
+            _ = clock::idle_until(heartbeat) => {
                 heartbeat = clock::now() + heartbeat_interval;
                 controller.heartbeat();
             }

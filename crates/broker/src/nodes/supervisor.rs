@@ -14,6 +14,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration},
+    duty::Duty,
     select, task,
 };
 use norn_protocol::types::NodeId;
@@ -72,7 +73,9 @@ async fn move_replicas(controller: &Controller, meter: &Meter) {
     let mut images = controller.images();
     let mut obstacles = Warnings::default();
     let mut failures = Warnings::default();
+    let duty = Duty::new("node changes");
     loop {
+        duty.due_in(TICK);
         if mover.needs_plan(&controller.image(), clock::now()) {
             let usage = meter.usage(controller).await;
             let image = controller.image();
@@ -114,7 +117,9 @@ async fn move_replicas(controller: &Controller, meter: &Meter) {
 async fn end_nodes(controller: &Controller) {
     let mut failures = Warnings::default();
     let mut images = controller.images();
+    let duty = Duty::new("node changes");
     loop {
+        duty.due_in(TICK);
         images.mark_unchanged();
         let due = || nodes::next_steps(&controller.image(), &roster(controller));
         let mut failed = vec![];
@@ -157,8 +162,8 @@ async fn ask(controller: &Controller, request: NodeRequest) -> Result<(), Failur
 async fn next_image(images: &mut watch::Receiver<Arc<Image>>) {
     let tick = clock::now() + TICK;
     let next = async {
-        if let Ok(Err(_)) = clock::timeout_at(tick, images.changed()).await {
-            clock::sleep_until(tick).await;
+        if let Ok(Err(_)) = clock::wait_until(tick, images.changed()).await {
+            clock::idle_until(tick).await;
         }
     };
     task::idle(|| "progress of a removal or a balance".into(), next).await;

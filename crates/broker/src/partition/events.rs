@@ -5,7 +5,7 @@ use std::{future::Future, pin::pin};
 use norn_core::replica::Event;
 use norn_env::{
     clock::{self, Instant},
-    select,
+    rescue, select,
 };
 use norn_protocol::ErrorCode;
 use tracing::trace;
@@ -13,6 +13,7 @@ use tracing::trace;
 use super::{
     control_mailbox::{Announcement, ControlMessages, StopReason},
     pending_acks::report_pending_acks,
+    rescues::{note_unpublished, report_silent_followers},
     settings::{log_config, replica_settings},
     state::PartitionState,
 };
@@ -42,7 +43,9 @@ pub(super) async fn serve_during<T>(
 /// Waits for one event that does not need the log, and handles it. Cancel-safe.
 pub(super) async fn serve_next(state: &mut PartitionState) {
     show_pending(state);
+    rescue::inspect(|| note_unpublished(state));
     let deadline = next_deadline(state);
+    state.duty.due_at(deadline);
     select! {
         messages = state.control.receive() => handle_control(state, messages),
         synced = state.log.next_synced(), if state.log.sync_count() > 0 => state.sync_ended(synced),
@@ -61,7 +64,7 @@ pub(super) async fn serve_next(state: &mut PartitionState) {
             }
         }
         end = state.repairs.search_ended(), if state.repairs.is_searching() => state.search_ended(end),
-        _ = clock::sleep_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() => tick(state),
+        _ = clock::idle_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() => tick(state),
         // Only for the wait-for report: the other arms bring what pending acks wait for.
         () = report_pending_acks(&state.replica), if state.replica.waiting() > 0 => {}
     }
@@ -104,6 +107,7 @@ fn tick(state: &mut PartitionState) {
     for (node, delay) in state.replication.delays(&state.context, now) {
         state.step(Event::LinkDelayed { node, delay });
     }
+    rescue::inspect(|| report_silent_followers(state, now));
     state.step(Event::Tick);
     state.acks.reject_writing(ErrorCode::RequestTimedOut, |request| request.deadline <= now);
     state.check_stall();

@@ -34,6 +34,7 @@ mod pending_acks;
 mod producer_expiry;
 mod producer_query;
 mod producer_replay;
+mod progress;
 mod publisher;
 mod read_errors;
 mod readable;
@@ -43,6 +44,7 @@ mod refetch;
 mod repair;
 mod repair_search;
 mod replication;
+mod rescues;
 mod service;
 mod settings;
 mod stall;
@@ -68,9 +70,11 @@ pub(crate) use message::{
     Produce, Produced, ReceivedAppend,
 };
 pub(crate) use norn_core::replica::Acks;
+pub use progress::{ReplicaProgress, ShownReplica};
 pub(crate) use readable::readable_offsets;
 pub(crate) use readiness::{wait_until_all_open, wait_until_led};
 pub(crate) use ready_set::ReadySet;
+pub(crate) use rescues::awaits_partition;
 pub(crate) use service::PartitionService;
 pub(crate) use table::PartitionTable;
 pub(crate) use traffic::Traffic;

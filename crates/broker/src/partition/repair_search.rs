@@ -4,6 +4,7 @@ use norn_core::repair::Search;
 use norn_env::{
     budget::Permit,
     clock::{self, Duration},
+    duty::Duty,
     task,
 };
 use norn_log::{CleaningStep, CorruptRange, LogView, Replacement, RewriteError};
@@ -106,6 +107,7 @@ enum Answer {
 
 impl Searcher {
     pub async fn run(self, search: Search) -> SearchEnd {
+        let _duty = Duty::about("repair", || self.partition);
         let Search { offset, replicas, leader, deadline } = search;
         let found = match self.rest.clone().filter(|rest| rest.first == offset && offset >= self.log.start) {
             Some(rest) => Ok(Some(rest)),

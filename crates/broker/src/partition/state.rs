@@ -11,7 +11,7 @@ use norn_core::{
     repair::Loss,
     replica::{Action, Event, Message, Replica},
 };
-use norn_env::{clock, pending::PendingWork};
+use norn_env::{clock, duty::Duty, pending::PendingWork};
 use norn_log::{LogError, PartitionLog, SyncError};
 use norn_protocol::{
     types::{LeaderEpoch, NodeId, Offset},
@@ -33,6 +33,7 @@ use super::{
     producer_expiry::ProducerExpiry,
     producer_query::ProducerQuery,
     producer_replay::forget_aborted,
+    progress::ShownReplica,
     publisher::Publisher,
     repair::{Consequence, Repairs},
     repair_search::SearchEnd,
@@ -81,6 +82,7 @@ pub(super) struct PartitionState {
     actions: Vec<Action>,
     /// Reports the partition's pending work.
     pub shown: PendingWork,
+    pub duty: Duty,
 }
 
 impl PartitionState {
@@ -109,6 +111,7 @@ impl PartitionState {
             repairs: Repairs::default(),
             compaction: Compaction::default(),
             tiering: Tiering::default(),
+            duty: ShownReplica::duty(&context.id, &published),
             publisher: Publisher::new(published, PartitionCount::new(context.metrics.clone())),
             standing: Standing::new(context.id.clone(), context.board.clone()),
             control,

@@ -16,7 +16,9 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
+    duty::Duty,
     pending::PendingWork,
+    rescue::{self, Neglect, Work},
     select, task,
 };
 use norn_protocol::{fetch::Part, types::Offset, ErrorCode};
@@ -33,7 +35,7 @@ use super::{
 };
 use crate::{
     observation::ShareObservation,
-    partition::{ReadySet, View},
+    partition::{awaits_partition, ReadySet, View},
 };
 
 /// How long a former leader tries to store the acknowledgements that it has taken. Otherwise their records are delivered again.
@@ -94,6 +96,8 @@ impl Actor {
         let changes = Arc::new(ReadySet::default());
         partition.watch(&changes, 0);
         let pending = PendingWork::of(format_args!("share-partition {}", self.led.name()));
+        let mut neglect = Neglect::default();
+        let duty = Duty::about("share lock expiry", || partition.id());
         loop {
             changes.take();
             let now = clock::now();
@@ -101,8 +105,13 @@ impl Actor {
                 break;
             }
             pending.show(|| [("acknowledgements", self.confirmations.len())]);
+            rescue::inspect(|| {
+                let work = Work::new("wake the members of a share group", awaits_partition(partition.id()));
+                neglect.note(work, self.members.has_starved && self.has_records());
+            });
 
             let timer = self.next_timer(now);
+            duty.due_at(timer);
             select! {
                 () = partition.stopped() => break,
                 stored = self.store.next() => self.on_stored(stored),
@@ -113,6 +122,7 @@ impl Actor {
                 () = sleep_until(timer) => {}
             }
         }
+        duty.due_at(None);
         drop(messages);
         self.finish().await;
     }
@@ -157,6 +167,11 @@ impl Actor {
             self.store.write(*version, records.progress());
         }
         self.confirmations.confirm(&self.writes, now);
+    }
+
+    fn has_records(&self) -> bool {
+        let State::Loaded { records, .. } = &self.state else { return false };
+        records.has_records(readable_end(&self.led.partition.view(), &self.settings), &self.settings)
     }
 
     fn is_unused(&self, now: Instant) -> bool {
@@ -249,6 +264,7 @@ impl Actor {
         };
         self.members.set_postponed(holder, matches!(offer, Ok(Offer::Postponed)).then_some(asked));
         self.members.set_waiting(holder);
+        self.members.has_starved |= matches!(offer, Ok(Offer::Nothing));
         let _ = request.reply.send(offer);
     }
 
@@ -368,7 +384,7 @@ impl Actor {
             let timer = self.writes.waits_until(now).map_or(deadline, |until| until.min(deadline));
             select! {
                 stored = self.store.next() => self.on_stored(stored),
-                () = clock::sleep_until(timer) => {}
+                () = clock::idle_until(timer) => {}
             }
         }
         self.unload(State::Loading);
@@ -385,7 +401,7 @@ fn readable_end(view: &View, settings: &GroupSettings) -> Offset {
 
 async fn sleep_until(at: Option<Instant>) {
     match at {
-        Some(at) => clock::sleep_until(at).await,
+        Some(at) => clock::idle_until(at).await,
         None => std::future::pending().await,
     }
 }

@@ -9,6 +9,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Instant},
+    duty::Duty,
     rand,
 };
 use norn_protocol::types::TopicId;
@@ -63,7 +64,9 @@ pub(super) async fn purge_deleted(context: Arc<TierContext>) {
         waiting_bytes: GaugePart::of(&context.metrics.tier.waiting_bytes),
         context,
     };
+    let duty = Duty::new("tier purge rounds");
     loop {
+        duty.due_in(purger.context.manifest_interval());
         match Box::pin(purger.step()).await {
             Ok(()) => reporter.succeeded(),
             Err(error) => reporter.failed(error).await,

@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use norn_core::producer::{Cause, Ending, Fate, Suspect, Suspicion};
 use norn_env::{
     clock::{self, Duration, Instant},
+    duty::Duty,
     select, task,
 };
 use norn_protocol::{
@@ -78,10 +79,12 @@ impl HangingTransactions {
         let interval = (self.max_timeout / 4).clamp(SCAN_INTERVAL_MIN, SCAN_INTERVAL_MAX);
         let mut sightings = BTreeMap::new();
         let mut pause = interval;
+        let duty = Duty::new("scans for hanging transactions");
         loop {
+            duty.due_in(pause);
             select! {
                 () = self.suspected.notified() => {}
-                () = task::idle(|| "the next scan of open transactions".into(), clock::sleep(pause)) => {}
+                () = task::idle(|| "the next scan of open transactions".into(), clock::idle_for(pause)) => {}
             }
             let mut overdue = self.scan(&mut sightings);
             let has_suspects = overdue.iter().any(|(partition, _)| partition.view().has_suspects);

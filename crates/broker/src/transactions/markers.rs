@@ -13,6 +13,8 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration},
+    duty::Duty,
+    rescue::{Awaited, Retries},
     select, task,
 };
 use norn_protocol::{types::NodeId, ErrorCode};
@@ -44,11 +46,13 @@ pub(crate) async fn write_markers(
     marker: Marker,
     partitions: BTreeSet<TopicPartition>,
 ) {
+    let _duty = Duty::new("transaction markers");
     let mut delivery =
         Delivery { controller, marker, left: partitions, last_error: ErrorCode::LeaderNotAvailable };
     let overdue_at = clock::now() + OVERDUE_AFTER;
     let mut backoff = BACKOFF;
     let mut overdue: Option<GaugeShare> = None;
+    let mut retries = Retries::begin("write markers", Awaited::Anything);
     loop {
         let routes = routes_of(&controller.image(), &delivery.left);
         delivery.send(&routes).await;
@@ -64,7 +68,7 @@ pub(crate) async fn write_markers(
         let pause = backoff.next_pause();
         select! {
             () = rerouted(controller.images(), &routes) => {}
-            () = task::wait(|| "the next attempt to write a transaction's markers".into(), clock::sleep(pause)) => {}
+            () = task::wait(|| "the next attempt to write a transaction's markers".into(), retries.pause(pause)) => {}
         }
         norn_env::sometimes!("marker sent again");
         metrics.marker_retries.inc();
@@ -146,7 +150,7 @@ async fn call<'a>(
     targets: &'a [(TopicPartition, Target)],
 ) -> Vec<(&'a TopicPartition, Result<(), ErrorCode>)> {
     if let Some(delay) = norn_env::fail_point!("marker is late") {
-        clock::sleep(delay).await;
+        clock::idle_for(delay).await;
     }
     let markers = WriteMarkers::new(marker, targets.iter().map(|(_, target)| target.clone()).collect());
     let deadline = clock::now() + CALL_TIMEOUT;

@@ -24,6 +24,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
+    duty::Duty,
     task::{self, Handle},
 };
 use norn_protocol::types::{NodeId, TopicId};
@@ -158,7 +159,9 @@ impl Supervisor {
     }
 
     async fn run(mut self, ordered: Arc<Notify>) {
+        let duty = Duty::new("mirror rounds");
         loop {
+            duty.due_in(self.mirrors.interval);
             let order = self.mirrors.mailboxes.begin_round(self.mirror.id);
             let pause = if order.is_some() {
                 PROMOTION_PAUSE.min(self.mirrors.interval)
@@ -166,7 +169,7 @@ impl Supervisor {
                 self.mirrors.interval
             };
             self.step(order).await;
-            let next = clock::timeout_at(clock::now() + pause, ordered.notified());
+            let next = clock::wait_until(clock::now() + pause, ordered.notified());
             let _ = task::idle(|| "the next round of a mirror".into(), next).await;
         }
     }

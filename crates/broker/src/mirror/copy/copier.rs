@@ -15,6 +15,7 @@ use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt}
 use norn_core::{metadata::Mirror, mirror::Position};
 use norn_env::{
     clock::{self, Duration, Instant},
+    duty::Duty,
     select, task,
 };
 use norn_protocol::{frame::FrameError, types::PartitionId, ErrorCode};
@@ -126,7 +127,9 @@ pub(super) async fn run(node: Arc<Node>, mirror: Arc<Mirror>) {
         ticket: 0,
     };
     let mut tick_at = clock::now();
+    let duty = Duty::new("mirror copier ticks");
     loop {
+        duty.due_at(Some(tick_at));
         let now = clock::now();
         if tick_at <= now {
             tick_at = now + TICK;
@@ -136,7 +139,7 @@ pub(super) async fn run(node: Arc<Node>, mirror: Arc<Mirror>) {
         let wake_at = copier.begin_exchanges(now).map_or(tick_at, |at| at.min(tick_at));
         select! {
             Some(outcome) = copier.work.next() => copier.ended(outcome),
-            () = task::idle(|| "the next step of a mirror".into(), clock::sleep_until(wake_at)) => {}
+            () = task::idle(|| "the next step of a mirror".into(), clock::idle_until(wake_at)) => {}
         }
         // The search for the next exchanges reads all cursors, so it is done once for many outcomes.
         while let Some(Some(outcome)) = copier.work.next().now_or_never() {

@@ -41,6 +41,7 @@ use norn_core::metadata::{self, Image, Tier, TopicConfig};
 use norn_env::{
     clock::{self, Duration},
     disk::Disk,
+    duty::Duty,
     select,
     task::{self, Shutdown, Tasks},
 };
@@ -204,7 +205,9 @@ impl PartitionManager {
             stream::unfold(dir.disk().clone(), next).boxed()
         };
         let mut failed_write_backs = stream::select_all(self.setup.dirs.iter().map(failures_of));
+        let duty = Duty::new("retention rounds");
         loop {
+            duty.due_at(Some(retention));
             let image = images.borrow_and_update().clone();
             self.reconcile_image(image);
             self.open_next();
@@ -229,7 +232,7 @@ impl PartitionManager {
                 _ = self.started.changed(), if !self.starting.is_empty() => self.publish_started(),
                 // Each partition checks its files first.
                 Some(()) = failed_write_backs.next() => self.trigger_retention(),
-                _ = clock::sleep_until(retention) => {
+                _ = clock::idle_until(retention) => {
                     retention = clock::now() + self.setup.storage.retention_check_interval;
                     self.trigger_retention();
                 }

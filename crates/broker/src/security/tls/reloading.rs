@@ -7,6 +7,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use norn_env::clock::{self, Duration};
+use norn_env::duty::Duty;
 use norn_env::sync::{Mutex, MutexGuard};
 use norn_env::task;
 use norn_env::tls::{CertificateDer, ServerTls};
@@ -150,16 +151,18 @@ impl ReloadingTls {
                 was_pinned = server.pins(own);
                 let left_ms = expiries_ms.iter().map(|at| at - now_ms).filter(|left| *left > 0);
                 let pause = Duration::from_millis(left_ms.fold(RECHECK_INTERVAL_MS, i64::min) as u64);
-                let _either = clock::timeout_at(clock::now() + pause, reloaded.changed()).await;
+                let _either = clock::wait_until(clock::now() + pause, reloaded.changed()).await;
             }
         }
     }
 
     /// Reloads the files whenever they change. Runs until it is dropped.
     pub async fn keep_current(self) {
+        let duty = Duty::new("key reloads");
         loop {
+            duty.due_in(self.source.settings.reload_interval);
             self.log_expiry();
-            let pause = clock::sleep(self.source.settings.reload_interval);
+            let pause = clock::idle_for(self.source.settings.reload_interval);
             task::idle(|| "the next read of the keys".into(), pause).await;
             self.reload().await;
         }

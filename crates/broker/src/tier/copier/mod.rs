@@ -16,6 +16,7 @@ mod uploader;
 
 use norn_core::{metadata::Tier, tier::TierChange};
 use norn_env::clock::{self, Instant};
+use norn_env::duty::Duty;
 
 use self::{
     clearing::Clearing,
@@ -67,7 +68,9 @@ pub(super) async fn run(led: &LedPartition) {
         manifest_at: clock::now(),
         retry: None,
     };
+    let duty = Duty::about("tier copier rounds", || (led.prefix.topic_id, led.index));
     loop {
+        duty.due_in(led.context.manifest_interval());
         // Boxed, so that an idle partition does not keep the memory of a step.
         match Box::pin(copier.step()).await {
             Ok(uploaded) => {

@@ -17,6 +17,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
+    duty::Duty,
     rand, task,
 };
 use norn_protocol::types::{LeaderEpoch, PartitionIndex, TopicId};
@@ -91,8 +92,10 @@ pub(super) async fn run(groups: &TierGroups) {
         unknown: BTreeMap::new(),
     };
     let mut clean_at = clock::now();
+    let duty = Duty::new("group snapshots");
     loop {
-        task::idle(|| "the next snapshot of groups' offsets".into(), clock::sleep(interval)).await;
+        duty.due_in(interval);
+        task::idle(|| "the next snapshot of groups' offsets".into(), clock::idle_for(interval)).await;
         let is_used = context.controller.image().uses_store();
         if !is_used && clock::now() < clean_at {
             continue;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use futures::future::join;
 use norn_env::{
     clock::{self, Duration},
+    duty::Duty,
     select, task,
 };
 use uuid::Uuid;
@@ -34,11 +35,14 @@ async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
     let mut reporter = Reporter::new(context, TierWork::Check, "this broker".to_owned());
     let mut checker = Checker::new(context.clone(), id);
     let mut keeper = Keeper::new(context.clone(), id);
+    let duty = Duty::new("store checks");
     loop {
+        duty.due_in(context.settings.task_interval);
         if !standing.is_needed() {
             reporter.succeeded();
             context.verified.send_replace(None);
             keeper.pause().await;
+            duty.due_at(None);
             task::idle(|| "a use of the remote storage".into(), standing.changed.notified()).await;
             continue;
         }
@@ -54,7 +58,7 @@ async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
         // Below level 7, the number of checks measures the original's silence, so none may come early.
         if let (false, Err(error @ TierError::Superseded(_))) = (is_guarded, &outcome) {
             reporter.report(error);
-            let pause = clock::sleep_until(began + interval);
+            let pause = clock::idle_until(began + interval);
             task::idle(|| "the next check of the remote storage".into(), pause).await;
             continue;
         }
@@ -77,17 +81,15 @@ async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
                     interval
                 };
                 select! {
-                    _ = clock::timeout_at(clock::now() + pause_max, reporter.failed(error)) => {}
+                    _ = clock::wait_until(clock::now() + pause_max, reporter.failed(error)) => {}
                     () = standing.changed.notified() => {}
                 }
                 continue;
             }
         }
 
-        let due = task::idle(
-            || "the next check of the remote storage".into(),
-            clock::sleep_until(began + interval),
-        );
+        let due =
+            task::idle(|| "the next check of the remote storage".into(), clock::idle_until(began + interval));
         select! {
             () = standing.changed.notified() => {}
             () = due => {}

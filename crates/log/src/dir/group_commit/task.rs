@@ -10,6 +10,7 @@ use std::sync::Arc;
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::disk::Disk;
+use norn_env::duty::Duty;
 use norn_env::task::{self, Shutdown};
 
 use super::io::{self, InFlight};
@@ -33,6 +34,7 @@ pub(in crate::dir) struct GroupCommitTask {
     timer: Option<(Instant, BoxFuture<'static, ()>)>,
     /// When pending changes of epochs are committed, if no caller waits for them before.
     gathering: Option<Instant>,
+    duty: Duty,
 }
 
 impl GroupCommitTask {
@@ -47,7 +49,8 @@ impl GroupCommitTask {
     ) -> GroupCommitTask {
         let planner = Planner::new(disk.root().display().to_string(), config, ring, logs, recovered);
         let in_flight = InFlight::new(disk, queue.sync_times.clone());
-        GroupCommitTask { queue, planner, in_flight, timer: None, gathering: None }
+        let duty = Duty::new("group commit timers");
+        GroupCommitTask { queue, planner, in_flight, timer: None, gathering: None, duty }
     }
 
     /// Runs until the directory is closed. Returns the clean-shutdown marker, or why the directory is offline. `None`
@@ -113,8 +116,9 @@ impl GroupCommitTask {
 
     async fn next_event(&mut self, closing: &mut Shutdown, closed: bool) -> Event {
         let at = [self.planner.next_deadline(), self.gathering].into_iter().flatten().min();
+        self.duty.due_at(at);
         if self.timer.as_ref().map(|(armed, _)| *armed) != at {
-            self.timer = at.map(|at| (at, clock::sleep_until(at).boxed()));
+            self.timer = at.map(|at| (at, clock::idle_until(at).boxed()));
         }
         let description = self.in_flight.description();
         let event = async {

@@ -1,0 +1,49 @@
+//! Lets the simulator read how far a replica and its background jobs have come, without their help.
+
+use std::sync::Arc;
+
+use norn_env::duty::Duty;
+use norn_log::{LogId, LogView};
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionId};
+
+use super::view::PublishedView;
+
+/// The subject of the duty that each partition's task has.
+#[derive(Debug)]
+pub struct ShownReplica {
+    pub id: PartitionId,
+    published: Arc<PublishedView>,
+}
+
+/// A replica as its readers see it at one moment.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ReplicaProgress {
+    /// `NONE` unless the replica leads.
+    pub epoch: LeaderEpoch,
+    /// Whether the log is offline, or lacks records that it once had.
+    pub is_impaired: bool,
+    pub cleaned: Offset,
+    pub last_stable: Offset,
+    pub high_watermark: Offset,
+    pub log: LogView,
+}
+
+impl ShownReplica {
+    pub(super) fn duty(log: &LogId, published: &Arc<PublishedView>) -> Duty {
+        Duty::about("partition timers", || Self { id: log.partition_id(), published: published.clone() })
+    }
+
+    /// The result keeps the files of deleted segments open, so the caller must drop it before it waits.
+    pub fn progress(&self) -> ReplicaProgress {
+        let view = self.published.view();
+        ReplicaProgress {
+            epoch: view.epoch,
+            is_impaired: view.is_offline() || view.is_restoring,
+            cleaned: view.compaction.cleaned.offset,
+            last_stable: view.last_stable,
+            high_watermark: view.high_watermark,
+            log: view.log.clone(),
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! `keeps-up`: background work keeps up. While no fault touches what a job needs, its due work waits no longer than a bound.
+//!
+//! A frozen job cannot report itself. So the `survey` takes due times that the jobs have stated beforehand ([`norn_env::duty`]), and derives
+//! the other due work from the state of `replication`, `storage` and `tiers`. The `ledger` measures each wait, and `jobs` has the bounds.
+
+mod jobs;
+mod ledger;
+mod replication;
+mod storage;
+mod survey;
+mod tiers;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use norn_env::clock;
+use norn_env::sim::world;
+use norn_env::sync::Mutex;
+use norn_env::task::Tasks;
+
+use self::jobs::Policy;
+use self::ledger::{Ledger, Stall};
+use self::survey::Surveyor;
+use crate::faults::injector::FaultLog;
+use crate::report::Finding;
+use crate::tape::Tape;
+use crate::world::{BrokerHost, Scope};
+
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Applies the rule until `tasks` is dropped.
+pub fn watch(
+    tape: &Tape,
+    hosts: &Arc<Vec<BrokerHost>>,
+    fault_log: &Arc<Mutex<FaultLog>>,
+    tasks: &mut Tasks<()>,
+) {
+    // Each look reads all replicas, which would be most of the cost of such a world.
+    if tape.clients.idle_partitions > 0 {
+        return;
+    }
+    let surveyor = Surveyor::new(hosts.clone());
+    tasks.spawn("watcher of background work", run(surveyor, tape.clone(), hosts.clone(), fault_log.clone()));
+}
+
+async fn run(
+    mut surveyor: Surveyor,
+    tape: Tape,
+    hosts: Arc<Vec<BrokerHost>>,
+    fault_log: Arc<Mutex<FaultLog>>,
+) {
+    let mut ledger = Ledger::default();
+    let mut reported = BTreeSet::new();
+    loop {
+        clock::sleep(LOOK_INTERVAL).await;
+        let mut log = fault_log.lock();
+        ledger.record(surveyor.look(&log), world().elapsed());
+
+        for stall in ledger.take_stalls(log.troubles.known_until()) {
+            let work = stall.lag.work;
+            if reported.contains(work.job) {
+                continue;
+            }
+            let policy = Policy::of(&work, &tape, &hosts);
+            if stall.exceeds(policy.bound, |span| policy.excused_delay(&work, &log, span)) {
+                let detail = describe(&stall, policy.bound, &hosts, &log);
+                tracing::warn!(target: "norn_sim::invariant", "keeps-up: {detail}");
+                log.findings.push(Finding::new("keeps-up", detail));
+                reported.insert(work.job);
+            }
+        }
+    }
+}
+
+fn describe(stall: &Stall, bound: Duration, hosts: &[BrokerHost], log: &FaultLog) -> String {
+    let Stall { lag, since, until } = stall;
+    let mut place = hosts[lag.work.host].name();
+    if let Some((id, index)) = lag.work.partition {
+        let topic = log.newest.image().topic(id).map_or(id.to_string(), |topic| topic.name.to_string());
+        place = format!("{place}, partition {topic}-{index}");
+    }
+
+    let position = match lag.wanted {
+        Some(wanted) => format!(", position: {}, wanted: {wanted}", lag.position),
+        None => String::new(),
+    };
+    let job = lag.work.job;
+    let trouble = log.troubles.nearest(&Scope::Anything, *until);
+    format!("{job}: due work waits on {place}, from {since:.1?} to {until:.1?} (bound: {bound:.1?}{position}, nearest trouble: {trouble})")
+}

@@ -1,0 +1,101 @@
+//! The due work between replicas: that of followers, of moves and elections, and of a mirror.
+
+use norn_core::metadata::MoveWait;
+use norn_core::throttle::{FOLLOWER_RATE, LEADER_RATE, MOVE_RATE};
+
+use super::ledger::Lag;
+use super::survey::{Replica, Survey};
+
+/// A follower that lacks at most this number of committed records has no backlog to copy before it joins the ISR.
+const CLOSE_RECORDS: i64 = 50;
+/// A disk with slower syncs may stay out of the ISR for `log.dir.slow.factor`.
+const FAST_SYNC_US_MAX: u64 = 10_000;
+
+/// Adds the due work of one partition. The leader is among the `replicas`.
+pub fn look(survey: &Survey<'_>, leader: &Replica<'_>, replicas: &[Replica<'_>], lags: &mut Vec<Lag>) {
+    for follower in replicas.iter().filter(|replica| replica.host.index != leader.host.index) {
+        look_at_follower(survey, leader, follower, lags);
+    }
+
+    let Replica { partition, progress, .. } = *leader;
+    let min_isr = || survey.image.min_insync_replicas_of(leader.topic.id);
+    let is_writable = || partition.isr.len() == partition.replicas.len() && partition.isr.len() >= min_isr();
+    if progress.high_watermark < progress.log.end && is_writable() {
+        lags.extend(leader.work("commits").must_reach(progress.high_watermark.0, progress.log.end.0));
+    }
+    if leader.topic.mirrored().is_some() && is_writable() {
+        lags.extend(mirror_lag(survey, leader));
+    }
+
+    let state = i64::from(partition.partition_epoch.0);
+    if partition.reassignment.is_some() {
+        if matches!(survey.image.move_wait(partition, min_isr()), Some(MoveWait::Handover)) {
+            lags.push(leader.work("completion of moves").must_leave(state));
+        }
+    } else if is_election_due(survey, leader) {
+        lags.push(leader.work("preferred elections").must_leave(state));
+    }
+}
+
+fn look_at_follower(survey: &Survey<'_>, leader: &Replica<'_>, follower: &Replica<'_>, lags: &mut Vec<Lag>) {
+    let partition = leader.partition;
+    let own = follower.progress;
+    let wanted = leader.progress;
+    let node = follower.host.node();
+    if partition.isr.contains(&node) {
+        lags.extend(
+            follower
+                .work("follower high watermarks")
+                .must_reach(own.high_watermark.0, wanted.high_watermark.0),
+        );
+        lags.extend(follower.work("follower log starts").must_reach(own.log.start.0, wanted.log.start.0));
+    } else {
+        let has_rate =
+            |name: &&str| survey.setting(leader.host, name).or(survey.setting(follower.host, name)).is_some();
+        let is_throttled = [LEADER_RATE, FOLLOWER_RATE, MOVE_RATE].iter().any(has_rate);
+        if is_throttled || !survey.image.is_eligible(partition, node) {
+            return;
+        }
+        let is_close = own.log.end.0 + CLOSE_RECORDS >= wanted.high_watermark.0;
+        if is_close && follower.host.spec.disk.sync_us.end <= FAST_SYNC_US_MAX {
+            lags.push(follower.work("return to the ISR").must_leave(i64::from(partition.partition_epoch.0)));
+        }
+    }
+    lags.extend(follower.work("replication").must_approach(own.log.end.0, wanted.log.end.0));
+}
+
+fn is_election_due(survey: &Survey<'_>, leader: &Replica<'_>) -> bool {
+    let partition = leader.partition;
+    let preferred = partition.replicas[0];
+    let mut controllers = survey.hosts.iter().filter(|host| host.is_controller());
+    preferred != leader.host.node()
+        && partition.isr.contains(&preferred)
+        && survey.image.is_eligible(partition, preferred)
+        && !survey.image.is_worse_leader(leader.topic.id, preferred, leader.host.node())
+        && controllers.any(|host| host.setting("auto.leader.rebalance.enable").as_deref() != Some("false"))
+}
+
+/// What the copy lacks of its source.
+fn mirror_lag(survey: &Survey<'_>, copy: &Replica<'_>) -> Option<Lag> {
+    let origin = copy.topic.mirrored().filter(|origin| origin.is_copying())?;
+    let index = copy.id.1;
+    let source = survey.log.source.as_ref()?.lock();
+    let image = source.newest.image();
+    let original = image.topic(origin.source_id)?;
+    // A mirror waits at corrupt records, and while it suspects that its source has diverged.
+    if source.has_flipped(&original.name, index.0)
+        || source.may_have_lost(&original.name, !source.is_async_by_default)
+    {
+        return None;
+    }
+
+    let counts = [copy.topic.partition_count(), original.partition_count()].map(i64::from);
+    if index.0 == 0 && counts[0] < counts[1] {
+        return copy.work("mirrored partitions").must_reach(counts[0], counts[1]);
+    }
+
+    let node = original.partition(index)?.leader?;
+    let key = *source.host_keys.get(node.0 as usize - 1)?;
+    let stable = survey.replicas.get(&(key, (original.id, index)))?.last_stable;
+    copy.work("mirrored records").must_approach(copy.progress.log.end.0, stable.0)
+}

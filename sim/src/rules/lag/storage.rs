@@ -1,0 +1,125 @@
+//! The due work on one replica's files: retention, the removal of deleted segments, and cleaning.
+
+use std::collections::BTreeMap;
+
+use norn_core::metadata::{FeatureLevel, Topic};
+use norn_core::tier::Span;
+use norn_env::sim::DiskCtl;
+use norn_log::LogView;
+use norn_protocol::types::{Offset, PartitionId};
+
+use super::ledger::Lag;
+use super::survey::{Replica, Survey};
+
+/// Limits on the age and the size of a log. The brokers' own rule for them is under test, so this file has another.
+pub struct Limits {
+    ms: Option<i64>,
+    bytes: Option<u64>,
+}
+
+impl Limits {
+    /// `setting` gives the value for a name such as `retention.ms`. `None` without any limit.
+    pub fn read(setting: impl Fn(&str) -> Option<String>) -> Option<Self> {
+        let number = |name: &str| setting(name)?.parse::<u64>().ok();
+        let ms = number("retention.ms").map(|ms| ms as i64);
+        let bytes = number("retention.bytes");
+        (ms.is_some() || bytes.is_some()).then_some(Self { ms, bytes })
+    }
+
+    /// The topic's own limits on all its records. The source of a mirror decides that for it.
+    pub fn total(topic: &Topic) -> Option<Self> {
+        let limits = Self::read(|name| topic.configs.get(name).cloned())?;
+        let deletes = topic.configs.get("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
+        (deletes && topic.mirrored().is_none()).then_some(limits)
+    }
+
+    /// Whether the oldest part of a log with `total_bytes` must go.
+    pub fn expires(&self, oldest: &Span, total_bytes: u64, now_ms: i64) -> bool {
+        // A segment that the cleaner has emptied has no age.
+        let is_old = oldest.newest_ms >= 0 && self.ms.is_some_and(|ms| now_ms - oldest.newest_ms > ms);
+        let is_surplus = self.bytes.is_some_and(|bytes| total_bytes.saturating_sub(oldest.bytes) >= bytes);
+        oldest.bytes > 0 && (is_old || is_surplus)
+    }
+
+    /// The end of the replica's oldest segment, if that must go and ends by `limit`.
+    pub fn expired_end(&self, replica: &Replica<'_>, limit: Offset) -> Option<Offset> {
+        let log = &replica.progress.log;
+        let first = log.segments.first()?;
+        let next = log.segments.get(1).map_or(log.end, |second| second.base());
+        let oldest = Span { next, bytes: first.size(), newest_ms: first.newest_time() };
+        (next <= limit && self.expires(&oldest, log.size(), replica.wall_ms())).then_some(next)
+    }
+}
+
+/// The base offset of the oldest segment of each replica that may still have a file, by the index of its host.
+#[derive(Default)]
+pub struct Storage(BTreeMap<(usize, PartitionId), Offset>);
+
+impl Storage {
+    pub fn look(&mut self, survey: &Survey<'_>, replica: &Replica<'_>, lags: &mut Vec<Lag>) {
+        let Replica { topic, progress, .. } = *replica;
+        let first = progress.log.segments[0].base();
+        if first > Offset::ZERO {
+            let oldest = self.0.entry((replica.host.index, replica.id)).or_default();
+            if *oldest < first && has_file(replica, *oldest) {
+                lags.extend(replica.own_work("segment removal").must_approach(oldest.0, first.0));
+            } else {
+                *oldest = first;
+            }
+        }
+        if topic.is_tiered() {
+            return;
+        }
+
+        if let Some(end) =
+            Limits::total(topic).and_then(|limits| limits.expired_end(replica, progress.high_watermark))
+        {
+            lags.extend(replica.own_work("retention").must_approach(first.0, end.0));
+        }
+        if is_cleaned_eagerly(topic) && survey.image.has_level(FeatureLevel::EXACTLY_ONCE) {
+            let cleaned = progress.cleaned.max(progress.log.start);
+            let cleanable = closed_end(&progress.log, progress.last_stable);
+            lags.extend(replica.own_work("cleaning").must_approach(cleaned.0, cleanable.0));
+        }
+    }
+}
+
+fn has_file(replica: &Replica<'_>, base: Offset) -> bool {
+    replica.host.data_dirs().iter().any(|dir| {
+        let path = format!("{dir}/{}-{}/{:020}.log", replica.topic.name, replica.id.1, base.0);
+        !DiskCtl::current().read_cached(replica.host.key, &path, 0, 1).is_empty()
+    })
+}
+
+/// Whether the topic's settings leave the cleaner no choice.
+fn is_cleaned_eagerly(topic: &Topic) -> bool {
+    let setting = |name: &str| topic.configs.get(name).map(String::as_str);
+    setting("min.cleanable.dirty.ratio") == Some("0")
+        && setting("min.compaction.lag.ms").is_none()
+        && setting("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
+}
+
+/// The end of the closed segments below `limit`.
+fn closed_end(log: &LogView, limit: Offset) -> Offset {
+    log.segments.iter().map(|segment| segment.base()).rfind(|base| *base <= limit).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_part_expires_only_beyond_a_limit() {
+        let limits = Limits { ms: Some(100), bytes: Some(50) };
+        let oldest = Span { next: Offset(9), bytes: 10, newest_ms: 1_000 };
+        assert!(!limits.expires(&oldest, 59, 1_100));
+        assert!(limits.expires(&oldest, 60, 1_100));
+        assert!(limits.expires(&oldest, 59, 1_101));
+        assert!(!limits.expires(&Span { newest_ms: -1, ..oldest }, 59, 1_101));
+    }
+
+    #[test]
+    fn a_negative_setting_is_no_limit() {
+        assert!(Limits::read(|_| Some("-1".to_owned())).is_none());
+    }
+}

@@ -1,0 +1,295 @@
+//! Finds all work that is due at one moment: overdue duties, the work of each node, and that of each partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+
+use norn_broker::{Observation, ReplicaProgress, ShownReplica};
+use norn_core::metadata::{Image, Partition, Topic};
+use norn_env::clock::{self, Instant};
+use norn_env::duty::ShownDuty;
+use norn_env::sim::{node, pending, probes, ClockCtl};
+use norn_env::sync::Mutex;
+use norn_protocol::types::{NodeId, PartitionId};
+
+use super::ledger::{Lag, Work};
+use super::replication;
+use super::storage::Storage;
+use super::tiers::Tiers;
+use crate::faults::injector::FaultLog;
+use crate::world::BrokerHost;
+
+/// The tables of pending work that are empty most of the time, even in a busy broker.
+const RARE_TABLES: [&str; 3] = ["logs that are being renamed", "removals and reports", "snapshot tasks"];
+
+/// What the nodes have shown. Nodes are named by their keys, since those of a mirror's source are among them.
+#[derive(Default)]
+struct Shown {
+    duties: Vec<Registered>,
+    duty_count: usize,
+    metadata: BTreeMap<u64, Applied>,
+}
+
+struct Registered {
+    node: u64,
+    serial: usize,
+    duty: Weak<ShownDuty>,
+}
+
+/// The indexes of a node's latest image, and of the latest snapshot that it has begun or received.
+#[derive(Clone, Copy, Default)]
+struct Applied {
+    image: u64,
+    snapshot: u64,
+}
+
+/// The cluster at one moment.
+pub struct Survey<'a> {
+    pub log: &'a FaultLog,
+    pub image: Arc<Image>,
+    /// The members whose processes have started, and are not about to end.
+    pub hosts: Vec<&'a BrokerHost>,
+    /// The open replicas, by the keys of their nodes.
+    pub replicas: BTreeMap<(u64, PartitionId), ReplicaProgress>,
+}
+
+/// An intact replica on a running node.
+pub struct Replica<'a> {
+    pub host: &'a BrokerHost,
+    pub id: PartitionId,
+    pub topic: &'a Topic,
+    pub partition: &'a Partition,
+    pub progress: &'a ReplicaProgress,
+}
+
+impl Replica<'_> {
+    /// The work of a job that goes on under any leader.
+    pub fn own_work(&self, job: &'static str) -> Work {
+        Work { job, host: self.host.index, partition: Some(self.id), ..Work::default() }
+    }
+
+    /// The work of a job that begins again with each leader epoch.
+    pub fn work(&self, job: &'static str) -> Work {
+        let leader = self.partition.leader.map(|node| (node.0 as usize - 1, self.partition.leader_epoch));
+        Work { leader, ..self.own_work(job) }
+    }
+
+    /// The time by the clock of its node, in Unix ms. That clock decides what has expired, however wrong it is.
+    pub fn wall_ms(&self) -> i64 {
+        clock::wall_ms() + ClockCtl::current().error_ms(self.host.key)
+    }
+}
+
+impl Survey<'_> {
+    /// A broker's dynamic setting, or else its static one.
+    pub fn setting(&self, host: &BrokerHost, name: &str) -> Option<String> {
+        let own = self.image.broker_configs(host.node()).and_then(|configs| configs.get(name));
+        own.or(self.image.cluster_configs().get(name)).cloned().or_else(|| host.setting(name))
+    }
+
+    fn host(&self, node: NodeId) -> Option<&BrokerHost> {
+        self.hosts.iter().copied().find(|host| host.node() == node)
+    }
+
+    fn index_of(&self, key: u64) -> Option<usize> {
+        self.hosts.iter().find(|host| host.key == key).map(|host| host.index)
+    }
+}
+
+/// The jobs that have a duty: the host, the partition and the name of each.
+type Running = BTreeSet<(usize, Option<PartitionId>, &'static str)>;
+
+/// Looks at one cluster again and again.
+pub struct Surveyor {
+    hosts: Arc<Vec<BrokerHost>>,
+    began: Instant,
+    shown: Arc<Mutex<Shown>>,
+    storage: Storage,
+    tiers: Tiers,
+}
+
+impl Surveyor {
+    pub fn new(hosts: Arc<Vec<BrokerHost>>) -> Self {
+        let shown = Arc::new(Mutex::new(Shown::default()));
+        let shared = shown.clone();
+        probes::add_observer(move |value| {
+            if let Some(duty) = value.downcast_ref::<Weak<ShownDuty>>() {
+                shared.lock().register(duty);
+            } else if let Some(Observation::Image(image)) = value.downcast_ref() {
+                shared.lock().applied().image = image.applied();
+            } else if let Some(Observation::Snapshot(state)) = value.downcast_ref() {
+                shared.lock().applied().snapshot = state.image().applied();
+            } else if let Some(norn_quorum::Observation::SnapshotReceived { index }) = value.downcast_ref() {
+                shared.lock().applied().note_snapshot(*index);
+            }
+        });
+        let tiers = Tiers::new(&hosts[0]);
+        Self { hosts, began: clock::now(), shown, storage: Storage::default(), tiers }
+    }
+
+    /// All work that is due now.
+    pub fn look(&mut self, log: &FaultLog) -> Vec<Lag> {
+        let image = log.newest.image();
+        let all_hosts = self.hosts.clone();
+        let hosts = all_hosts.iter().filter(|host| is_at_work(host, &image)).collect();
+        let mut survey = Survey { log, image, hosts, replicas: BTreeMap::new() };
+
+        let mut lags = vec![];
+        let running = self.look_at_duties(&mut survey, &mut lags);
+        self.look_at_nodes(&survey, &running, &mut lags);
+        self.tiers.begin_look(&survey);
+        for topic in survey.image.topics() {
+            self.look_at_topic(&survey, topic, &running, &mut lags);
+        }
+        lags
+    }
+
+    /// Also adds the open replicas to the survey.
+    fn look_at_duties(&self, survey: &mut Survey<'_>, lags: &mut Vec<Lag>) -> Running {
+        let now = clock::now();
+        let micros = |at: Instant| at.saturating_duration_since(self.began).as_micros() as i64;
+        let mut running = Running::new();
+        let mut shown = self.shown.lock();
+        shown.duties.retain(|registered| registered.duty.strong_count() > 0);
+        for Registered { node, serial, duty } in &shown.duties {
+            let Some(duty) = duty.upgrade() else { continue };
+            let replica = duty.subject.downcast_ref::<ShownReplica>();
+            let mut partition = duty.subject.downcast_ref::<PartitionId>().copied();
+            if let Some(replica) = replica {
+                partition = Some(replica.id);
+                survey.replicas.insert((*node, replica.id), replica.progress());
+            }
+
+            let Some(host) = survey.index_of(*node) else { continue };
+            let work = Work { job: duty.job, host, partition, leader: None, serial: *serial };
+            if let Some(due) = duty.due().filter(|due| *due < now) {
+                lags.push(Lag { work, position: micros(due), goal: micros(now), wanted: None });
+            }
+            if replica.is_none() {
+                running.insert((host, partition, duty.job));
+            } else if partition.is_some_and(|id| !is_assigned(&survey.image, id, host)) {
+                lags.push(Work { job: "closing of logs", ..work }.must_leave(0));
+            }
+        }
+        running
+    }
+
+    fn look_at_nodes(&self, survey: &Survey<'_>, running: &Running, lags: &mut Vec<Lag>) {
+        let image = &survey.image;
+        let mut shown = self.shown.lock();
+        for host in &*self.hosts {
+            let applied = shown.metadata.entry(host.key).or_default();
+            if survey.host(host.node()).is_none() {
+                // A recovery may give the next process a snapshot that no node has shown.
+                applied.note_snapshot(image.applied());
+                continue;
+            }
+
+            let work = |job| Work { job, host: host.index, ..Work::default() };
+            lags.extend(
+                work("metadata replication").must_reach(applied.image as i64, image.applied() as i64),
+            );
+            let entries_max = host.largest_setting("internal.metadata.snapshot.entries", u64::MAX);
+            // Entries of the quorum itself count for a snapshot, and are in no image.
+            if applied.image.saturating_sub(applied.snapshot) / 2 > entries_max {
+                lags.extend(
+                    work("metadata snapshots").must_approach(applied.snapshot as i64, applied.image as i64),
+                );
+            }
+            if host.is_broker() && !image.is_alive(host.node()) {
+                lags.push(work("unfencing").must_leave(0));
+            }
+
+            let supervises =
+                image.mirrors().next().is_some() && image.mirror_supervisor() == Some(host.node());
+            if supervises && !running.contains(&(host.index, None, "mirror rounds")) {
+                lags.push(work("mirror starts").must_leave(0));
+            }
+        }
+
+        for (table, len) in
+            pending::tables().into_iter().filter(|(table, _)| RARE_TABLES.contains(&table.name))
+        {
+            let Some(host) = survey.index_of(table.node) else { continue };
+            // A busy node may be writing another snapshot at each look.
+            let serial = if table.name == "snapshot tasks" {
+                shown.metadata[&table.node].snapshot as usize
+            } else {
+                0
+            };
+            lags.push(Work { job: table.name, host, serial, ..Work::default() }.must_leave(len as i64));
+        }
+    }
+
+    fn look_at_topic(&mut self, survey: &Survey<'_>, topic: &Topic, running: &Running, lags: &mut Vec<Lag>) {
+        let mut replicas = vec![];
+        for (index, partition) in topic.partitions() {
+            let id = (topic.id, index);
+            replicas.clear();
+            for host in partition.replicas.iter().filter_map(|node| survey.host(*node)) {
+                match survey.replicas.get(&(host.key, id)) {
+                    Some(progress) if progress.is_impaired => {}
+                    Some(progress) => replicas.push(Replica { host, id, topic, partition, progress }),
+                    // A log that has failed stays closed until the next start.
+                    None if host.met_failing_disk()
+                        || !survey.image.has_directory(partition, host.node()) => {}
+                    None => {
+                        let work = Work {
+                            job: "opening of logs",
+                            host: host.index,
+                            partition: Some(id),
+                            ..Work::default()
+                        };
+                        lags.push(work.must_leave(0));
+                    }
+                }
+            }
+            for replica in &replicas {
+                self.storage.look(survey, replica, lags);
+            }
+
+            let Some(leader) = replicas.iter().find(|replica| partition.leader == Some(replica.host.node()))
+            else {
+                continue;
+            };
+            if leader.progress.epoch != partition.leader_epoch {
+                lags.push(leader.work("leader starts").must_leave(0));
+                continue;
+            }
+            if topic.is_internal()
+                && !running.contains(&(leader.host.index, Some(id), "coordinator loads and timers"))
+            {
+                lags.push(leader.work("coordinator starts").must_leave(0));
+            }
+            replication::look(survey, leader, &replicas, lags);
+            self.tiers.look(survey, leader, lags);
+        }
+    }
+}
+
+impl Shown {
+    fn register(&mut self, duty: &Weak<ShownDuty>) {
+        self.duty_count += 1;
+        self.duties.push(Registered { node: node::current(), serial: self.duty_count, duty: duty.clone() });
+    }
+
+    fn applied(&mut self) -> &mut Applied {
+        self.metadata.entry(node::current()).or_default()
+    }
+}
+
+impl Applied {
+    fn note_snapshot(&mut self, index: u64) {
+        self.snapshot = self.snapshot.max(index);
+    }
+}
+
+fn is_at_work(host: &BrokerHost, image: &Image) -> bool {
+    let stays = image.broker(host.node()).is_some_and(|broker| !broker.shutting_down)
+        && !image.is_stopping(host.node());
+    stays && host.is_member() && host.serves() && !host.is_stopping()
+}
+
+fn is_assigned(image: &Image, id: PartitionId, host: usize) -> bool {
+    let partition = image.topic(id.0).and_then(|topic| topic.partition(id.1));
+    partition.is_some_and(|partition| partition.replicas.contains(&BrokerHost::node_of(host)))
+}

@@ -1,0 +1,131 @@
+//! The due work of a tiered partition's leader: uploads, manifests, both kinds of retention, and deletions in the store.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use norn_core::metadata::{FeatureLevel, Tier, TierOwner};
+use norn_core::tier::{Delay, Ledger};
+use norn_env::sim::world;
+use norn_protocol::types::PartitionId;
+
+use super::ledger::Lag;
+use super::storage::Limits;
+use super::survey::{Replica, Survey};
+use crate::world::tier::times::Times;
+use crate::world::tier::{ledger, prefix, store};
+use crate::world::BrokerHost;
+
+/// Follows the tiers of one cluster.
+pub struct Tiers {
+    times: Times,
+    /// The level and the owner at the last look, once the cluster has a store.
+    standing: Option<(FeatureLevel, TierOwner)>,
+    /// Until this time the cluster may await the silence of a former owner.
+    owns_from: Duration,
+    /// The deletions of each partition, by the generation of its tier.
+    deletions: BTreeMap<(PartitionId, u32), Deletions>,
+}
+
+/// Follows one due object of a partition at a time, which is enough to see that deletions go on.
+#[derive(Default)]
+struct Deletions {
+    committed: Option<Ledger>,
+    awaited: Option<String>,
+    /// Changes whenever another object is awaited.
+    serial: i64,
+}
+
+impl Tiers {
+    pub fn new(host: &BrokerHost) -> Self {
+        Self { times: Times::of(host), standing: None, owns_from: Duration::ZERO, deletions: BTreeMap::new() }
+    }
+
+    pub fn begin_look(&mut self, survey: &Survey<'_>) {
+        let image = &survey.image;
+        let Some(store) = image.tier_store() else { return };
+        let now = world().elapsed();
+        let former = self.standing.replace((image.feature_level(), image.tier_owner()));
+        let is_upgraded = former.is_some_and(|(level, _)| level != image.feature_level());
+        if former.is_some_and(|(_, owner)| owner != image.tier_owner()) {
+            self.owns_from = now;
+        }
+        if is_upgraded || store.is_superseded {
+            self.owns_from = now + self.times.silence_max();
+        }
+    }
+
+    /// Whether the leader has had the time to confirm that its cluster owns the store.
+    fn may_change_store(&self, host: &BrokerHost) -> bool {
+        let restarted = host.restarts().last().map_or(Duration::ZERO, |at| *at + self.times.silence_max());
+        world().elapsed() > self.owns_from.max(restarted)
+    }
+
+    pub fn look(&mut self, survey: &Survey<'_>, leader: &Replica<'_>, lags: &mut Vec<Lag>) {
+        let Replica { topic, progress, .. } = *leader;
+        if !topic.is_tiered() || !self.may_change_store(leader.host) {
+            return;
+        }
+        let Some(tier) = topic.tier(leader.id.1).filter(|tier| !tier.is_outdated) else { return };
+        if tier.is_trimmed {
+            lags.push(leader.work("trimmed manifests").must_leave(tier.start.0));
+        }
+        if Limits::total(topic)
+            .is_some_and(|limits| limits.expires(&tier.oldest, tier.bytes, leader.wall_ms()))
+        {
+            let end = tier.oldest.next;
+            if end <= progress.high_watermark {
+                lags.extend(leader.work("tier retention").must_approach(tier.start.0, end.0));
+            }
+        }
+
+        let deletions = self.deletions.entry((leader.id, tier.generation)).or_default();
+        if deletions.is_any_due(survey, leader, &tier, self.times.delete_delay) {
+            lags.push(leader.work("store deletions").must_leave(deletions.serial));
+        }
+        if topic.configs.get("remote.log.copy.disable").is_some_and(|value| value == "true") {
+            return;
+        }
+
+        let start = progress.log.start;
+        lags.extend(leader.work("uploads").must_approach(tier.end.max(start).0, progress.last_stable.0));
+        let local = Limits::read(|name| {
+            let own = topic.configs.get(&format!("local.{name}")).cloned();
+            own.or_else(|| survey.setting(leader.host, &format!("log.local.{name}")))
+        });
+        if let Some(end) =
+            local.and_then(|limits| limits.expired_end(leader, tier.end.min(progress.last_stable)))
+        {
+            lags.extend(leader.work("local retention").must_approach(start.0, end.0));
+        }
+    }
+}
+
+impl Deletions {
+    /// Whether the store has an object whose delay is over, or a manifest that was replaced.
+    fn is_any_due(&mut self, survey: &Survey<'_>, leader: &Replica<'_>, tier: &Tier, wait: Duration) -> bool {
+        // The fork after a loss keeps its objects, and a clock that was set back postpones what was due.
+        if survey.log.may_have_lost(&leader.topic.name, false) || survey.log.any(&["clock-jump"]) {
+            return false;
+        }
+        let store = store();
+        if self.awaited.as_ref().is_some_and(|name| store.contains(name)) {
+            return true;
+        }
+
+        let Some(id) = tier.manifest else { return false };
+        let mut replaced = None;
+        let known = self.committed.as_ref().map(|known| known.manifest.id);
+        if known != Some(id) {
+            let prefix = prefix(&survey.image, leader.topic, leader.id.1);
+            replaced = known.map(|known| prefix.manifest(known));
+            self.committed = ledger(&prefix.manifest(id)).ok();
+        }
+
+        let Some(committed) = &self.committed else { return false };
+        let due = committed.due_objects(&Delay::new(wait, None, leader.wall_ms()));
+        let mut names = due.iter().map(|object| committed.manifest.name_of(object)).chain(replaced);
+        self.awaited = names.find(|name| store.contains(name));
+        self.serial += 1;
+        self.awaited.is_some()
+    }
+}

@@ -1,0 +1,24 @@
+//! Rules that hold for every feature. A new timer, job, gauge or file of the broker falls under them without a check of its own.
+
+mod rescue;
+mod lag;
+
+use std::sync::Arc;
+
+use norn_env::sync::Mutex;
+use norn_env::task::Tasks;
+
+use crate::faults::injector::FaultLog;
+use crate::tape::Tape;
+use crate::world::BrokerHost;
+
+/// Applies the rules to these hosts until `tasks` is dropped. Their findings go to `fault_log`.
+pub fn watch(
+    tape: &Tape,
+    hosts: &Arc<Vec<BrokerHost>>,
+    fault_log: &Arc<Mutex<FaultLog>>,
+    tasks: &mut Tasks<()>,
+) {
+    rescue::watch(tape, hosts, fault_log, tasks);
+    lag::watch(tape, hosts, fault_log, tasks);
+}
