@@ -1,14 +1,18 @@
 //! Pauses between attempts, which double from a minimum to a maximum.
 
 use norn_env::{
-    clock::{self, Duration},
-    rand, task,
+    clock::Duration,
+    rand,
+    rescue::{Awaited, Retries},
+    task,
 };
 
 pub(crate) struct Backoff {
     next: Duration,
     min: Duration,
     max: Duration,
+    /// The attempts since the first call of [`Backoff::pause`].
+    retries: Option<Retries>,
 }
 
 /// The backoff for attempts to connect to another node. The first pause has no length.
@@ -23,7 +27,7 @@ impl Default for Backoff {
 
 impl Backoff {
     pub const fn new(min: Duration, max: Duration) -> Backoff {
-        Backoff { next: min, min, max }
+        Backoff { next: min, min, max, retries: None }
     }
 
     pub fn next_pause(&mut self) -> Duration {
@@ -32,12 +36,16 @@ impl Backoff {
     }
 
     /// Waits for a random time between half of the next pause and all of it. `attempt` names what is tried afterwards.
-    pub async fn pause(&mut self, attempt: &str) {
+    pub async fn pause(&mut self, attempt: &'static str, awaited: Awaited) {
         let pause = self.next_pause();
         if pause > Duration::ZERO {
             let jitter = Duration::from_micros(rand::below(pause.as_micros() as u64 + 1));
-            task::wait(|| format!("the next attempt to {attempt}"), clock::sleep(pause / 2 + jitter / 2))
-                .await;
+            let what = || match awaited {
+                Awaited::Peer(node) => format!("the next attempt to {attempt} to node {node}"),
+                _ => format!("the next attempt to {attempt}"),
+            };
+            let retries = self.retries.get_or_insert_with(|| Retries::begin(attempt, awaited));
+            task::wait(what, retries.pause(pause / 2 + jitter / 2)).await;
         }
     }
 }

@@ -38,7 +38,7 @@ pub enum Observation {
     Coordinator(TopicId, i32, CoordinatorObservation),
     /// An observation of the producers and epochs that a replica derives from its log.
     Derived(LogId, DerivedObservation),
-    /// A call to this node has ended at its deadline.
+    /// A call to this node has ended at its deadline. Brokers show a [`norn_env::rescue::Rescue`] in its place.
     CallExpired {
         node: NodeId,
         method: &'static str,

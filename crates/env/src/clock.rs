@@ -1,9 +1,14 @@
 //! Time: the monotonic clock, the wall clock, sleeps and deadlines.
 //!
 //! In simulation time is virtual, and each node's wall clock may be wrong.
+//!
+//! The simulator takes a long [`sleep`] or [`timeout_at`] without a fault for a hang ([`crate::rescue`]). Timers whose end is ordinary use
+//! [`idle_for`], [`idle_until`] and [`wait_until`].
 
 use std::future::Future;
 pub use std::time::{Duration, Instant};
+
+use crate::rescue::{Awaited, Kind, Work};
 
 /// The deadline has passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,13 +48,25 @@ pub fn busy<T>(f: impl FnOnce() -> T) -> (T, Duration) {
     }
 }
 
-/// Waits for `d`. In production the resolution is a millisecond.
-pub async fn sleep(d: Duration) {
-    sleep_until(now() + d).await;
+/// Delays work for `d`. In production the resolution is a millisecond. A loop of attempts uses [`crate::rescue::Retries`].
+#[cfg_attr(madsim, track_caller)]
+pub fn sleep(d: Duration) -> impl Future<Output = ()> {
+    Work::new("", Awaited::Anything).measure(idle_for(d), |_| Kind::Paused)
 }
 
-/// Waits until `at`.
-pub async fn sleep_until(at: Instant) {
+/// Delays work until `at`.
+#[cfg_attr(madsim, track_caller)]
+pub fn sleep_until(at: Instant) -> impl Future<Output = ()> {
+    Work::new("", Awaited::Anything).measure(idle_until(at), |_| Kind::Paused)
+}
+
+/// As [`sleep`], for time that is meant to pass: a period, a throttle, or the delay of a fail point.
+pub async fn idle_for(d: Duration) {
+    idle_until(now() + d).await;
+}
+
+/// As [`idle_for`], until `at`.
+pub async fn idle_until(at: Instant) {
     #[cfg(madsim)]
     let mut sleep = std::pin::pin!(crate::sim::timers::Sleep::until(at));
     #[cfg(not(madsim))]
@@ -65,7 +82,13 @@ pub async fn sleep_until(at: Instant) {
 }
 
 /// Awaits `f`, but no longer than until `at`. `f` is polled at least once, and wins if both are ready.
+#[cfg_attr(madsim, track_caller)]
 pub fn timeout_at<F: Future>(at: Instant, f: F) -> impl Future<Output = Result<F::Output, Elapsed>> {
+    Work::new("", Awaited::Anything).timeout_at(at, f)
+}
+
+/// As [`timeout_at`], for an event that need not come, as in a long poll or on an idle connection.
+pub fn wait_until<F: Future>(at: Instant, f: F) -> impl Future<Output = Result<F::Output, Elapsed>> {
     // An `async fn` would contain `f` twice, and copy it at the first poll.
     #[cfg(madsim)]
     return crate::sim::timers::Timeout::new(at, f);

@@ -217,7 +217,7 @@ impl Fetch {
     /// Counts and delays the rejection of a session that exceeds a limit.
     async fn rejected(&self, failure: Failure) -> Failure {
         self.request.replicas.metrics.share.rejected_sessions.inc();
-        clock::sleep_until(self.deadline.min(self.want.received + REJECTION_PAUSE)).await;
+        clock::idle_until(self.deadline.min(self.want.received + REJECTION_PAUSE)).await;
         failure
     }
 

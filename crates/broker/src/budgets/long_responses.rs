@@ -85,7 +85,7 @@ impl Reservation {
 
     /// Ends when a write that begins now has taken too long, and another response waits for memory.
     pub async fn stalled(&self) {
-        clock::sleep(STALL_MAX).await;
+        clock::idle_for(STALL_MAX).await;
         self.shared.memory.contended().await;
     }
 }

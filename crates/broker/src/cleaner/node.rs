@@ -60,7 +60,7 @@ impl Node {
             if self.bucket().has_paid(total, rate, clock::now()) {
                 return;
             }
-            task::idle(|| "the cleaner's throttle".into(), clock::sleep(THROTTLE_PAUSE)).await;
+            task::idle(|| "the cleaner's throttle".into(), clock::idle_for(THROTTLE_PAUSE)).await;
         }
     }
 }

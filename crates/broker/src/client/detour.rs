@@ -68,7 +68,7 @@ impl Detour {
     /// Repeats a request that does no harm twice, until a broker responds. Returns that broker's session too.
     pub async fn response<R: Request>(&mut self, request: &R) -> (Session, R::Response) {
         loop {
-            clock::sleep(DETOUR_DELAY).await;
+            clock::idle_for(DETOUR_DELAY).await;
             match self.ask(request).await {
                 Ok(responded) => return responded,
                 Err(error) if error.is_transient() => {}
@@ -93,7 +93,7 @@ impl Detour {
         let request = brokers_request();
         let timeout = response_timeout();
         loop {
-            clock::sleep(DETOUR_DELAY).await;
+            clock::idle_for(DETOUR_DELAY).await;
             let asked = deadline::until(clock::now() + timeout, self.ask(&request)).await;
             match asked {
                 Ok((session, _)) => self.session = Some(session),

@@ -108,7 +108,7 @@ impl Session {
 
     async fn prepare(&mut self) -> Result<(), ClientError> {
         if let Some(until) = self.throttled_until.filter(|until| *until > clock::now()) {
-            clock::sleep_until(until).await;
+            clock::idle_until(until).await;
         }
         if self.renew_at.is_some_and(|at| at <= clock::now()) {
             self.abandon();

@@ -58,7 +58,7 @@ impl<T: Send + 'static, O: Send + Sync + 'static> Batches<T, O> {
         let own = gathered.clone();
         let sending: Sending<O> = Box::pin(async move {
             if let Some(previous) = previous {
-                let _ = clock::timeout_at(clock::now() + GATHERING_MAX, previous).await;
+                let _ = clock::wait_until(clock::now() + GATHERING_MAX, previous).await;
             }
             let items = own.lock().take().unwrap_or_default();
             send(items).await

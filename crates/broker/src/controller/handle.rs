@@ -17,6 +17,7 @@ use norn_core::{
 use norn_env::{
     budget::Budget,
     clock::{self, Duration, Instant},
+    rescue::{Awaited, Retries},
     task::wait,
 };
 use norn_protocol::{
@@ -223,7 +224,7 @@ impl Controller {
     /// deadline.
     pub async fn request(&self, request: Request, deadline: Instant) -> Result<Response, RequestError> {
         if norn_env::buggify!("a change is slow to be proposed") {
-            clock::sleep_until(deadline.min(clock::now() + Duration::from_secs(1))).await;
+            clock::idle_until(deadline.min(clock::now() + Duration::from_secs(1))).await;
         }
         if !self.image().has_level(request.level()) {
             // A controller below that level would not know the request. This node's image may lag.
@@ -288,11 +289,12 @@ impl Controller {
     /// An image with every change that any node has acknowledged before this call. Requests for changes look up their topics in
     /// it, since an older image might lack a topic that exists.
     pub async fn current_image(&self, deadline: Instant) -> Result<Arc<Image>, RequestError> {
+        let mut retries = Retries::begin("read the metadata", Awaited::Metadata);
         while self.remote().is_some() && self.inner.quorum.read(deadline).await.is_err() {
             if clock::now() >= deadline {
                 return Err(RequestError::DeadlineExceeded);
             }
-            let pause = clock::sleep_until(deadline.min(clock::now() + RETRY_PAUSE));
+            let pause = retries.pause_until(deadline.min(clock::now() + RETRY_PAUSE));
             wait(|| "the next attempt to read the metadata".into(), pause).await;
         }
         Ok(self.image())
@@ -323,11 +325,12 @@ impl Controller {
 
     /// Repeats a request until the controller has answered, without a deadline.
     pub async fn request_until_answered(&self, request: Request) -> Result<Response, RequestError> {
+        let mut retries = Retries::begin("get an answer", Awaited::Metadata);
         loop {
             match self.request(request.clone(), clock::now() + ATTEMPT_TIMEOUT).await {
                 Err(RequestError::DeadlineExceeded) => {}
                 Err(error @ RequestError::Failed(_)) if !error.is_decision() => {
-                    wait(|| "the next attempt to reach the controller".into(), clock::sleep(DECISION_PAUSE))
+                    wait(|| "the next attempt to reach the controller".into(), retries.pause(DECISION_PAUSE))
                         .await;
                 }
                 answered => return answered,
@@ -414,13 +417,14 @@ impl Controller {
     }
 
     async fn request_until_decided(&self, request: Request) {
+        let mut retries = Retries::begin("get a decision", Awaited::Metadata);
         loop {
             match self.request(request.clone(), clock::now() + DECISION_TIMEOUT).await {
                 Ok(_) => return,
                 Err(error) if error.is_decision() => return,
                 Err(error) => warn!("no answer from the controller, retrying {request:?}: {error}"),
             }
-            wait(|| "the next attempt to reach the controller".into(), clock::sleep(DECISION_PAUSE)).await;
+            wait(|| "the next attempt to reach the controller".into(), retries.pause(DECISION_PAUSE)).await;
         }
     }
 }

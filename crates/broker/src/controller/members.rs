@@ -6,6 +6,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Instant},
+    rescue::{Awaited, Retries},
     task::wait,
 };
 use norn_protocol::{types::NodeId, ErrorCode};
@@ -38,6 +39,7 @@ impl Controller {
                 Err(Failure { code: ErrorCode::PolicyViolation, message }.into())
             };
         };
+        let mut retries = Retries::begin("change the quorum's members", Awaited::Anything);
         loop {
             if let Some(outcome) = remote.ask_leader(change, deadline).await {
                 outcome?;
@@ -46,7 +48,7 @@ impl Controller {
             if clock::now() >= deadline {
                 return Err(RequestError::DeadlineExceeded);
             }
-            wait(|| "the next attempt to change the quorum's members".into(), clock::sleep(RETRY_PAUSE))
+            wait(|| "the next attempt to change the quorum's members".into(), retries.pause(RETRY_PAUSE))
                 .await;
         }
         if change != Change::End(self.node().0 as u64) {

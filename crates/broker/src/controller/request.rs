@@ -12,6 +12,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
+    rescue::{Awaited, Retries},
     select,
     task::wait,
 };
@@ -138,6 +139,7 @@ impl RequestSender {
         request: Request,
         deadline: Instant,
     ) -> Result<Response, RequestError> {
+        let mut retries = Retries::begin("reach the controller", Awaited::Metadata);
         loop {
             if self.queue.is_closed() {
                 // With this node's quorum, all news of the leader and of the metadata have ended.
@@ -159,7 +161,7 @@ impl RequestSender {
                     header = header.map(|header| RequestHeader { is_retry: true, ..header })
                 }
             }
-            wait(|| "the next attempt to reach the controller".into(), clock::sleep(RETRY_PAUSE)).await;
+            wait(|| "the next attempt to reach the controller".into(), retries.pause(RETRY_PAUSE)).await;
         }
     }
 
@@ -203,7 +205,7 @@ impl Handler<ForwardRequest> for RequestSender {
         let reply = match Forwarded::decode(&asked.request) {
             Ok(forwarded) => {
                 if let Some(delay) = norn_env::fail_point!("forwarded request is late") {
-                    clock::sleep(delay).await;
+                    clock::idle_for(delay).await;
                 }
                 let reply = self.submit(forwarded, deadline).await;
                 reply.map_err(|error| tonic::Status::unavailable(error.to_string()))?

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use norn_core::group::{self, Slot};
 use norn_env::{
     clock::{self, Duration, Instant},
+    rescue::{Awaited, Retries},
     task::{self, Shutdown},
 };
 use norn_protocol::{
@@ -94,8 +95,9 @@ impl<M: Machine> Coordinators<M> {
             Err(error) => error == ErrorCode::CoordinatorLoadInProgress,
         };
         let deadline = clock::now() + LOAD_TIMEOUT;
+        let mut retries = Retries::begin("load a coordinator", Awaited::Anything);
         while is_starting() && clock::now() < deadline && !self.stopping.is_signaled() {
-            task::wait(|| format!("the {}'s coordinator to load", M::KIND), clock::sleep(LOAD_PAUSE)).await;
+            task::wait(|| format!("the {}'s coordinator to load", M::KIND), retries.pause(LOAD_PAUSE)).await;
         }
     }
 

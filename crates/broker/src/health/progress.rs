@@ -78,7 +78,7 @@ impl Progress {
         self.step.send_replace(step);
         let mut work = pin!(work);
         loop {
-            match clock::timeout_at(clock::now() + LOG_INTERVAL, &mut work).await {
+            match clock::wait_until(clock::now() + LOG_INTERVAL, &mut work).await {
                 Ok(done) => return done,
                 Err(_) if step.needs_quorum() => warn!("still starting: {step}"),
                 Err(_) => info!("still starting: {step}"),

@@ -64,7 +64,7 @@ impl Broker {
         }
 
         let mut servers = pin!(maybe_done(self.servers.end()));
-        let _ = clock::timeout_at(clock::now() + FENCE_DELAY_MAX, &mut servers).await;
+        let _ = clock::wait_until(clock::now() + FENCE_DELAY_MAX, &mut servers).await;
         let fenced = async {
             if moved.is_ok() && self.membership.peers.is_some() {
                 fence(&self.membership.controller).await;

@@ -31,7 +31,7 @@ pub(crate) async fn report_blocked_removals(controller: Controller, meter: Arc<M
                 return;
             }
         }
-        task::idle(|| "the next check of the removals".into(), clock::sleep(CHECK_INTERVAL)).await;
+        task::idle(|| "the next check of the removals".into(), clock::idle_for(CHECK_INTERVAL)).await;
         let usage = meter.usage(&controller).await;
         let image = controller.image();
         let roster = roster(&controller);

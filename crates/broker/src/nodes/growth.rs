@@ -51,7 +51,7 @@ async fn grow(controller: Controller, replicas: InternalReplicas, first_factor: 
     let name = replicas.topic;
     let until = clock::now() + GROWS_FOR;
     while clock::now() < until {
-        task::idle(|| format!("further brokers for {name}"), clock::sleep(CHECK_PAUSE)).await;
+        task::idle(|| format!("further brokers for {name}"), clock::idle_for(CHECK_PAUSE)).await;
         let image = controller.image();
         let is_complete = image.topic_by_name(name).is_some_and(|topic| {
             topic.partitions().all(|(_, partition)| partition.replication_factor() >= replicas.wanted)

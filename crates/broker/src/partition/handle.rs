@@ -16,6 +16,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Instant},
+    rescue::Work,
     task,
 };
 use norn_log::{LogId, LogView, ReadError};
@@ -35,6 +36,7 @@ use super::{
     read_errors::{LogLine, ReadErrors},
     ready_set::ReadySet,
     refetch::Refetches,
+    rescues::awaits_partition,
     standing::Drain,
     traffic::TrafficCounter,
     view::{PublishedView, View},
@@ -206,7 +208,8 @@ impl Partition {
                 return Err(error);
             }
             let name = || format!("the high watermark of the new leader of {}-{}", self.topic, self.index);
-            let changed = task::wait(name, clock::timeout_at(deadline, changes.changed())).await;
+            let work = Work::new("learn the high watermark", awaits_partition(self.id()));
+            let changed = task::wait(name, work.timeout_at(deadline, changes.changed())).await;
             changed.map_err(|_| ErrorCode::NotLeaderOrFollower)?;
             changes.take();
         }
@@ -239,7 +242,8 @@ impl Partition {
         let origin = Origin::Marker(ending);
         self.produce(Produce { batch, acks: Acks::All, deadline, origin, reply }, deadline).await?;
         let name = || format!("a marker in {}-{}", self.topic, self.index);
-        match task::wait(name, clock::timeout_at(deadline, receiver)).await {
+        let work = Work::new("commit a marker", awaits_partition(self.id()));
+        match task::wait(name, work.timeout_at(deadline, receiver)).await {
             Ok(Ok(produced)) => produced.map(drop),
             Ok(Err(_)) => Err(ErrorCode::NotLeaderOrFollower),
             Err(_) => Err(ErrorCode::RequestTimedOut),

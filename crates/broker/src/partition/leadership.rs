@@ -85,7 +85,8 @@ impl Leadership {
         let Some(delay) = norn_env::fail_point!("leader resigns") else { return };
         let is_offline = false;
         self.resign(context, epoch, is_offline);
-        self.resigning = self.resigning.take().map(|request| clock::sleep(delay).then(|()| request).boxed());
+        self.resigning =
+            self.resigning.take().map(|request| clock::idle_for(delay).then(|()| request).boxed());
     }
 
     /// Waits until the controller has decided on the resignation. Pending forever if there is none. Cancel-safe.

@@ -4,6 +4,7 @@
 use futures::{future::BoxFuture, FutureExt};
 use norn_core::{producer::ProducerTable, replica::Replica};
 use norn_env::clock::{self, Duration};
+use norn_env::rescue::{Awaited, Retries};
 use norn_protocol::types::{NodeId, Offset};
 
 use super::context::PartitionContext;
@@ -76,12 +77,13 @@ async fn ask_until_known(
     request: ReadProducersRequest,
 ) -> ProducerTable {
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+    let mut retries = Retries::begin("read the leader's producers", Awaited::Anything);
     loop {
         let answer = controller.calls().ask(leader, request.clone(), clock::now() + ASK_TIMEOUT).await;
         let producers = answer.and_then(|answer| ProducerTable::decode(&answer.snapshot).ok());
         if let Some(known) = producers.filter(|producers| producers.unknown_below().is_none()) {
             return known;
         }
-        clock::sleep(backoff.next_pause()).await;
+        retries.pause(backoff.next_pause()).await;
     }
 }

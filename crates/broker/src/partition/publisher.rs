@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use norn_core::replica::Replica;
+use norn_env::rescue::Neglect;
 
 use super::view::{PublishedView, View};
 use crate::metrics::PartitionCount;
@@ -19,11 +20,17 @@ pub(super) struct Publisher {
     published: Arc<PublishedView>,
     freshness: Freshness,
     count: PartitionCount,
+    /// Measures for how long the published view lags behind the replica.
+    pub neglect: Neglect,
 }
 
 impl Publisher {
     pub fn new(published: Arc<PublishedView>, count: PartitionCount) -> Self {
-        Publisher { published, freshness: Freshness::Stale, count }
+        Publisher { published, freshness: Freshness::Stale, count, neglect: Neglect::default() }
+    }
+
+    pub fn view(&self) -> Arc<View> {
+        self.published.view()
     }
 
     /// Marks the view as stale. Must be called after each change of something that the view contains.

@@ -129,7 +129,7 @@ impl Replication {
         let controller = context.controller.clone();
         let altered = async move {
             if let Some(delay) = norn_env::fail_point!("AlterPartition is lost") {
-                clock::sleep(delay).await;
+                clock::idle_for(delay).await;
                 return (number, AlterOutcome::Unknown);
             }
             (number, controller.alter_isr(change).await)

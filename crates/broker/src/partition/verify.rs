@@ -7,6 +7,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
+    rescue::{Awaited, Retries},
     task,
 };
 use norn_protocol::{types::LeaderEpoch, ErrorCode};
@@ -42,10 +43,11 @@ pub(crate) async fn verify(
 ) -> Result<LeaderEpoch, ErrorCode> {
     require_transactions(controller, deadline).await?.map_err(|_| ErrorCode::UnsupportedVersion)?;
     let mut backoff = BACKOFF;
+    let mut retries = Retries::begin("verify a transaction", Awaited::Anything);
     loop {
         let answer = ask(controller, &verification, deadline).await;
         if let Some(delay) = norn_env::fail_point!("verification is late") {
-            clock::sleep_until(deadline.min(clock::now() + delay)).await;
+            clock::idle_until(deadline.min(clock::now() + delay)).await;
         }
         match answer {
             Err(ErrorCode::ProducerFenced) => return Err(ErrorCode::InvalidProducerEpoch),
@@ -57,7 +59,7 @@ pub(crate) async fn verify(
         if clock::now() + pause >= deadline {
             return Err(ErrorCode::CoordinatorNotAvailable);
         }
-        task::wait(|| "the next attempt to reach a transaction coordinator".into(), clock::sleep(pause))
+        task::wait(|| "the next attempt to reach a transaction coordinator".into(), retries.pause(pause))
             .await;
     }
 }

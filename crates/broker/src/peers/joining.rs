@@ -122,7 +122,7 @@ impl Joining {
                         self.greeted(greeted).await;
                         continue;
                     }
-                    _ = clock::sleep_until(next) => break,
+                    _ = clock::idle_until(next) => break,
                 };
                 if let Some(joined) = self.step(event).await {
                     return joined;

@@ -55,7 +55,7 @@ impl Levels {
         if common().is_none() {
             let mut image = self.image.clone();
             let formed = async { image.wait_for(|image| image.cluster_id().is_some()).await.is_ok() };
-            let formed = clock::timeout_at(clock::now() + FOUNDERS_TIMEOUT, formed);
+            let formed = clock::wait_until(clock::now() + FOUNDERS_TIMEOUT, formed);
             let _formed = wait(|| "another founder to form the cluster".into(), formed).await;
         }
         common().map_or(FeatureLevel::FIRST, FeatureLevel)

@@ -34,7 +34,7 @@ pub(super) async fn greeted(
         (Answer { hello: context.hello(), is_accepted: false }.encode(), false)
     } else if let Some(refusal) = context.vet(&greeting).await? {
         context.strangers.refused(greeting.hello.from.node, &refusal);
-        clock::sleep_until(began + REFUSAL_PAUSE).await;
+        clock::idle_until(began + REFUSAL_PAUSE).await;
         (refusal.encode(&context.hello()), false)
     } else {
         let answer = context.answer(greeting.clone()).await?;

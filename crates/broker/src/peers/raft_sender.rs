@@ -6,6 +6,7 @@ use bytes::Bytes;
 use norn_core::{controller::SESSION_TICK, health::Link, metadata::Endpoint};
 use norn_env::{
     clock::{self, Duration, Instant},
+    rescue::{Awaited, Kind, Work},
     select,
     task::{self, Handle},
 };
@@ -74,10 +75,10 @@ pub(super) async fn run(
                 let ended = carry(peer, source, sink, &mut messages, &mut questions, &context).await;
                 context.liveness.disconnected(node, incarnation);
                 context.report(PeerReport::Ended { node, incarnation });
-                match ended {
-                    Ok(()) => return,
-                    Err(error) => error,
-                }
+                let Err(error) = ended else { return };
+                Work::new("send Raft's messages", Awaited::Peer(node as i32))
+                    .report(Kind::Reconnected, Duration::ZERO);
+                error
             }
             Err(error) => {
                 if let Some(known) = context.incarnation_of(node) {
@@ -93,7 +94,7 @@ pub(super) async fn run(
         reach.failed(&error);
         shown.show(|| [("connections to open", 1)]);
         debug!(node, "no connection for Raft's messages: {error}");
-        backoff.pause(&format!("connect to node {node}")).await;
+        backoff.pause("connect", Awaited::Peer(node as i32)).await;
     }
 }
 
@@ -241,7 +242,7 @@ async fn carry(
                 }
             }
             _ = finished(&mut sending), if sending.is_some() => sending = None,
-            _ = clock::sleep_until(confirmations.deadline.unwrap_or_else(|| clock::now() + PING_INTERVAL)) => {
+            _ = clock::idle_until(confirmations.deadline.unwrap_or_else(|| clock::now() + PING_INTERVAL)) => {
                 if confirmations.deadline.is_some() {
                     return Err(io::ErrorKind::TimedOut.into());
                 }

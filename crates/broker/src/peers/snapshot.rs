@@ -33,7 +33,7 @@ pub(super) async fn send(
     context: Arc<PeerContext>,
 ) {
     if let Some(delay) = norn_env::fail_point!("snapshot is lost") {
-        return clock::sleep(delay).await;
+        return clock::idle_for(delay).await;
     }
     let (file, len) = match context.files.open(&message).await {
         Ok(Some(opened)) => opened,

@@ -136,7 +136,7 @@ async fn run(shared: Arc<Shared>) {
         select! {
             Some(outcome) = running.next() => shared.finish(outcome),
             () = task::idle(|| "a read of tiered records".into(), shared.memory.changed.notified()) => {}
-            Some(()) = OptionFuture::from(timer.map(clock::sleep_until)) => {}
+            Some(()) = OptionFuture::from(timer.map(clock::idle_until)) => {}
         }
     }
 }

@@ -22,7 +22,7 @@ impl Shortage {
 
     /// Ends when a write that begins now has taken too long, and a load waits for memory.
     pub async fn stalled(&self) {
-        clock::sleep(STALL_MAX).await;
+        clock::idle_for(STALL_MAX).await;
         self.0.notified().await;
     }
 }

@@ -104,7 +104,7 @@ pub(super) async fn pass_all(
         arrived(Some(&received));
         if let Body::Diverged { .. } = received.message.body {
             if let Some(delay) = norn_env::fail_point!("order to truncate is late") {
-                clock::sleep(delay).await;
+                clock::idle_for(delay).await;
             }
         }
         let table = current.get();

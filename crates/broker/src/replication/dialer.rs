@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, io};
 use futures::future::try_join_all;
 use norn_core::{health::Link, metadata::FeatureLevel};
 use norn_env::{
-    clock, select,
+    clock,
+    rescue::{Awaited, Kind, Work},
+    select,
     task::{self, Handle, Tasks},
 };
 use norn_protocol::types::{BrokerEpoch, NodeId};
@@ -56,7 +58,12 @@ async fn keep_connected(node: NodeId, context: Connections) {
             Ok(lanes) => {
                 backoff = Backoff::default();
                 reach.opened();
-                serve(node, lanes, &context).await.err()
+                let served = serve(node, lanes, &context).await;
+                if served.is_err() {
+                    Work::new("send records", Awaited::Peer(node.0))
+                        .report(Kind::Reconnected, clock::Duration::ZERO);
+                }
+                served.err()
             }
             Err(error) => Some(error),
         };
@@ -64,7 +71,7 @@ async fn keep_connected(node: NodeId, context: Connections) {
             reach.failed(error);
         }
         debug!(%node, ?error, "no connection for replication");
-        backoff.pause(&format!("replicate to node {node}")).await;
+        backoff.pause("replicate", Awaited::Peer(node.0)).await;
     }
 }
 

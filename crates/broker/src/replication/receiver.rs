@@ -139,7 +139,7 @@ async fn answer_all(
 ) -> io::Result<()> {
     let mut receipt_at = clock::now();
     loop {
-        let idle = clock::timeout_at(receipt_at, queue.recv());
+        let idle = clock::wait_until(receipt_at, queue.recv());
         match task::idle(|| format!("answers for node {node}"), idle).await {
             Ok(Some(first)) => {
                 task::gather().await;

@@ -10,6 +10,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Instant},
+    rescue::{Awaited, Kind, Work},
     select, task,
 };
 use norn_log::ReadError;
@@ -110,7 +111,7 @@ async fn write_all(
     transit: &Transit,
 ) -> io::Result<()> {
     loop {
-        let next = clock::timeout_at(clock::now() + IDLE_INTERVAL, frames.recv());
+        let next = clock::wait_until(clock::now() + IDLE_INTERVAL, frames.recv());
         match task::idle(|| format!("records for node {node}"), next).await {
             Ok(Some(next)) => {
                 transit.sent(next.frames.len(), next.queued_at);
@@ -143,6 +144,7 @@ async fn send_all(
     let shown = norn_env::pending::PendingWork::of(format_args!("replication to node {node}"));
     loop {
         shown.show(|| [("long Appends", usize::from(!backlogs.is_empty()))]);
+        let mut is_timer = false;
         let mut next = if backlogs.can_send() || has_released {
             queue.try_recv().ok()
         } else {
@@ -151,7 +153,11 @@ async fn send_all(
                     task::gather().await;
                     Some(first)
                 }
-                Some(Next::Acknowledged | Next::Idle) => None,
+                Some(Next::Acknowledged) => None,
+                Some(Next::Idle) => {
+                    is_timer = true;
+                    None
+                }
                 None => return,
             }
         };
@@ -168,6 +174,10 @@ async fn send_all(
         }
 
         acknowledgements.pass_to(&mut backlogs);
+        if is_timer && backlogs.can_send() {
+            Work::new("continue a long Append", Awaited::Peer(node.0))
+                .report(Kind::LostWakeup, clock::Duration::ZERO);
+        }
         if backlogs.is_full() {
             let image = context.images.borrow().clone();
             backlogs.end_outdated(&image);
@@ -227,7 +237,7 @@ async fn next_message(
         select! {
             message = queue.recv() => message.map(Next::Message),
             _ = acknowledgements.wait(), if has_backlogs => Some(Next::Acknowledged),
-            _ = clock::sleep(pause), if has_backlogs => Some(Next::Idle),
+            _ = clock::idle_for(pause), if has_backlogs => Some(Next::Idle),
         }
     };
     task::idle(|| format!("records for node {node}"), next).await

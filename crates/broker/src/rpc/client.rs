@@ -20,6 +20,7 @@ use norn_core::metadata::Endpoint;
 use norn_env::{
     clock::{self, Duration, Instant},
     net::Io,
+    rescue::{Awaited, Work},
     sync::{Mutex, MutexGuard},
     task::{self, Handle},
 };
@@ -34,7 +35,7 @@ use super::{
     watched::{self, PING_TIMEOUT},
     Address, Answer, Method, FROM, MESSAGE_BYTES_MAX, MISDIRECTED, TO_CLUSTER, TO_NODE,
 };
-use crate::{peers::PeerContext, security::tls::PeerTransport, Observation};
+use crate::{peers::PeerContext, security::tls::PeerTransport};
 
 /// How long a connection may take to open.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -124,7 +125,7 @@ impl Clients {
         let (node, endpoint) = to;
         let began = clock::now();
         if let Some(delay) = norn_env::fail_point!("call is late") {
-            clock::sleep_until(deadline.min(began + delay)).await;
+            clock::idle_until(deadline.min(began + delay)).await;
         }
 
         let opening = self.opening(node, endpoint);
@@ -155,16 +156,10 @@ impl Clients {
             let codec = ProstCodec::<M, M::Response>::default();
             grpc.unary(request, PathAndQuery::from_static(M::PATH), codec).await
         };
-        let answered =
-            task::wait(|| format!("node {node} to answer a call"), clock::timeout_at(answered_by, call));
+        // The handler may wait for further nodes.
+        let call = Work::new(M::PATH, Awaited::Anything).timeout_at(answered_by, call);
+        let answered = task::wait(|| format!("node {node} to answer a call"), call);
         let answered = answered.on_nodes(|| vec![node.0]).await;
-        if clock::now() >= deadline {
-            norn_env::observe!(Observation::CallExpired {
-                node,
-                method: M::PATH,
-                timeout: deadline.saturating_duration_since(began)
-            });
-        }
         match answered {
             Ok(Err(status)) if status.code() == MISDIRECTED => {
                 norn_env::sometimes!("call reaches another node");

@@ -78,7 +78,7 @@ impl Timer for Clock {
     }
 
     fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
-        Box::pin(SleepUntil(Some(Box::pin(clock::sleep_until(deadline)))))
+        Box::pin(SleepUntil(Some(Box::pin(clock::idle_until(deadline)))))
     }
 
     fn now(&self) -> Instant {

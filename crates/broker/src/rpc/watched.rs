@@ -14,6 +14,7 @@ use hyper_util::rt::TokioIo;
 use norn_env::{
     clock::{self, Duration, Instant},
     net::Io,
+    rescue::{Awaited, Kind, Work},
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -36,7 +37,7 @@ pub(super) fn watch(io: Io, silence_max: Duration) -> TokioIo<Watched> {
         io,
         silence_max,
         heard_at,
-        alarm: clock::sleep_until(heard_at + silence_max).boxed(),
+        alarm: clock::idle_until(heard_at + silence_max).boxed(),
     })
 }
 
@@ -53,8 +54,9 @@ impl AsyncRead for Watched {
         loop {
             ready!(self.alarm.poll_unpin(cx));
             let deadline = self.heard_at + self.silence_max;
-            self.alarm = clock::sleep_until(deadline).boxed();
+            self.alarm = clock::idle_until(deadline).boxed();
             if deadline <= clock::now() {
+                Work::new("hear from a node", Awaited::Anything).report(Kind::Expired, self.silence_max);
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
         }

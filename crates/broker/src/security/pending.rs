@@ -190,7 +190,7 @@ impl PendingLogins {
                     };
                 }
                 Err(grace_ends) => {
-                    let waiting = clock::timeout_at(grace_ends, self.0.changed.notified());
+                    let waiting = clock::wait_until(grace_ends, self.0.changed.notified());
                     let _ = task::wait(|| "a slot for a login".into(), waiting).await;
                 }
             }
@@ -233,7 +233,7 @@ pub struct LoginSlot {
 impl LoginSlot {
     /// Runs the handshake and the login, until the deadline or until the connection is displaced.
     pub async fn guard<F: Future>(&self, login: F) -> Result<F::Output, Evicted> {
-        let output = self.unless_displaced(clock::timeout_at(self.deadline, login)).await?;
+        let output = self.unless_displaced(clock::wait_until(self.deadline, login)).await?;
         output.map_err(|_| Evicted::TimedOut(self.timeout()))
     }
 

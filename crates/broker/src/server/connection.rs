@@ -234,7 +234,7 @@ async fn read_requests(
         if requests.is_overdue {
             let _a_closed_queue_is_seen_below =
                 queue.send(probe::first_byte(admission.admit(&frame, 0).await)).await;
-            clock::sleep(probe::ROUND_TRIP).await;
+            clock::idle_for(probe::ROUND_TRIP).await;
             if let Err(end) = requests.check_abandoned(&frame) {
                 return end;
             }

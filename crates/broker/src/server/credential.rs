@@ -98,7 +98,7 @@ impl Credential {
         let mut revoked = self.revoked.subscribe();
         let outlived = self.outlived.clone();
         async move {
-            let expired = ends.map(|at| clock::timeout_at(at, std::future::pending::<()>()));
+            let expired = ends.map(|at| clock::wait_until(at, std::future::pending::<()>()));
             let made = select! {
                 () = revoked.signaled() => None,
                 Some(_) = OptionFuture::from(expired) => None,

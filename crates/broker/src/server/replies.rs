@@ -151,7 +151,7 @@ pub(super) async fn send_replies(
         }
         next = add_ready_replies(&mut queue, &mut outgoing, budget);
         if norn_env::buggify!("replies are slow to leave") {
-            clock::sleep(Duration::from_millis(200)).await;
+            clock::idle_for(Duration::from_millis(200)).await;
         }
 
         let _encrypted = wr.is_tls().then(|| budget.acquire_beyond(encrypted_bytes(&outgoing)));

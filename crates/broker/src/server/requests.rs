@@ -146,7 +146,7 @@ impl Requests<'_> {
             select! {
                 () = &mut paced => return self.check_abandoned(frame_start).map(|()| is_overdue),
                 // In a block, so that a request without a pause sets no timer.
-                () = async { clock::sleep(ABANDONMENT_INTERVAL).await } => self.check_abandoned(frame_start)?,
+                () = async { clock::idle_for(ABANDONMENT_INTERVAL).await } => self.check_abandoned(frame_start)?,
             }
             is_overdue = is_acknowledged_produce(frame_start);
         }
@@ -169,7 +169,7 @@ async fn guard<F: Future>(slot: &LoginSlot, is_large: bool, receive: F) -> Resul
     if !is_large {
         return slot.guard(receive).await;
     }
-    let received = slot.unless_displaced(clock::timeout_at(clock::now() + slot.timeout(), receive)).await?;
+    let received = slot.unless_displaced(clock::wait_until(clock::now() + slot.timeout(), receive)).await?;
     received.map_err(|_| Evicted::TimedOut(slot.timeout()))
 }
 
@@ -198,16 +198,16 @@ async fn read_some(
         let Some((LargeRequest { len, budget, .. }, deadline)) = large_request else {
             return std::future::pending().await;
         };
-        clock::sleep_until(deadline).await;
+        clock::idle_until(deadline).await;
         loop {
             budget.contended().await;
-            clock::sleep(Duration::from_millis(rand::below(SLOW_PEER_JITTER_MS))).await;
+            clock::idle_for(Duration::from_millis(rand::below(SLOW_PEER_JITTER_MS))).await;
             if budget.is_contended() {
                 return *len;
             }
         }
     };
-    let read = clock::timeout_at(idle_deadline, rd.read_buf(frames.buf()));
+    let read = clock::wait_until(idle_deadline, rd.read_buf(frames.buf()));
     let read = select! {
         _ = shutdown.signaled() => return Err(ReadEnd::Shutdown),
         read = task::idle(|| "the peer's next request".into(), read) => read,

@@ -26,6 +26,8 @@ pub(super) struct Members {
     is_waiting: BTreeSet<Holder>,
     /// The members that wait for a write.
     postponed: BTreeSet<Holder>,
+    /// Whether a member has found no records at all since the waiting ones were last woken.
+    pub has_starved: bool,
 }
 
 impl Members {
@@ -88,6 +90,7 @@ impl Members {
 
     /// Wakes the waiting members. The member that has waited longest is woken first, so that they take turns.
     pub fn wake_waiting(&mut self) {
+        self.has_starved = false;
         self.is_waiting.clear();
         for holder in std::mem::take(&mut self.waiting) {
             self.wake(holder);

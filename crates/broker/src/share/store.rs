@@ -10,6 +10,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
+    rescue::{Awaited, Retries},
     task,
 };
 use norn_protocol::{
@@ -184,6 +185,7 @@ async fn until_answered<T, F: Future<Output = Result<T, StateError>>>(
 ) -> Result<T, StateError> {
     let began = clock::now();
     let mut stalled = None;
+    let mut retries = Retries::begin("use the state of a share-partition", Awaited::Anything);
     loop {
         match attempt(clock::now() + ATTEMPT_TIMEOUT).await {
             Err(StateError::Unavailable) => {}
@@ -192,7 +194,7 @@ async fn until_answered<T, F: Future<Output = Result<T, StateError>>>(
         if clock::now() >= began + ATTEMPT_TIMEOUT {
             stalled.get_or_insert_with(|| Stalled::report(led));
         }
-        clock::sleep(RETRY_PAUSE).await;
+        retries.pause(RETRY_PAUSE).await;
     }
 }
 

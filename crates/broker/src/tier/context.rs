@@ -133,7 +133,7 @@ impl TierContext {
     }
 
     pub(super) async fn tick(&self) {
-        task::idle(|| "the next look at a tier".into(), clock::sleep(TICK.min(self.manifest_interval())))
+        task::idle(|| "the next look at a tier".into(), clock::idle_for(TICK.min(self.manifest_interval())))
             .await;
     }
 
@@ -195,7 +195,7 @@ impl TierContext {
             if bucket().has_paid(total, rate, clock::now()) {
                 return;
             }
-            task::wait(|| "the rate of copies to the tier".into(), clock::sleep(PAUSE_MIN)).await;
+            task::wait(|| "the rate of copies to the tier".into(), clock::idle_for(PAUSE_MIN)).await;
         }
         bucket().forgive();
     }

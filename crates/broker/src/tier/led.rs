@@ -10,6 +10,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration},
+    rescue::Awaited,
     sync::Mutex,
 };
 use norn_log::{FilePosition, LogView, ReadError};
@@ -120,7 +121,7 @@ impl LedPartition {
             TierCommit { topic, partition: self.index, leader_epoch: self.epoch, generation, change };
         let mut backoff = self.context.backoff();
         while self.context.controller.commit_tier(commit).await == AlterOutcome::Unknown {
-            backoff.pause("commit a tier").await;
+            backoff.pause("commit a tier", Awaited::Metadata).await;
         }
     }
 }

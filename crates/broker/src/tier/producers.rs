@@ -115,7 +115,7 @@ pub(super) async fn run(led: &LedPartition) {
     // The partition's task learns of its election a moment after this one, and producers should not wait for a whole tick.
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     while led.snapshot().is_none_or(|snapshot| snapshot.tier.is_outdated) {
-        task::idle(|| "a tiered partition to lead".into(), clock::sleep(backoff.next_pause())).await;
+        task::idle(|| "a tiered partition to lead".into(), clock::idle_for(backoff.next_pause())).await;
     }
 
     loop {

@@ -103,7 +103,7 @@ async fn follow_outage(service: Arc<PartitionService>, store: Uuid, task_interva
                 debug!("the controller has not learnt that this broker lacks the remote storage: {error}");
             }
         }
-        task::idle(|| "the next search for a broker with the store".into(), clock::sleep(pause)).await;
+        task::idle(|| "the next search for a broker with the store".into(), clock::idle_for(pause)).await;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use norn_env::rescue::Awaited;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::{error::TierError, TierContext};
@@ -71,7 +72,7 @@ impl Reporter {
     pub async fn failed(&mut self, error: TierError) {
         self.report(&error);
         if let Some(backoff) = &mut self.backoff {
-            backoff.pause("use the remote storage").await;
+            backoff.pause("use the remote storage", Awaited::Anything).await;
         }
     }
 }

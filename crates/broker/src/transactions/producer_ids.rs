@@ -10,6 +10,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
+    rescue::{Awaited, Retries},
     task::{self, Handle},
 };
 use norn_protocol::{types::ProducerId, ErrorCode};
@@ -101,12 +102,13 @@ async fn allocate(controller: &Controller) -> Range<i64> {
     let node = controller.node();
     let broker_epoch = controller.broker_epoch();
     let count = if norn_env::buggify!("a block of one producer id", 0.9) { 1 } else { BLOCK_LEN };
+    let mut retries = Retries::begin("allocate producer ids", Awaited::Metadata);
     loop {
         let request = Request::AllocateProducerIds { node, broker_epoch, count };
         match controller.request(request, clock::now() + REQUEST_TIMEOUT).await {
             Ok(Response::ProducerIds { first, count }) => return first.0..first.0 + i64::from(count),
             other => debug!("the controller has allocated no producer ids: {other:?}"),
         }
-        task::wait(|| "the next request for producer ids".into(), clock::sleep(RETRY_PAUSE)).await;
+        task::wait(|| "the next request for producer ids".into(), retries.pause(RETRY_PAUSE)).await;
     }
 }

@@ -152,6 +152,11 @@ impl Leader {
         self.followers.values().filter(|follower| follower.is_busy()).count()
     }
 
+    pub fn silent_followers(&self, now: Instant) -> Vec<(NodeId, Duration)> {
+        let followers = self.followers.values();
+        followers.filter_map(|follower| Some((follower.node, follower.overdue_silence(now)?))).collect()
+    }
+
     pub fn pending(&self) -> usize {
         self.until_durable.len() + self.until_committed.len() + self.until_deleted.len()
     }

@@ -375,6 +375,16 @@ impl Progress {
         }
     }
 
+    /// About how long the follower has been silent, if a tick at `now` opens its exchange again for that reason.
+    pub fn overdue_silence(&self, now: Instant) -> Option<Duration> {
+        let overdue = now.checked_duration_since(self.retry_at()?)?;
+        match self.state {
+            State::Idle => None,
+            State::Opening if self.open_timeout == RETRY_MAX => Some(RETRY_MAX + overdue),
+            State::Opening | State::Replicating { .. } => Some(RETRY + overdue),
+        }
+    }
+
     pub fn next_deadline(&self) -> Option<Instant> {
         let bounds_due = match self.state {
             State::Replicating { bounds_due, .. } => bounds_due,

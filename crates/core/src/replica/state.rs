@@ -206,6 +206,11 @@ impl Replica {
         leader.successors(&self.shared).service(leader.is_superseded, permits_unclean_election, ended)
     }
 
+    /// The followers whose exchanges a tick at `now` opens again, each with about the time for which it has not answered.
+    pub fn silent_followers(&self, now: Instant) -> Vec<(NodeId, Duration)> {
+        self.leader().map(|leader| leader.silent_followers(now)).unwrap_or_default()
+    }
+
     /// When [`Event::Tick`] is due.
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.role {

@@ -29,6 +29,7 @@ use crate::replicated::Replicated;
 use crate::storage::Storage;
 use crate::{Observation, StateMachine};
 use bytes::Bytes;
+use norn_env::rescue::{Awaited, Kind, Work};
 use norn_log::wal;
 use pending::Pending;
 use raft::eraftpb::{HardState, Message, MessageType, SnapshotMetadata};
@@ -306,7 +307,13 @@ impl<S: StateMachine> Core<S> {
             }
             self.leave_joint();
             self.store_addresses();
+
+            let leader = self.node.raft.leader_id;
             self.node.tick();
+            if leader != raft::INVALID_ID && leader != self.node.raft.leader_id {
+                Work::new("keep the quorum's leader", Awaited::Metadata)
+                    .report(Kind::Expired, self.config.fetch_timeout);
+            }
         }
     }
 

@@ -220,7 +220,7 @@ impl<S: Kind> Sessions<S> {
         loop {
             let next = table.upgrade().and_then(|table| table.review(&key, &identity));
             let Some((mut signal, until)) = next else { return };
-            let _ = task::idle(|| "the end of a session".into(), clock::timeout_at(until, signal.signaled()))
+            let _ = task::idle(|| "the end of a session".into(), clock::wait_until(until, signal.signaled()))
                 .await;
         }
     }

@@ -290,7 +290,7 @@ impl TopicCreator {
             let mut images = self.controller.images();
             let serving =
                 images.wait_for(|image| image.brokers().all(|broker| !broker.fenced || broker.shutting_down));
-            let _ = task::wait(|| "other brokers to start".into(), clock::timeout_at(until, serving)).await;
+            let _ = task::wait(|| "other brokers to start".into(), clock::wait_until(until, serving)).await;
         }
     }
 

@@ -325,7 +325,7 @@ async fn permit_for_message(responses: &Budget, len: usize) -> Option<Permit> {
     // A free permit does not tell this: a connection charges its response beyond the limit if others wait for the memory.
     let may_exceed = || len <= SHORT_RESPONSE || responses.in_flight() < responses.limit() * OVERDRAFT_MAX;
     if !may_exceed() {
-        clock::sleep(OVERDRAFT_PAUSE).await;
+        clock::idle_for(OVERDRAFT_PAUSE).await;
         return None;
     }
     if len <= MESSAGE_WITHOUT_WAIT {

@@ -6,6 +6,7 @@ mod collect;
 mod gaps;
 mod isolation;
 mod legacy;
+mod lost_wakeups;
 mod racks;
 mod read;
 pub(super) mod sessions;
@@ -25,7 +26,7 @@ use norn_core::metadata::Endpoint;
 use norn_env::{
     clock::{self, Duration, Instant},
     disk::File,
-    select,
+    rescue, select,
     sync::Mutex,
     task::{self, Shutdown},
 };
@@ -304,6 +305,11 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
         let has_unresolved = active.session.lock().subscriptions.has_unresolved();
         let rules_changed = active.access.rules_changed(rules.as_ref());
         if !wakeup.wait(has_unresolved, rules_changed, deadline).await {
+            rescue::inspect(|| {
+                if !wakeup.is_interrupted() {
+                    lost_wakeups::report(&active.session.lock().subscriptions, &collector);
+                }
+            });
             break;
         }
 
@@ -325,6 +331,11 @@ struct Wakeup {
 }
 
 impl Wakeup {
+    /// Whether the broker stops, or another request wants the session.
+    fn is_interrupted(&self) -> bool {
+        self.stopping.is_signaled() || self.recalled.as_ref().is_some_and(Shutdown::is_signaled)
+    }
+
     /// Waits for a change of a subscribed partition or of the ACLs and, if `or_table`, for a new partition table. Returns false at
     /// the deadline, when another request wants the session, and when the broker stops.
     async fn wait(
@@ -343,7 +354,7 @@ impl Wakeup {
                 Ok(()) = table.changed(), if or_table => {}
             }
         };
-        let changed = clock::timeout_at(deadline, changed);
+        let changed = clock::wait_until(deadline, changed);
         select! {
             _ = self.stopping.signaled() => false,
             Some(()) = OptionFuture::from(self.recalled.as_mut().map(Shutdown::signaled)) => false,

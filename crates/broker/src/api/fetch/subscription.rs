@@ -127,6 +127,10 @@ impl Subscriptions {
         self.slots.len()
     }
 
+    pub fn slots(&self) -> &BTreeMap<u32, Subscription> {
+        &self.slots
+    }
+
     pub fn ready(&self) -> Arc<ReadySet> {
         self.ready.clone()
     }

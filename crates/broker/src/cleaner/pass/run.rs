@@ -156,7 +156,7 @@ impl<H: Host> Pass<'_, H> {
         let swap = output.finish(&self.log).await?;
         norn_env::sometimes!("cleaner has synced a segment");
         if let Some(delay) = norn_env::fail_point!("cleaner pauses before a swap") {
-            clock::sleep(delay).await;
+            clock::idle_for(delay).await;
         }
 
         let applied = self.apply(swap).await;

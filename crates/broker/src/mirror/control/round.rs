@@ -240,6 +240,6 @@ pub(super) fn tolerance(interval: Duration) -> Duration {
 
 pub(super) async fn late() {
     if let Some(delay) = norn_env::fail_point!("mirror round is late") {
-        clock::sleep(delay).await;
+        clock::idle_for(delay).await;
     }
 }

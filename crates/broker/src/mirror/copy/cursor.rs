@@ -10,6 +10,7 @@ use norn_core::mirror::{
     skip_to, Continuity, ConvertError, Converted, Position, Run, SourceLog,
 };
 use norn_env::clock::{self, Duration, Instant};
+use norn_env::rescue::{Awaited, Kind, Work};
 use norn_protocol::{
     types::{Offset, PartitionIndex},
     ErrorCode,
@@ -352,7 +353,8 @@ impl Cursor {
         self.stage = stage;
         self.exchange = None;
         self.retry_at = now + self.backoff.next_pause();
-        self.failing_since.get_or_insert(now);
+        let since = *self.failing_since.get_or_insert(now);
+        Work::new("copy a partition", Awaited::Anything).report(Kind::Paused, now - since);
         self.progress.error = Some(error);
         self.counts.errors += 1;
     }

@@ -99,7 +99,7 @@ impl Exchange {
 
         let answers = convert_all(asked, response, permit.amount() as usize);
         if let Some(delay) = norn_env::fail_point!("mirror append is late") {
-            clock::sleep(delay).await;
+            clock::idle_for(delay).await;
         }
         Ok(Exchanged { connection, answers, permit })
     }

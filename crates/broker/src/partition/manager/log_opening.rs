@@ -192,7 +192,7 @@ async fn try_open(
     config: &TopicConfig,
 ) -> Result<OpenedLog, LogError> {
     if norn_env::buggify!("a log is slow to open", 0.2) {
-        clock::sleep(Duration::from_millis(500)).await;
+        clock::idle_for(Duration::from_millis(500)).await;
     }
 
     let now = Millis(clock::wall_ms());

@@ -65,7 +65,7 @@ pub(super) async fn write_and_await(
         let writing = async {
             let written = log.append_showing(&batches, epoch, log_append_time, for_followers.as_mut()).await;
             if norn_env::buggify!("a write is slow to be told of") {
-                clock::sleep(Duration::from_millis(20)).await;
+                clock::idle_for(Duration::from_millis(20)).await;
             }
             written
         };

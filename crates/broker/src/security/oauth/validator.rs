@@ -147,9 +147,9 @@ impl Refresher {
             };
             let demanded = async {
                 self.demand.notified().await;
-                clock::sleep_until(began + DEMAND_INTERVAL).await;
+                clock::idle_until(began + DEMAND_INTERVAL).await;
             };
-            let due = clock::timeout_at(clock::now() + pause, demanded);
+            let due = clock::wait_until(clock::now() + pause, demanded);
             let _either = task::idle(|| "the next fetch of the OAuth provider's keys".into(), due).await;
         }
     }

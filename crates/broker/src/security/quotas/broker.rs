@@ -182,7 +182,7 @@ impl Quotas {
             throttle.refresh(&image);
             drop(image);
             let Some(until) = pause() else { return };
-            let changed = clock::timeout_at(until, images.changed());
+            let changed = clock::wait_until(until, images.changed());
             let changed = select! {
                 _ = stopping.signaled() => return,
                 changed = task::idle(|| "the end of a quota's pause".into(), changed) => changed,
@@ -197,7 +197,7 @@ impl Quotas {
     async fn sleep_until(&self, until: Instant) {
         if until > clock::now() {
             let mut stopping = self.stopping.clone();
-            let stopped = clock::timeout_at(until, stopping.signaled());
+            let stopped = clock::wait_until(until, stopping.signaled());
             let _ = task::idle(|| "its turn within a quota".into(), stopped).await;
         }
     }

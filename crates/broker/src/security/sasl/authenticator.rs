@@ -120,7 +120,7 @@ impl Authenticator {
                     slot.into_iter().for_each(LoginSlot::fail);
                     task::wait(
                         || "the delay of a failed login".into(),
-                        clock::sleep(self.sasl.failure_delay),
+                        clock::idle_for(self.sasl.failure_delay),
                     )
                     .await;
                     return match answer {

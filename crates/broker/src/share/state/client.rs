@@ -14,6 +14,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
+    rescue::{Awaited, Retries},
     select, task,
 };
 use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex};
@@ -80,6 +81,7 @@ impl ShareStates {
         let mut outcomes = vec![Err(StateError::Unavailable); requests.len()];
         let mut open = requests.len();
         let mut backoff = BACKOFF;
+        let mut retries = Retries::begin("reach a share coordinator", Awaited::Anything);
         while clock::now() < deadline {
             self.attempt(requests, &mut outcomes, deadline).await;
             let before =
@@ -90,7 +92,7 @@ impl ShareStates {
                 // A coordinator takes only as many changes as one append holds.
                 continue;
             }
-            let pause = clock::sleep_until(deadline.min(clock::now() + backoff.next_pause()));
+            let pause = retries.pause_until(deadline.min(clock::now() + backoff.next_pause()));
             task::wait(|| "the next attempt to reach a share coordinator".into(), pause).await;
         }
         outcomes

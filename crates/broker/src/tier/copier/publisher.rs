@@ -121,7 +121,7 @@ impl Publisher {
 /// Returns whether the controller has accepted the ledger.
 async fn commit(led: &LedPartition, tier: &Tier, next: &Ledger) -> bool {
     if let Some(delay) = norn_env::fail_point!("tier commit is late") {
-        clock::sleep(delay).await;
+        clock::idle_for(delay).await;
     }
     let written = Tier::of(&next.manifest);
     let change = if next.manifest.id.epoch > led.epoch {

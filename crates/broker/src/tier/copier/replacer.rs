@@ -45,7 +45,7 @@ impl Replacer {
             return Ok(());
         }
         let queue_deadline = clock::now() + QUEUE_TIMEOUT.min(context.manifest_interval());
-        let Ok(_slot) = clock::timeout_at(queue_deadline, context.replacers.acquire(1)).await else {
+        let Ok(_slot) = clock::wait_until(queue_deadline, context.replacers.acquire(1)).await else {
             return Ok(());
         };
 

@@ -11,6 +11,7 @@ use norn_core::{
     metadata::Topic,
 };
 use norn_env::clock::{self, Duration, Instant};
+use norn_env::rescue::Awaited;
 use norn_protocol::{
     types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
     ErrorCode,
@@ -47,7 +48,7 @@ impl TierGroups {
             if error.is_none_or(|error| !error.is_retriable()) || clock::now() >= retry_until {
                 return RestoreOffsetsResponse { set, code: response.code };
             }
-            backoff.pause("restore the offsets of a group").await;
+            backoff.pause("restore the offsets of a group", Awaited::Anything).await;
         }
     }
 

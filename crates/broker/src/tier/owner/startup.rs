@@ -45,8 +45,11 @@ async fn learn_from_peers(context: &TierContext) {
         if std::mem::take(&mut is_first) || context.standing.is_needed() {
             ask_peers(context).await;
         }
-        task::idle(|| "the next question about the store's owner".into(), clock::sleep(backoff.next_pause()))
-            .await;
+        task::idle(
+            || "the next question about the store's owner".into(),
+            clock::idle_for(backoff.next_pause()),
+        )
+        .await;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::Either;
 use norn_core::{
     acl::{Operation, Resource},
     share::count,
@@ -128,8 +129,13 @@ impl<'a> LongPoll<'a> {
 
             let is_postponed = self.asked.values().any(|asked| *asked == Asked::Postponed);
             let until = self.deadline + if is_postponed { POSTPONED_MAX } else { Duration::ZERO };
-            let changed =
-                task::idle(|| "records for a share group".into(), clock::timeout_at(until, ready.changed()));
+            // New records need not come, but the write for which a delivery is postponed has to end.
+            let changed = if is_postponed {
+                Either::Left(clock::timeout_at(until, ready.changed()))
+            } else {
+                Either::Right(clock::wait_until(until, ready.changed()))
+            };
+            let changed = task::idle(|| "records for a share group".into(), changed);
             select! {
                 () = self.interrupted() => break,
                 changed = changed => if changed.is_err() || clock::now() >= until {
@@ -155,7 +161,7 @@ impl<'a> LongPoll<'a> {
             let turn = session.turn.map_or(paid_at, |earlier| earlier.min(paid_at));
             session.turn = Some(turn);
             if turn > clock::now() {
-                let waited = clock::timeout_at(turn.min(self.deadline), self.interrupted());
+                let waited = clock::wait_until(turn.min(self.deadline), self.interrupted());
                 if task::idle(|| "its turn within a quota".into(), waited).await.is_ok()
                     || turn > self.deadline
                 {

@@ -1,0 +1,41 @@
+//! Shows the simulator a long poll that has expired although one of its partitions had news.
+//!
+//! A partition wakes its readers as it publishes, and a wake-up wins over the deadline. So no race leads to such an expiry.
+
+use norn_env::{
+    clock::Duration,
+    rescue::{Kind, Work},
+};
+
+use super::{
+    collect::{reported_state, Collector},
+    subscription::{PartitionRequest, ReportedState, Subscriptions},
+};
+use crate::partition::{awaits_partition, View};
+
+/// Bounds the cost for a session with thousands of idle partitions.
+const INSPECTED_MAX: usize = 64;
+
+/// Reports the partitions whose news the response lacks.
+pub(super) fn report(subscriptions: &Subscriptions, collector: &Collector) {
+    for (slot, subscription) in subscriptions.slots().iter().take(INSPECTED_MAX) {
+        let Ok(partition) = &subscription.partition else { continue };
+        let collected = collector.partitions.get(slot).map(|(_, read)| reported_state(read));
+        let Some(known) = collected.or(subscription.reported) else { continue };
+        if known.error.is_none() && has_news(&partition.view(), known, subscription.request) {
+            Work::new("answer a Fetch", awaits_partition(partition.id()))
+                .report(Kind::LostWakeup, Duration::ZERO);
+        }
+    }
+}
+
+/// Whether the partition has ceased to serve, or has records for a client that was at its end.
+fn has_news(view: &View, known: ReportedState, request: PartitionRequest) -> bool {
+    let new_offsets = if request.reads_committed {
+        known.last_stable..view.last_stable
+    } else {
+        known.high_watermark..view.high_watermark
+    };
+    let serves = view.unavailable.is_none() || view.reads.following.is_some();
+    !serves || new_offsets.contains(&request.offset)
+}

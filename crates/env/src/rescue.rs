@@ -1,0 +1,293 @@
+//! Shows the simulator the work that has needed a timer to go on. Without a fault, such a *rescue* hides a hang.
+//!
+//! [`clock::sleep`] and [`clock::timeout_at`] report themselves. This module is for code that knows more: what its work waits for, or
+//! that several pauses belong to the same work. Production reports nothing, and reads no clock for it.
+
+use std::future::Future;
+use std::panic::Location;
+
+use crate::clock::{self, Duration, Elapsed, Instant};
+
+/// Shorter waits are too frequent to report, and no world is fast enough to rule them out.
+const REPORTED_FROM: Duration = Duration::from_millis(50);
+
+/// What work waits for. Only a fault of that, or of the work's own node, excuses its rescue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Awaited {
+    /// The work may depend on any part of the cluster.
+    Anything,
+    /// The node with this id.
+    Peer(i32),
+    /// The quorum or the controller.
+    Metadata,
+    /// The replicas of a partition.
+    Partition { topic: [u8; 16], index: i32 },
+    /// One replica of a partition.
+    Replica { topic: [u8; 16], index: i32, node: i32 },
+}
+
+/// How work has gone on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Kind {
+    /// A deadline has ended the wait.
+    Expired,
+    /// The wait has ended before its deadline. If it was long, a timer elsewhere may have ended it.
+    Completed,
+    /// The work has paused, usually before another attempt.
+    Paused,
+    /// A connection has failed, and is opened again.
+    Reconnected,
+    /// The work was ready while its task waited for something else.
+    Neglected,
+    /// A timer has found work whose event should have come first. No delay explains that.
+    LostWakeup,
+}
+
+/// The value that the simulator observes.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Rescue {
+    pub work: Work,
+    pub kind: Kind,
+    /// How long the work has waited in all.
+    pub waited: Duration,
+    /// The part of `waited` since the last attempt began.
+    pub last_attempt: Duration,
+}
+
+/// Describes work that may need a rescue.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Work {
+    /// What the work tries to do, such as "reach the controller". It is empty if only the site is known.
+    pub name: &'static str,
+    pub awaited: Awaited,
+    pub site: &'static Location<'static>,
+}
+
+impl Work {
+    /// Describes the work at the caller's place in the source.
+    #[track_caller]
+    #[inline]
+    pub fn new(name: &'static str, awaited: Awaited) -> Work {
+        Work { name, awaited, site: Location::caller() }
+    }
+
+    /// Reports a rescue that no timer of this crate shows, such as one that a core decides at a tick.
+    #[inline]
+    pub fn report(self, kind: Kind, waited: Duration) {
+        crate::observe!(Rescue { work: self, kind, waited, last_attempt: waited });
+    }
+
+    /// As [`clock::timeout_at`], with this description in its report.
+    pub fn timeout_at<F: Future>(
+        self,
+        at: Instant,
+        f: F,
+    ) -> impl Future<Output = Result<F::Output, Elapsed>> {
+        let kind = |outcome: &Result<F::Output, Elapsed>| match outcome {
+            Ok(_) => Kind::Completed,
+            Err(Elapsed) => Kind::Expired,
+        };
+        self.measure(clock::wait_until(at, f), kind)
+    }
+
+    /// Reports for how long `future` was pending.
+    #[cfg(madsim)]
+    pub(crate) fn measure<F: Future, K: Fn(&F::Output) -> Kind>(self, future: F, kind: K) -> Measured<F, K> {
+        Measured { future, kind, work: self, pending: None }
+    }
+
+    #[cfg(not(madsim))]
+    pub(crate) fn measure<F: Future, K: Fn(&F::Output) -> Kind>(self, future: F, _kind: K) -> F {
+        future
+    }
+}
+
+/// Runs a search for rescues, which must change nothing. Production skips it.
+#[inline]
+pub fn inspect(search: impl FnOnce()) {
+    if cfg!(madsim) {
+        search();
+    }
+}
+
+/// Measures time in a simulation. In production it has no size, and stays at zero.
+#[derive(Clone, Copy, Debug)]
+struct Stopwatch {
+    #[cfg(madsim)]
+    began: Instant,
+}
+
+impl Stopwatch {
+    #[inline]
+    fn start() -> Stopwatch {
+        Stopwatch {
+            #[cfg(madsim)]
+            began: clock::now(),
+        }
+    }
+
+    #[inline]
+    fn elapsed(self) -> Duration {
+        #[cfg(madsim)]
+        return clock::now() - self.began;
+        #[cfg(not(madsim))]
+        Duration::ZERO
+    }
+}
+
+/// The pauses between the attempts of one piece of work. They add up, so that many short ones count like a long one.
+#[derive(Debug)]
+pub struct Retries {
+    work: Work,
+    all: Stopwatch,
+    attempt: Stopwatch,
+}
+
+impl Retries {
+    /// Begins the first attempt.
+    #[track_caller]
+    #[inline]
+    pub fn begin(name: &'static str, awaited: Awaited) -> Retries {
+        let all = Stopwatch::start();
+        Retries { work: Work::new(name, awaited), all, attempt: all }
+    }
+
+    /// Waits for `pause` before the next attempt.
+    pub async fn pause(&mut self, pause: Duration) {
+        self.pause_until(clock::now() + pause).await;
+    }
+
+    /// Waits until `at` before the next attempt.
+    pub async fn pause_until(&mut self, at: Instant) {
+        clock::idle_until(at).await;
+        crate::observe!(Rescue {
+            work: self.work,
+            kind: Kind::Paused,
+            waited: self.all.elapsed(),
+            last_attempt: self.attempt.elapsed(),
+        });
+        self.attempt = Stopwatch::start();
+    }
+}
+
+/// Notices that a task waits although it has work, which then depends on an unrelated event or a timer.
+#[derive(Debug, Default)]
+pub struct Neglect(Option<Stopwatch>);
+
+impl Neglect {
+    /// Notes whether the work is ready. The task calls this before each of its waits.
+    pub fn note(&mut self, work: Work, is_ready: bool) {
+        let waited = self.0.map_or(Duration::ZERO, Stopwatch::elapsed);
+        if waited >= REPORTED_FROM {
+            work.report(Kind::Neglected, waited);
+        }
+
+        if is_ready {
+            self.0.get_or_insert_with(Stopwatch::start);
+        } else {
+            self.0 = None;
+        }
+    }
+}
+
+#[cfg(madsim)]
+pin_project_lite::pin_project! {
+    /// The future of [`Work::measure`].
+    pub(crate) struct Measured<F, K> {
+        #[pin]
+        future: F,
+        kind: K,
+        work: Work,
+        pending: Option<Stopwatch>,
+    }
+}
+
+#[cfg(madsim)]
+impl<F: Future, K: Fn(&F::Output) -> Kind> Future for Measured<F, K> {
+    type Output = F::Output;
+
+    fn poll(self: std::pin::Pin<&mut Self>, cx: &mut std::task::Context<'_>) -> std::task::Poll<F::Output> {
+        let this = self.project();
+        let polled = this.future.poll(cx);
+        if let std::task::Poll::Ready(output) = &polled {
+            let waited = this.pending.take().map_or(Duration::ZERO, Stopwatch::elapsed);
+            if waited >= REPORTED_FROM {
+                this.work.report((this.kind)(output), waited);
+            }
+        } else {
+            this.pending.get_or_insert_with(Stopwatch::start);
+        }
+        polled
+    }
+}
+
+#[cfg(all(test, madsim))]
+mod tests {
+    use std::future::pending;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::sync::Mutex;
+    use crate::testing::run;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// The kind and the seconds of each rescue that `work` reports from this file.
+    async fn reports(work: impl Future<Output = ()>) -> Vec<(Kind, u64)> {
+        let all = Arc::new(Mutex::new(vec![]));
+        let shared = all.clone();
+        crate::sim::probes::add_observer(move |value| {
+            if let Some(rescue) =
+                value.downcast_ref::<Rescue>().filter(|rescue| rescue.work.site.file() == file!())
+            {
+                shared.lock().push((rescue.kind, rescue.waited.as_secs()));
+            }
+        });
+        work.await;
+        let reported = all.lock();
+        reported.clone()
+    }
+
+    #[test]
+    fn timers_report_their_callers_unless_their_end_is_ordinary() {
+        run(|| async {
+            let work = async {
+                clock::sleep(SECOND).await;
+                let _ = clock::timeout_at(clock::now() + 2 * SECOND, pending::<()>()).await;
+                let _ = clock::timeout_at(clock::now() + 9 * SECOND, clock::idle_for(3 * SECOND)).await;
+                let _ = clock::wait_until(clock::now() + SECOND, pending::<()>()).await;
+            };
+            assert_eq!(reports(work).await, [(Kind::Paused, 1), (Kind::Expired, 2), (Kind::Completed, 3)]);
+        });
+    }
+
+    #[test]
+    fn the_pauses_of_one_piece_of_work_add_up() {
+        run(|| async {
+            let work = async {
+                let mut retries = Retries::begin("ask", Awaited::Metadata);
+                retries.pause(SECOND).await;
+                retries.pause(SECOND).await;
+            };
+            assert_eq!(reports(work).await, [(Kind::Paused, 1), (Kind::Paused, 2)]);
+        });
+    }
+
+    #[test]
+    fn only_waits_with_ready_work_are_neglect() {
+        run(|| async {
+            let work = async {
+                let mut neglect = Neglect::default();
+                for is_ready in [false, true, true, false, false] {
+                    neglect.note(Work::new("answer", Awaited::Anything), is_ready);
+                    clock::idle_for(SECOND).await;
+                }
+            };
+            assert_eq!(reports(work).await, [(Kind::Neglected, 1), (Kind::Neglected, 2)]);
+        });
+    }
+}

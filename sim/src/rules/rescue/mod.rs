@@ -1,0 +1,232 @@
+//! The rule `no-rescue`: work goes on by events, and needs a timer only after a fault.
+//!
+//! A timeout or a retry turns a lost message, a lost wake-up or a wait cycle into a delay that clients may never notice. So the brokers
+//! report each such rescue ([`norn_env::rescue`]), and the troubles of what the work has waited for must explain its wait.
+
+mod isr;
+mod policy;
+
+use std::any::Any;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use norn_broker::{Observation, ReplicaObservation};
+use norn_env::clock;
+use norn_env::rescue::{Awaited, Kind, Rescue, Work};
+use norn_env::sim::{node, world};
+use norn_env::sync::Mutex;
+use norn_env::task::Tasks;
+use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
+use uuid::Uuid;
+
+use self::isr::IsrRequests;
+use self::policy::{Needs, Terms};
+use crate::faults::injector::FaultLog;
+use crate::report::Finding;
+use crate::tape::Tape;
+use crate::world::{observe, BrokerHost, Scope};
+
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// A rescue that needs an excuse.
+struct Suspect {
+    host: usize,
+    work: Work,
+    kind: Kind,
+    terms: Terms,
+    span: RangeInclusive<Duration>,
+    /// The host that was elected controller last.
+    controller: Option<usize>,
+}
+
+/// Keeps the suspects until the troubles of their time are known.
+struct Rule {
+    hosts: Arc<Vec<BrokerHost>>,
+    latency: Duration,
+    controller: Option<usize>,
+    isr_requests: IsrRequests,
+    suspects: VecDeque<Suspect>,
+}
+
+/// Applies the rule to these hosts until `tasks` is dropped.
+pub fn watch(
+    tape: &Tape,
+    hosts: &Arc<Vec<BrokerHost>>,
+    fault_log: &Arc<Mutex<FaultLog>>,
+    tasks: &mut Tasks<()>,
+) {
+    let rule = Arc::new(Mutex::new(Rule {
+        hosts: hosts.clone(),
+        latency: tape.world.latency_max(),
+        controller: None,
+        isr_requests: IsrRequests::default(),
+        suspects: VecDeque::new(),
+    }));
+    let shared = rule.clone();
+    observe(hosts, move |value| note(&shared, value));
+    tasks.spawn("rule on rescues", run(rule, fault_log.clone()));
+}
+
+fn note(rule: &Mutex<Rule>, value: &dyn Any) {
+    if let Some(rescue) = value.downcast_ref::<Rescue>() {
+        rule.lock().add(rescue.work, rescue.kind, policy::recent_wait(rescue.waited, rescue.last_attempt));
+    }
+
+    match value.downcast_ref() {
+        Some(Observation::ControllerElected { .. }) => {
+            let mut rule = rule.lock();
+            rule.controller = rule.running_host();
+        }
+        Some(Observation::Replica(log, ReplicaObservation::IsrRequested { partition_epoch, .. })) => {
+            let mut rule = rule.lock();
+            let waited = rule.isr_requests.add(log.partition_id(), *partition_epoch, world().elapsed());
+            let awaited = Awaited::Partition { topic: log.topic_id.0.into_bytes(), index: log.partition };
+            rule.add(
+                Work::new("change the ISR", awaited),
+                Kind::Paused,
+                policy::recent_wait(waited, Duration::ZERO),
+            );
+        }
+        _ => {}
+    }
+}
+
+/// Reports the first rescue without an excuse at each site.
+async fn run(rule: Arc<Mutex<Rule>>, fault_log: Arc<Mutex<FaultLog>>) {
+    let mut reported = BTreeSet::new();
+    loop {
+        clock::idle_for(INTERVAL).await;
+        let mut rule = rule.lock();
+        let mut log = fault_log.lock();
+        let is_sampled = log.troubles.is_sampled();
+        let known_until = if is_sampled { log.troubles.known_until() } else { Duration::MAX };
+        while let Some(suspect) = rule.suspects.pop_front_if(|suspect| *suspect.span.end() <= known_until) {
+            let key = (suspect.work.site, suspect.work.name, suspect.kind);
+            let can_decide = is_sampled || suspect.kind == Kind::LostWakeup;
+            if !can_decide || reported.contains(&key) {
+                continue;
+            }
+            if let Some(finding) = rule.finding(&suspect, &log) {
+                reported.insert(key);
+                log.findings.push(finding);
+            }
+        }
+    }
+}
+
+impl Rule {
+    fn running_host(&self) -> Option<usize> {
+        let key = node::current();
+        self.hosts.iter().position(|host| host.key == key)
+    }
+
+    fn host_of(&self, node: i32) -> Option<usize> {
+        self.hosts.iter().position(|host| host.node().0 == node)
+    }
+
+    /// Whether a host is between its start and its shutdown. Nodes join and leave without any fault.
+    fn takes_part(&self, host: usize) -> bool {
+        let host = &self.hosts[host];
+        host.is_member() && host.is_running() && host.served() && !host.is_stopping()
+    }
+
+    fn add(&mut self, work: Work, kind: Kind, waited: Duration) {
+        let Some(host) = self.running_host() else { return };
+        let Some(terms) = Terms::of(work.site.file(), work.name, kind) else { return };
+        if !policy::is_violation(kind, waited, terms.bound(self.latency, Duration::ZERO))
+            || !self.takes_part(host)
+        {
+            return;
+        }
+
+        let now = world().elapsed();
+        let span = now.saturating_sub(waited)..=now;
+        self.suspects.push_back(Suspect { host, work, kind, terms, span, controller: self.controller });
+    }
+
+    /// The scopes whose troubles excuse a rescue. `None` if the work has waited for a node that takes no part.
+    fn scopes(&self, suspect: &Suspect) -> Option<Vec<Scope>> {
+        let own = suspect.host;
+        let peer = |node| self.host_of(node).filter(|host| self.takes_part(*host));
+        // A node that cannot reach the controller has old metadata, even while all others are calm.
+        let to_controller = |host| match suspect.controller {
+            Some(controller) if controller == host => Scope::Node(host),
+            Some(controller) => Scope::Peers(host, controller),
+            None => Scope::Anything,
+        };
+
+        let mut scopes = match (suspect.terms.needs, suspect.work.awaited) {
+            (Needs::Node, _) => return Some(vec![Scope::Node(own)]),
+            (Needs::Store, _) => return Some(vec![Scope::Store(own)]),
+            (Needs::Metadata, _) | (_, Awaited::Metadata) => vec![],
+            (_, Awaited::Peer(node)) => vec![Scope::Peers(own, peer(node)?), to_controller(peer(node)?)],
+            (_, Awaited::Partition { topic, index }) => vec![Scope::Replicas(partition_id(topic, index))],
+            (_, Awaited::Replica { topic, index, node }) => {
+                let partition = Scope::Partition(partition_id(topic, index));
+                vec![Scope::Peers(own, peer(node)?), to_controller(peer(node)?), partition]
+            }
+            _ => return Some(vec![Scope::Anything, Scope::Source]),
+        };
+        scopes.extend([Scope::Metadata, to_controller(own)]);
+        Some(scopes)
+    }
+
+    fn finding(&self, suspect: &Suspect, log: &FaultLog) -> Option<Finding> {
+        let scopes = self.scopes(suspect)?;
+        let from = *suspect.span.start();
+        let to = *suspect.span.end();
+        let causes_from = from.saturating_sub(suspect.terms.causes_within + self.latency);
+        let delays = scopes.iter().map(|scope| log.troubles.delay(scope, causes_from..=to));
+        let excused = delays.max().unwrap_or_default();
+        let bound = suspect.terms.bound(self.latency, excused);
+        if !policy::is_violation(suspect.kind, to - from, bound) {
+            return None;
+        }
+
+        let Work { name, site, awaited, .. } = suspect.work;
+        let name = if name.is_empty() { String::new() } else { format!(" ({name})") };
+        let detail = format!(
+            "{} at {}:{}{name}, and no fault explains it\n\
+             node: {}; waited for: {}; from {from:.3?} to {to:.3?}; bound: {bound:.3?}; excused delay: {excused:.3?}; nearest trouble: {}",
+            describe_kind(suspect.kind),
+            site.file(),
+            site.line(),
+            self.hosts[suspect.host].name(),
+            describe_awaited(awaited, &scopes, log),
+            log.troubles.nearest(&Scope::Anything, to),
+        );
+        Some(Finding { at_ms: Some(to.as_millis() as u64), ..Finding::new("no-rescue", detail) })
+    }
+}
+
+fn partition_id(topic: [u8; 16], index: i32) -> PartitionId {
+    (TopicId(Uuid::from_bytes(topic)), PartitionIndex(index))
+}
+
+fn describe_kind(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Expired => "a deadline has ended a wait",
+        Kind::Completed => "a wait has ended late",
+        Kind::Paused => "work has paused",
+        Kind::Reconnected => "a connection has failed",
+        Kind::Neglected => "a task has left ready work waiting",
+        Kind::LostWakeup => "a wake-up was lost",
+        _ => "a timer has rescued work",
+    }
+}
+
+fn describe_awaited(awaited: Awaited, scopes: &[Scope], log: &FaultLog) -> String {
+    let image = log.newest.image();
+    let name = |topic| {
+        let id = TopicId(Uuid::from_bytes(topic));
+        image.topic(id).map_or_else(|| id.to_string(), |topic| topic.name.to_string())
+    };
+    match awaited {
+        Awaited::Peer(node) => format!("node {node}"),
+        Awaited::Partition { topic, index } => format!("{}-{index}", name(topic)),
+        Awaited::Replica { topic, index, node } => format!("{}-{index} on node {node}", name(topic)),
+        _ => format!("{scopes:?}"),
+    }
+}
