@@ -60,6 +60,7 @@ impl Tape {
             world,
             faults: vec![],
             clients,
+            manners: Default::default(),
             mirror: None,
             experiments: None,
             reseeds: vec![],
@@ -112,6 +113,7 @@ impl Tape {
             super::tiering::draw_mishaps(&stream("tape/mishaps"), &mut tape, only_delays);
         }
         super::mirror::draw_acts(&stream("tape/mirror-acts"), &mut tape);
+        super::manners::draw(&stream("tape/manners"), &mut tape);
         tape
     }
 

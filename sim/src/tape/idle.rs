@@ -54,6 +54,7 @@ impl Tape {
             focus: None,
             world: calm_world(broker, phases),
             faults: vec![],
+            manners: Default::default(),
             mirror: None,
             experiments: None,
             reseeds: vec![],

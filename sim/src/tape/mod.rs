@@ -16,6 +16,7 @@ mod idle;
 pub mod layout;
 mod levels;
 mod limits;
+mod manners;
 pub mod mirror;
 mod racks;
 mod schedule;
@@ -40,7 +41,7 @@ pub use draw::{broker_count, has_mirror};
 pub use features::is_tiered;
 pub use fork::{Aim, Fork, More};
 pub use limits::OPEN_FILES_MAX;
-use norn_clients::workload::Plan;
+use norn_clients::workload::{Manners, Plan};
 use norn_env::sim::disk::Latency;
 use norn_env::sim::net::NetConfig;
 pub use security::Security;
@@ -63,6 +64,8 @@ pub struct Tape {
     /// The faults and the changes of the cluster, in order.
     pub faults: Vec<Timed>,
     pub clients: Plan,
+    #[serde(default, skip_serializing_if = "Manners::is_default")]
+    pub manners: Manners,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror: Option<mirror::Mirror>,
     /// The final experiments, beside the scenarios of the clients. Without a list, the seed selects among all.
@@ -362,6 +365,8 @@ impl Tape {
     /// The same world and clients without faults, also without losses in the network.
     pub fn without_faults(mut self) -> Self {
         self.faults.clear();
+        self.manners.repeat_percent = 0;
+        self.manners.loss_percent = 0;
         if let Some(mirror) = &mut self.mirror {
             mirror.faults.clear();
         }

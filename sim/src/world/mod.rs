@@ -42,7 +42,7 @@ pub use clients::Clients;
 pub use disks::{stored_batches, topic_id, FRAME_AT};
 pub use ending::Ending;
 pub use newest::Newest;
-use norn_clients::check::{self, CheckContext, Event, FaultSpan, History, Stats};
+use norn_clients::check::{self, CheckContext, Event, History, Stats};
 use norn_clients::workload::{Phase, Plan, Workload, WorldShape};
 use norn_env::sim::{self, world, ClockCtl};
 use norn_env::sync::Mutex;
@@ -51,7 +51,7 @@ pub use recovery::Aftermath;
 use security::Secured;
 pub use stored::segment_name;
 use tokio::sync::watch;
-pub use troubles::TroubleLog;
+pub use troubles::{Scope, TroubleLog};
 
 use crate::faults::injector::{FaultInjector, FaultLog, FaultPeriod};
 use crate::faults::{clean_shutdown, operator, Unclean};
@@ -61,11 +61,6 @@ use crate::run::errors::judge_exit;
 use crate::run::logs::PHASES;
 use crate::run::waits;
 use crate::tape::{Experiment, Tape};
-
-/// The time that each idle partition adds to a response while the logs are created.
-const OPENED_WITHIN: Duration = Duration::from_millis(15);
-/// Without a record of their troubles, `buggify!` may delay any response of such a world.
-const BUGGIFY_DELAYS_BY: Duration = Duration::from_secs(2);
 
 /// The result of a world.
 #[derive(Clone, Debug, Default)]
@@ -104,9 +99,7 @@ pub async fn execute(
 
     let mut managers = task::Tasks::new();
     security::auth::start(&tape, &brokers, &history, &mut managers);
-    let watcher = recovery::Watcher::new(&tape, brokers.clone(), fault_log.clone());
-    managers.spawn("watcher of recoveries", watcher.run());
-    managers.spawn("sampler of troubles", troubles::run(tape.clone(), brokers.clone(), fault_log.clone()));
+    managers.spawn("sampler of troubles", troubles::watch(&tape, brokers.clone(), fault_log.clone()));
     crate::rules::watch(&tape, &brokers, &fault_log, &mut managers);
     for broker in brokers.iter() {
         managers.spawn(format!("manager of {}", sim::node::name(broker.key)), broker.clone().manage());
@@ -117,7 +110,13 @@ pub async fn execute(
     drop(managers);
 
     // A broken invariant is nearer to the cause than what clients have seen of it.
-    outcome.findings.splice(..0, invariants.findings());
+    let mut findings = invariants.findings();
+    for finding in outcome.findings.iter().chain(&log().findings) {
+        if !findings.contains(finding) {
+            findings.push(finding.clone());
+        }
+    }
+    outcome.findings = findings;
     outcome.terms = invariants.terms();
     Ok(outcome)
 }
@@ -181,7 +180,8 @@ async fn run_phases(
     let plan = Arc::new(plan(tape));
     let bootstrap = addresses(brokers.iter());
     let workload = Workload { plan, bootstrap, history: history.clone(), phase: phases_seen };
-    let mut drive = task::spawn("workload", client_hosts::drive(workload.clone(), brokers.clone()));
+    let mut drive =
+        task::spawn("workload", client_hosts::drive(workload.clone(), tape.timed_manners(), brokers.clone()));
 
     clock::sleep(ms(phases.start_ms)).await;
     enter(Phase::Steady);
@@ -335,12 +335,12 @@ async fn inspect(
     let runs = |experiment| tape.lists(experiment).unwrap_or(true);
     // Scenarios need healthy brokers.
     if findings.is_empty() {
-        baseline = stability::Baseline::take(nodes, latencies_max(tape)[1]);
+        baseline = stability::Baseline::take(nodes, tape.world.latency_max());
         findings.extend(client_hosts::run_scenarios(workload.clone()).await);
-        findings.extend(changes::check_returns(hosts).await);
+        findings.extend(changes::check_returns(hosts, &fault_log.troubles).await);
     }
     if baseline.is_some() && runs(Experiment::Throttle) {
-        findings.extend(changes::check_throttle(tape.seed, hosts, &fault_log.newest).await);
+        findings.extend(changes::check_throttle(tape.seed, hosts, fault_log).await);
     }
     findings.extend(retention::check(&tape.clients.topics, brokers, fault_log));
     disks::record_logs(brokers, &workload.history, began).await;
@@ -351,14 +351,16 @@ async fn inspect(
         findings.extend(idle::check(tape.seed, nodes, clients, fault_log).await);
     }
     if let Some(baseline) = baseline {
-        findings.extend(baseline.check(nodes).await);
+        findings.extend(baseline.check(nodes, &fault_log.troubles).await);
     }
     if findings.is_empty() && runs(Experiment::Tls) {
-        findings.extend(security::check::after_faults(tape.seed, nodes, hosts.len() > 1).await);
+        findings.extend(
+            security::check::after_faults(tape.seed, nodes, hosts.len() > 1, &fault_log.troubles).await,
+        );
     }
     if findings.is_empty() {
         findings.extend(tier::end_dead(tape, brokers, fault_log).await);
-        findings.extend(slow_network::check(tape, brokers, addresses(brokers)).await);
+        findings.extend(slow_network::check(tape, brokers, addresses(brokers), &fault_log.troubles).await);
     }
 
     let mut waits = vec![];
@@ -373,6 +375,7 @@ async fn inspect(
 
 /// Stops the brokers like an operator. Each must shut down cleanly.
 async fn stop_brokers(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Finding> {
+    fault_log.troubles.declare_stop();
     let mut findings = vec![];
     for broker in brokers {
         broker.keep_stopped();
@@ -384,13 +387,6 @@ async fn stop_brokers(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Findi
         }
     }
     findings
-}
-
-/// What [`CheckContext::latencies_max`] is in this world.
-fn latencies_max(tape: &Tape) -> [Duration; 2] {
-    let healed = tape.world.latency_max();
-    let idle = tape.clients.idle_partitions.unsigned_abs();
-    [healed + OPENED_WITHIN * idle + BUGGIFY_DELAYS_BY * idle.min(1), healed]
 }
 
 /// What [`CheckContext::transfer_of_mib_max`] is in this world: each window of a connection takes a round trip.
@@ -420,34 +416,20 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
         since(*span.start())..=since(end)
     });
     let mut restarts = vec![];
-    let mut fault_spans = vec![];
     let mut isolations = vec![];
     for broker in brokers {
         restarts.extend(broker.restarts().into_iter().map(|at| (broker.index, since(at))));
     }
     for FaultPeriod { fault, span } in &fault_log.periods {
-        if let Some(client) = fault.affected_client() {
-            fault_spans.push(FaultSpan { client: client.map(|client| client as u32), span: during(span) });
-        }
         isolations.extend(fault.isolated().into_iter().map(|broker| (broker, during(span))));
     }
-    // The markers of a transaction wait with their partition.
-    for span in &fault_log.store_waits.spans {
-        fault_spans.push(FaultSpan { client: None, span: during(span) });
-    }
-
-    // At the end of all faults, brokers that had disk faults are restarted.
-    fault_spans.push(FaultSpan { client: None, span: since(fault_log.healed)..=since(fault_log.healed) });
     CheckContext {
         losses: losses.collect(),
         declared_losses: fault_log.declared_losses.clone(),
-        troubles: fault_log.troubles.for_checks(&fault_log.newest.image()),
         store: tier::facts(tape, fault_log, began),
         flips: fault_log.corrupted.iter().map(|flip| flip.in_history(began)).collect(),
         restarts,
-        fault_spans,
-        causes: Some(recovery::causes(tape, brokers, fault_log, began)),
-        latencies_max: latencies_max(tape),
+        latencies_max: [tape.world.latency_max(); 2],
         transfer_of_mib_max: transfer_of_mib_max(tape),
         clock_max_ms: Some(clock_max_ms(began)),
         healed: since(fault_log.healed),
@@ -456,5 +438,6 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
         has_early_high_watermark: false,
         single_broker: brokers.len() == 1,
         is_replicated: brokers.len() > 1,
+        ..fault_log.troubles.for_checks(tape, brokers, fault_log, began)
     }
 }

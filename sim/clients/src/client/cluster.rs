@@ -9,11 +9,13 @@ use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest, ProduceResponse};
 use kafka_protocol::protocol::{Request, StrBytes};
 use norn_env::seeded::Stream as Rng;
+use norn_env::sync::Mutex;
 use norn_env::{clock, task};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::identity::Identity;
+use super::impolite::{Habits, Impolite};
 use super::sasl::Login;
 use super::{CallError, Connection, ProduceAnswer, Release};
 use crate::check::{History, Span};
@@ -93,6 +95,7 @@ impl Cluster {
                 request_timeout,
                 expects_success: false,
                 own_login: None,
+                impolite: None,
             },
             choice: style.versions,
             rng,
@@ -123,6 +126,18 @@ impl Cluster {
     /// Records each error of later connections, since the client sends only requests that should succeed.
     pub fn expect_success(&mut self) {
         self.who.expects_success = true;
+    }
+
+    /// Lets later connections repeat requests and lose responses.
+    pub(crate) fn take_habits(&mut self, habits: Habits, rng: Rng) {
+        self.who.impolite = Some(Arc::new(Mutex::new(Impolite::new(habits, rng))));
+    }
+
+    /// Permits duplicates that begin or end this producer's transactions in this epoch.
+    pub(crate) fn expose(&self, producer_id: i64, epoch: i16) {
+        if let Some(impolite) = &self.who.impolite {
+            impolite.lock().expose(producer_id, epoch);
+        }
     }
 
     /// The client's number.

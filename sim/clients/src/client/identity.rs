@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use norn_env::sync::Mutex;
+
 use super::error::CallError;
+use super::impolite::Impolite;
 use super::sasl::{Login, Mechanism};
 use crate::check::{AccessEvent, Claim, Event, History, Route, Span, Subject};
 
@@ -18,6 +21,8 @@ pub struct Identity {
     pub expects_success: bool,
     /// Replaces the login of the client's host, which is always valid. A broker may refuse this one, or end its session.
     pub own_login: Option<Login>,
+    /// `None` for a client that repeats no request and loses no response.
+    pub(super) impolite: Option<Arc<Mutex<Impolite>>>,
 }
 
 impl Identity {

@@ -22,8 +22,6 @@ use crate::client::{topic_name, CallError, Connection, ANY_VERSION};
 const JOINS: i32 = 0;
 const LEAVES: i32 = -1;
 const WILL_RETURN: i32 = -2;
-/// The probability that the member ignores a response with an assignment, as if the network had lost it.
-const LOSES_RESPONSE: f64 = 0.15;
 /// The share of a timeout within which a member is in time on any broker's clock.
 const IN_TIME: f64 = 0.99;
 
@@ -142,8 +140,10 @@ impl ConsumerMember {
             Err(error) => Err(error),
         };
         let (response, span) = answered.inspect_err(|_| {
-            self.has_strays = true;
-            actor.record(Event::Group(GroupEvent::Unanswered { membership }));
+            if !connection.has_lost_response() {
+                self.has_strays = true;
+                actor.record(Event::Group(GroupEvent::Unanswered { membership }));
+            }
         })?;
         if response.error_code != 0 {
             self.refused(actor, response.error_code, span);
@@ -153,11 +153,6 @@ impl ConsumerMember {
             actor.unexpected(format!("a full heartbeat of {} got no assignment", self.id));
         }
 
-        // A member that misses two epochs is fenced, so only one response in a row is lost.
-        let may_lose = response.assignment.is_some() && !is_full;
-        if may_lose && actor.cluster.rng().chance(LOSES_RESPONSE) {
-            return Err(CallError::Lost);
-        }
         self.now.claimed = Some(owned);
         self.accepted(actor, response, connection.broker(), span);
         Ok(0)

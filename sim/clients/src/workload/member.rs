@@ -10,7 +10,9 @@ use kafka_protocol::protocol::StrBytes;
 use norn_env::clock::{self, Duration};
 
 use super::commits::{fetch_committed, send_commit};
-use super::errors::{FENCED_INSTANCE_ID, ILLEGAL_GENERATION, REBALANCE_IN_PROGRESS, UNKNOWN_MEMBER_ID};
+use super::errors::{
+    FENCED_INSTANCE_ID, GROUP_ID_NOT_FOUND, ILLEGAL_GENERATION, REBALANCE_IN_PROGRESS, UNKNOWN_MEMBER_ID,
+};
 use super::membership::{partitions_of, JoinError, Membership};
 use super::reading::{latest, Polled, Reading};
 use super::{Actor, Role};
@@ -72,12 +74,9 @@ pub async fn run(actor: &mut Actor) {
             let _ = actor.cluster.refresh(&topic, AUTO_CREATE).await;
         }
         let connection = actor.cluster.coordinator(&membership.group).await;
-        let end = match membership.join(actor, &connection, &topic, plan.partitions).await {
-            Ok(mine) => {
-                let partitions = partitions_of(&topic, &mine);
-                let generation = Generation::new(actor, &connection, &mut membership, &partitions);
-                generation.run(actor, &goal).await.unwrap_or(GenerationEnd::RejoinLater)
-            }
+        let joined = membership.join(actor, &connection, &topic, plan.partitions).await;
+        let end = match joined {
+            Ok(mine) => stay(actor, connection, &mut membership, &partitions_of(&topic, &mine), &goal).await,
             Err(JoinError::Error(error)) => after_error(error),
             // The lost response may have contained a new member id. Joining again without an id adds another member,
             // and the group waits for the first one until its session ends.
@@ -89,6 +88,25 @@ pub async fn run(actor: &mut Actor) {
             GenerationEnd::Unknown => membership.reset(),
             GenerationEnd::RejoinLater => actor.cluster.pause().await,
         }
+    }
+}
+
+/// Works in the generation that the member has joined. If its manners say so, it goes on after it has lost its coordinator.
+async fn stay(
+    actor: &mut Actor,
+    mut connection: Arc<Connection>,
+    membership: &mut Membership,
+    partitions: &[TopicPartition],
+    goal: &Option<Goal>,
+) -> GenerationEnd {
+    loop {
+        let generation = Generation::new(actor, &connection, membership, partitions);
+        match generation.run(actor, goal).await.unwrap_or(GenerationEnd::RejoinLater) {
+            GenerationEnd::RejoinLater if actor.manners.keeps_generations && actor.works() => {}
+            end => return end,
+        }
+        actor.cluster.pause().await;
+        connection = actor.cluster.coordinator(&membership.group).await;
     }
 }
 
@@ -318,7 +336,7 @@ async fn determine_goal(actor: &mut Actor, group: &Arc<str>, topic: &str, partit
 /// How a generation ends after this error of the coordinator.
 fn after_error(error: i16) -> GenerationEnd {
     match error {
-        UNKNOWN_MEMBER_ID | FENCED_INSTANCE_ID => GenerationEnd::Unknown,
+        UNKNOWN_MEMBER_ID | FENCED_INSTANCE_ID | GROUP_ID_NOT_FOUND => GenerationEnd::Unknown,
         REBALANCE_IN_PROGRESS | ILLEGAL_GENERATION => GenerationEnd::Rejoin,
         _ => GenerationEnd::RejoinLater,
     }

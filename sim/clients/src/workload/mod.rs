@@ -17,6 +17,7 @@ mod idempotent;
 mod inspection;
 mod keyed;
 mod limits;
+mod manners;
 mod member;
 mod membership;
 pub mod mirrored;
@@ -52,6 +53,7 @@ use std::sync::Arc;
 
 use actor::Actor;
 pub use keyed::COMPACTED_TOPIC;
+pub use manners::Manners;
 use names::{FINAL_READER, SETUP};
 use norn_env::seeded::Stream;
 pub use phase::Phase;
@@ -83,8 +85,20 @@ impl Workload {
 
     /// Runs the client's process with this number, from 0. Returns when it has finished its work after [`Phase::Heal`].
     pub async fn run_client(self, me: ClientPlan, process: u32) {
-        let cluster = self.cluster(me.number as u32, &me.style, &format!("client/{}/{process}", me.number));
-        work(&mut Actor::new(cluster, self.plan, me, process, self.phase)).await;
+        self.run_client_with(Manners::default(), me, process).await;
+    }
+
+    /// As [`Self::run_client`], for a client with these manners.
+    pub async fn run_client_with(self, manners: Manners, me: ClientPlan, process: u32) {
+        let stream = format!("client/{}/{process}", me.number);
+        let mut cluster = self.cluster(me.number as u32, &me.style, &stream);
+        if let Some(habits) = manners.habits(&self.plan, &me.role) {
+            cluster.take_habits(habits, Stream::traced(self.plan.seed, &format!("{stream}/manners")));
+        }
+
+        let mut actor = Actor::new(cluster, self.plan, me, process, self.phase);
+        actor.manners = manners;
+        work(&mut actor).await;
     }
 
     /// Reads all topics and groups with a new client.

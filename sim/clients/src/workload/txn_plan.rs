@@ -9,8 +9,10 @@ use crate::check::TopicPartition;
 
 /// Copiers read the first topic and write to the second. Writers write to both.
 pub const TOPICS: [&str; 2] = ["txn-in", "txn-out"];
-/// The longest timeout of a transaction.
+/// The longest timeout of an ordinary transaction.
 pub const TIMEOUT_MS_MAX: u64 = 6_000;
+/// A writer with this timeout, the longest that Kafka permits by default, keeps one transaction open throughout the faults.
+pub const LASTING_TIMEOUT_MS: u64 = 900_000;
 
 /// What all clients of transactions share.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -1,5 +1,6 @@
 //! A connection with pipelined requests. Responses are expected in the order of the requests.
 
+mod duplicates;
 mod io;
 
 use std::any::Any;
@@ -17,8 +18,10 @@ use norn_env::sync::{Mutex, MutexGuard};
 use norn_env::task;
 use tokio::sync::{mpsc, oneshot};
 
+use self::duplicates::Tracked;
 use super::first_error::{codes, first_error};
 use super::identity::Identity;
+use super::impolite::{Link, Original, Sent};
 use super::sasl::Session;
 use super::wire::{decode_response, encode_request};
 use super::{allowance, needs, Access, BareConnection, CallError};
@@ -73,6 +76,7 @@ struct Waiting {
     /// What the requests have needed since the connection last had none in flight.
     queued: BTreeSet<Subject>,
     closed: bool,
+    has_lost_response: bool,
 }
 
 impl Connection {
@@ -145,6 +149,11 @@ impl Connection {
         !self.waiting().closed
     }
 
+    /// Whether the client has closed the connection to lose a response. That request has succeeded, and cannot arrive late.
+    pub(crate) fn has_lost_response(&self) -> bool {
+        self.waiting().has_lost_response
+    }
+
     /// The common versions of an API, at least `floor`.
     pub fn versions<R: Request>(&self, floor: i16) -> Option<(i16, i16)> {
         let (min, max) = *self.versions.get(&R::KEY)?;
@@ -189,13 +198,32 @@ impl Connection {
         if R::KEY == ApiKey::Fetch as i16 {
             needs = needs::of_session(&mut self.waiting().fetched, needs);
         }
-        self.waiting().note_queued(&needs, self.outgoing.capacity() == QUEUE);
 
         let route = Arc::new(Route { broker: Some(self.broker), needs });
         let allowed = allowance::of(request);
+        let mut tracked = None;
+        if self.who.impolite.is_some() && R::KEY != ApiKey::ApiVersions as i16 {
+            let link = Link { broker: self.broker, opened: self.opened };
+            let bytes = bytes.clone();
+            let copy = Sent {
+                key: R::KEY,
+                version,
+                correlation,
+                bytes,
+                allowed,
+                route: route.clone(),
+                link,
+                at: sent,
+            };
+            let original = Original::new(copy, request);
+            // The boxes keep the futures of all requests small.
+            tracked = Some(Box::new(Box::pin(Tracked::begin(self, original)).await?));
+        }
+
+        self.waiting().note_queued(&route.needs, self.outgoing.capacity() == QUEUE);
         let expected = Reply { correlation, key: R::KEY, version, sent, allowed, route: route.clone(), to };
         self.push(Outgoing { bytes, reply: Some(expected) }).await?;
-        Ok(Pending { connection: self, version, sent, route, reply, request: PhantomData })
+        Ok(Pending { connection: self, version, sent, route, reply, tracked, request: PhantomData })
     }
 
     /// Queues a request. Closes the connection if the queue stays full until the request timeout.
@@ -295,6 +323,7 @@ pub struct Pending<'a, R> {
     sent: Duration,
     route: Arc<Route>,
     reply: oneshot::Receiver<Bytes>,
+    tracked: Option<Box<Tracked>>,
     request: PhantomData<R>,
 }
 
@@ -333,6 +362,9 @@ impl<R: Request<Response: 'static>> Pending<'_, R> {
         let response = decode_response::<R>(self.version, frame.clone())
             .map_err(|error| self.connection.malformed(format!("{}: {error}", what())))?;
         note_errors(who, R::KEY, self.version, &frame, &response, &self.route, span);
+        if let Some(tracked) = self.tracked {
+            tracked.end(self.connection, &frame)?;
+        }
         Ok((response, span))
     }
 }

@@ -58,7 +58,8 @@ impl Consumer {
     ) -> Result<Option<End>, CallError> {
         let resubscribes =
             if self.releases_at.is_some() { RESUBSCRIBES_WHILE_REVOKING } else { RESUBSCRIBES };
-        if actor.works() && actor.cluster.rng().chance(resubscribes * self.member.interval.as_secs_f64()) {
+        let may_change = actor.works() && !actor.manners.has_steady_groups;
+        if may_change && actor.cluster.rng().chance(resubscribes * self.member.interval.as_secs_f64()) {
             self.member.subscribe(Subscription::draw(actor.cluster.rng()));
         }
         match self.member.heartbeat(actor, connection).await? {

@@ -14,6 +14,8 @@ use crate::check::{Event, Span, TopicPartition};
 use crate::client::Connection;
 use crate::workload::actor::Actor;
 use crate::workload::errors::*;
+use crate::workload::txn_plan::{TxnRole, TIMEOUT_MS_MAX};
+use crate::workload::Role;
 
 /// The attempts of a request that is repeated until it gets a final answer.
 pub const ALWAYS: u32 = u32::MAX;
@@ -46,6 +48,8 @@ pub struct Caller {
     coordinators: BTreeMap<To, SocketAddr>,
     /// Whether an attempt of the last request may have taken effect without a success, or still may.
     pub was_uncertain: bool,
+    /// Whether an attempt of the last request may still take effect.
+    pub has_stray: bool,
 }
 
 impl Caller {
@@ -60,6 +64,7 @@ impl Caller {
         build: impl Fn(i16, Uuid) -> R,
     ) -> Result<Answer<R::Response>, i16> {
         self.was_uncertain = false;
+        self.has_stray = false;
         for _ in 0..attempts {
             let (connection, topic_id) = self.connect(actor, to).await?;
             let version = version::<R>(actor, &connection, &versions, topic_id)?;
@@ -77,6 +82,7 @@ impl Caller {
             }
             match ResponseError::try_from_code(error) {
                 Some(ConcurrentTransactions | CoordinatorLoadInProgress) => {}
+                _ if connection.has_lost_response() => self.was_uncertain = true,
                 Some(CoordinatorNotAvailable | NotCoordinator | NetworkException) => self.lose(actor, to),
                 _ if passes(error) => self.lose(actor, to),
                 _ => return Err(refusal(actor, R::KEY, error)),
@@ -88,6 +94,7 @@ impl Caller {
 
     fn lose(&mut self, actor: &mut Actor, to: &To) {
         self.was_uncertain = true;
+        self.has_stray = true;
         match to {
             To::Leader(tp) => actor.cluster.forget(&tp.topic),
             _ => {
@@ -157,6 +164,9 @@ fn refusal(actor: &Actor, key: i16, error: i16) -> i16 {
                 && actor.has_met(
                     |event| matches!(event, Event::SettingSent { name, .. } if name == "max.message.bytes"),
                 )
+        }
+        Some(InvalidTransactionTimeout) => {
+            matches!(&actor.me.role, Role::Transactional(TxnRole::Write(plan)) if plan.timeout_ms > TIMEOUT_MS_MAX)
         }
         Some(UnsupportedVersion) => actor.plan.transactions.as_ref().is_some_and(|plan| plan.may_lack_level),
         _ => false,

@@ -2,6 +2,7 @@
 
 mod calls;
 mod copier;
+mod lasting;
 mod offsets;
 mod producer;
 pub mod read_back;
@@ -11,11 +12,14 @@ mod writer;
 
 pub(super) use self::requests::Identity;
 use super::actor::Actor;
-use super::txn_plan::TxnRole;
+use super::txn_plan::{TxnRole, LASTING_TIMEOUT_MS};
 
 /// Runs one process of a client.
 pub async fn run(actor: &mut Actor, role: TxnRole) {
     match role {
+        TxnRole::Write(producer) if producer.timeout_ms == LASTING_TIMEOUT_MS => {
+            lasting::run(actor, producer).await
+        }
         TxnRole::Write(producer) => writer::run(actor, producer).await,
         TxnRole::Copy(producer) => copier::run(actor, producer).await,
         TxnRole::Read { sessions } => reader::run(actor, sessions).await,

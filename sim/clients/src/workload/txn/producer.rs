@@ -1,5 +1,4 @@
-//! A transactional producer in either protocol (KIP-98, 360, 890). It records what the checkers need, and can repeat a request of an
-//! earlier transaction, as a network that has delayed it.
+//! A transactional producer in either protocol (KIP-98, 360, 890). It records what the checkers need.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -7,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_protocol::messages::{EndTxnRequest, ProduceRequest, TxnOffsetCommitRequest};
+use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::ResponseError::{self, *};
 use norn_env::clock;
 
@@ -24,16 +23,8 @@ use crate::workload::txn_plan::{ProducerPlan, Protocol};
 const WITH_EPOCH: i16 = 3;
 /// The share of its timeout within which a transaction is in time on any broker's clock.
 const IN_TIME: f64 = 0.8;
-/// The probability that a transaction meets a request of an earlier one. Before KIP-890 that may excuse it from the checks.
-const MEETS_DELAYED: f64 = 0.3;
-const MEETS_DELAYED_IN_V1: f64 = 0.1;
-
-/// A request that arrives during a later transaction.
-enum Delayed {
-    Batch { by: Identity, tp: TopicPartition, batch: Bytes },
-    Offsets(Box<TxnOffsetCommitRequest>),
-    End(EndTxnRequest),
-}
+/// The probability that a transaction of version 1 is exposed to the duplicates of its epoch, which excuses it from most checks.
+const EXPOSED: f64 = 0.1;
 
 /// An open transaction.
 pub struct Txn {
@@ -42,8 +33,6 @@ pub struct Txn {
     records: u32,
     /// The partitions that the producer has added.
     added: BTreeSet<TopicPartition>,
-    /// The delayed request that arrives after the transaction's first batch.
-    delayed: Option<Delayed>,
     is_exposed: bool,
 }
 
@@ -57,8 +46,6 @@ pub struct Producer {
     /// Whether a request of this epoch may still arrive that has no sequence.
     has_strays: bool,
     sequences: BTreeMap<TopicPartition, i32>,
-    /// The requests of the last transaction.
-    sent: Vec<Delayed>,
     /// When the producer last asked successfully for an epoch, or for the end of a transaction.
     succeeded: Duration,
     /// When the producer got its epoch, with which its sequences began.
@@ -75,7 +62,6 @@ impl Producer {
             needs_epoch: true,
             has_strays: false,
             sequences: BTreeMap::new(),
-            sent: vec![],
             succeeded: Duration::ZERO,
             renewed: Duration::ZERO,
         }
@@ -118,13 +104,30 @@ impl Producer {
         let request = self.me.init(self.plan.timeout_ms);
         let sent = actor.history().now();
         let floor = if self.me.is_known() { WITH_EPOCH } else { 0 };
-        let answer = self.caller.ask(actor, &to, ALWAYS, floor..=i16::MAX, |_, _| request.clone()).await?;
+        let asked = self.caller.ask(actor, &to, ALWAYS, floor..=i16::MAX, |_, _| request.clone()).await;
+        let answer = asked.inspect_err(|error| self.note_refused_epoch(actor, *error))?;
         if !self.me.is_known() {
             actor.record_txn(TxnEvent::Initialized { id: self.me.id.clone(), span: answer.span });
         }
         self.take_epoch(actor, answer.response.producer_id.0, answer.response.producer_epoch);
         self.succeeded = sent;
         Ok(true)
+    }
+
+    /// Records an error of InitProducerId that ends a Java producer, unless a rival explains it. Neither a timeout of its transaction
+    /// (KIP-588) nor a lost response (KIP-360) may cost a producer its id.
+    fn note_refused_epoch(&self, actor: &Actor, error: i16) {
+        let is_fatal = matches!(
+            ResponseError::try_from_code(error),
+            Some(ProducerFenced | InvalidProducerEpoch | InvalidProducerIdMapping | InvalidTxnState)
+        );
+        // Only simulated clients lose responses. Others may talk to a broker without KIP-588.
+        if is_fatal && !self.plan.is_shared && actor.manners.loss_percent > 0 {
+            let txn = actor.history().next_id();
+            let client = actor.cluster.client();
+            let span = actor.history().since(self.succeeded);
+            actor.record_txn(TxnEvent::Failed { txn, client, error, span });
+        }
     }
 
     fn take_epoch(&mut self, actor: &Actor, producer_id: i64, epoch: i16) {
@@ -142,19 +145,18 @@ impl Producer {
 
     /// Begins a transaction. `may_be_exposed`: it may meet a request that the protocol cannot tell from its own.
     pub fn begin(&mut self, actor: &Actor, may_be_exposed: bool) -> Txn {
-        let rng = actor.cluster.rng();
-        let is_v1 = self.protocol == Protocol::V1;
-        let mut sent = std::mem::take(&mut self.sent);
-        sent.retain(|request| !is_v1 || may_be_exposed || matches!(request, Delayed::Batch { .. }));
-        let meets = !sent.is_empty() && rng.chance(if is_v1 { MEETS_DELAYED_IN_V1 } else { MEETS_DELAYED });
-        let delayed = meets.then(|| sent.swap_remove(rng.below(sent.len() as u64) as usize));
-        let is_exposed =
-            self.is_exposed() || (is_v1 && matches!(delayed, Some(Delayed::End(_) | Delayed::Offsets(_))));
+        let lacks_fence = self.protocol == Protocol::V1 && actor.manners.repeat_percent > 0;
+        if may_be_exposed && lacks_fence && actor.works() && actor.cluster.rng().chance(EXPOSED) {
+            self.has_strays = true;
+            actor.cluster.expose(self.me.producer_id, self.me.epoch);
+        }
+
+        let is_exposed = self.is_exposed();
         let txn = actor.history().next_id();
         let client = actor.cluster.client();
         let at = actor.history().now();
         actor.record_txn(TxnEvent::Began { txn, client, id: self.me.id.clone(), is_exposed, at });
-        Txn { number: txn, began: at, records: 0, added: BTreeSet::new(), delayed, is_exposed }
+        Txn { number: txn, began: at, records: 0, added: BTreeSet::new(), is_exposed }
     }
 
     /// Writes one batch, or two that are in flight together.
@@ -181,9 +183,6 @@ impl Producer {
             let first = TxnRecord { offset, txn: txn.number, index: indexes.start };
             actor.record_txn(TxnEvent::Written { tp: tp.clone(), first, count: indexes.end - indexes.start });
         }
-        if let Some(delayed) = txn.delayed.take() {
-            self.deliver(actor, delayed).await;
-        }
         Ok(())
     }
 
@@ -203,7 +202,7 @@ impl Producer {
         let to = self.coordinator();
         let added =
             self.caller.ask(actor, &to, ALWAYS, ADD_PARTITIONS_VERSIONS, |_, _| request.clone()).await;
-        self.has_strays |= self.caller.was_uncertain;
+        self.has_strays |= self.caller.has_stray;
         added.map(drop)
     }
 
@@ -216,33 +215,7 @@ impl Producer {
         let next = self.sequences.entry(tp.clone()).or_default();
         let batch = spec.encode(Sequenced { id: self.me.producer_id, epoch: self.me.epoch, base: *next });
         *next += spec.sequence_count();
-        self.sent.retain(|request| !matches!(request, Delayed::Batch { .. }));
-        self.sent.push(Delayed::Batch { by: self.me.clone(), tp: tp.clone(), batch: batch.clone() });
         (spec.indexes, batch)
-    }
-
-    /// Sends a request once more. The checkers judge its effect, not its response.
-    async fn deliver(&mut self, actor: &mut Actor, delayed: Delayed) {
-        let versions = self.protocol.end_versions();
-        match delayed {
-            Delayed::Batch { by, tp, batch } => {
-                let to = To::Leader(tp.clone());
-                let versions = self.protocol.produce_versions();
-                let build = |version, topic_id| by.produce(version, &tp, topic_id, &batch);
-                let _ = self.caller.ask(actor, &to, 1, versions, build).await;
-                return;
-            }
-            Delayed::Offsets(request) => {
-                let to = To::Group(request.group_id.as_str().into());
-                let last = *versions.end();
-                let _ = self.caller.ask(actor, &to, 1, last..=last, |_, _| (*request).clone()).await;
-            }
-            Delayed::End(request) => {
-                let to = self.coordinator();
-                let _ = self.caller.ask(actor, &to, 1, versions, |_, _| request.clone()).await;
-            }
-        }
-        self.has_strays |= self.caller.was_uncertain;
     }
 
     /// Adds the ends of the consumed offsets to the transaction. They are of one topic.
@@ -258,7 +231,7 @@ impl Producer {
             let to = self.coordinator();
             let request = self.me.add_offsets(&by.group);
             let added = self.caller.ask(actor, &to, ALWAYS, 0..=i16::MAX, |_, _| request.clone()).await;
-            self.has_strays |= self.caller.was_uncertain;
+            self.has_strays |= self.caller.has_stray;
             added?;
         }
 
@@ -268,8 +241,7 @@ impl Producer {
         let to = To::Group(by.group.clone());
         let versions = self.protocol.offset_versions(by);
         let written = self.caller.ask(actor, &to, ALWAYS, versions, |_, _| request.clone()).await;
-        self.has_strays |= self.caller.was_uncertain;
-        self.sent.push(Delayed::Offsets(Box::new(request)));
+        self.has_strays |= self.caller.has_stray;
         written?;
         for (tp, consumed) in consumed.iter().cloned() {
             let txn = txn.number;
@@ -296,8 +268,7 @@ impl Producer {
             let at = actor.history().now();
             actor.record_txn(TxnEvent::CommitDone { txn: txn.number, is_committed, at });
         }
-        self.has_strays |= self.caller.was_uncertain;
-        self.sent.push(Delayed::End(request));
+        self.has_strays |= self.caller.has_stray;
 
         let response = ended?.response;
         if self.protocol == Protocol::V2 {

@@ -1,0 +1,129 @@
+//! The epochs that brokers have accepted from one client, and what follows for a duplicate. Pure.
+//!
+//! Only the connection on which a later epoch was accepted must refuse an earlier one. Another broker may not have heard of it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::fence::{Fence, Holder, Keeper, Partitions, Rule};
+
+/// Identifies a connection of the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Link {
+    pub broker: usize,
+    pub opened: Duration,
+}
+
+/// What a broker must do with a duplicate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Duty {
+    /// The broker has accepted a request with the epoch `accepted`, which fences the duplicate.
+    Refuse { accepted: i32 },
+    /// Either answer is right, and the checkers would notice an effect.
+    ChangeNothing,
+}
+
+/// The last request that a keeper has accepted from a holder.
+struct Accepted {
+    link: Link,
+    epoch: i32,
+    /// The epoch that was accepted before `epoch`, or 0.
+    previous: i32,
+    assigned: Partitions,
+}
+
+#[derive(Default)]
+pub struct Epochs(BTreeMap<Holder, BTreeMap<Keeper, Accepted>>);
+
+impl Epochs {
+    /// Notes a successful request, and the assignment in its response.
+    pub fn accept(&mut self, fence: &Fence, link: Link, assigned: Option<Partitions>) {
+        let first = Accepted { link, epoch: fence.epoch, previous: 0, assigned: Partitions::new() };
+        let keepers = self.0.entry(fence.holder.clone()).or_default();
+        let last = keepers.entry(fence.keeper.clone()).or_insert(first);
+        if fence.epoch != last.epoch {
+            last.previous = last.epoch.min(fence.epoch);
+        }
+        last.epoch = fence.epoch;
+        last.link = link;
+        if let Some(assigned) = assigned {
+            last.assigned = assigned;
+        }
+    }
+
+    pub fn forget(&mut self, holder: &Holder) {
+        self.0.remove(holder);
+    }
+
+    /// What a duplicate on this connection demands. `None` if Kafka would let it take effect.
+    pub fn duty(&self, fence: &Fence, link: Link) -> Option<Duty> {
+        let keepers = self.0.get(&fence.holder)?;
+        let here = keepers.get(&fence.keeper).filter(|last| last.link == link);
+        if let Some(last) = here.filter(|last| last.fences(fence)) {
+            return Some(Duty::Refuse { accepted: last.epoch });
+        }
+
+        let is_harmless = match fence.rule {
+            Rule::Idempotent => true,
+            Rule::ValidInEpoch => keepers.values().any(|last| last.fences(fence)),
+            Rule::Heartbeat { .. } | Rule::Once => false,
+        };
+        is_harmless.then_some(Duty::ChangeNothing)
+    }
+}
+
+impl Accepted {
+    fn fences(&self, fence: &Fence) -> bool {
+        match &fence.rule {
+            Rule::Once => fence.epoch <= self.epoch,
+            Rule::Heartbeat { claims: Some(claims) } if claims.is_subset(&self.assigned) => {
+                fence.epoch < self.previous
+            }
+            _ => fence.epoch < self.epoch,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    const REFUSE: Option<Duty> = Some(Duty::Refuse { accepted: 5 });
+    const HARMLESS: Option<Duty> = Some(Duty::ChangeNothing);
+
+    /// The duties of a broker for the epochs 1, 3 and 5. Broker 0 has accepted these in turn, and has assigned partition 0.
+    fn duties(rule: Rule, broker: usize) -> [Option<Duty>; 3] {
+        let link = |broker| Link { broker, opened: Duration::ZERO };
+        let fences = [1, 3, 5].map(|epoch| Fence {
+            holder: Holder::Member("m".to_owned()),
+            epoch,
+            keeper: Keeper::GroupCoordinator,
+            rule: rule.clone(),
+        });
+        let mut epochs = Epochs::default();
+        for fence in &fences {
+            epochs.accept(fence, link(0), Some([(Uuid::nil(), 0)].into()));
+        }
+        fences.map(|fence| epochs.duty(&fence, link(broker)))
+    }
+
+    #[test]
+    fn only_the_broker_that_has_accepted_a_later_epoch_must_refuse() {
+        assert_eq!(duties(Rule::Idempotent, 0), [REFUSE, REFUSE, HARMLESS]);
+        assert_eq!(duties(Rule::Idempotent, 1), [HARMLESS; 3]);
+        assert_eq!(duties(Rule::ValidInEpoch, 0), [REFUSE, REFUSE, None]);
+        assert_eq!(duties(Rule::ValidInEpoch, 1), [HARMLESS, HARMLESS, None]);
+        assert_eq!(duties(Rule::Once, 0), [REFUSE; 3]);
+        assert_eq!(duties(Rule::Once, 1), [None; 3]);
+    }
+
+    #[test]
+    fn a_heartbeat_of_the_previous_epoch_is_valid_only_with_assigned_partitions() {
+        let claiming = |index| Rule::Heartbeat { claims: Some([(Uuid::nil(), index)].into()) };
+        assert_eq!(duties(claiming(0), 0), [REFUSE, None, None]);
+        assert_eq!(duties(claiming(1), 0), [REFUSE, REFUSE, None]);
+        assert_eq!(duties(Rule::Heartbeat { claims: None }, 0), [REFUSE, REFUSE, None]);
+    }
+}

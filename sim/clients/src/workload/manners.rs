@@ -1,0 +1,63 @@
+//! How impolite the clients of a world are, as data.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::plan::{Plan, Role, TrimPlan};
+use crate::client::Habits;
+
+/// What all clients do beside their roles. By default they do none of this.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Manners {
+    /// The share of the requests before which a client sends an earlier one again.
+    pub repeat_percent: u64,
+    /// The share of the successful requests whose responses are lost.
+    pub loss_percent: u64,
+    /// Whether classic members keep their generation when they lose their coordinator, as Java's do.
+    pub keeps_generations: bool,
+    /// Whether the members of consumer groups stay and keep their subscriptions. No rebalance then hides a missed change of a topic.
+    pub has_steady_groups: bool,
+    /// The time in the history at which duplicates and losses end.
+    #[serde(skip)]
+    pub until: Duration,
+    /// The time of the first fault that lets brokers forget producers, transactions or groups.
+    #[serde(skip)]
+    pub forgetful_from: Option<Duration>,
+}
+
+impl Manners {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The habits of a client with this role. `None` if it is polite.
+    pub(super) fn habits(&self, plan: &Plan, role: &Role) -> Option<Habits> {
+        // An unanswered change of an ACL would leave its checks blind, and a duplicate would count against a quota.
+        if matches!(role, Role::Access { .. }) || (self.repeat_percent == 0 && self.loss_percent == 0) {
+            return None;
+        }
+
+        let kept_until = |is_durable: bool| {
+            if is_durable {
+                self.forgetful_from.unwrap_or(Duration::MAX)
+            } else {
+                Duration::ZERO
+            }
+        };
+        // A partition forgets a producer together with its last batch.
+        let mut topics = role.topics().into_iter().filter_map(|index| plan.topics.get(index));
+        let keeps_batches = topics.all(|topic| topic.sync && topic.trim == TrimPlan::Never);
+        Some(Habits {
+            repeat_percent: self.repeat_percent,
+            loss_percent: self.loss_percent,
+            until: self.until,
+            sequences_kept_until: kept_until(keeps_batches),
+            groups_kept_until: kept_until(plan.offsets_sync),
+            transactions_kept_until: kept_until(plan.async_txn_topics().is_empty()),
+            ids_expire: plan.transactions.as_ref().is_some_and(|all| all.ids_expire),
+        })
+    }
+}
