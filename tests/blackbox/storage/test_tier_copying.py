@@ -348,7 +348,6 @@ def test_replicas_that_are_added_after_such_a_loss_keep_the_tier_too(tmp_path, s
             path.unlink()
         only.start()
 
-        only.wait_for_log("lacks records that were never uploaded")
         with Connection(only.port) as connection:
             moves = [{"name": "t", "partitions": [{"partition_index": 0, "replicas": [1, 2]}]}]
             wait_for(lambda: not codes(connection.ask("AlterPartitionReassignments", 0, timeout_ms=30_000, topics=moves)))

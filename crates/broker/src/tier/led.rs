@@ -149,15 +149,9 @@ impl Snapshot {
         is_original && self.is_replicated(index) && self.tier.was_deleted_by(self.view.log.start)
     }
 
-    /// Whether a loss could later pass for such a deletion. An only replica starts after the segments whose files it has lost, and
-    /// so do the replicas that are copied from it.
-    pub fn has_unmarked_loss(&self, index: PartitionIndex) -> bool {
-        !self.is_replicated(index) && self.tier.was_deleted_by(self.view.log.start)
-    }
-
+    /// An only replica also starts after the segments whose files it has lost. The controller marks its tier before it gets others.
     fn is_replicated(&self, index: PartitionIndex) -> bool {
-        let Some(partition) = self.topic.partition(index) else { return false };
-        partition.replicas.len() > partition.adding().count() + 1
+        self.topic.partition(index).is_some_and(|partition| partition.replication_factor() > 1)
     }
 
     /// The offset below which local retention wants no records, as far as they lie below `limit`.

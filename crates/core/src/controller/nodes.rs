@@ -12,7 +12,7 @@ use super::error::ControllerError;
 use super::message::{Failure, Response};
 use super::placement::Placement;
 use super::reach::{self, check_store_remains};
-use super::reassignment::{cancel_moves, record_of_move, PartitionMove};
+use super::reassignment::{cancel_moves, records_of_move, PartitionMove};
 use super::replication::partition;
 use crate::metadata::{
     Balance, ConfigResource, Departure, FeatureLevel, Image, NodeChanges, Partition, Record,
@@ -244,8 +244,8 @@ fn begin_moves(draft: &mut Draft<'_>, changes: &mut NodeChanges, moves: Vec<Plan
         if present.target() == from && (evacuates || balances) {
             let asked = PartitionMove { topic, partition: index, target: Some(to.clone()) };
             let may_change_factor = to.len() > from.len();
-            let record = record_of_move(image, &mut placement, &asked, may_change_factor)?;
-            draft.write(record.as_slice())?;
+            let records = records_of_move(image, &mut placement, &asked, may_change_factor)?;
+            draft.write(&records)?;
             changes.moves.insert((topic, index), to);
         }
         Ok(())

@@ -18,6 +18,7 @@ use super::nodes::NodeError;
 use super::placement::Placement;
 use super::reach;
 use super::replication::{min_insync_replicas, partition, record_of_change};
+use super::tiers;
 use super::topics::check_capacity;
 use crate::metadata::{FeatureLevel, Image, MoveWait, Partition, Record};
 
@@ -114,20 +115,20 @@ fn check_target(image: &Image, target: &[NodeId]) -> Result<(), ControllerError>
 pub(super) fn reassign(draft: &mut Draft<'_>, moves: &[PartitionMove], may_change_factor: bool) -> Response {
     let mut placement = Placement::of(draft.image());
     let begin = |asked: &PartitionMove| -> Result<(), Failure> {
-        let record = record_of_move(draft.image(), &mut placement, asked, may_change_factor)?;
-        Ok(draft.write(record.as_slice())?)
+        let records = records_of_move(draft.image(), &mut placement, asked, may_change_factor)?;
+        Ok(draft.write(&records)?)
     };
     Response::Items(moves.iter().map(begin).collect())
 }
 
-/// The record that starts, changes or cancels a move; `None` if the partition has that target already.
-pub(super) fn record_of_move(
+/// The records that start, change or cancel a move; none if the partition has that target already.
+pub(super) fn records_of_move(
     image: &Image,
     placement: &mut Placement,
     asked: &PartitionMove,
     may_change_factor: bool,
-) -> Result<Option<Record>, Failure> {
-    let Some(target) = asked.check(image, may_change_factor)? else { return Ok(None) };
+) -> Result<Vec<Record>, Failure> {
+    let Some(target) = asked.check(image, may_change_factor)? else { return Ok(vec![]) };
     let id = (asked.topic, asked.partition);
     let present = partition(image, id.0, id.1)?;
     if asked.target.is_some() {
@@ -139,7 +140,12 @@ pub(super) fn record_of_move(
     let is_preferred = false;
     let next = present.moving_to(&target, |node| placement.place_replica(node, is_preferred));
     let (topic, index) = id;
-    Ok(Some(record_of_change(topic, index, present, next, min_insync_replicas(image, topic))))
+
+    let mut records = vec![record_of_change(topic, index, present, next, min_insync_replicas(image, topic))];
+    if present.replication_factor() == 1 && target.len() > 1 {
+        records.extend(tiers::first_replication(image, topic, index));
+    }
+    Ok(records)
 }
 
 /// Cancels the moves of these partitions.
@@ -149,8 +155,8 @@ pub(super) fn cancel_moves(draft: &mut Draft<'_>, partitions: Vec<PartitionId>) 
         let cancel = PartitionMove { topic, partition: index, target: None };
         let may_change_factor = true;
         // A move that cannot be cancelled is safe to complete.
-        if let Ok(Some(record)) = record_of_move(draft.image(), &mut placement, &cancel, may_change_factor) {
-            draft.write_splitting(&record);
+        if let Ok(records) = records_of_move(draft.image(), &mut placement, &cancel, may_change_factor) {
+            draft.write_splitting_before(&records);
         }
     }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::ObjectId;
 use crate::metadata::Tier;
 
-/// A switch-off moves the generation to a multiple of this. Any other generation shows that the tier has been recovered since.
+/// A switch-off moves the generation to a multiple of this. Any other generation shows that a gap after the tier may be a loss.
 const GENERATIONS_PER_SWITCH: u32 = 1 << 16;
 
 /// A leader's request. The controller accepts it only in the partition's current leader epoch.
@@ -83,8 +83,16 @@ impl Tier {
     /// Whether a log with this start has deleted all of the tier's records before the topic was tiered. Since then it has dropped
     /// only records below the tier's end, and only a recovery lowers that.
     pub fn was_deleted_by(&self, local_start: Offset) -> bool {
-        let was_recovered = !self.generation.is_multiple_of(GENERATIONS_PER_SWITCH);
-        self.has_records() && self.end < local_start && !was_recovered
+        self.takes_gap_for_deletion() && self.end < local_start
+    }
+
+    fn takes_gap_for_deletion(&self) -> bool {
+        self.has_records() && self.generation.is_multiple_of(GENERATIONS_PER_SWITCH)
+    }
+
+    /// The same tier in a generation in which no local start passes for a deletion; `None` if none does in this one.
+    pub(crate) fn with_possible_loss(&self) -> Option<Tier> {
+        self.takes_gap_for_deletion().then(|| Tier { generation: self.generation + 1, ..*self })
     }
 
     /// Whether the folder may still have the objects from before tiering was switched off, and no manifest has dropped them.
