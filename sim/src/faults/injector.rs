@@ -53,7 +53,7 @@ pub struct FaultLog {
     pub metadata_lags: Vec<(usize, RangeInclusive<Duration>)>,
     /// When the cluster had recovered from the faults.
     pub aftermath: crate::world::Aftermath,
-    /// The nodes, links and partitions that the faults have affected.
+    /// What the faults excuse, also in a copy of this record.
     pub troubles: crate::world::TroubleLog,
     /// The records that the replicas have left to the store.
     pub tiers: crate::world::tier::TierLog,
@@ -69,7 +69,7 @@ pub struct FaultLog {
     pub mirrored_starts: BTreeMap<(String, i32), i64>,
     /// When all faults ended.
     pub healed: Duration,
-    /// Findings of the faults themselves, such as a broker that does not stop.
+    /// Findings of the rules, and of the faults themselves, such as a broker that does not stop.
     pub findings: Vec<crate::report::Finding>,
 }
 
@@ -221,7 +221,7 @@ impl FaultInjector {
     /// Whether all members serve, and none has trouble.
     pub(super) fn is_calm(&self) -> bool {
         let mut members = self.brokers.iter().filter(|host| host.is_member());
-        members.all(|host| host.monitor().is_some()) && self.log(|log| log.troubles.is_calm)
+        members.all(|host| host.monitor().is_some()) && self.log(|log| log.troubles.is_calm())
     }
 
     /// Whether the host may lose its metadata log, as far as the changes of the cluster go. A leaving node would rejoin.
@@ -306,7 +306,9 @@ impl FaultInjector {
         // A stall ends on its own, after the call.
         let is_stall =
             matches!(fault, Fault::DiskStall { .. } | Fault::LogStall { .. } | Fault::WriteStall { .. });
+        self.log(|log| log.troubles.set_applying(index, true));
         self.apply(&fault).await;
+        self.log(|log| log.troubles.set_applying(index, false));
         let ended = if is_stall { ends } else { sim::world().elapsed() };
         self.log(|log| log.periods[index].span = began..=ended);
     }

@@ -14,7 +14,8 @@ use norn_env::clock;
 use norn_protocol::types::{NodeId, PartitionIndex};
 
 use super::client_hosts::on_host;
-use super::{addresses, brokers, BrokerHost, Newest, Presence};
+use super::{addresses, brokers, BrokerHost, Newest, Presence, Scope, TroubleLog};
+use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -164,8 +165,9 @@ async fn run(
 }
 
 /// The check `throttle`, for a stable cluster.
-pub async fn check_throttle(seed: u64, hosts: &[BrokerHost], newest: &Newest) -> Option<Finding> {
-    let moved = Moved::new(seed, "slow-move", hosts, newest, None, 3)?;
+pub async fn check_throttle(seed: u64, hosts: &[BrokerHost], fault_log: &FaultLog) -> Option<Finding> {
+    let moved = Moved::new(seed, "slow-move", hosts, &fault_log.newest, None, 3)?;
+    let _act = fault_log.troubles.plan("a throttled move", &[]);
     run("throttle", 31, moved.throttled()).await
 }
 
@@ -185,11 +187,13 @@ pub async fn check_without(
 }
 
 /// The check `removal-lasts`. The invariant of that name and `stable` see what the returning nodes do to the others.
-pub async fn check_returns(hosts: &[BrokerHost]) -> Option<Finding> {
+pub async fn check_returns(hosts: &[BrokerHost], troubles: &TroubleLog) -> Option<Finding> {
     let removed: Vec<_> = hosts.iter().filter(|host| host.presence() == Presence::Removed).collect();
     if removed.is_empty() {
         return None;
     }
+    let scopes: Vec<_> = removed.iter().map(|host| Scope::Node(host.index)).collect();
+    let _act = troubles.declare("removed nodes return", &scopes);
     for host in &removed {
         host.set_presence(Presence::Returning);
     }

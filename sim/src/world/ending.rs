@@ -17,7 +17,7 @@ use crate::invariants::Invariants;
 pub struct Ending {
     /// A virtual time, at which the checkers do not run.
     pub until: Option<Duration>,
-    /// A broken invariant ends the run at once, and any other finding at the end of its phase.
+    /// A broken invariant or rule ends the run at once, and any other finding at the end of its phase.
     pub at_first_finding: bool,
 }
 

@@ -19,7 +19,7 @@ use norn_env::sim::{DiskCtl, NetCtl, Stream};
 use norn_env::{clock, task};
 use tokio::sync::watch;
 
-use super::{addresses, changes, members, metadata_logs, on_host, stability, BrokerHost};
+use super::{addresses, changes, members, metadata_logs, on_host, stability, BrokerHost, Scope};
 use crate::faults::injector::FaultLog;
 use crate::faults::Fault;
 use crate::report::Finding;
@@ -138,8 +138,9 @@ pub async fn check(
     let loss =
         if loss == Loss::Wiped && has_only_replica(&brokers[index], fault_log) { Loss::Killed } else { loss };
     let had_outage = rng.chance(OUTAGE);
-    let latency = super::latencies_max(tape)[1];
+    let latency = tape.world.latency_max();
     if had_outage {
+        let _act = fault_log.troubles.declare("a node has no network", &[Scope::Anything]);
         if let Some(fenced_early) = part(brokers, index, &rng, latency).await {
             return vec![fenced_early];
         }
@@ -151,6 +152,7 @@ pub async fn check(
     let mut producers = task::spawn("failover", on_host("failover", 3, producers));
     let lost = &brokers[index];
     let mut lost_at = None;
+    let mut act = None;
     let measured = async {
         let _ = stages.wait_for(|stage| *stage == Stage::Whole).await;
         clock::sleep(WHOLE_FOR).await;
@@ -159,6 +161,8 @@ pub async fn check(
         if loss == Loss::LeftDark {
             fault_log.blackout.get_or_init(|| norn_env::sim::world().elapsed());
         }
+        let scope = if loss == Loss::LeftDark { Scope::Anything } else { Scope::Node(lost.index) };
+        act = Some(fault_log.troubles.declare("a node is lost", &[scope]));
         lose(brokers, index, loss).await;
         stage.send_replace(Stage::Lost);
         (gap_max, (&mut producers).await)
@@ -166,6 +170,7 @@ pub async fn check(
     let ended = in_time(measured, waits).await;
     let is_changed = changes_metadata(tape.seed, brokers, lost).await;
     release(lost, loss);
+    drop(act);
 
     // After an outage the only broker of a rack may still be fenced.
     if !had_outage && metadata_logs::is_in_one_rack(brokers, failover::TOPIC).await {

@@ -16,7 +16,6 @@ pub mod metadata_logs;
 mod mirror;
 mod newest;
 mod orphans;
-mod permits;
 mod recovery;
 mod replicas;
 mod retention;
@@ -345,10 +344,8 @@ async fn inspect(
     findings.extend(retention::check(&tape.clients.topics, brokers, fault_log));
     disks::record_logs(brokers, &workload.history, began).await;
     findings.extend(orphans::check(nodes).await);
-    permits::record_budgets(brokers, &workload.history).await;
-    if findings.is_empty() && runs(Experiment::IdleEmpty) {
-        let clients = Clients { count: tape.clients.client_count() };
-        findings.extend(idle::check(tape.seed, nodes, clients, fault_log).await);
+    if findings.is_empty() {
+        findings.extend(crate::rules::gauges::check_idle(tape, nodes, fault_log).await);
     }
     if let Some(baseline) = baseline {
         findings.extend(baseline.check(nodes, &fault_log.troubles).await);

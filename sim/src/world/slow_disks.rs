@@ -13,7 +13,7 @@ use norn_env::sim::disk::Latency;
 use norn_env::sim::{DiskCtl, Stream};
 
 use super::failover::{in_time, LASTS_MAX};
-use super::{addresses, client_hosts, metadata_logs, BrokerHost};
+use super::{addresses, client_hosts, metadata_logs, BrokerHost, Scope};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::run::logs;
@@ -49,6 +49,7 @@ pub async fn check(
     let name = brokers[index].name();
     let sync = Duration::from_millis(rng.range(SYNC_MS));
     tracing::info!(target: logs::LOSSES, broker = %name, "{name} is Killed by the check `failover`, and all syncs take {sync:?}");
+    let _act = fault_log.troubles.declare("all disks are slow", &[Scope::Anything]);
     for broker in brokers {
         let latency =
             Latency { sync: sync..sync + Duration::from_millis(1), slow: 0.0, ..broker.spec.disk.latency(1) };

@@ -12,7 +12,7 @@ use norn_clients::workload::slow_network::{produce_batch, TOPIC};
 use norn_env::clock::{self, Instant};
 use norn_env::sim::{DiskCtl, NetCtl, Stream};
 
-use super::{client_hosts, disks, BrokerHost};
+use super::{client_hosts, disks, BrokerHost, Scope, TroubleLog};
 use crate::report::Finding;
 use crate::tape::{Experiment, Tape};
 
@@ -39,7 +39,12 @@ enum Slowness {
 }
 
 /// Checks some of the clusters.
-pub async fn check(tape: &Tape, brokers: &[BrokerHost], bootstrap: Vec<SocketAddr>) -> Option<Finding> {
+pub async fn check(
+    tape: &Tape,
+    brokers: &[BrokerHost],
+    bootstrap: Vec<SocketAddr>,
+    troubles: &TroubleLog,
+) -> Option<Finding> {
     let seed = tape.seed;
     let rng = Stream::detached(tape.seed, "slow-network");
     if brokers.len() < 2 || !tape.lists(Experiment::SlowNetwork).unwrap_or(rng.chance(CHECKED)) {
@@ -55,6 +60,7 @@ pub async fn check(tape: &Tape, brokers: &[BrokerHost], bootstrap: Vec<SocketAdd
     let replicas = [leader, (leader + 1) % brokers.len()];
     tracing::info!(target: "norn_sim::slow_network", "the check `slow-network` begins with {slowness:?}");
 
+    let _act = troubles.declare("the network is slow", &[Scope::Anything]);
     let deadline = clock::now() + COPIED_WITHIN;
     let copied =
         clock::timeout_at(deadline, copy(seed, brokers, bootstrap, replicas, slowness, deadline)).await;

@@ -10,7 +10,7 @@ use norn_broker::Monitor;
 use norn_env::clock;
 use norn_env::sim::NetCtl;
 
-use super::BrokerHost;
+use super::{BrokerHost, Scope, TroubleLog};
 use crate::report::Finding;
 
 /// The metrics that must not rise, with what a rise means.
@@ -30,7 +30,7 @@ impl Baseline {
     /// Records the metrics.
     /// `None` for a single broker, and in a world where a response may take as long as one of the brokers' timeouts: `latency`.
     pub fn take(brokers: &[BrokerHost], latency: Duration) -> Option<Self> {
-        if brokers.len() < 2 || !has_time(brokers, latency) {
+        if brokers.len() < 2 || latency >= timeout_min(brokers) {
             return None;
         }
         let of = |broker: &BrokerHost| broker.monitor().map(|monitor| (monitor.clone(), values(&monitor)));
@@ -38,7 +38,8 @@ impl Baseline {
     }
 
     /// Resets all connections between the brokers, and reports a metric that has risen since the baseline.
-    pub async fn check(self, brokers: &[BrokerHost]) -> Option<Finding> {
+    pub async fn check(self, brokers: &[BrokerHost], troubles: &TroubleLog) -> Option<Finding> {
+        let _act = troubles.declare("all links between nodes are reset", &[Scope::Anything]);
         for (index, broker) in brokers.iter().enumerate() {
             for other in &brokers[..index] {
                 NetCtl::current().reset_connections(broker.key, Some(other.key));
@@ -53,12 +54,16 @@ impl Baseline {
     }
 }
 
-/// Whether a response that takes `latency` is within all timeouts of the brokers.
-pub fn has_time(brokers: &[BrokerHost], latency: Duration) -> bool {
-    brokers.iter().all(|broker| {
-        let lag_time_max = broker.duration("replica.lag.time.max.ms", 30_000);
-        latency < LATENCY_MAX.min(broker.stall_timeout()).min(lag_time_max)
-    })
+/// The time from which a response may reach a timeout of the brokers.
+pub fn timeout_min(brokers: &[BrokerHost]) -> Duration {
+    let of =
+        |broker: &BrokerHost| broker.stall_timeout().min(broker.duration("replica.lag.time.max.ms", 30_000));
+    brokers.iter().map(of).fold(LATENCY_MAX, Duration::min)
+}
+
+/// Whether the disks of a cluster may be slower than a stall timeout, and so seem to hang at any time.
+pub fn may_stall(brokers: &[BrokerHost], latency: Duration) -> bool {
+    brokers.len() > 1 && brokers.iter().any(|broker| broker.stall_timeout() < latency)
 }
 
 /// The most fenced brokers that any broker knows of.

@@ -1,127 +1,261 @@
-//! Samples which nodes, links and partitions are slow or out. The checks excuse a request only for what it depends on.
+//! The one model of excuses. All rules ask it, and the clients' checkers get it in the form of a history file.
 //!
-//! A fault strikes nodes or links. A node passes its trouble on to the partitions that it leads or is in sync for, and to the metadata
-//! until it is fenced. So a cluster is judged while a node is down.
+//! Each fault and each act of the simulator opens a [`Window`], whose end follows from the fault, the world and the settings. Within a
+//! window the [`sampler`] narrows the excuse to the nodes, links and partitions that are affected, so that a cluster is judged while a
+//! node is down. A cluster that recovers ends a window early. Nothing that a broker does prolongs one.
 
+mod causes;
+mod changes;
+mod courses;
+mod export;
+mod flips;
 mod sampler;
+mod window;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_broker::{Observation, ReplicaObservation};
-use norn_clients::check::{Course, Subject, Troubles};
-use norn_core::metadata::{Image, PartitionEpoch};
+use norn_clients::check::{Subject, OUTAGE};
 use norn_env::clock;
-use norn_env::sim::{node, world};
+use norn_env::sim::{probes, try_world, world};
 use norn_env::sync::Mutex;
-use norn_protocol::types::{NodeId, PartitionId};
+use norn_protocol::types::{PartitionId, TopicId};
 
+use self::courses::Courses;
 use self::sampler::Sampler;
+use self::window::Window;
 use super::BrokerHost;
+use crate::faults::effect::{Effect, Felt, Part};
 use crate::faults::injector::FaultLog;
-use crate::report::Finding;
 use crate::tape::Tape;
 
 const INTERVAL: Duration = Duration::from_millis(100);
-/// A call with less time may reach its deadline in a healthy cluster.
-const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
-/// What is known of the troubles so far.
+/// What some work depends on, or what an act disturbs. Nodes are named by the indexes of their hosts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scope {
+    /// A process and its disks.
+    Node(usize),
+    /// Two nodes and their link.
+    Peers(usize, usize),
+    /// A node and its links to clients.
+    Clients(usize),
+    /// What the clients of a partition need.
+    Partition(PartitionId),
+    /// A partition, with the nodes and links of all its replicas, also outside the ISR.
+    Replicas(PartitionId),
+    Metadata,
+    /// A node and its access to the object store.
+    Store(usize),
+    /// A mirror's source and the links to it.
+    Source,
+    /// All of these, and the moment at which a wall clock jumps.
+    Anything,
+}
+
+/// What is known of the troubles of one cluster. Clones share the state, and stay current.
 #[derive(Clone, Debug, Default)]
-pub struct TroubleLog {
-    courses: BTreeMap<Subject, Course>,
+pub struct TroubleLog(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    host_count: usize,
+    windows: Vec<Window>,
+    courses: Courses,
+    known_until: Duration,
+    /// When the simulator began to stop all nodes for good.
+    stopped_at: Option<Duration>,
+    source: Option<TroubleLog>,
+    /// The names of the sampled topics. Idle topics are not sampled.
+    names: BTreeMap<TopicId, String>,
+    /// When each leader epoch of a partition began, and its leader.
+    leaders: BTreeMap<Subject, Vec<(Duration, Option<usize>)>>,
+    /// The positions among [`FaultLog::periods`] of the faults that the injector is still applying.
+    applying: BTreeSet<usize>,
+    is_calm: bool,
     /// The number of samples of partitions during the faults.
     samples: u64,
     /// The number of these samples that were judged.
     judged_samples: u64,
-    /// Whether anything has happened that may reach a timeout of the brokers. Until then, an election excuses nothing.
-    is_rough: bool,
-    /// Whether no node had trouble in the last sample.
-    pub is_calm: bool,
-    /// The controller elections since the last sample.
-    elections: u32,
-    /// The ISR that each leader has asked for last, unless it was rejected. While that partition epoch lasts, the leader must also
-    /// wait for these replicas (KIP-497).
-    requested: BTreeMap<PartitionId, IsrRequest>,
 }
 
-#[derive(Clone, Debug)]
-struct IsrRequest {
-    /// The simulated node and the request's number, since each replica numbers its own requests.
-    id: (u64, u64),
-    partition_epoch: PartitionEpoch,
-    isr: Vec<NodeId>,
+/// An act of the simulator that lasts until this value is dropped. Its aftermath is that of a fault.
+#[must_use = "the act ends when this value is dropped"]
+pub struct Act {
+    troubles: TroubleLog,
+    window: usize,
+}
+
+impl Drop for Act {
+    fn drop(&mut self) {
+        if let Some(world) = try_world() {
+            self.troubles.0.lock().windows[self.window].ends = world.elapsed();
+        }
+    }
 }
 
 impl TroubleLog {
+    /// The longest delay that is excused within the span: zero if it was calm, and [`OUTAGE`] if anything may have failed.
+    pub fn delay(&self, scope: &Scope, span: RangeInclusive<Duration>) -> Duration {
+        let state = self.0.lock();
+        if state.stopped_at.is_some_and(|at| at <= *span.end()) {
+            return OUTAGE;
+        }
+
+        // The last sample stands for the time after it.
+        let sampled = state.known_until.min(*span.start())..=*span.end();
+        let own = state.courses.delay(&state.sampled_scope(scope), &sampled);
+        match (scope, &state.source) {
+            (Scope::Source | Scope::Anything, Some(source)) => own.max(source.delay(&Scope::Anything, span)),
+            _ => own,
+        }
+    }
+
+    /// The answers for spans that end by this time are final.
+    pub fn known_until(&self) -> Duration {
+        let state = self.0.lock();
+        // A mirror's source is sampled at other moments.
+        let lag = if state.source.is_some() { INTERVAL } else { Duration::ZERO };
+        state.known_until.saturating_sub(lag)
+    }
+
+    /// Whether a sampler fills this log, as in each world that runs a tape.
+    pub fn is_sampled(&self) -> bool {
+        self.0.lock().host_count > 0
+    }
+
+    /// Describes the last trouble of the scope before this time, and its likely cause.
+    pub fn nearest(&self, scope: &Scope, at: Duration) -> String {
+        let state = self.0.lock();
+        match (scope, &state.source) {
+            (Scope::Source, Some(source)) => {
+                format!("at the source, {}", source.nearest(&Scope::Anything, at))
+            }
+            _ => state.nearest(scope, at),
+        }
+    }
+
+    /// Declares an act like a fault: anything in these scopes may be late or fail. Links to clients and to the store are struck
+    /// without their nodes.
+    pub fn declare(&self, cause: &str, scopes: &[Scope]) -> Act {
+        Act { troubles: self.clone(), window: self.open(cause, scopes, Felt::Delays) }
+    }
+
+    /// Declares an act that lasts until the end of the run.
+    pub fn declare_lasting(&self, cause: &str, scopes: &[Scope]) {
+        self.open(cause, scopes, Felt::Delays);
+    }
+
+    /// Declares a planned change: leaders and ISRs may change, and clients may get errors within these scopes, but lose no time.
+    pub fn plan(&self, cause: &str, scopes: &[Scope]) -> Act {
+        Act { troubles: self.clone(), window: self.open(cause, scopes, Felt::Errors) }
+    }
+
+    /// Declares that all nodes are stopped for good from now on.
+    pub fn declare_stop(&self) {
+        self.0.lock().stopped_at.get_or_insert(world().elapsed());
+    }
+
+    fn open(&self, cause: &str, scopes: &[Scope], felt: Felt) -> usize {
+        let mut state = self.0.lock();
+        let parts: Vec<_> = scopes.iter().flat_map(|scope| struck_parts(scope, state.host_count)).collect();
+        let is_aside = |part: &Part| matches!(part, Part::Store(_) | Part::Source);
+        let effect = if !parts.is_empty() && parts.iter().all(is_aside) {
+            Effect::outage(parts, Felt::Not)
+        } else {
+            let is_rough = parts.is_empty() || parts.iter().any(|part| !matches!(part, Part::Link(..)));
+            Effect { is_rough, ..Effect::outage(parts, felt) }
+        };
+        state.windows.push(Window::new(cause.to_owned(), effect, world().elapsed()));
+        state.windows.len() - 1
+    }
+
+    /// Notes whether the injector is applying the fault of this period, which may take longer than planned.
+    pub fn set_applying(&self, period: usize, is_applying: bool) {
+        let mut state = self.0.lock();
+        if is_applying {
+            state.applying.insert(period);
+        } else {
+            state.applying.remove(&period);
+        }
+    }
+
+    /// Whether no node was out in the last sample.
+    pub fn is_calm(&self) -> bool {
+        self.0.lock().is_calm
+    }
+
     pub fn judged_percent(&self) -> u64 {
-        100 * self.judged_samples / self.samples.max(1)
-    }
-
-    /// The troubles as the checks read them. `None` in a world with thousands of partitions, which is too slow to sample and to judge.
-    pub fn for_checks(&self, image: &Image) -> Option<Troubles> {
-        let offsets_partitions =
-            image.topic_by_name("__consumer_offsets").map_or(1, |topic| topic.partition_count());
-        let courses: Vec<_> = self.courses.clone().into_iter().collect();
-        if courses.is_empty() {
-            return None;
-        }
-        Some(Troubles { courses, offsets_partitions })
-    }
-
-    fn note(&mut self, subject: Subject, before: Duration, now: Duration, delay: Duration) {
-        let delays = &mut self.courses.entry(subject).or_default().delays;
-        match delays.last_mut() {
-            Some((span, last)) if *span.end() == before && *last == delay => *span = *span.start()..=now,
-            _ => delays.push((before..=now, delay)),
-        }
+        let state = self.0.lock();
+        100 * state.judged_samples / state.samples.max(1)
     }
 }
 
-/// Samples until the task is dropped.
-pub async fn run(tape: Tape, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) {
-    if tape.clients.idle_partitions > 0 || tape.clients.clients.is_empty() {
-        return;
+impl State {
+    /// A partition that is not sampled may depend on anything.
+    fn sampled_scope(&self, scope: &Scope) -> Scope {
+        match scope {
+            Scope::Partition(id) | Scope::Replicas(id) if !self.names.contains_key(&id.0) => Scope::Anything,
+            _ => scope.clone(),
+        }
     }
 
-    let shared = fault_log.clone();
-    super::observe(&hosts, move |value| match value.downcast_ref() {
-        Some(Observation::ControllerElected { .. }) => shared.lock().troubles.elections += 1,
-        Some(Observation::Replica(
-            log,
-            ReplicaObservation::IsrRequested { request, partition_epoch, isr },
-        )) => {
-            let isr = isr.iter().map(|(node, _)| *node).collect();
-            let request =
-                IsrRequest { id: (node::current(), *request), partition_epoch: *partition_epoch, isr };
-            let mut faults = shared.lock();
-            faults.troubles.requested.insert(log.partition_id(), request);
-        }
-        Some(Observation::Replica(log, ReplicaObservation::IsrRejected { request })) => {
-            let mut faults = shared.lock();
-            let requested = &mut faults.troubles.requested;
-            let partition = log.partition_id();
-            if requested.get(&partition).is_some_and(|last| last.id == (node::current(), *request)) {
-                requested.remove(&partition);
-            }
-        }
-        Some(Observation::CallExpired { node, method, timeout }) if *timeout >= CALL_TIMEOUT_MIN => {
-            let mut log = shared.lock();
-            if !log.troubles.is_rough && log.healed.is_zero() {
-                let detail = format!(
-                    "node {node} has not answered {method} within {timeout:?}, and no fault was as long"
-                );
-                log.findings.push(Finding::new("latency", detail));
-            }
-        }
-        _ => {}
-    });
+    fn nearest(&self, scope: &Scope, at: Duration) -> String {
+        let Some((part, span)) = self.courses.last_before(&self.sampled_scope(scope), at) else {
+            return "no trouble before".to_owned();
+        };
+        let [from, to] = [span.start(), span.end()].map(Duration::as_secs_f64);
+        let mut earlier = self.windows.iter().filter(|window| window.from <= at.min(*span.end()));
+        let cause = earlier.rfind(|window| window.effect.is_rough || window.effect.parts.contains(&part));
+        let cause = cause.map_or_else(|| "no fault".to_owned(), Window::to_string);
+        format!("{part:?} had trouble from {from:.3} s to {to:.3} s, after {cause}")
+    }
+}
 
-    let mut sampler = Sampler::new(tape, hosts);
-    loop {
-        let before = world().elapsed();
-        clock::sleep(INTERVAL).await;
-        sampler.sample(&mut fault_log.lock(), before, world().elapsed());
+/// The parts that an act on this scope strikes.
+fn struck_parts(scope: &Scope, host_count: usize) -> Vec<Part> {
+    match *scope {
+        Scope::Node(host) => vec![Part::Node(host)],
+        Scope::Peers(one, other) => vec![Part::peers(one, other)],
+        Scope::Clients(host) => vec![Part::Link(Some(host), None)],
+        Scope::Partition(id) => vec![Part::Partition(id)],
+        Scope::Replicas(id) => vec![Part::Replicas(id)],
+        Scope::Metadata => vec![Part::Metadata],
+        Scope::Store(host) => vec![Part::Store(host)],
+        Scope::Source => vec![Part::Source],
+        Scope::Anything => (0..host_count).map(Part::Node).chain([Part::Source]).collect(),
+    }
+}
+
+/// Begins to watch these hosts. The future samples until it is dropped.
+pub fn watch(
+    tape: &Tape,
+    hosts: Arc<Vec<BrokerHost>>,
+    fault_log: Arc<Mutex<FaultLog>>,
+) -> impl std::future::Future<Output = ()> + Send + 'static {
+    let is_source = hosts.iter().any(|host| host.spec.is_source());
+    let troubles = fault_log.lock().troubles.clone();
+    let mut sampler = Sampler::new(tape, hosts, &mut troubles.0.lock());
+    async move {
+        let mut shown = 0;
+        let mut before = Duration::ZERO;
+        loop {
+            clock::sleep(INTERVAL).await;
+            let now = world().elapsed();
+            sampler.sample(&mut fault_log.lock(), before, now);
+            before = now;
+            if is_source {
+                continue;
+            }
+
+            // Like a broken invariant, an observed finding ends a run that needs only its first one.
+            let found: Vec<_> = fault_log.lock().findings.iter().skip(shown).cloned().collect();
+            shown += found.len();
+            for finding in &found {
+                probes::observe(finding);
+            }
+        }
     }
 }

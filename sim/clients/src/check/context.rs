@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::event::printed_id;
 use super::event::{Span, TopicPartition};
 use super::store::StoreFacts;
-use super::troubles::{Route, Troubles, OUTAGE};
+use super::troubles::Troubles;
 
 /// The limit on how long a broker takes after a fault to learn of a change of the metadata.
 const METADATA_LAG: Duration = Duration::from_secs(5);
@@ -148,22 +148,6 @@ impl CheckContext {
         self.latencies_max[usize::from(sent >= self.healed)]
     }
 
-    /// The delay that causes within the span may have added to a request of this client or, with `None`, of any client.
-    pub fn delay(&self, client: Option<u32>, route: &Route, span: Span) -> Duration {
-        self.troubles.as_ref().map_or(OUTAGE, |troubles| troubles.delay(client, route, span))
-    }
-
-    /// Whether a request on this route may have failed within the span.
-    pub fn may_fail(&self, client: Option<u32>, route: &Route, span: Span) -> bool {
-        self.causes.as_ref().is_none_or(|causes| causes.explain(client, span))
-            && self.delay(client, route, span) == OUTAGE
-    }
-
-    /// Whether the request needed the object store while that failed.
-    pub(super) fn store_may_fail(&self, route: &Route, span: Span) -> bool {
-        self.store.as_ref().is_some_and(|store| store.may_fail(route, span))
-    }
-
     /// Whether unsynced bytes may have been lost between the two times.
     pub fn lost_between(&self, from: Duration, to: Duration) -> bool {
         self.losses.iter().any(|loss| *loss.start() <= to && *loss.end() >= from)
@@ -225,7 +209,7 @@ impl CheckContext {
 
     /// The time up to which all brokers had applied the metadata at `at`, if the cluster had recovered from all faults by then.
     fn known_when_recovered(&self, at: Duration) -> Option<Duration> {
-        if self.causes.as_ref()?.explain(None, Span { sent: at, done: at }) {
+        if !self.is_calm(None, Span { sent: at, done: at }) {
             return None;
         }
         let lags = self.metadata_lags.iter().filter(|(_, lag)| lag.contains(&at));
@@ -235,9 +219,7 @@ impl CheckContext {
     /// Whether a fault that ended at `end` may be felt at `at`: the cluster was not seen to have recovered, and `limit` has not passed.
     pub fn is_felt(&self, end: Duration, at: Duration, limit: Duration) -> bool {
         let at_that_time = Span { sent: at, done: at };
-        at <= end
-            || (at <= end + limit
-                && self.causes.as_ref().is_none_or(|causes| causes.explain(None, at_that_time)))
+        at <= end || (at <= end + limit && !self.is_calm(None, at_that_time))
     }
 
     /// Until when a broker that gave this answer had certainly heard who leads: until the request, or until it was isolated or fell behind.

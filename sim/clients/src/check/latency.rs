@@ -4,13 +4,12 @@
 use super::context::CheckContext;
 use super::event::Event;
 use super::log::Log;
-use super::timeouts::{excused_delay, is_excused};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
     for event in log.events {
         if let Event::Early { client, wait, span } = event {
-            if !is_excused(ctx, *client, *span) {
+            if !ctx.may_be_late(*client, *span) {
                 let sent = span.sent.as_secs_f64();
                 let took = span.done - span.sent;
                 found.push(format!("client {client}: a Fetch, sent at {sent:.3} s, brought nothing after {took:?}, and was to wait {wait:?}"));
@@ -19,7 +18,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         let Event::Late { client, what, allowed, span, bytes, route } = event else { continue };
         let took = span.done - span.sent;
         let limit = *allowed + ctx.latency_max(span.sent) + ctx.transfer_of_mib_max * *bytes / (1 << 20);
-        if took > limit && took > limit.saturating_add(excused_delay(ctx, *client, route, *span)) {
+        if took > limit && took > limit.saturating_add(ctx.excused_delay(*client, route, *span)) {
             let [sent, middle] = [span.sent, span.sent + took / 2].map(|at| at.as_secs_f64());
             found.push(format!(
                 "client {client}: {what}, first in line at {sent:.3} s, took {took:?}, and may take {allowed:?}\n\

@@ -13,6 +13,7 @@ mod committed_reads;
 mod compaction;
 mod context;
 mod event;
+mod excuses;
 pub mod file;
 mod group_event;
 mod group_handovers;
@@ -65,6 +66,7 @@ pub use permits::{limits as budget_limits, used as used_budgets};
 pub use share::event::{AckType, Delivery, ShareCall, ShareEvent, SharePartition};
 pub use stats::{AckTimes, Stats};
 pub use store::{LocalStart, StoreFacts};
+pub(crate) use troubles::ALL_PARTITIONS;
 pub use troubles::{Course, Route, Subject, Troubles, OUTAGE};
 pub use txn::event::{Lookup, TxnEvent, TxnRecord};
 

@@ -136,7 +136,7 @@ impl<'a> Starts<'a> {
         let was_isolated =
             isolations.any(|isolation| *isolation.start() <= later.sent && span.sent <= *isolation.end());
         let both = Span { sent: span.sent, done: later.done };
-        let has_new_epoch = ctx.troubles.as_ref().is_some_and(|troubles| troubles.has_new_epoch(tp, both));
+        let has_new_epoch = ctx.has_new_epoch(tp, both);
         let has_same_leader = ctx.single_broker || !(was_isolated || has_new_epoch);
         has_same_leader.then_some(*start)
     }

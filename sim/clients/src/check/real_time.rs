@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::timeouts::is_excused;
 use super::{CheckContext, Event, Log, Route, Subject, TopicPartition};
 
 /// The acknowledged end of each partition over time: both numbers rise. Partitions that may have lost records are missing.
@@ -51,7 +50,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     "{tp}: {first}, sent at {at:.3} s, got offset {base}, but {acked} (write cycle)"
                 ));
             }
-            Event::ReadNothing { client, positions, span } if !is_excused(ctx, *client, *span) => {
+            Event::ReadNothing { client, positions, span } if !ctx.may_be_late(*client, *span) => {
                 // A new leader learns the high watermark a little after its predecessor has acknowledged.
                 let lag = if ctx.single_broker { Duration::ZERO } else { ctx.latency_max(span.sent) };
                 found.extend(positions.iter().find_map(|(tp, position)| {

@@ -1,22 +1,16 @@
 //! `quiet-timeouts`: a request gets its response in time unless the cluster has not recovered from a fault. A fault of one
 //! client's links excuses only that client. `liveness` checks connections opened after all faults.
 
-use std::time::Duration;
-
-use super::context::{CheckContext, FaultSpan};
-use super::event::{Event, Span};
+use super::context::CheckContext;
+use super::event::Event;
 use super::log::Log;
-use super::troubles::{Route, OUTAGE};
-
-/// A fault has effects after its end: a process starts, a peer retransmits. A recovery that takes longer than this excuses no delay.
-const RECOVERED_WITHIN: Duration = Duration::from_secs(6);
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
     for event in log.events {
         let Event::TimedOut { client, what, opened, span, route } = event else { continue };
         let healed = log.healed.is_some_and(|healed| *opened >= healed);
-        let limit = ctx.latency_max(span.sent).saturating_add(excused_delay(ctx, *client, route, *span));
+        let limit = ctx.latency_max(span.sent).saturating_add(ctx.excused_delay(*client, route, *span));
         if !healed && span.done - span.sent > limit {
             let sent = span.sent.as_secs_f64();
             let done = span.done.as_secs_f64();
@@ -28,36 +22,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     found
 }
 
-/// The delay that faults and `buggify!` may have added to a request.
-pub(super) fn excused_delay(ctx: &CheckContext, client: u32, route: &Route, span: Span) -> Duration {
-    let of_cluster = match ctx.delay(Some(client), route, span) {
-        // A planned election or a move may cost errors, but no time.
-        OUTAGE if !is_excused(ctx, client, span) => ctx
-            .troubles
-            .as_ref()
-            .map_or(Duration::ZERO, |troubles| troubles.longest(Some(client), route, span, false)),
-        delay => delay,
-    };
-    of_cluster.saturating_add(ctx.store.as_ref().map_or(Duration::ZERO, |store| store.delay(route, span)))
-}
-
-/// Whether a fault may have delayed the response.
-pub(super) fn is_excused(ctx: &CheckContext, client: u32, span: Span) -> bool {
-    ctx.fault_spans.iter().any(|fault| meets(ctx, fault, client, span))
-}
-
-fn meets(ctx: &CheckContext, fault: &FaultSpan, client: u32, span: Span) -> bool {
-    let start = *fault.span.start();
-    let end = *fault.span.end();
-    fault.client.is_none_or(|affected| affected == client)
-        && start <= span.done
-        && span.sent <= end + RECOVERED_WITHIN
-        && ctx.causes.as_ref().is_none_or(|causes| causes.explain(Some(client), span))
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::testing::*;
+    use super::super::{FaultSpan, Route};
     use super::*;
 
     fn verdict(fault_spans: &[(Option<u32>, u64, u64)], events: &[Event]) -> usize {

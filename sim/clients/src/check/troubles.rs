@@ -11,6 +11,8 @@ use super::TopicPartition;
 
 /// The delay that stands for an outage: it has no limit, and requests may fail.
 pub const OUTAGE: Duration = Duration::MAX;
+/// In a request's need of a [`Subject::Partition`], this index stands for all partitions of the topic.
+pub(crate) const ALL_PARTITIONS: i32 = -1;
 
 /// Something that a request may depend on. Brokers are counted from 0.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -82,7 +84,7 @@ impl Troubles {
             let mut leaders = self
                 .courses
                 .iter()
-                .filter(|(subject, _)| subject == need)
+                .filter(|(subject, _)| self.is_needed(subject, need))
                 .flat_map(|(_, course)| &course.leaders);
             leaders.rfind(|(since, _)| *since <= span.sent).is_some_and(|(_, leader)| leader.is_some())
         };
@@ -130,18 +132,24 @@ impl Troubles {
         fn meet<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
             one.is_none() || other.is_none() || one == other
         }
-        let is_needed = |subject: &Subject, need: &Subject| match (need, subject) {
+        self.courses.iter().filter(move |(subject, _)| match subject {
+            Subject::Node(broker) => route.broker == Some(*broker),
+            Subject::Link(broker, of) => meet(*broker, route.broker) && meet(*of, client),
+            _ => route.needs.iter().any(|need| self.is_needed(subject, need)),
+        })
+    }
+
+    fn is_needed(&self, subject: &Subject, need: &Subject) -> bool {
+        match (need, subject) {
             (Subject::Cluster, _) => true,
+            // The course of the cluster has the delays of proposals and markers, which coordinators wait for.
+            (Subject::Metadata | Subject::Partition(_, ALL_PARTITIONS), Subject::Cluster) => true,
+            (Subject::Partition(needed, ALL_PARTITIONS), Subject::Partition(topic, _)) => needed == topic,
             (Subject::Group(group), Subject::Partition(topic, index)) => {
                 topic == OFFSETS_TOPIC && *index == self.partition_of(group)
             }
             _ => need == subject,
-        };
-        self.courses.iter().filter(move |(subject, _)| match subject {
-            Subject::Node(broker) => route.broker == Some(*broker),
-            Subject::Link(broker, of) => meet(*broker, route.broker) && meet(*of, client),
-            _ => route.needs.iter().any(|need| is_needed(subject, need)),
-        })
+        }
     }
 
     /// The group's partition of the offsets topic. Kafka chooses it by Java's hash of the name.
@@ -180,6 +188,8 @@ mod tests {
         let others = [Subject::Node(1), Subject::Node(2), partition("t", 1), Subject::Metadata];
         assert_eq!(others.clone().map(|subject| delay(subject, partition("t", 0), 11)), [3, 0, 0, 0]);
         assert_eq!(others.map(|subject| delay(subject, Subject::Cluster, 11)), [3, 0, 3, 3]);
+        let of_topic = |topic| delay(partition(topic, 5), partition("t", ALL_PARTITIONS), 11);
+        assert_eq!(["t", "other"].map(of_topic), [3, 0]);
         let of_group = |index| delay(partition(OFFSETS_TOPIC, index), Subject::Group("g".to_owned()), 11);
         assert_eq!([3, 4].map(of_group), [3, 0]);
     }

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use kafka_protocol::ResponseError;
 
-use super::context::{Causes, CheckContext};
+use super::context::CheckContext;
 use super::event::{Event, MemberStep, Span};
 use super::log::Log;
 use super::troubles::{Route, Subject, OUTAGE};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
-    let Some(causes) = &ctx.causes else { return vec![] };
+    let Some(idle_max) = ctx.idle_max() else { return vec![] };
     let mut groups: BTreeMap<&str, Group> = BTreeMap::new();
     // When each stream of an idempotent producer began.
     let mut streams = BTreeMap::new();
@@ -36,11 +36,11 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             }
             Event::Errored { client, what, error, span, route } => {
                 let is_unexplained = meanings(what, *error)
-                    .all(|error| is_error_unexplained(ctx, causes, *client, route, error, *span));
+                    .all(|error| is_error_unexplained(ctx, *client, route, error, *span));
                 is_unexplained.then(|| (*client, span.done, format!("got {} for {what}", name(*error))))
             }
             Event::Disconnected { client, broker, sent_unanswered, span } => {
-                let is_idle = span.done - span.sent + ctx.latency_max(span.sent) >= causes.idle_max;
+                let is_idle = span.done - span.sent + ctx.latency_max(span.sent) >= idle_max;
                 // A broker can report the error of a Produce with acks=0 in no other way, and their producer does not keep to the leaders.
                 let is_error = *sent_unanswered && !ctx.single_broker;
                 let is_unexplained = !is_idle
@@ -99,14 +99,7 @@ fn meanings(what: &str, error: i16) -> impl Iterator<Item = i16> {
     std::iter::once(error).chain(is_ambiguous.then(|| ResponseError::KafkaStorageError.code()))
 }
 
-fn is_error_unexplained(
-    ctx: &CheckContext,
-    causes: &Causes,
-    client: u32,
-    route: &Route,
-    error: i16,
-    span: Span,
-) -> bool {
+fn is_error_unexplained(ctx: &CheckContext, client: u32, route: &Route, error: i16, span: Span) -> bool {
     use ResponseError as E;
     let was_struck = || ctx.delay(Some(client), route, Span { sent: Duration::ZERO, ..span }) == OUTAGE;
     let may_be_late = match ResponseError::try_from_code(error) {
@@ -124,9 +117,7 @@ fn is_error_unexplained(
         // A static member may stop without leaving its group.
         Some(E::UnreleasedInstanceId) => return false,
         // A client learns of a new leader only when it next uses the former one.
-        Some(E::NotLeaderOrFollower | E::NotCoordinator) => {
-            !ctx.single_broker && !ctx.troubles.as_ref().is_some_and(|troubles| troubles.has_led(route, span))
-        }
+        Some(E::NotLeaderOrFollower | E::NotCoordinator) => !ctx.has_led(route, span),
         Some(E::FencedLeaderEpoch) => true,
         // A group keeps the members that a fault has left behind for a session, and a new coordinator knows only one protocol of each.
         Some(E::GroupMaxSizeReached | E::InconsistentGroupProtocol) => true,
@@ -135,11 +126,10 @@ fn is_error_unexplained(
         // A client keeps the id of a deleted topic until it next uses it.
         Some(E::UnknownTopicId) => was_struck(),
         Some(E::KafkaStorageError) if ctx.store_may_fail(route, span) => return false,
-        // What a fault has done to a file shows when the file is read.
-        Some(E::KafkaStorageError | E::CorruptMessage) => was_struck(),
+        Some(E::KafkaStorageError | E::CorruptMessage) if ctx.may_read_flip(route, span) => return false,
         _ => false,
     };
-    !((may_be_late && causes.had_fault(span.done)) || ctx.may_fail(Some(client), route, span))
+    !((may_be_late && ctx.had_fault(span.done)) || ctx.may_fail(Some(client), route, span))
 }
 
 /// What the members of a group have seen so far.
@@ -208,7 +198,7 @@ impl Group {
 
 #[cfg(test)]
 mod tests {
-    use super::super::context::FaultSpan;
+    use super::super::context::{Causes, FaultSpan};
     use super::super::testing::*;
     use super::*;
 
@@ -236,6 +226,12 @@ mod tests {
         let found = |fault, at| verdict(fault, &errored(ResponseError::NotEnoughReplicas, at));
         assert_eq!([8, 9, 12, 13].map(|at| found(Some(None), at)), [1, 0, 0, 1]);
         assert_eq!([None, Some(Some(1)), Some(Some(2))].map(|fault| found(fault, 11)), [1, 0, 1]);
+    }
+
+    #[test]
+    fn a_storage_error_ends_with_its_fault() {
+        let found = |at| verdict(Some(None), &errored(ResponseError::KafkaStorageError, at));
+        assert_eq!([11, 50].map(found), [0, 1]);
     }
 
     #[test]

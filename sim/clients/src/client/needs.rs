@@ -6,10 +6,13 @@ use std::collections::BTreeSet;
 use kafka_protocol::messages::*;
 use uuid::Uuid;
 
-use crate::check::{printed_id, Route, Subject};
+use crate::check::{printed_id, Route, Subject, ALL_PARTITIONS, OFFSETS_TOPIC};
+use crate::workload::txn_plan;
 
 /// The special timestamp of ListOffsets that needs a search, as the ordinary ones do.
 const MAX_TIMESTAMP: i64 = -3;
+const TRANSACTION_STATE_TOPIC: &str = "__transaction_state";
+const SHARE_STATE_TOPIC: &str = "__share_group_state";
 
 /// The topic's name, or its id in the versions that have no names.
 fn name_or_id(name: &TopicName, id: Uuid) -> String {
@@ -24,6 +27,53 @@ fn partition(name: &TopicName, id: Uuid, index: i32) -> Subject {
     Subject::Partition(name_or_id(name, id), index)
 }
 
+fn whole(topic: &str) -> Subject {
+    Subject::Partition(topic.to_owned(), ALL_PARTITIONS)
+}
+
+/// Any step of a transaction may wait for its coordinator, and for the markers of the transaction before it.
+fn of_transactions() -> Vec<Subject> {
+    [TRANSACTION_STATE_TOPIC, OFFSETS_TOPIC].into_iter().chain(txn_plan::TOPICS).map(whole).collect()
+}
+
+/// The needs of a request of a transaction or a share group; `None` for other requests.
+fn of_coordinated(request: &dyn Any) -> Option<Vec<Subject>> {
+    if request.is::<AddPartitionsToTxnRequest>()
+        || request.is::<AddOffsetsToTxnRequest>()
+        || request.is::<TxnOffsetCommitRequest>()
+    {
+        return Some(of_transactions());
+    }
+    // Both may need a new block of producer ids.
+    if request.is::<InitProducerIdRequest>() || request.is::<EndTxnRequest>() {
+        return Some([of_transactions(), vec![Subject::Metadata]].concat());
+    }
+
+    let mut needs = vec![];
+    if let Some(heartbeat) = request.downcast_ref::<ShareGroupHeartbeatRequest>() {
+        needs.push(Subject::Group(heartbeat.group_id.to_string()));
+    } else if let Some(fetch) = request.downcast_ref::<ShareFetchRequest>() {
+        for topic in &fetch.topics {
+            for asked in &topic.partitions {
+                needs.push(Subject::Partition(printed_id(topic.topic_id), asked.partition_index));
+            }
+        }
+    } else {
+        for topic in &request.downcast_ref::<ShareAcknowledgeRequest>()?.topics {
+            for asked in &topic.partitions {
+                needs.push(Subject::Partition(printed_id(topic.topic_id), asked.partition_index));
+            }
+        }
+    }
+    needs.push(whole(SHARE_STATE_TOPIC));
+    Some(needs)
+}
+
+/// Whether the requests of this API also depend on the partitions that earlier ones of their session have named.
+pub fn has_session(key: i16) -> bool {
+    matches!(ApiKey::try_from(key), Ok(ApiKey::Fetch | ApiKey::ShareFetch | ApiKey::ShareAcknowledge))
+}
+
 pub fn of_request(request: &dyn Any) -> Vec<Subject> {
     macro_rules! of_groups {
         ($($request:ty),*) => {$(
@@ -34,11 +84,15 @@ pub fn of_request(request: &dyn Any) -> Vec<Subject> {
     }
     of_groups!(OffsetCommitRequest, JoinGroupRequest, SyncGroupRequest, HeartbeatRequest, LeaveGroupRequest);
     of_groups!(ConsumerGroupHeartbeatRequest);
+    if let Some(needs) = of_coordinated(request) {
+        return needs;
+    }
 
     let mut needs = vec![];
-    if let Some(produce) =
-        request.downcast_ref::<ProduceRequest>().filter(|produce| produce.transactional_id.is_none())
-    {
+    if let Some(produce) = request.downcast_ref::<ProduceRequest>() {
+        if produce.transactional_id.is_some() {
+            needs = of_transactions();
+        }
         for topic in &produce.topic_data {
             for data in &topic.partition_data {
                 needs.push(partition(&topic.name, topic.topic_id, data.index));

@@ -57,7 +57,7 @@ pub use manners::Manners;
 use names::{FINAL_READER, SETUP};
 use norn_env::seeded::Stream;
 pub use phase::Phase;
-pub use plan::{ClientPlan, Plan, Role, TopicPlan, TrimPlan};
+pub use plan::{ClientPlan, Plan, Role, TopicPlan, TrimPlan, IDLE_TOPIC};
 pub use setup::create_topics;
 pub use shape::WorldShape;
 use tokio::sync::watch;

@@ -19,7 +19,7 @@ use crate::report::Finding;
 use crate::run::errors::judge_exit;
 use crate::tape::mirror::at_source;
 use crate::tape::Tape;
-use crate::world::{self, on_host, recovery, BrokerHost, Clients, ConfigRejected};
+use crate::world::{self, on_host, troubles, BrokerHost, Clients, ConfigRejected};
 
 /// The number of the source's hosts, whose tasks and connections count among those of the world.
 pub struct SourceHosts(pub usize);
@@ -38,10 +38,7 @@ impl Source {
         let (hosts, invariants) = world::start_cluster(&tape, &fault_log)?;
         provide(SourceHosts(hosts.len()));
         let mut managers = Tasks::new();
-        managers.spawn(
-            "watcher of the source",
-            recovery::Watcher::new(&tape, hosts.clone(), fault_log.clone()).run(),
-        );
+        managers.spawn("watcher of the source", troubles::watch(&tape, hosts.clone(), fault_log.clone()));
         for host in hosts.iter() {
             managers.spawn(format!("manager of {}", host.name()), host.clone().manage());
         }
@@ -70,6 +67,7 @@ impl Source {
 
     /// Kills all brokers, and returns what they have done wrong.
     pub fn stop(self) -> Vec<Finding> {
+        self.cluster.fault_log.lock().troubles.declare_stop();
         for host in self.cluster.hosts.iter() {
             host.take_down();
         }

@@ -10,7 +10,7 @@ use super::visitor::{Stranger, Visitor};
 use super::Secured;
 use crate::report::Finding;
 use crate::world::idle::Busy;
-use crate::world::BrokerHost;
+use crate::world::{BrokerHost, Scope, TroubleLog};
 
 /// A handshake has 10 s.
 const STALL_ENDS_WITHIN: Duration = Duration::from_secs(15);
@@ -20,10 +20,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RECOVERS_FOR: Duration = Duration::from_secs(2);
 
 /// Checks the members of a world, if it has TLS. `is_cluster` says whether they have peer ports.
-pub async fn after_faults(seed: u64, nodes: &[BrokerHost], is_cluster: bool) -> Option<Finding> {
+pub async fn after_faults(
+    seed: u64,
+    nodes: &[BrokerHost],
+    is_cluster: bool,
+    troubles: &TroubleLog,
+) -> Option<Finding> {
     let keys = Secured::current().keys?;
     let rng = Stream::detached(seed, "tls-check");
     tracing::info!(target: "norn_sim::tls", "the checks of TLS begin");
+    let _act = troubles.declare("handshakes stall, and all links are reset", &[Scope::Anything]);
     let mut visitors = vec![];
     for host in nodes {
         let visitor = |at_peer_port| Visitor { keys: keys.clone(), host: host.clone(), at_peer_port };

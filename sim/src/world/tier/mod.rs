@@ -266,6 +266,8 @@ pub(super) async fn end_dead(tape: &Tape, brokers: &[BrokerHost], log: &FaultLog
     let is_used = log.newest.image().topics().any(|topic| topic.is_tiered());
     tape.world.store.as_ref().filter(|store| store.ends_dead && is_used)?;
     tracing::info!(target: "norn_sim::fault", "the store hangs from now on");
+    let scopes: Vec<_> = (0..log.host_keys.len()).map(super::Scope::Store).collect();
+    log.troubles.declare_lasting("the store hangs", &scopes);
     store().set_faults(None, ObjectFaults { hangs: true, ..ObjectFaults::default() });
     let is_silent = |host: &&BrokerHost| {
         host.monitor().is_some_and(|monitor| !monitor.failures().iter().any(|failure| is_of_store(failure)))

@@ -49,7 +49,7 @@ impl Waits {
         for wait in present(hosts, log, &log.newest.image()) {
             let has_fault =
                 read_faults(log).iter().any(|(broker, span)| *broker == wait.leader && *span.end() >= before);
-            let is_held_up = !log.troubles.is_calm || (wait.needs_store && has_fault);
+            let is_held_up = !log.troubles.is_calm() || (wait.needs_store && has_fault);
             let key = (wait.partition, wait.leader);
             let deadline = match former.get(&key) {
                 Some(deadline) if !is_held_up => *deadline,

@@ -1,413 +1,343 @@
-//! Takes one sample of the troubles: the delay that faults, random events and changes of the metadata add to each subject.
-//! The delays of nodes are then passed on to the metadata and the partitions.
+//! Takes the samples: narrows the open windows to the parts that are affected, and passes the troubles of nodes on to the metadata and
+//! the partitions.
+//!
+//! `stable`: outside the windows no leader, ISR or controller changes against the plan, no node is fenced, and the cluster is whole.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_clients::check::{Subject, OUTAGE};
-use norn_core::metadata::{Departure, Image, Partition};
+use norn_clients::check::OUTAGE;
+use norn_clients::workload::txn_plan;
+use norn_core::metadata::Departure;
 use norn_env::clock;
-use norn_env::sim::{probes, NetCtl};
-use norn_protocol::types::NodeId;
+use norn_env::sim::NetCtl;
+use norn_protocol::types::{NodeId, PartitionId};
 
-use super::INTERVAL;
-use crate::faults::effect::{self, DELAYED_STEPS};
-use crate::faults::fail_points::NO_HIGH_WATERMARK;
+use super::causes::{Causes, Permits};
+use super::changes::{host_index, Change, Changes};
+use super::courses::Sample;
+use super::flips::Flips;
+use super::State;
+use crate::faults::effect::{Effect, Felt, Part, DELAYED_STEPS, REDIALS_WITHIN};
 use crate::faults::injector::FaultLog;
-use crate::faults::{operator, Fault};
+use crate::report::Finding;
 use crate::tape::Tape;
-use crate::world::recovery::COORDINATOR_GIVES_UP;
-use crate::world::{stability, tier, BrokerHost};
+use crate::world::recovery::{self, Watcher};
+use crate::world::tier::waits::Waits;
+use crate::world::{stability, BrokerHost};
 
 /// A moment is judged if no error is excused, and a response may take less than this.
 const JUDGED_LIMIT_MAX: Duration = Duration::from_secs(2);
-/// The longest pause before a node dials another one again.
-const REDIALS_WITHIN: Duration = Duration::from_millis(500);
 /// How long a dead node may hold up its partitions in a cluster without other trouble, beyond the time in which it is noticed.
 const REPLACED_WITHIN: Duration = Duration::from_secs(2);
-const SLOW_OPEN: &str = "a log is slow to open";
+/// How long a link is taken to drain while another one is cut, so that the network cannot tell.
+const DRAINS_WITHIN: Duration = Duration::from_secs(5);
 
-/// A `buggify!` point that sleeps.
-struct Sleep {
-    name: &'static str,
-    ms: u64,
-    /// Whether the point delays only changes of the metadata and transactions.
-    is_of_metadata: bool,
-}
-
-const SLEEPS: [Sleep; 5] = [
-    Sleep { name: "a change is slow to be proposed", ms: 1_000, is_of_metadata: true },
-    Sleep { name: "the answer to a marker is lost", ms: 500, is_of_metadata: true },
-    Sleep { name: SLOW_OPEN, ms: 500, is_of_metadata: false },
-    Sleep { name: "replies are slow to leave", ms: 200, is_of_metadata: false },
-    Sleep { name: "a write is slow to be told of", ms: 20, is_of_metadata: false },
-];
-
-/// What each subject adds to a request in one interval.
-#[derive(Default)]
-struct Sample(BTreeMap<Subject, Duration>);
-
-impl Sample {
-    fn add(&mut self, subject: Subject, delay: Duration) {
-        if !delay.is_zero() {
-            let sum = self.0.entry(subject).or_default();
-            *sum = sum.saturating_add(delay);
-        }
-    }
-
-    fn delay(&self, subject: &Subject) -> Duration {
-        self.0.get(subject).copied().unwrap_or_default()
-    }
-
-    fn node_delay(&self, node: NodeId) -> Duration {
-        self.delay(&Subject::Node(host_index(node)))
-    }
-}
-
-fn host_index(node: NodeId) -> usize {
-    node.0 as usize - 1
-}
-
-/// The last outage of a subject.
+/// The last outage of a part.
 struct Outage {
+    /// The start of the last interval in which the part was struck.
     struck_at: Duration,
-    /// When the subject has recovered at the latest, once that is known.
+    /// When the part has recovered at the latest, once that is known.
     ends_by: Option<Duration>,
 }
 
 /// Takes the samples, and remembers what lasts from one to the next.
 pub(super) struct Sampler {
-    tape: Tape,
     hosts: Arc<Vec<BrokerHost>>,
     latency: Duration,
-    /// The metadata at the last sample.
-    image: Arc<Image>,
-    outages: BTreeMap<Subject, Outage>,
-    /// The count of each kind of random event, and when it last rose.
-    counts: BTreeMap<String, (u64, Duration)>,
+    chaos_ms: Range<u64>,
+    has_idle_partitions: bool,
+    may_stall: bool,
+    /// The topics whose clients expect no errors, beside the internal ones.
+    planned_topics: BTreeSet<String>,
+    causes: Causes,
+    changes: Changes,
+    flips: Flips,
+    watcher: Watcher,
+    /// `None` in a world without a store.
+    store_waits: Option<Waits>,
+    outages: BTreeMap<Part, Outage>,
     /// The node that is down, if no other has trouble.
     only_down: Option<usize>,
     /// Since when no node but `only_down` has had trouble.
     calm_since: Duration,
+    /// The first finding of each kind; `None` once it is reported.
+    findings: BTreeMap<&'static str, Option<String>>,
 }
 
 impl Sampler {
-    pub(super) fn new(tape: Tape, hosts: Arc<Vec<BrokerHost>>) -> Self {
+    pub(super) fn new(tape: &Tape, hosts: Arc<Vec<BrokerHost>>, state: &mut State) -> Self {
+        state.host_count = hosts.len();
+        let latency = tape.world.latency_max();
+        let topics = tape.clients.topics.iter().map(|topic| topic.name.clone());
         Self {
-            latency: tape.world.latency_max(),
-            tape,
-            hosts,
-            image: Arc::default(),
+            latency,
+            chaos_ms: tape.world.phases.chaos(),
+            has_idle_partitions: tape.clients.idle_partitions > 0,
+            may_stall: stability::may_stall(&hosts, latency),
+            planned_topics: topics.chain(txn_plan::TOPICS.map(str::to_owned)).collect(),
+            causes: Causes::new(tape, hosts.clone(), state),
+            changes: Changes::new(&hosts, latency),
+            flips: Flips::default(),
+            watcher: Watcher::new(hosts.clone()),
+            store_waits: Waits::new(tape, &hosts),
             outages: BTreeMap::new(),
-            counts: BTreeMap::new(),
             only_down: None,
             calm_since: Duration::ZERO,
+            findings: BTreeMap::new(),
+            hosts,
         }
     }
 
     /// Records the troubles of the interval from `before` to `now`.
     pub(super) fn sample(&mut self, log: &mut FaultLog, before: Duration, now: Duration) {
-        let image = log.newest.image();
-        let mut sample = Sample::default();
-        self.add_faults(&mut sample, log, &image, before, now);
-        self.add_processes(&mut sample, log, &image, before);
-        self.add_random_events(&mut sample, &image, before, now);
+        if let Some(waits) = &mut self.store_waits {
+            waits.look(&self.hosts, log, before, now);
+        }
+        let troubles = log.troubles.clone();
+        let state = &mut *troubles.0.lock();
+        state.known_until = now;
+        if state.stopped_at.is_some() {
+            return;
+        }
+        if state.source.is_none() {
+            state.source = log.source.as_ref().map(|source| source.lock().troubles.clone());
+        }
 
-        let local = sample.0.iter().filter(|(subject, _)| **subject != Subject::Cluster);
-        let longest = local.map(|(_, delay)| *delay).max().unwrap_or_default();
-        let step = self.latency.saturating_add(longest / DELAYED_STEPS);
-        log.troubles.is_rough |= !stability::has_time(&self.hosts, step);
+        let mut sample = self.causes.sample(state, log, before, now);
+        let mut permits = self.causes.permits(state, log);
+        let repaired = self.flips.look(log, &self.changes.image, permits.recovery, self.latency, now);
+        let is_in_window = permits.changes || !repaired.is_empty() || !log.store_waits.partitions.is_empty();
+        permits.changes |= self.is_slow();
 
-        self.add_changes(&mut sample, log, &image, now);
-        self.add_aftermath(&mut sample, log, now);
-        log.troubles.is_calm =
-            !sample.0.iter().any(|(subject, delay)| matches!(subject, Subject::Node(_)) && *delay == OUTAGE);
-        self.spread(&mut sample, log, &image, now);
-
-        let in_chaos = self.tape.world.phases.chaos().contains(&(before.as_millis() as u64));
-        for topic in image.topics() {
-            for (index, partition) in topic.partitions() {
-                let delay = sample.delay(&Subject::Partition(topic.name.to_string(), index.0));
-                sample.add(Subject::Partition(topic.id.to_string(), index.0), delay);
-                if in_chaos {
-                    let limit = self.response_limit(&sample, log, partition, delay);
-                    log.troubles.samples += 1;
-                    log.troubles.judged_samples += u64::from(limit < JUDGED_LIMIT_MAX);
-                }
+        for change in self.changes.take(state) {
+            if matches!(change, Change::TakenOver(_)) {
+                // The leaders may have read the store before the next look.
+                log.store_waits.spans.push(before..=now);
             }
+            self.add_change(&mut sample, state, change, &permits, &repaired);
         }
+        self.add_partitions(&mut sample, state, log, &permits, &repaired);
+        self.add_nodes(&mut sample, &permits);
 
-        for (subject, delay) in sample.0 {
-            log.troubles.note(subject, before, now, delay);
+        // The changes may have opened windows.
+        log.aftermath.is_recovering = self.causes.permits(state, log).is_felt;
+        self.watcher.look(log, self.causes.last_end);
+        self.add_aftermath(&mut sample, log, before, now);
+        state.is_calm = self.hosts.iter().all(|host| sample.delay(Part::Node(host.index)) != OUTAGE);
+        self.spread(&mut sample, log, &permits, now);
+
+        if self.chaos_ms.contains(&(before.as_millis() as u64)) {
+            self.measure(&sample, state);
         }
-        self.image = image;
+        state.courses.note(&sample, before, now);
+        self.judge(state, log, is_in_window, now);
     }
 
-    /// How long a response may take for a partition with this `delay` of its own.
-    fn response_limit(
-        &self,
-        sample: &Sample,
-        log: &FaultLog,
-        partition: &Partition,
-        delay: Duration,
-    ) -> Duration {
-        let leader_link = sample.delay(&Subject::Link(partition.leader.map(host_index), None));
-        let all_links = sample.delay(&Subject::Link(None, None));
-        // An outage excuses nothing once the cluster has recovered.
-        let is_outage_felt = log.aftermath.is_recovering || !log.corrupted.is_empty();
-
-        let mut limit = self.latency;
-        for delay in [delay, leader_link.max(all_links)] {
-            if delay != OUTAGE || is_outage_felt {
-                limit = limit.saturating_add(delay);
-            }
-        }
-        limit
+    /// Whether disks and network alone may make a node of a cluster seem slow or dead.
+    fn is_slow(&self) -> bool {
+        self.has_idle_partitions || self.causes.may_time_out(self.latency)
     }
 
-    fn add_faults(
+    fn add_change(
         &mut self,
         sample: &mut Sample,
-        log: &mut FaultLog,
-        image: &Image,
-        before: Duration,
-        now: Duration,
+        state: &mut State,
+        change: Change,
+        permits: &Permits,
+        repaired: &BTreeSet<PartitionId>,
     ) {
-        let earliest = before.saturating_sub(effect::OUTLASTS_MAX);
-        for period in log.periods.iter().filter(|period| period.meets(earliest, now)) {
-            let delay = effect::delay(&period.fault, &self.tape.world, &self.hosts);
-            // A fail point does nothing between its strikes.
-            if let Fault::FailPoint { point, delay_ms, .. } = &period.fault {
-                if point != NO_HIGH_WATERMARK {
-                    let lasts = Duration::from_millis(*delay_ms);
-                    let is_felt = self.track_event(point, probes::hits(point), lasts, before, now);
-                    if !is_felt {
-                        continue;
-                    }
+        let upset = Effect::outage(vec![], Felt::Errors);
+        match change {
+            Change::Created(id) => {
+                sample.add(Part::Partition(id), OUTAGE);
+                let name = &state.names[&id.0];
+                if name.starts_with("__") || self.planned_topics.contains(name) {
+                    self.causes.note(state, "a new topic", Effect::outage(vec![], Felt::AtFirst));
                 }
             }
-
-            let outlasts = effect::outlasts(&period.fault, &self.tape.world, delay);
-            if period.meets(before.saturating_sub(outlasts), now) {
-                log.troubles.is_rough |= operator::is_change(period.fault.kind());
-                for subject in effect::subjects(&period.fault, image) {
-                    sample.add(subject, delay);
+            Change::Deleted(id) => sample.add(Part::Partition(id), OUTAGE),
+            Change::IdleCreated => self.causes.note(state, "new idle topics", Effect::rough(Felt::Delays)),
+            Change::FirstElection => sample.add(Part::Metadata, OUTAGE),
+            Change::Planned(id) | Change::TakenOver(id) => {
+                sample.add(Part::Partition(id), OUTAGE);
+                self.causes.note(state, "a planned change", upset);
+            }
+            Change::Minor if permits.changes => {
+                self.causes.note(state, "a recovery", Effect::outage(vec![], Felt::AtFirst))
+            }
+            Change::Minor => {}
+            Change::Forced { part, kind, detail } => {
+                if permits.changes || matches!(part, Part::Partition(id) if repaired.contains(&id)) {
+                    sample.add(part, OUTAGE);
+                    self.causes.note(state, "a change after a fault", upset);
+                } else {
+                    self.findings.entry(kind).or_insert(Some(detail));
                 }
             }
         }
     }
 
-    /// Adds an outage for each process that starts, ends, has failed or was fenced, whenever its fault struck.
-    fn add_processes(&self, sample: &mut Sample, log: &FaultLog, image: &Image, before: Duration) {
-        for host in self.hosts.iter() {
-            let is_first_start = host.incarnation() == 1 && !host.served();
-            if !log.troubles.is_rough && !is_first_start {
+    /// Adds the partitions that cannot commit, or lack replicas, for a reason.
+    fn add_partitions(
+        &mut self,
+        sample: &mut Sample,
+        state: &mut State,
+        log: &FaultLog,
+        permits: &Permits,
+        repaired: &BTreeSet<PartitionId>,
+    ) {
+        for id in repaired.iter().chain(&log.store_waits.partitions) {
+            sample.add(Part::Partition(*id), OUTAGE);
+        }
+
+        let mut meets_corruption = !repaired.is_empty();
+        for (id, followed) in &self.changes.partitions {
+            let part = Part::Partition(*id);
+            let partition = &followed.state;
+            // A new partition waits for the logs that its broker opens first.
+            if self.causes.opens_slowly && partition.leader_epoch.0 == 0 && self.outages.contains_key(&part) {
+                sample.add(part, OUTAGE);
+            }
+
+            let lacks_replicas = partition.original().iter().any(|node| !partition.isr.contains(node));
+            if !followed.is_stuck && !lacks_replicas {
                 continue;
             }
+            // A follower waits for ever for corrupt records whose last valid copy a later fault has taken.
+            let is_corrupt = self.flips.has_struck(*id);
+            if permits.changes || is_corrupt {
+                sample.add(if followed.is_stuck { part } else { Part::Replicas(*id) }, OUTAGE);
+                meets_corruption |= is_corrupt && followed.is_stuck;
+            }
+        }
+        if meets_corruption {
+            self.causes.note(state, "corrupt records", Effect::outage(vec![], Felt::Errors));
+        }
+    }
 
-            let serves = self.is_healthy(host) && !host.is_stopping();
+    /// Adds the nodes that have yet to recover within a window.
+    fn add_nodes(&self, sample: &mut Sample, permits: &Permits) {
+        if !permits.changes {
+            return;
+        }
+
+        let image = &self.changes.image;
+        let members = || self.hosts.iter().filter(|host| host.is_member());
+        // Healthy nodes report their dead peers too.
+        let all_run = members().all(BrokerHost::is_running);
+        for host in members() {
             let stays =
                 image.is_alive(host.node()) && image.departure(host.node()) != Some(Departure::Stopping);
-            let is_out = host.is_member() && !(serves && stays);
-            let has_restarted = host.restarts().last().is_some_and(|at| *at >= before);
-            if is_out || has_restarted {
-                sample.add(Subject::Node(host.index), OUTAGE);
+            let was_struck = self.may_stall || permits.struck.contains(&host.index);
+            let may_be_ill = host.met_failing_disk() || (was_struck && (all_run || host.met_full_disk()));
+            let serves = host.monitor().is_some_and(|monitor| {
+                let is_ill = may_be_ill && recovery::own_failure(&monitor).is_some();
+                monitor.readiness().is_ok() && !is_ill
+            });
+            // Thousands of partitions that open or change their leaders keep all nodes busy.
+            let is_busy = self.has_idle_partitions && permits.recovery;
+            if !serves || !stays || host.is_stopping() || is_busy {
+                sample.add(Part::Node(host.index), OUTAGE);
             }
         }
     }
 
-    /// Whether the host runs, and reports no failure of its own. Nodes also report dead peers and a failing store.
-    fn is_healthy(&self, host: &BrokerHost) -> bool {
-        let Some(monitor) = host.monitor() else { return false };
-        monitor.failures().iter().all(|failure| self.names_dead_node(failure) || tier::is_of_store(failure))
-    }
-
-    fn names_dead_node(&self, failure: &str) -> bool {
-        let mut dead = self.hosts.iter().filter(|host| !host.is_running()).map(|host| host.node());
-        dead.any(|node| {
-            ["fenced", "unreachable"].iter().any(|state| failure.contains(&format!(" {node} is {state}")))
-        })
-    }
-
-    /// Records the count of a kind of event. Returns whether such an event has happened in the interval, or lasts into it.
-    fn track_event(
-        &mut self,
-        name: &str,
-        count: u64,
-        lasts: Duration,
-        before: Duration,
-        now: Duration,
-    ) -> bool {
-        let (known, rose_at) = self.counts.entry(name.to_owned()).or_default();
-        if *known < count {
-            *rose_at = now;
-        }
-        *known = count;
-        count > 0 && *rose_at + lasts > before
-    }
-
-    fn add_random_events(&mut self, sample: &mut Sample, image: &Image, before: Duration, now: Duration) {
-        for Sleep { name, ms, is_of_metadata } in SLEEPS {
-            let sleep = Duration::from_millis(ms);
-            if self.track_event(name, probes::hits(name), sleep, before, now) {
-                let subject = if is_of_metadata { Subject::Cluster } else { Subject::Link(None, None) };
-                sample.add(subject, sleep * DELAYED_STEPS);
-                if name == SLOW_OPEN {
-                    self.prolong_creations(sample, image);
-                }
-            }
-        }
-
-        let resets = NetCtl::current().stats().random_resets;
-        if self.track_event("reset", resets, Duration::ZERO, before, now) {
-            for node in 0..self.hosts.len() {
-                sample.add(Subject::Node(node), OUTAGE);
-            }
-        }
-
-        let resignations = probes::hits(COORDINATOR_GIVES_UP);
-        if self.track_event(COORDINATOR_GIVES_UP, resignations, Duration::ZERO, before, now) {
-            for topic in image.topics().filter(|topic| topic.is_internal()) {
-                for subject in effect::partitions(topic) {
-                    sample.add(subject, OUTAGE);
-                }
-            }
-        }
-    }
-
-    /// Prolongs the outage of each new partition, which waits for the logs that its broker opens first.
-    fn prolong_creations(&self, sample: &mut Sample, image: &Image) {
-        for topic in image.topics() {
-            for (index, _) in topic.partitions().filter(|(_, partition)| partition.leader_epoch.0 == 0) {
-                let subject = Subject::Partition(topic.name.to_string(), index.0);
-                if self.outages.contains_key(&subject) {
-                    sample.add(subject, OUTAGE);
-                }
-            }
-        }
-    }
-
-    /// Adds the elections and other changes since the last sample, and the partitions that cannot commit.
-    fn add_changes(&self, sample: &mut Sample, log: &mut FaultLog, image: &Image, now: Duration) {
-        let troubles = &mut log.troubles;
-        let elections = std::mem::take(&mut troubles.elections);
-        if elections > 0 && (troubles.is_rough || self.image.topic_count() == 0) {
-            sample.add(Subject::Metadata, OUTAGE);
-        }
-
-        for gone in self.image.topics().filter(|topic| image.topic(topic.id).is_none()) {
-            let by_id = gone.partitions().map(|(index, _)| Subject::Partition(gone.id.to_string(), index.0));
-            for subject in effect::partitions(gone).chain(by_id) {
-                let course = troubles.courses.entry(subject).or_default();
-                course.leaders.push((now.saturating_sub(INTERVAL), None));
-            }
-        }
-
-        let is_taken_over = tier::is_taken_over(&self.image, image);
-        for topic in image.topics() {
-            let before = self.image.topic(topic.id);
-            let min_isr = image.min_insync_replicas_of(topic.id);
-            for (index, next) in topic.partitions() {
-                let former = before.and_then(|topic| topic.partition(index));
-                let has_epoch = former.is_some_and(|former| former.leader_epoch == next.leader_epoch);
-                if !has_epoch {
-                    for name in [topic.name.to_string(), topic.id.to_string()] {
-                        let course = troubles.courses.entry(Subject::Partition(name, index.0)).or_default();
-                        // A leader hands over before the metadata tell of it.
-                        course.leaders.push((now.saturating_sub(INTERVAL + self.latency), None));
-                        course.leaders.push((now, next.leader.map(host_index)));
-                    }
-                }
-
-                // A leader without the store hands over. It may have found the store again since.
-                let has_lacked_store =
-                    |leader| [&*self.image, image].iter().any(|seen| !seen.reaches_store(leader));
-                let is_handed_over = topic.is_tiered()
-                    && former.and_then(|former| former.leader).is_some_and(has_lacked_store);
-                let is_preferred = next.leader == next.replicas.first().copied();
-                let is_planned = former.is_none() || (!has_epoch && (is_preferred || is_handed_over));
-                let is_stuck = next.leader.is_none() || next.isr.len() < min_isr.min(next.replicas.len());
-
-                // After a recovery, only the store knows which offsets are taken.
-                let is_outdated = is_taken_over || topic.tier(index).is_some_and(|tier| tier.is_outdated);
-                let is_stuck = is_stuck || (is_outdated && topic.is_tiered());
-                let is_steady = has_epoch && former.is_some_and(|former| has_only_grown(former, next));
-                let is_disturbed = troubles.is_rough && (is_stuck || !is_steady);
-                if is_planned || is_disturbed || log.store_waits.partitions.contains(&(topic.id, index)) {
-                    sample.add(Subject::Partition(topic.name.to_string(), index.0), OUTAGE);
-                }
-            }
-        }
-    }
-
-    /// Lets each outage last until the network has drained and the brokers have had the time to react, or the cluster has recovered.
-    fn add_aftermath(&mut self, sample: &mut Sample, log: &FaultLog, now: Duration) {
+    /// Lets each outage last until the network has drained and the brokers have had the time to react. For clients it ends earlier
+    /// if the cluster has recovered.
+    fn add_aftermath(&mut self, sample: &mut Sample, log: &FaultLog, before: Duration, now: Duration) {
         let slowest = sample.0.values().copied().filter(|delay| *delay != OUTAGE).max().unwrap_or_default();
-        for (subject, delay) in &sample.0 {
-            if *delay == OUTAGE {
-                self.outages.insert(subject.clone(), Outage { struck_at: now, ends_by: None });
+        for (part, _) in sample.0.iter().filter(|(_, delay)| **delay == OUTAGE) {
+            self.outages.insert(*part, Outage { struck_at: before, ends_by: None });
+            if let Part::Node(host) = part {
+                self.outages.insert(Part::Background(*host), Outage { struck_at: before, ends_by: None });
             }
         }
 
-        for (subject, outage) in &mut self.outages {
-            if outage.struck_at < now && outage.ends_by.is_none() {
-                outage.ends_by = reconnects_within(subject).map(|rest| now + rest + self.latency);
+        for (part, outage) in &mut self.outages {
+            if outage.struck_at < before && outage.ends_by.is_none() {
+                let rest = reconnects_within(*part, now - outage.struck_at);
+                outage.ends_by = rest.map(|rest| now + rest + self.latency);
             }
-            sample.add(subject.clone(), OUTAGE);
+            sample.add(*part, OUTAGE);
         }
 
-        self.outages.retain(|_, outage| {
+        self.outages.retain(|part, outage| {
             let may_last = outage.ends_by.is_none_or(|end| now < end + slowest / DELAYED_STEPS);
-            may_last && now < log.aftermath.recovered_from(outage.struck_at)
+            let ends_early =
+                matches!(part, Part::Node(_) | Part::Link(..) | Part::Partition(_) | Part::Metadata);
+            may_last && (!ends_early || now < log.aftermath.recovered_from(outage.struck_at))
         });
     }
 
     /// Passes the troubles of nodes on to the metadata and the partitions.
-    fn spread(&mut self, sample: &mut Sample, log: &FaultLog, image: &Image, now: Duration) {
-        let hosts = self.hosts.clone();
-        let members: Vec<_> = hosts.iter().filter(|host| host.is_member()).collect();
-        let overdue = self.overdue(sample, log, &members, now);
-
+    fn spread(&mut self, sample: &mut Sample, log: &FaultLog, permits: &Permits, now: Duration) {
+        let overdue = self.overdue(sample, log, now);
         // Without a controller, leaders lose their sessions.
-        let is_controlled = has_controller(sample, log, &members) || overdue.is_some();
-        let common = if is_controlled || !log.troubles.is_rough { Duration::ZERO } else { OUTAGE };
-        let slowest = |nodes: &mut dyn Iterator<Item = &NodeId>| {
-            let awaited = nodes.filter(|node| Some(**node) != overdue);
-            awaited.map(|node| sample.node_delay(*node)).fold(common, Duration::max)
-        };
+        let is_controlled = !permits.changes || overdue.is_some() || self.has_controller(sample, log);
+        let common = if is_controlled { Duration::ZERO } else { OUTAGE };
+        let is_of_node = |part: &Part| matches!(part, Part::Node(_) | Part::Background(_) | Part::Peers(..));
+        if !is_controlled || sample.0.keys().any(is_of_node) {
+            self.spread_nodes(sample, common, overdue);
+        }
 
-        let unfenced = image.registrations().filter(|registration| !registration.fenced);
-        let unfenced: Vec<_> = unfenced.map(|registration| registration.node).collect();
-        let mut spread = vec![(Subject::Metadata, slowest(&mut unfenced.iter()))];
-        for topic in image.topics() {
-            for (index, partition) in topic.partitions() {
-                let requested = log.troubles.requested.get(&(topic.id, index));
-                let requested = requested.filter(|last| last.partition_epoch == partition.partition_epoch);
-                let mut awaited =
-                    partition.isr.iter().chain(requested.into_iter().flat_map(|last| &last.isr));
-                // Corrupt records are met whenever they are read.
-                let delay =
-                    if log.has_flipped(&topic.name, index.0) { OUTAGE } else { slowest(&mut awaited) };
-                spread.push((Subject::Partition(topic.name.to_string(), index.0), delay));
+        // Any request may wait for a log.
+        let of_logs = sample.delay(Part::Logs);
+        sample.add(Part::Link(None, None), of_logs);
+        let longest = sample.0.values().copied().max().unwrap_or_default();
+        sample.add(Part::Anything, if permits.recovery { OUTAGE } else { longest });
+    }
+
+    fn spread_nodes(&self, sample: &mut Sample, common: Duration, overdue: Option<NodeId>) {
+        let mut for_clients = vec![Duration::ZERO; self.hosts.len()];
+        let mut for_replicas = for_clients.clone();
+        for (part, delay) in &sample.0 {
+            let raise = |delays: &mut [Duration], host: usize| {
+                if let Some(known) = delays.get_mut(host) {
+                    *known = (*delay).max(*known);
+                }
+            };
+            match *part {
+                Part::Node(host) if overdue != Some(BrokerHost::node_of(host)) => {
+                    raise(&mut for_clients, host);
+                    raise(&mut for_replicas, host);
+                }
+                Part::Node(host) | Part::Background(host) => raise(&mut for_replicas, host),
+                Part::Peers(one, other) => {
+                    raise(&mut for_replicas, one);
+                    raise(&mut for_replicas, other);
+                }
+                _ => {}
             }
         }
 
-        for (subject, delay) in spread {
-            sample.add(subject, delay);
+        let unfenced = self.changes.image.registrations().filter(|registration| !registration.fenced);
+        let of_metadata = slowest(&for_clients, unfenced.map(|registration| &registration.node));
+        sample.add(Part::Metadata, common.max(of_metadata));
+
+        let inbox = self.changes.inbox.lock();
+        for (id, followed) in &self.changes.partitions {
+            let partition = &followed.state;
+            let requested =
+                inbox.requested.get(id).filter(|last| last.partition_epoch == partition.partition_epoch);
+            let awaited = partition.isr.iter().chain(requested.into_iter().flat_map(|last| &last.isr));
+            let delay = common.max(slowest(&for_clients, awaited));
+            sample.add(Part::Partition(*id), delay);
+
+            let of_replicas = slowest(&for_replicas, partition.replicas.iter());
+            if of_replicas > delay {
+                sample.add(Part::Replicas(*id), of_replicas);
+            }
         }
     }
 
     /// The node that has been down for longer than a healthy cluster needs to do without it.
-    fn overdue(
-        &mut self,
-        sample: &Sample,
-        log: &FaultLog,
-        members: &[&BrokerHost],
-        now: Duration,
-    ) -> Option<NodeId> {
-        let troubled: Vec<_> =
-            members.iter().filter(|host| !sample.node_delay(host.node()).is_zero()).collect();
+    fn overdue(&mut self, sample: &Sample, log: &FaultLog, now: Duration) -> Option<NodeId> {
+        let has_trouble =
+            |host: &&BrokerHost| !sample.delay(Part::Node(host.index)).is_zero() && host.is_member();
+        let troubled: Vec<_> = self.hosts.iter().filter(has_trouble).collect();
         match troubled[..] {
             [host] if !host.is_running() && self.only_down.is_none_or(|down| down == host.index) => {
                 self.only_down = Some(host.index);
@@ -421,36 +351,65 @@ impl Sampler {
         let host = &self.hosts[self.only_down?];
         let voters = log.newest.voters();
         let can_spare = voters.len() > 2 || !voters.contains(&host.node());
-        let delays = 2 * self.latency + sample.delay(&Subject::Cluster);
+        let delays = 2 * self.latency + sample.delay(Part::Proposals);
         let limit = host.silence_timeout() + REPLACED_WITHIN + delays;
         let is_overdue = can_spare && now.saturating_sub(self.calm_since) > limit;
         is_overdue.then(|| host.node())
     }
+
+    /// Whether a controller and a majority of the voters have no outage.
+    fn has_controller(&self, sample: &Sample, log: &FaultLog) -> bool {
+        let is_up = |node: NodeId| sample.delay(Part::Node(host_index(node))) != OUTAGE;
+        let voters = log.newest.voters();
+        let voters_up = voters.iter().filter(|voter| is_up(**voter)).count();
+        let decides = |host: &BrokerHost| host.is_member() && is_up(host.node()) && host.is_controller();
+        2 * voters_up > voters.len() && self.hosts.iter().any(decides)
+    }
+
+    /// Counts the partitions whose requests are judged in this sample.
+    fn measure(&self, sample: &Sample, state: &mut State) {
+        let all_links = sample.delay(Part::Link(None, None));
+        for (id, followed) in &self.changes.partitions {
+            let links = all_links.max(sample.delay(Part::Link(followed.state.leader.map(host_index), None)));
+            let limit = self.latency.saturating_add(links).saturating_add(sample.delay(Part::Partition(*id)));
+            state.samples += 1;
+            state.judged_samples += u64::from(limit < JUDGED_LIMIT_MAX);
+        }
+    }
+
+    /// Looks whether the cluster is whole outside the windows, and reports the new findings.
+    fn judge(&mut self, state: &State, log: &mut FaultLog, is_in_window: bool, now: Duration) {
+        // A slow world needs no fault to lose a replica, and has as long to recover as after one.
+        let grace = if self.is_slow() { self.causes.limit } else { 2 * self.latency };
+        if let Some((kind, detail)) = self.watcher.lasting_flaw(log, is_in_window, grace, now) {
+            self.findings.entry(kind).or_insert(Some(detail));
+        }
+
+        for (kind, detail) in &mut self.findings {
+            let Some(detail) = detail.take() else { continue };
+            let rough = state.windows.iter().filter(|window| window.effect.is_rough);
+            let last =
+                rough.max_by_key(|window| window.closes_at(&log.aftermath)).expect("the start is rough");
+            let [at, closed] = [now, last.closes_at(&log.aftermath)].map(|time| time.as_secs_f64());
+            let detail = format!("{kind} without a fault at {at:.3} s: {detail}; the last window, of {last}, was open until {closed:.3} s");
+            log.findings.push(Finding::new("stable", detail));
+        }
+    }
 }
 
-/// Whether each change between two states of one leader epoch has added a replica to the ISR.
-fn has_only_grown(former: &Partition, next: &Partition) -> bool {
-    let changes = (next.partition_epoch.0 - former.partition_epoch.0) as isize;
-    let growth = next.isr.len() as isize - former.isr.len() as isize;
-    changes <= growth
+/// The longest of the hosts' delays among these nodes.
+fn slowest<'a>(delays: &[Duration], nodes: impl Iterator<Item = &'a NodeId>) -> Duration {
+    nodes.filter_map(|node| delays.get(host_index(*node))).copied().max().unwrap_or_default()
 }
 
-/// How long the subject's connections need after an outage. `None` while it is unknown when the network drains.
-fn reconnects_within(subject: &Subject) -> Option<Duration> {
-    if !matches!(subject, Subject::Node(_) | Subject::Link(..)) {
+/// How long the part's connections need after an outage that ended some time `ago`. `None` while that is unknown.
+fn reconnects_within(part: Part, ago: Duration) -> Option<Duration> {
+    if !matches!(part, Part::Node(_) | Part::Background(_) | Part::Peers(..) | Part::Link(..) | Part::Source)
+    {
         return Some(Duration::ZERO);
     }
-    let drained_by = NetCtl::current().drained_by()?;
-    Some(drained_by.saturating_duration_since(clock::now()) + REDIALS_WITHIN)
-}
-
-/// Whether a controller and a majority of the voters have no outage.
-fn has_controller(sample: &Sample, log: &FaultLog, members: &[&BrokerHost]) -> bool {
-    let is_up = |node: NodeId| sample.node_delay(node) != OUTAGE;
-    let voters = log.newest.voters();
-    let voters_up = voters.iter().filter(|voter| is_up(**voter)).count();
-    let decides = |host: &&BrokerHost| {
-        host.monitor().is_some_and(|monitor| monitor.is_controller()) && is_up(host.node())
-    };
-    2 * voters_up > voters.len() && members.iter().any(decides)
+    match NetCtl::current().drained_by() {
+        Some(drained_by) => Some(drained_by.saturating_duration_since(clock::now()) + REDIALS_WITHIN),
+        None => (ago >= DRAINS_WITHIN).then_some(REDIALS_WITHIN),
+    }
 }

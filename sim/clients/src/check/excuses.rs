@@ -1,0 +1,109 @@
+//! What faults excuse. The checkers ask only these functions, and none reads the fields of a history file for itself.
+//!
+//! A file has one model at three levels of detail: when faults were active, until when they were felt, and what they affected. A level
+//! that is missing, as with real processes, stands for the widest excuse that the levels before it permit.
+
+use std::time::Duration;
+
+use super::context::{CheckContext, FaultSpan};
+use super::event::{Span, TopicPartition};
+use super::troubles::{Route, Subject, OUTAGE};
+
+/// A fault has effects after its end: a process starts, a peer retransmits. A recovery that takes longer than this excuses no delay.
+const RECOVERED_WITHIN: Duration = Duration::from_secs(6);
+
+impl CheckContext {
+    /// The delay that causes within the span may have added to a request of this client or, with `None`, of any client.
+    pub fn delay(&self, client: Option<u32>, route: &Route, span: Span) -> Duration {
+        self.troubles.as_ref().map_or(OUTAGE, |troubles| troubles.delay(client, route, span))
+    }
+
+    /// Whether a request on this route may have failed within the span.
+    pub fn may_fail(&self, client: Option<u32>, route: &Route, span: Span) -> bool {
+        !self.is_calm(client, span) && self.delay(client, route, span) == OUTAGE
+    }
+
+    /// Whether it is known that nothing disturbed this client or, with `None`, any client.
+    pub(super) fn is_calm(&self, client: Option<u32>, span: Span) -> bool {
+        self.causes.as_ref().is_some_and(|causes| !causes.explain(client, span))
+    }
+
+    /// Whether there may have been a fault or an election up to this time.
+    pub(super) fn had_fault(&self, by: Duration) -> bool {
+        self.causes.as_ref().is_none_or(|causes| causes.had_fault(by))
+    }
+
+    /// Whether a fault may have delayed any response to this client.
+    pub(super) fn may_be_late(&self, client: u32, span: Span) -> bool {
+        let meets = |fault: &FaultSpan| {
+            fault.client.is_none_or(|affected| affected == client)
+                && *fault.span.start() <= span.done
+                && span.sent <= fault.span.end().saturating_add(RECOVERED_WITHIN)
+        };
+        self.fault_spans.iter().any(meets) && !self.is_calm(Some(client), span)
+    }
+
+    /// The time that faults, `buggify!` and the object store may have added to a request.
+    pub(super) fn excused_delay(&self, client: u32, route: &Route, span: Span) -> Duration {
+        // A planned election or a move may cost errors, but no time.
+        let has_outages = self.may_be_late(client, span);
+        let of_cluster = match &self.troubles {
+            Some(troubles) => troubles.longest(Some(client), route, span, has_outages),
+            None if has_outages => OUTAGE,
+            None => Duration::ZERO,
+        };
+        of_cluster
+            .saturating_add(self.store.as_ref().map_or(Duration::ZERO, |store| store.delay(route, span)))
+    }
+
+    /// Whether the request needed the object store while that failed.
+    pub(super) fn store_may_fail(&self, route: &Route, span: Span) -> bool {
+        self.store.as_ref().is_some_and(|store| store.may_fail(route, span))
+    }
+
+    /// Whether the request may have read a batch with a flipped bit.
+    pub(super) fn may_read_flip(&self, route: &Route, span: Span) -> bool {
+        self.flips.iter().filter(|flip| flip.at <= span.done).any(|flip| {
+            let is_its = |topic: &String, index: i32| {
+                index == flip.partition && [&flip.topic, &flip.topic_id].contains(&topic)
+            };
+            route.needs.iter().any(|need| match need {
+                Subject::Record(topic, index, offset) => {
+                    is_its(topic, *index) && offset <= flip.offsets.end()
+                }
+                Subject::Search(topic, index) => is_its(topic, *index),
+                _ => false,
+            })
+        })
+    }
+
+    /// Whether it is known that the route's broker has led all its partitions throughout the span.
+    pub(super) fn has_led(&self, route: &Route, span: Span) -> bool {
+        self.single_broker || self.troubles.as_ref().is_some_and(|troubles| troubles.has_led(route, span))
+    }
+
+    /// Whether it is known that a leader epoch of this partition began within the span.
+    pub(super) fn has_new_epoch(&self, tp: &TopicPartition, span: Span) -> bool {
+        self.troubles.as_ref().is_some_and(|troubles| troubles.has_new_epoch(tp, span))
+    }
+
+    /// The smallest `connections.max.idle.ms`. `None` if the causes of errors are unknown.
+    pub(super) fn idle_max(&self) -> Option<Duration> {
+        self.causes.as_ref().map(|causes| causes.idle_max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{flipped, span};
+    use super::*;
+
+    #[test]
+    fn a_flip_excuses_only_later_reads_that_reach_its_batch() {
+        let reads = |need, at| flipped(10..=12).may_read_flip(&Route::new(None, need), span(at, at));
+        let record = |partition, offset| Subject::Record("t".to_owned(), partition, offset);
+        let needs = [record(0, 12), record(0, 13), record(1, 12), Subject::Partition("t".to_owned(), 0)];
+        assert_eq!(needs.map(|need| reads(need, 6)), [true, false, false, false]);
+        assert!(!reads(record(0, 12), 4));
+    }
+}

@@ -1,0 +1,321 @@
+//! Opens and closes the windows: for the faults of the tape, for what the simulator does to processes, and for random events.
+//! Nothing here depends on what a broker reports.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use norn_clients::check::OUTAGE;
+use norn_core::metadata::{Image, Topic};
+use norn_env::sim::{probes, NetCtl};
+
+use super::courses::Sample;
+use super::window::Window;
+use super::State;
+use crate::faults::effect::{self, Effect, Felt, Part, DELAYED_STEPS};
+use crate::faults::injector::FaultLog;
+use crate::tape::Tape;
+use crate::world::{stability, BrokerHost, Presence};
+
+/// The `buggify!` point that clients notice by more than a delay.
+const COORDINATOR_GIVES_UP: &str = "a coordinator gives up on an append early";
+/// The `buggify!` points that sleep, with their milliseconds and what they delay.
+const SLEEPS: [(&str, u64, Part); 5] = [
+    ("a change is slow to be proposed", 1_000, Part::Proposals),
+    ("the answer to a marker is lost", 500, Part::Proposals),
+    (SLOW_OPEN, 500, Part::Logs),
+    ("replies are slow to leave", 200, Part::Link(None, None)),
+    ("a write is slow to be told of", 20, Part::Logs),
+];
+const SLOW_OPEN: &str = "a log is slow to open";
+/// An event that a sample finds has happened at least this long before the sample.
+const MOMENT: Duration = Duration::from_nanos(1);
+
+/// Follows the number of events of one kind.
+#[derive(Default)]
+struct Counter {
+    count: u64,
+    felt_until: Duration,
+}
+
+impl Counter {
+    /// Whether an event has happened in the interval, or lasts into it.
+    fn is_felt(&mut self, count: u64, lasts: Duration, before: Duration, now: Duration) -> bool {
+        if self.count < count {
+            self.felt_until = now + lasts;
+        }
+        self.count = count;
+        before < self.felt_until
+    }
+}
+
+/// A window that has not closed.
+struct Open {
+    window: usize,
+    /// The position of its fault among the periods of the fault log.
+    period: Option<usize>,
+    strikes: Counter,
+}
+
+/// What the open windows permit in one interval.
+#[derive(Default)]
+pub(super) struct Permits {
+    /// Whether leaders, ISRs and the controller may change.
+    pub changes: bool,
+    /// Whether the cluster has yet to recover from a cause of such changes, and still has time for that.
+    pub recovery: bool,
+    /// The hosts that such a cause has struck.
+    pub struck: BTreeSet<usize>,
+    /// Whether the cluster has yet to recover from anything that clients may feel.
+    pub is_felt: bool,
+}
+
+/// Follows the causes of one cluster.
+pub(super) struct Causes {
+    tape: Tape,
+    hosts: Arc<Vec<BrokerHost>>,
+    open: Vec<Open>,
+    periods_seen: usize,
+    windows_seen: usize,
+    incarnations: Vec<u64>,
+    sleeps: [Counter; SLEEPS.len()],
+    resets: Counter,
+    resignations: Counter,
+    healed: Duration,
+    /// The present interval.
+    before: Duration,
+    now: Duration,
+    /// The shortest timeout of the brokers.
+    timeout_min: Duration,
+    /// How long the cluster may take to recover.
+    pub limit: Duration,
+    /// When the last cause ended.
+    pub last_end: Duration,
+    /// Whether `buggify!` delays the opening of a log.
+    pub opens_slowly: bool,
+}
+
+impl Causes {
+    pub fn new(tape: &Tape, hosts: Arc<Vec<BrokerHost>>, state: &mut State) -> Self {
+        let parts = hosts.iter().map(|host| Part::Node(host.index)).collect();
+        let effect = Effect { parts, echo: Duration::ZERO, ..Effect::rough(Felt::AtFirst) };
+        let start = Window::new("the start".to_owned(), effect, Duration::ZERO);
+        state.windows.push(Window { ends: Duration::ZERO, ..start });
+        Self {
+            tape: tape.clone(),
+            open: vec![],
+            periods_seen: 0,
+            windows_seen: 0,
+            incarnations: hosts.iter().map(BrokerHost::incarnation).collect(),
+            sleeps: Default::default(),
+            resets: Counter::default(),
+            resignations: Counter::default(),
+            healed: Duration::ZERO,
+            before: Duration::ZERO,
+            now: Duration::ZERO,
+            timeout_min: stability::timeout_min(&hosts),
+            limit: effect::recovers_within(tape, &hosts),
+            last_end: Duration::ZERO,
+            opens_slowly: false,
+            hosts,
+        }
+    }
+
+    /// Whether a step that takes this long may reach a timeout of the brokers.
+    pub fn may_time_out(&self, step: Duration) -> bool {
+        step >= self.timeout_min
+    }
+
+    /// Begins an interval, and returns what the causes strike directly in it.
+    pub fn sample(&mut self, state: &mut State, log: &FaultLog, before: Duration, now: Duration) -> Sample {
+        self.before = before;
+        self.now = now;
+        self.adopt(state, None);
+        self.adopt_faults(state, log);
+        self.follow_processes(state);
+
+        let image = log.newest.image();
+        let mut sample = Sample::default();
+        self.add_random_events(&mut sample, state, &image);
+        self.add_windows(&mut sample, state, log, &image);
+
+        let holds_up_brokers = |part: &Part| matches!(part, Part::Node(_) | Part::Peers(..) | Part::Logs);
+        let delays = sample.0.iter().filter(|(part, delay)| holds_up_brokers(part) && **delay != OUTAGE);
+        if let Some(longest) = delays.map(|(_, delay)| *delay).max() {
+            if self.may_time_out(self.tape.world.latency_max() + longest / DELAYED_STEPS) {
+                self.note(state, "a delay as long as a timeout", Effect::rough(Felt::Not));
+            }
+        }
+        sample
+    }
+
+    /// Notes a cause in the present interval. One that goes on keeps its window.
+    pub fn note(&mut self, state: &mut State, cause: &str, effect: Effect) {
+        let ends = self.now - MOMENT;
+        for open in &self.open {
+            let window = &mut state.windows[open.window];
+            if window.cause == cause && self.before <= window.ends.saturating_add(MOMENT) {
+                window.ends = ends;
+                return;
+            }
+        }
+        state.windows.push(Window { ends, ..Window::new(cause.to_owned(), effect, self.before) });
+        self.adopt(state, None);
+    }
+
+    /// Closes the windows whose time is over, and returns what the others permit.
+    pub fn permits(&mut self, state: &State, log: &FaultLog) -> Permits {
+        let before = self.before;
+        self.open.retain(|open| before <= state.windows[open.window].closes_at(&log.aftermath));
+
+        let mut permits = Permits::default();
+        for open in &self.open {
+            let window = &state.windows[open.window];
+            if window.ends < self.now {
+                self.last_end = self.last_end.max(window.ends);
+            }
+            let is_recovering = before < window.recovered_at(&log.aftermath);
+            permits.is_felt |= is_recovering && window.effect.felt != Felt::Not;
+            permits.changes |= window.effect.is_rough;
+            if is_recovering && window.effect.is_rough {
+                permits.recovery = true;
+                for part in &window.effect.parts {
+                    match *part {
+                        Part::Node(host) => permits.struck.extend([host]),
+                        Part::Peers(one, other) => permits.struck.extend([one, other]),
+                        _ => {}
+                    }
+                }
+            }
+        }
+        permits
+    }
+
+    /// Begins to follow the new windows.
+    fn adopt(&mut self, state: &mut State, period: Option<usize>) {
+        for (position, window) in state.windows.iter_mut().enumerate().skip(self.windows_seen) {
+            window.limit = self.limit + window.effect.echo;
+            self.open.push(Open { window: position, period, strikes: Counter::default() });
+        }
+        self.windows_seen = state.windows.len();
+    }
+
+    fn adopt_faults(&mut self, state: &mut State, log: &FaultLog) {
+        for (position, period) in log.periods.iter().enumerate().skip(self.periods_seen) {
+            // A fault may have changed the settings.
+            self.timeout_min = self.timeout_min.min(stability::timeout_min(&self.hosts));
+            self.limit = self.limit.max(effect::recovers_within(&self.tape, &self.hosts));
+
+            let effect = Effect::of(&period.fault, &self.tape.world, &self.hosts);
+            state.windows.push(Window::new(period.fault.to_string(), effect, *period.span.start()));
+            self.adopt(state, Some(position));
+        }
+        self.periods_seen = log.periods.len();
+
+        // Without faults, the heal changes nothing.
+        if self.healed < log.healed && !log.periods.is_empty() {
+            self.healed = log.healed;
+            self.note(state, "the end of the faults", Effect::outage(vec![], Felt::Delays));
+        }
+    }
+
+    /// Only the simulator stops and starts processes. A process that ends without a fault is a finding of its own.
+    fn follow_processes(&mut self, state: &mut State) {
+        let hosts = self.hosts.clone();
+        for (position, host) in hosts.iter().enumerate() {
+            let is_new =
+                std::mem::replace(&mut self.incarnations[position], host.incarnation()) < host.incarnation();
+            let presence = host.presence();
+            if matches!(presence, Presence::Spare | Presence::Removed | Presence::Returning) {
+                continue;
+            }
+
+            if is_new {
+                let effect = Effect { parts: vec![Part::Node(host.index)], ..Effect::rough(Felt::Errors) };
+                self.note(state, &format!("a start of {}", host.name()), effect);
+            } else if !host.is_running() || host.is_stopping() {
+                self.note(state, "a node is down", Effect::rough(Felt::Errors));
+            } else if host.met_failing_disk() {
+                self.note(state, "a process runs on after a disk error", Effect::rough(Felt::Errors));
+            } else if presence == Presence::Leaving {
+                self.note(state, "a node leaves", Effect::rough(Felt::Not));
+            }
+        }
+    }
+
+    fn add_random_events(&mut self, sample: &mut Sample, state: &mut State, image: &Image) {
+        let Self { before, now, .. } = *self;
+        if self.tape.world.net.reset_probability > 0.0 {
+            let resets = NetCtl::current().stats().random_resets;
+            if self.resets.is_felt(resets, Duration::ZERO, before, now) {
+                let parts =
+                    self.hosts.iter().map(|host| Part::Node(host.index)).chain([Part::Source]).collect();
+                self.note(state, "a random reset", Effect { parts, ..Effect::rough(Felt::Errors) });
+            }
+        }
+        if !self.tape.world.buggify {
+            return;
+        }
+
+        self.opens_slowly = false;
+        for (counter, (name, ms, part)) in self.sleeps.iter_mut().zip(SLEEPS) {
+            let sleep = Duration::from_millis(ms);
+            if counter.is_felt(probes::hits(name), sleep, before, now) {
+                sample.add(part, sleep * DELAYED_STEPS);
+                self.opens_slowly |= name == SLOW_OPEN;
+            }
+        }
+        if self.resignations.is_felt(probes::hits(COORDINATOR_GIVES_UP), Duration::ZERO, before, now) {
+            self.note(state, COORDINATOR_GIVES_UP, Effect::outage(vec![], Felt::Errors));
+            for topic in image.topics().filter(|topic| topic.is_internal()) {
+                add_topic(sample, topic);
+            }
+        }
+    }
+
+    fn add_windows(&mut self, sample: &mut Sample, state: &mut State, log: &FaultLog, image: &Image) {
+        let Self { before, now, .. } = *self;
+        for open in &mut self.open {
+            let window = &mut state.windows[open.window];
+            let mut strikes_until = window.ends;
+            if let Some(period) = open.period {
+                strikes_until = *log.periods[period].span.end();
+                window.ends = if state.applying.contains(&period) { Duration::MAX } else { strikes_until };
+            }
+
+            let effect = &window.effect;
+            if strikes_until.saturating_add(effect.outlasts) < before {
+                continue;
+            }
+            if let Some((point, lasts)) = &effect.fail_point {
+                if !open.strikes.is_felt(probes::hits(point), *lasts, before, now) {
+                    continue;
+                }
+            }
+
+            if let Some(topic) = effect.topic.as_ref().and_then(|name| image.topic_by_name(name)) {
+                add_topic(sample, topic);
+            }
+            for part in &effect.parts {
+                add_part(sample, *part, effect.delay, image);
+            }
+        }
+    }
+}
+
+fn add_part(sample: &mut Sample, part: Part, delay: Duration, image: &Image) {
+    sample.add(part, delay);
+    let Part::Peers(one, other) = part else { return };
+    // The others do without a node that is fenced, and so without their links to it.
+    for (end, peer) in [(one, other), (other, one)] {
+        if image.is_alive(BrokerHost::node_of(peer)) {
+            sample.add(Part::Node(end), delay);
+        }
+    }
+}
+
+fn add_topic(sample: &mut Sample, topic: &Topic) {
+    for (index, _) in topic.partitions() {
+        sample.add(Part::Partition((topic.id, index)), OUTAGE);
+    }
+}

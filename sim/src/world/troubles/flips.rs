@@ -1,0 +1,115 @@
+//! A flipped bit troubles its partition from the moment at which the disk serves it, for as long as a repair may take.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use norn_core::metadata::Image;
+use norn_env::sim::DiskCtl;
+use norn_protocol::types::{PartitionId, PartitionIndex};
+
+use crate::faults::injector::FaultLog;
+
+/// A repair whose first attempt fails is tried again after 5 s.
+const REPAIRED_WITHIN: Duration = Duration::from_secs(6);
+/// How many repairs one flip excuses between two faults. A process serves its own writes unchecked, so not each read begins one.
+const REPAIRS_MAX: u32 = 3;
+
+/// The time that one flip excuses. Pure.
+#[derive(Default)]
+struct Repair {
+    until: Duration,
+    count: u32,
+}
+
+impl Repair {
+    /// Whether the flip is felt now. `is_held_up` says whether another fault may keep the valid copies away.
+    fn is_felt(&mut self, is_served: bool, is_held_up: bool, takes: Duration, now: Duration) -> bool {
+        let is_under_way = now <= self.until;
+        if is_held_up {
+            self.count = 0;
+        }
+        if is_under_way && is_held_up {
+            self.until = now + takes;
+        } else if !is_under_way && is_served && self.count < REPAIRS_MAX {
+            self.count += 1;
+            self.until = now + takes;
+        }
+        now <= self.until
+    }
+}
+
+struct Flip {
+    partition: Option<PartitionId>,
+    /// How often the disk has served the flipped bit; `None` if the file is gone.
+    reads: Option<u64>,
+    /// Whether the disk has served the bit since the last repair began.
+    is_served: bool,
+    repair: Repair,
+}
+
+/// Follows [`FaultLog::corrupted`].
+#[derive(Default)]
+pub(super) struct Flips(Vec<Flip>);
+
+impl Flips {
+    /// The partitions that are being repaired.
+    pub fn look(
+        &mut self,
+        log: &FaultLog,
+        image: &Image,
+        is_held_up: bool,
+        latency: Duration,
+        now: Duration,
+    ) -> BTreeSet<PartitionId> {
+        for corrupted in &log.corrupted[self.0.len()..] {
+            let topic = image.topic_by_name(&corrupted.topic);
+            let partition = topic.map(|topic| (topic.id, PartitionIndex(corrupted.partition)));
+            self.0.push(Flip { partition, reads: Some(0), is_served: false, repair: Repair::default() });
+        }
+
+        let mut repaired = BTreeSet::new();
+        // Nobody repairs the records of a single broker. The checkers excuse the reads of these offsets.
+        if log.host_keys.len() == 1 {
+            return repaired;
+        }
+        for (flip, corrupted) in self.0.iter_mut().zip(&log.corrupted) {
+            let reads = DiskCtl::current().flipped_reads(log.host_keys[corrupted.broker], &corrupted.path);
+            flip.is_served |= std::mem::replace(&mut flip.reads, reads) != reads;
+            let until = flip.repair.until;
+            if flip.repair.is_felt(flip.is_served, is_held_up, REPAIRED_WITHIN + 2 * latency, now) {
+                repaired.extend(flip.partition);
+            }
+            flip.is_served &= until == flip.repair.until;
+        }
+        repaired
+    }
+
+    /// Whether a replica of the partition has had corrupt records.
+    pub fn has_struck(&self, partition: PartitionId) -> bool {
+        self.0.iter().any(|flip| flip.partition == Some(partition))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The last of a hundred seconds in which a flip is felt, whose repair may take five.
+    fn felt_until(is_served: fn(u64) -> bool, is_held_up: fn(u64) -> bool) -> Option<u64> {
+        let secs = Duration::from_secs;
+        let mut repair = Repair::default();
+        (1..100).filter(|at| repair.is_felt(is_served(*at), is_held_up(*at), secs(5), secs(*at))).max()
+    }
+
+    #[test]
+    fn a_flip_excuses_nothing_until_it_is_read() {
+        assert_eq!(felt_until(|_| false, |_| true), None);
+        assert_eq!(felt_until(|at| at == 10, |_| false), Some(15));
+    }
+
+    #[test]
+    fn another_fault_prolongs_a_repair_but_endless_reads_do_not() {
+        assert_eq!(felt_until(|at| at == 10, |at| at <= 40), Some(45));
+        assert_eq!(felt_until(|_| true, |_| false), Some(18));
+    }
+}
