@@ -1,5 +1,5 @@
 //! `authenticated`: a broker accepts each valid login and no other. It serves no request before the login, after the end of the session, or
-//! once it has learned that the user was deleted.
+//! once it has learned that the credential was deleted, even if its user has a new one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,12 +20,15 @@ struct Credentials<'a> {
     provider: ProviderPlan,
     /// For each broker and key, the start of the last login at which the broker knew the key.
     known_keys: BTreeMap<(usize, usize), Duration>,
+    /// For each client, the end of its last login.
+    logins: BTreeMap<u32, Duration>,
 }
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let held = Held::of(log);
     let provider = ProviderPlan::default();
-    let mut credentials = Credentials { ctx, held, provider, known_keys: BTreeMap::new() };
+    let mut credentials =
+        Credentials { ctx, held, provider, known_keys: BTreeMap::new(), logins: BTreeMap::new() };
     let mut found = vec![];
     for event in events(log) {
         let (client, broker, span, wrong) = match event {
@@ -34,6 +37,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 continue;
             }
             AccessEvent::Login { client, broker, claim, is_accepted, span } => {
+                credentials.logins.insert(*client, span.done);
                 let outcome = if *is_accepted { "accepted" } else { "refused" };
                 let is_right = credentials.permit(*broker, claim, *is_accepted, *span);
                 let wrong = if is_right { None } else { Some(format!("{outcome} a login with {claim:?}")) };
@@ -48,10 +52,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 (client, broker, span, wrong)
             }
             AccessEvent::UserServed { client, broker, user, span } => {
-                let rule = Rule::Password(user.clone());
-                let sent = span.sent.saturating_sub(CLOSED_WITHIN);
-                let versions = credentials.held.during(*broker, Span { sent, ..*span });
-                let exists = versions.iter().any(|version| version.rules.get(&rule).is_some());
+                let exists = credentials.may_serve(*client, *broker, user, *span);
                 let wrong = if exists { None } else { Some(format!("served the deleted user {user}")) };
                 (client, broker, span, wrong)
             }
@@ -96,6 +97,18 @@ impl Credentials<'_> {
                 !has_key || !self.provider.publishes(*key, span.done)
             }
         }
+    }
+
+    /// Whether the credential of the client's last login may still exist for the broker.
+    fn may_serve(&self, client: u32, broker: usize, user: &str, span: Span) -> bool {
+        let rule = Rule::Password(user.to_owned());
+        let closed_by = span.sent.saturating_sub(CLOSED_WITHIN);
+        let versions = self.held.during(broker, Span { sent: closed_by, ..span });
+        let exists = versions.iter().any(|version| version.rules.get(&rule).is_some());
+        let was_deleted = self.logins.get(&client).is_some_and(|login| {
+            *login <= closed_by && self.held.has_lacked(broker, &rule, Span { sent: *login, done: closed_by })
+        });
+        exists && !was_deleted
     }
 
     /// A time whose keys each broker has fetched by the end of the span, if it does so at this interval. `None` after an outage or a fault.
@@ -147,6 +160,26 @@ mod tests {
             vec![AccessEvent::UserServed { client: 1, broker: 0, user: "alice".into(), span: span(at, 20) }]
         };
         assert_eq!([9, 11].map(|at| verdict(check, &ctx(), [alice(), to_alice(at)].concat())), [0, 1]);
+    }
+
+    #[test]
+    fn a_session_outlasts_a_new_password_but_not_a_new_user_of_its_name() {
+        let password = |number| Some((Rule::Password("alice".into()), number));
+        let served_after = |second_change: AccessEvent, logs_in_at| {
+            let events = vec![
+                holds(0, 1, password(7), 0),
+                second_change,
+                holds(0, 3, password(7), 11),
+                login(Claim::Stored { user: "alice".into(), password: 7 }, true, logs_in_at),
+                AccessEvent::UserServed { client: 1, broker: 0, user: "alice".into(), span: span(15, 15) },
+            ];
+            verdict(check, &ctx(), events)
+        };
+        assert_eq!(served_after(holds(0, 2, password(8), 10), 5), 0);
+        assert_eq!(served_after(holds(0, 2, None, 10), 5), 1);
+        assert_eq!(served_after(holds(0, 2, None, 10), 12), 0);
+        // Only another broker has had an image without the user.
+        assert_eq!(served_after(holds(1, 2, None, 10), 5), 1);
     }
 
     #[test]

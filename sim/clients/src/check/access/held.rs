@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::check::{AccessEvent, CheckContext, Event, Log, Rules, Span};
+use crate::check::{AccessEvent, CheckContext, Event, Log, Rule, Rules, Span};
 
 /// A broker that reaches no controller for a second decides on what it knows. Faster refusals are current.
 const CURRENT_WITHIN: Duration = Duration::from_millis(800);
@@ -33,7 +33,7 @@ pub(super) fn events<'a>(log: &Log<'a>) -> impl Iterator<Item = &'a AccessEvent>
 
 /// Whether nothing disturbed the cluster or any client. Only the simulator knows.
 pub(super) fn is_calm(ctx: &CheckContext, span: Span) -> bool {
-    ctx.causes.as_ref().is_some_and(|causes| !causes.explain(None, span))
+    ctx.is_calm(None, span)
 }
 
 /// Whether a refusal in this span must rest on all changes before it.
@@ -62,6 +62,15 @@ impl<'a> Held<'a> {
         let all = self.of_brokers.get(&broker).map_or(&[][..], Vec::as_slice);
         let first = all.partition_point(|version| version.at < span.sent).saturating_sub(1);
         &all[first..all.partition_point(|version| version.at <= span.done)]
+    }
+
+    /// Whether the rule is absent somewhere in the metadata that the broker held or applied in the span. One image may have both a
+    /// removal and the next creation.
+    pub fn has_lacked(&self, broker: usize, rule: &Rule, span: Span) -> bool {
+        let own = self.during(broker, span);
+        let Some((first, last)) = own.first().zip(own.last()) else { return false };
+        let applied = self.changes.iter().filter(|change| (first.index..=last.index).contains(&change.index));
+        own.iter().chain(applied).any(|version| version.rules.get(rule).is_none())
     }
 
     /// The rules held during the span that include all changes from before the broker's startup, or with `is_current` from before the span.

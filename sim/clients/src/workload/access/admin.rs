@@ -2,8 +2,8 @@
 
 use norn_env::seeded::Stream;
 
-use super::changes;
 use super::realm::{Realm, CLUSTER_NAME, CONFIGURED_GUEST, GUEST_NAMES, STORED_GUESTS};
+use super::{changes, successor};
 use crate::check::{Acl, Operation, Resource, Rule, EVERYONE, WILDCARD};
 use crate::workload::access_plan::AccessRole;
 use crate::workload::{Actor, Role};
@@ -31,6 +31,11 @@ pub async fn run(actor: &mut Actor, realm: &Realm) {
             continue;
         };
         actor.cluster.worked();
+        if due.is_empty() && actor.cluster.rng().chance(0.06) {
+            successor::replace_credential(realm, &mut actor.cluster, &connection).await;
+            continue;
+        }
+
         let (rule, value) = due.pop().unwrap_or_else(|| draw_change(actor.cluster.rng(), &acls));
         let is_audit = (&rule, value) == (&Rule::Audit, Some(1));
         if !changes::make(realm, &mut actor.cluster, &connection, rule.clone(), value).await {

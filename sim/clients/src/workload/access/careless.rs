@@ -5,15 +5,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kafka_protocol::messages::{ApiVersionsRequest, MetadataRequest};
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::{ApiVersionsRequest, FetchRequest, MetadataRequest};
 use norn_env::clock;
 use norn_env::seeded::Stream;
 use norn_env::task::Tasks;
 
-use super::realm::{Flaw, Realm, Token, CONFIGURED_GUEST, FIRST_USER, TOOLS_USER};
+use super::realm::{Flaw, Realm, Token, CONFIGURED_GUEST, FIRST_USER, GUEST_TOPICS, TOOLS_USER};
 use crate::check::{AccessEvent, Claim, Event};
 use crate::client::sasl::{Exchange, Framing, Login, Mechanism, Nonce};
-use crate::client::{Access, BareConnection, CallError};
+use crate::client::{topic_name, Access, BareConnection, CallError};
 use crate::workload::actor::Actor;
 
 /// The most concurrent attempts. Some last as long as a session.
@@ -25,6 +26,8 @@ const LOGIN_WITHIN: Duration = Duration::from_secs(11);
 const POLL_INTERVAL: Duration = Duration::from_millis(900);
 /// A clock drifts by less during an attempt, and jumps by more.
 const DRIFT_MS: i64 = 300;
+/// The last version of Fetch that names its topics.
+const FETCH_BY_NAME: i16 = 12;
 const SCRAMS: [Mechanism; 2] = [Mechanism::ScramSha256, Mechanism::ScramSha512];
 const FLAWS: [Flaw; 5] =
     [Flaw::OtherAudience, Flaw::OtherIssuer, Flaw::WrongSignature, Flaw::Unsigned, Flaw::UnknownKey];
@@ -35,6 +38,7 @@ struct Attempt {
     rng: Stream,
     client: u32,
     broker: usize,
+    addr: SocketAddr,
     connection: BareConnection,
     /// When the client began to connect.
     began: Duration,
@@ -66,7 +70,7 @@ async fn attempt(realm: Arc<Realm>, rng: Stream, client: u32, broker: usize, add
     let began = realm.history.now();
     let deadline = clock::now() + ATTEMPT_LASTS_MAX;
     let connection = BareConnection::new(Access::of(addr).connect(deadline).await.ok()?);
-    let attempt = Attempt { realm, rng, client, broker, connection, began };
+    let attempt = Attempt { realm, rng, client, broker, addr, connection, began };
     clock::timeout_at(deadline, attempt.make()).await.ok()?
 }
 
@@ -75,7 +79,7 @@ impl Attempt {
         if self.rng.chance(0.5) {
             self.connection.call(0, ApiVersionsRequest::default()).await.ok()?;
         }
-        match self.rng.below(20) {
+        match self.rng.below(22) {
             0..3 => self.skip_login().await,
             3..9 => self.show_wrong_credentials().await,
             9..11 => self.change_nonce().await,
@@ -83,6 +87,8 @@ impl Attempt {
             12..14 => self.send_large_token().await,
             14 => self.delay_login().await,
             15 => self.outstay_session().await,
+            16 => self.change_mechanism().await,
+            17 => self.continue_foreign_session().await,
             _ => self.outstay_token().await,
         }
     }
@@ -164,7 +170,56 @@ impl Attempt {
     async fn change_user(&mut self) -> Option<()> {
         let [own, other] = [CONFIGURED_GUEST, TOOLS_USER].map(|user| self.plain(user, Framing::Requests(2)));
         self.connection.log_in(own).await.ok()?;
-        self.log_in(other, Claim::Invalid("another user in a re-authentication".to_owned())).await.map(drop)
+        self.log_in(other, Claim::Invalid("another user in a re-authentication".to_owned())).await?;
+        // A session without an end rejects the handshake, and goes on.
+        if self.realm.plan.session_ms == 0 {
+            return None;
+        }
+        self.ask(None).await
+    }
+
+    /// Presents a valid secret of a user with a mechanism that does not belong to the user, or to its session.
+    async fn change_mechanism(&mut self) -> Option<()> {
+        let framing = Framing::Requests(2);
+        let (login, what) = if self.rng.chance(0.3) {
+            (self.realm.login(TOOLS_USER, Mechanism::ScramSha256, framing), "SCRAM for a user of PLAIN")
+        } else {
+            self.connection.log_in(self.plain(CONFIGURED_GUEST, framing)).await.ok()?;
+            let token = self.realm.login(CONFIGURED_GUEST, Mechanism::Oauthbearer, framing);
+            (token, "another mechanism in a re-authentication")
+        };
+        self.log_in(login, Claim::Invalid(what.to_owned())).await.map(drop)
+    }
+
+    /// Opens a fetch session as a super user, and continues it as a guest.
+    async fn continue_foreign_session(&mut self) -> Option<()> {
+        self.connection.log_in(self.plain(TOOLS_USER, self.framing())).await.ok()?;
+        let topic = FetchTopic::default()
+            .with_topic(topic_name(GUEST_TOPICS[0]))
+            .with_partitions(vec![FetchPartition::default()]);
+        let first = FetchRequest::default().with_session_epoch(0).with_topics(vec![topic]);
+        let id = self.connection.call(FETCH_BY_NAME, first).await.ok()?.session_id;
+        if id == 0 {
+            return None;
+        }
+
+        let login = Some(self.plain(CONFIGURED_GUEST, self.framing()));
+        let access = Access { login, ..Access::of(self.addr) };
+        let mut guest = access.enter(clock::now() + LOGIN_WITHIN).await.ok()?;
+        let next = FetchRequest::default().with_session_id(id).with_session_epoch(1);
+        let is_accepted = guest.call(FETCH_BY_NAME, next).await.ok()?.session_id == id;
+        let claim = Claim::Invalid("the fetch session of another user".to_owned());
+        let span = self.realm.history.since(self.began);
+        self.realm.record(AccessEvent::Login {
+            client: self.client,
+            broker: self.broker,
+            claim,
+            is_accepted,
+            span,
+        });
+
+        // The default epoch closes the session, whose slot the consumers may need.
+        self.connection.call(FETCH_BY_NAME, FetchRequest::default().with_session_id(id)).await.ok().map(drop)
     }
 
     /// Sends a token above the frame limit. A broker that says why it rejects the token has read all of it.
@@ -213,6 +268,16 @@ impl Attempt {
 
     /// Uses a token that expires about now, by the broker's clock and within its tolerance.
     async fn outstay_token(&mut self) -> Option<()> {
+        // A renewed session ends with its new token, however long the former one lasts.
+        let is_renewal = self.rng.chance(0.3);
+        let framing = if is_renewal { Framing::Requests(2) } else { self.framing() };
+        if is_renewal {
+            self.connection
+                .log_in(self.realm.login(CONFIGURED_GUEST, Mechanism::Oauthbearer, framing))
+                .await
+                .ok()?;
+        }
+
         let error_ms = self.realm.issuer.clock_error_ms(self.broker);
         let skew_ms = self.realm.plan.skew_s as i64 * 1_000;
         let now_ms = clock::wall_ms() + error_ms;
@@ -224,7 +289,7 @@ impl Attempt {
         let left_ms = expires_s * 1_000 - oldest_tolerated_ms + DRIFT_MS;
 
         let token = Token { expires_s, ..Token::lasting(CONFIGURED_GUEST, 0) };
-        let login = self.realm.login_with(&token, self.framing());
+        let login = self.realm.login_with(&token, framing);
         self.connection.log_in(login).await.ok()?;
         if (self.realm.issuer.clock_error_ms(self.broker) - error_ms).abs() >= DRIFT_MS {
             return None;

@@ -6,6 +6,7 @@ mod changes;
 mod guest;
 mod questions;
 mod realm;
+mod successor;
 mod throttled;
 
 use std::net::SocketAddr;

@@ -1,0 +1,81 @@
+//! Replaces a guest's credential under a connection that uses it. The user keeps its name, so only a broker that knows the credential
+//! itself refuses to go on.
+
+use std::time::Duration;
+
+use kafka_protocol::messages::MetadataRequest;
+use norn_env::clock;
+
+use super::changes;
+use super::realm::{Realm, STORED_GUESTS};
+use crate::check::{AccessEvent, Claim, Rule};
+use crate::client::sasl::{Exchange, Framing};
+use crate::client::{Access, BareConnection, Cluster, Connection};
+
+/// How long a broker may take to close the connections of a deleted user.
+const CLOSED_WITHIN: Duration = Duration::from_millis(200);
+/// After the handshake and the first message of SCRAM, the broker has looked the credential up.
+const STEPS_TO_LOOK_UP: usize = 2;
+
+/// Makes all changes through `admin`, whose broker therefore knows them. `None` if a step fails, as the last one should.
+pub async fn replace_credential(realm: &Realm, cluster: &mut Cluster, admin: &Connection) -> Option<()> {
+    let rng = cluster.rng().clone();
+    let client = cluster.client();
+    let broker = admin.broker();
+    let (user, mechanism) = *rng.pick(&STORED_GUESTS);
+    let login = realm.login(user, mechanism, Framing::Requests(2));
+    set_password(realm, cluster, admin, user, Some(0)).await?;
+
+    let access = Access::of(*cluster.bootstrap().get(broker)?);
+    let mut guest = BareConnection::new(access.connect(cluster.deadline()).await.ok()?);
+    let mut exchange = Exchange::new(login.clone());
+    let is_deleted = rng.chance(0.7);
+    let is_during_login = is_deleted && rng.chance(0.6);
+    for _ in 0..STEPS_TO_LOOK_UP + usize::from(!is_during_login) {
+        clock::timeout_at(cluster.deadline(), guest.step(&mut exchange)).await.ok()?.ok()?;
+    }
+
+    if !is_deleted {
+        // The session goes on, but the former password does not renew it.
+        set_password(realm, cluster, admin, user, Some(1)).await?;
+        let sent = realm.history.now();
+        clock::timeout_at(cluster.deadline(), guest.log_in(login)).await.ok()?.ok()?;
+        let claim = Claim::Stored { user: user.to_owned(), password: 0 };
+        realm.record(AccessEvent::Login {
+            client,
+            broker,
+            claim,
+            is_accepted: true,
+            span: realm.history.since(sent),
+        });
+        return Some(());
+    }
+
+    set_password(realm, cluster, admin, user, None).await?;
+    set_password(realm, cluster, admin, user, Some(rng.below(2))).await?;
+    let session_end = Some(realm.history.now());
+    if is_during_login {
+        clock::timeout_at(cluster.deadline(), guest.step(&mut exchange)).await.ok()?.ok()?;
+    }
+
+    clock::sleep(CLOSED_WITHIN).await;
+    let sent = realm.history.now();
+    let request = MetadataRequest::default().with_topics(Some(vec![]));
+    clock::timeout_at(cluster.deadline(), guest.call(1, request)).await.ok()?.ok()?;
+    realm.record(AccessEvent::Served { client, broker, session_end, span: realm.history.since(sent) });
+    Some(())
+}
+
+async fn set_password(
+    realm: &Realm,
+    cluster: &mut Cluster,
+    admin: &Connection,
+    user: &str,
+    password: Option<u64>,
+) -> Option<()> {
+    let is_acked = changes::make(realm, cluster, admin, Rule::Password(user.to_owned()), password).await;
+    if !is_acked {
+        return None;
+    }
+    Some(())
+}
