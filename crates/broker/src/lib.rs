@@ -49,6 +49,6 @@ pub use lifecycle::{start, start_with_loggers, Broker};
 pub use lost_majority::{CarriedOut, RecoveryError, Survivor};
 pub use observation::{
     CoordinatorObservation, DerivedObservation, GroupObservation, Observation, ProducersAwaited,
-    ReplicaObservation, ShareObservation,
+    PublishedPositions, ReplicaObservation, ShareObservation,
 };
 pub use partition::{ReplicaProgress, ShownReplica};

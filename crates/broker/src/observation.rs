@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use norn_core::{
     group::{GroupSnapshot, Record, RemovalCause},
-    metadata::{Image, PartitionEpoch, State},
+    metadata::{Image, PartitionEpoch, State, Tier},
     producer::ProducerTable,
     reload::Logged,
     replica::{EpochEnd, ReplicaState},
@@ -86,6 +86,24 @@ pub enum DerivedObservation {
 pub struct ProducersAwaited {
     pub log: LogId,
     pub is_awaited: bool,
+}
+
+/// Shows the positions that a replica publishes for its readers, so that responses can be compared with them.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct PublishedPositions {
+    pub log: LogId,
+    /// The epoch in which the replica serves as the leader.
+    pub leads_in: Option<LeaderEpoch>,
+    /// The replica to which an isolated leader sends its clients.
+    pub redirects_to: Option<NodeId>,
+    pub log_start: Offset,
+    pub local_start: Offset,
+    pub last_stable: Offset,
+    pub high_watermark: Offset,
+    pub log_end: Offset,
+    pub tier: Option<Tier>,
+    pub epochs: Arc<EpochCache>,
 }
 
 /// What the task of a share-partition shows.

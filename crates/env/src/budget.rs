@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, Semaphore};
 
-use crate::pending::PendingWork;
+use crate::pending::{self, PendingWork};
 use crate::task;
 
 /// A limit on the amount in flight. Cheap to clone; all clones share one limit. First come, first served.
@@ -52,14 +52,14 @@ impl Budget {
         Self::with(name.into(), limit, PendingWork::default())
     }
 
-    /// As [`Budget::new`], for permits that an idle node does not hold. The simulator checks that.
+    /// As [`Budget::new`], for permits that the simulator counts among the tables of pending work.
     pub fn of_pending_work(name: &'static str, limit: u64) -> Self {
         Self::with(name.into(), limit, PendingWork::of(name))
     }
 
     fn with(name: Cow<'static, str>, limit: u64, shown: PendingWork) -> Self {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        Budget(Arc::new(Shared {
+        let shared = Arc::new(Shared {
             name,
             limit,
             free: Semaphore::new(limit as usize),
@@ -68,7 +68,9 @@ impl Budget {
             waiting: AtomicUsize::new(0),
             contended: Notify::new(),
             shown,
-        }))
+        });
+        pending::show_usage(&shared.name, limit.into(), &shared, Shared::in_flight);
+        Budget(shared)
     }
 
     pub fn name(&self) -> &str {

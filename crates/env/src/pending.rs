@@ -32,3 +32,20 @@ impl PendingWork {
         }
     }
 }
+
+/// Shows how much of a budget or a cache is in use, until that is dropped. Unlike pending work, it may be in use all the time while
+/// clients work. The simulator calls `used` only when it looks, and production never does.
+pub fn show_usage<T: Send + Sync + 'static>(
+    name: &str,
+    limit: u64,
+    of: &std::sync::Arc<T>,
+    used: fn(&T) -> u64,
+) {
+    #[cfg(not(madsim))]
+    let _ = (name, limit, of, used);
+    #[cfg(madsim)]
+    {
+        let of = std::sync::Arc::downgrade(of);
+        crate::sim::pending::add_meter(name, limit, Box::new(move || of.upgrade().as_deref().map(used)));
+    }
+}

@@ -1,7 +1,9 @@
 //! Rules that hold for every feature. A new timer, job, gauge or file of the broker falls under them without a check of its own.
 
-mod rescue;
+pub mod gauges;
 mod lag;
+mod positions;
+mod rescue;
 
 use std::sync::Arc;
 
@@ -21,4 +23,6 @@ pub fn watch(
 ) {
     rescue::watch(tape, hosts, fault_log, tasks);
     lag::watch(tape, hosts, fault_log, tasks);
+    positions::watch(tape, hosts, fault_log, tasks);
+    tasks.spawn("sampler of metrics", gauges::sample(tape.seed, hosts.clone(), fault_log.clone()));
 }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use norn_clients::check::{budget_limits, used_budgets, Event, History};
+use norn_clients::check::{Event, History};
 use norn_clients::workload::Plan;
 use norn_env::sim::{probes, DiskCtl, NetCtl};
 use norn_env::wait_report;
 
-use super::{stability, BrokerHost, Presence};
+use super::{BrokerHost, Presence};
+use crate::rules::gauges::usages;
 use crate::tape::OPEN_FILES_MAX;
 
 /// The limit on connections per client, including those whose end the broker has not noticed yet.
@@ -34,6 +35,9 @@ const SNAPSHOTS_MAX: u64 = 6;
 const REQUEST_BYTES: u64 = 64 << 20;
 /// The memory for records that are being decompressed.
 const DECODED_BYTES: u64 = 256 << 20;
+/// The ends of the names of the memory budgets that grant permits beyond their limits.
+const MAY_EXCEED: [&str; 5] =
+    ["small requests", "for responses", "tails of leaders", "of mirrors", "before a login"];
 
 /// How many files each broker had at the last measurement. Retention closes the segments that it removes only after the last one.
 #[derive(Default)]
@@ -97,34 +101,33 @@ fn measure_disks(
 }
 
 fn measure_memory(broker: &BrokerHost, history: &History, gauge: impl Fn(&str, u64, u64)) {
-    let Some(monitor) = broker.monitor() else { return };
-    let metrics = monitor.metrics_without_requests();
-    if let Some(limit) = broker.setting("remote.log.cache.bytes").and_then(|bytes| bytes.parse::<u64>().ok())
-    {
-        let bytes = stability::value(&metrics, "norn_tier_cache_used_bytes");
+    let usages = usages(broker);
+    for usage in &usages {
+        let name = &*usage.name;
         // The length of a manifest is known only once it is loaded.
-        if bytes > limit + limit / 2 {
+        if name == "the tier cache" && usage.used > usage.limit + usage.limit / 2 {
             let what = format!("the tier cache of {}", broker.name());
-            history.record(Event::TooLarge { what, bytes, limit, at: history.now() });
+            history.record(Event::TooLarge {
+                what,
+                bytes: usage.used,
+                limit: usage.limit,
+                at: history.now(),
+            });
         }
-    }
-
-    let used = used_budgets(&metrics);
-    // `buggify!` gives some brokers far smaller budgets than the tape does. Only small requests and responses may exceed theirs.
-    for ((labels, bytes), (_, limit)) in used.iter().zip(budget_limits(&metrics)) {
-        if !labels.contains("\"requests") && !labels.contains("\"responses") {
-            gauge(&format!("bytes of the budget {labels}"), *bytes as u64, limit as u64);
+        // `buggify!` gives some brokers far smaller budgets than the tape does.
+        if name.starts_with("the memory") && !MAY_EXCEED.iter().any(|end| name.ends_with(end)) {
+            gauge(&format!("bytes of {name}"), usage.used, usage.limit);
         }
     }
 
     let limit = broker.largest_setting("queued.max.request.bytes", REQUEST_BYTES);
-    let of = |class: &str| {
-        used.iter().filter(|(labels, _)| labels.contains(class)).map(|(_, bytes)| *bytes as u64).sum()
+    let of = |part: &str| -> u64 {
+        usages.iter().filter(|usage| usage.name.contains(part)).map(|usage| usage.used).sum()
     };
-    gauge("bytes of requests", of("requests\""), limit / 2);
+    gauge("bytes of requests", of("memory for small requests") + of("memory for large requests"), limit / 2);
 
     // The default gives each of three directories a quarter.
-    gauge("bytes of records that wait for a write or a sync", of("\"data\""), limit * 3 / 4);
-    gauge("bytes of responses", of("\"responses\""), limit);
-    gauge("bytes of decoded records", of("\"decoding\""), DECODED_BYTES);
+    gauge("bytes of records that wait for a write or a sync", of("memory for records"), limit * 3 / 4);
+    gauge("bytes of responses", of("memory for responses"), limit);
+    gauge("bytes of decoded records", of("memory to decode"), DECODED_BYTES);
 }

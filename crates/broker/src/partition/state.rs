@@ -463,6 +463,7 @@ impl PartitionState {
 
         let milestone = Compaction::milestone(context, &view);
         let has_suspects = view.has_suspects;
+        norn_env::observe!(view.positions(&context.id));
         self.publisher.publish(view, replica);
         if has_suspects && !self.has_suspects {
             context.suspected.notify_one();

@@ -19,13 +19,14 @@ use norn_core::{
     replica::{Cleaned, Following, ReadReplica, Service},
 };
 use norn_env::sync::{Mutex, RwLock};
-use norn_log::{FilePosition, LogView, PartitionLog, ReadError};
+use norn_log::{FilePosition, LogId, LogView, PartitionLog, ReadError};
 use norn_protocol::{
     types::{LeaderEpoch, NodeId, Offset},
     ErrorCode,
 };
 
 use super::{ready_set::ReadySet, traffic::TrafficCounter};
+use crate::PublishedPositions;
 
 /// What a replica publishes about reads from followers.
 #[derive(Clone, Debug, Default)]
@@ -153,6 +154,26 @@ impl View {
             Err(cause @ ReadError::Io { .. }) => Err(cause),
             // The log was truncated or has begun anew, which the read itself reports.
             Err(_) => Ok(self.high_watermark_at),
+        }
+    }
+
+    /// What the simulator is shown of this view.
+    pub(super) fn positions(&self, log: &LogId) -> PublishedPositions {
+        let redirects_to = match self.service {
+            Service::Redirect(node) => Some(node),
+            _ => None,
+        };
+        PublishedPositions {
+            log: log.clone(),
+            leads_in: self.unavailable.is_none().then_some(self.epoch),
+            redirects_to,
+            log_start: self.log_start,
+            local_start: self.log.start,
+            last_stable: self.last_stable,
+            high_watermark: self.high_watermark,
+            log_end: self.log_end,
+            tier: self.tier,
+            epochs: self.log.epochs.clone(),
         }
     }
 

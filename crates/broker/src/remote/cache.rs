@@ -131,7 +131,7 @@ async fn run(shared: Arc<Shared>) {
         let expiry = shared.state().table.expire(now);
         let queued = shared.state().queued();
         shared.metrics.remote_reads.queued.set(queued as i64);
-        pending.show(|| [("loads", queued + running.len())]);
+        pending.show(|| [("loads", queued + running.len()), ("searches", shared.state().search_count())]);
         let timer = if queued > 0 { Some(now + QUEUE_CHECK_INTERVAL) } else { expiry };
         select! {
             Some(outcome) = running.next() => shared.finish(outcome),

@@ -37,7 +37,9 @@ pub(super) struct Memory {
 
 impl Memory {
     pub fn new(limit: u64, used: Gauge) -> Arc<Memory> {
-        Arc::new(Memory { limit, used, changed: Notify::new(), shortage: Shortage::default() })
+        let memory = Arc::new(Memory { limit, used, changed: Notify::new(), shortage: Shortage::default() });
+        norn_env::pending::show_usage("the tier cache", limit, &memory, |memory| memory.used.get() as u64);
+        memory
     }
 
     /// Whether further `bytes` fit. A batch of more than half the limit needs only that half, or it might never be read.

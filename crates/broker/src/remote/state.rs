@@ -59,6 +59,10 @@ impl State {
         self.indexes.len() + self.chunks.count()
     }
 
+    pub fn search_count(&self) -> usize {
+        self.searches.len()
+    }
+
     /// Queues a load whose first entry contains `offset`. Returns the key of that entry.
     pub fn queue(&mut self, load: Load, offset: Offset) -> Result<Key, ErrorCode> {
         if self.indexes.len() + self.chunks.ready_count() >= QUEUED_MAX {

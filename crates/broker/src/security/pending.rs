@@ -217,7 +217,14 @@ impl PendingLogins {
         let mut table = self.0.table.lock();
         let output = change(&mut table);
         self.0.gauge.set(table.entries.len() as i64);
-        self.0.shown.show(|| [("connections", table.entries.len())]);
+        self.0.shown.show(|| {
+            [
+                ("connections", table.entries.len()),
+                ("grace periods", table.waiting.len()),
+                ("large requests", table.large.len()),
+                ("bytes of large requests", table.large_bytes),
+            ]
+        });
         output
     }
 }

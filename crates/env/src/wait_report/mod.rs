@@ -83,6 +83,11 @@ pub async fn snapshot() -> Vec<TaskWait> {
     answered.collect()
 }
 
+/// The names of the tasks of a simulated node. Unlike [`snapshot`], this wakes none of them.
+pub fn task_names(node: &str) -> Vec<String> {
+    Registry::current().tasks().iter().filter_map(|task| task.name_on(node)).collect()
+}
+
 /// The number of tasks in this process or simulated world.
 pub fn task_count() -> usize {
     Registry::current().len()

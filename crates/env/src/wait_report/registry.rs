@@ -87,6 +87,11 @@ struct PendingWait {
 }
 
 impl Task {
+    /// The task's name, if it runs on this node.
+    pub(super) fn name_on(&self, node: &str) -> Option<String> {
+        (self.node == node).then(|| self.name.to_string())
+    }
+
     /// Wakes each wait to describe itself, and adds it to `questions`.
     pub(super) fn ask(&self, questions: &mut Vec<(TaskWait, Answer)>) {
         let lived = clock::now().saturating_duration_since(self.began);

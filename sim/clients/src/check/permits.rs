@@ -1,4 +1,5 @@
 //! `permits-whole`: when a broker is idle, requests and responses hold none of its memory budgets.
+//! Only stored histories have these events. The simulator judges budgets with its rule `idle-zero`.
 
 use super::{CheckContext, Event, Log};
 use crate::broker_name;

@@ -4,6 +4,7 @@
 
 mod access;
 mod allowance;
+mod answer;
 mod bare;
 mod batch;
 mod cluster;
@@ -25,6 +26,7 @@ mod transactional;
 mod wire;
 
 pub use access::{Access, AccessSource};
+pub use answer::{Answer, AnswerObserver};
 pub use bare::BareConnection;
 pub use batch::{Compression, Defect, Sequenced};
 pub use cluster::{ClientOptions, Cluster, VersionChoice};

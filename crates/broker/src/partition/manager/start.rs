@@ -144,6 +144,7 @@ impl PartitionManager {
     ) {
         let id = log.partition_id();
         let view = View::before_start(&opened.log, RecordRules::of(&config));
+        norn_env::observe!(view.positions(&log));
         let published = Arc::new(PublishedView::new(view));
         self.watch_start(id, &published);
         let (sender, queue) = mpsc::channel(QUEUE_LEN);

@@ -6,7 +6,7 @@ mod io;
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::marker::PhantomData;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use norn_env::task;
 use tokio::sync::{mpsc, oneshot};
 
 use self::duplicates::Tracked;
+use super::answer::Asked;
 use super::first_error::{codes, first_error};
 use super::identity::Identity;
 use super::impolite::{Link, Original, Sent};
@@ -38,6 +39,7 @@ const VERSION_OF_THE_FUTURE: i16 = 99;
 pub struct Connection {
     who: Identity,
     broker: usize,
+    ip: IpAddr,
     opened: Duration,
     versions: BTreeMap<i16, (i16, i16)>,
     outgoing: mpsc::Sender<Outgoing>,
@@ -96,8 +98,16 @@ impl Connection {
         let io = task::spawn(format!("connection of {}", who.name), io);
         let opened = who.history.now();
         let io = Mutex::new(Some(io));
-        let mut connection =
-            Self { who: who.clone(), broker, opened, versions: BTreeMap::new(), outgoing, waiting, io };
+        let mut connection = Self {
+            who: who.clone(),
+            broker,
+            ip: addr.ip(),
+            opened,
+            versions: BTreeMap::new(),
+            outgoing,
+            waiting,
+            io,
+        };
         let response = connection.ask_versions(version).await?;
         let served = response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version)));
         connection.versions = served.collect();
@@ -192,10 +202,11 @@ impl Connection {
     ) -> Result<Pending<'_, R>, CallError> {
         let correlation = self.next_correlation();
         let bytes = encode(correlation)?;
+        let asked = Asked { broker: self.ip, sent: clock::now(), frame: bytes.clone() };
         let (to, reply) = oneshot::channel();
         let sent = self.who.history.now();
         let mut needs = needs::of_request(request);
-        if R::KEY == ApiKey::Fetch as i16 {
+        if needs::has_session(R::KEY) {
             needs = needs::of_session(&mut self.waiting().fetched, needs);
         }
 
@@ -223,7 +234,7 @@ impl Connection {
         self.waiting().note_queued(&route.needs, self.outgoing.capacity() == QUEUE);
         let expected = Reply { correlation, key: R::KEY, version, sent, allowed, route: route.clone(), to };
         self.push(Outgoing { bytes, reply: Some(expected) }).await?;
-        Ok(Pending { connection: self, version, sent, route, reply, tracked, request: PhantomData })
+        Ok(Pending { connection: self, version, sent, route, reply, asked, tracked, request: PhantomData })
     }
 
     /// Queues a request. Closes the connection if the queue stays full until the request timeout.
@@ -323,6 +334,7 @@ pub struct Pending<'a, R> {
     sent: Duration,
     route: Arc<Route>,
     reply: oneshot::Receiver<Bytes>,
+    asked: Asked,
     tracked: Option<Box<Tracked>>,
     request: PhantomData<R>,
 }
@@ -361,6 +373,7 @@ impl<R: Request<Response: 'static>> Pending<'_, R> {
 
         let response = decode_response::<R>(self.version, frame.clone())
             .map_err(|error| self.connection.malformed(format!("{}: {error}", what())))?;
+        self.asked.show_response(R::KEY, self.version, &response);
         note_errors(who, R::KEY, self.version, &frame, &response, &self.route, span);
         if let Some(tracked) = self.tracked {
             tracked.end(self.connection, &frame)?;

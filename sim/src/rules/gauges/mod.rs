@@ -1,0 +1,178 @@
+//! Two rules on all that a broker counts: its metrics, budgets, tables of pending work, tasks and open files.
+//!
+//! - `idle-zero`: once the clients have gone, each gauge becomes zero, or what the metadata imply, unless [`policy`] exempts it.
+//!   A leak hurts clients only when it reaches a limit, long after a run has ended.
+//! - `metrics-valid`: no metric is negative or has wrapped, and no counter falls within a process.
+
+mod metrics;
+mod policy;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use norn_env::sim::pending::{self, Usage};
+use norn_env::sim::{world, DiskCtl, NetCtl};
+use norn_env::sync::Mutex;
+use norn_env::{clock, wait_report};
+
+use self::metrics::Counters;
+use self::policy::{Implied, Policy, Waits};
+use crate::faults::injector::FaultLog;
+use crate::report::Finding;
+use crate::tape::{Experiment, Tape};
+use crate::world::{BrokerHost, Clients, Scope};
+
+/// Longer than any deadline of a request. The longest is that of a new member's JoinGroup, five minutes.
+const ZERO_WITHIN: Duration = Duration::from_secs(320);
+/// The pauses between two looks grow, and are out of step with periodic work.
+const PAUSE_MIN: Duration = Duration::from_millis(37);
+const PAUSE_MAX: Duration = Duration::from_millis(4_370);
+/// The share of the experiments that also wait for a minute, which is longer than most runs.
+const MINUTE_ONE_IN: u64 = 4;
+/// Rendering the metrics is dear, so a run samples only three hosts, each three times.
+const SAMPLES: usize = 3;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(4_700);
+
+/// A gauge that is not at rest.
+struct Suspect {
+    value: i64,
+    expected: RangeInclusive<i64>,
+    is_metric: bool,
+}
+
+/// Checks `metrics-valid` now and then.
+pub async fn sample(seed: u64, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) {
+    let mut reported = BTreeSet::new();
+    let mut processes: BTreeMap<(usize, u64), Counters> = BTreeMap::new();
+    let first = seed as usize % hosts.len();
+    for round in 0..SAMPLES * SAMPLES {
+        clock::sleep(SAMPLE_INTERVAL).await;
+        let host = &hosts[(first + round / SAMPLES) % hosts.len()];
+        let Some(monitor) = host.monitor() else { continue };
+        let counters = processes.entry((host.index, host.incarnation())).or_default();
+        for series in metrics::parse(&monitor.metrics_without_requests()) {
+            let Some(wrong) = counters.check(&series) else { continue };
+            if reported.insert(policy::kind_of(series.name)) {
+                let detail = format!("{}: {} {wrong} at {:.3?}", host.name(), series.name, world().elapsed());
+                fault_log.lock().findings.push(Finding::new("metrics-valid", detail));
+            }
+        }
+    }
+}
+
+/// Checks `idle-zero`: waits until each gauge has been at rest once, and reports the others. Periodic work raises one only for moments.
+pub async fn check_idle(tape: &Tape, nodes: &[BrokerHost], fault_log: &FaultLog) -> Vec<Finding> {
+    let links: Vec<_> = nodes.iter().map(|host| Scope::Clients(host.index)).collect();
+    drop(fault_log.troubles.declare("all links to clients are reset", &links));
+
+    // A broker cannot know that a client has ended while their link was cut.
+    let clients = Clients { count: tape.clients.client_count() };
+    for client in clients.keys() {
+        NetCtl::current().reset_connections(client, None);
+    }
+    clock::sleep(PAUSE_MIN).await;
+
+    let policy = policy_of(tape, fault_log);
+    let began = world().elapsed();
+    let mut left: Vec<_> = nodes.iter().map(|host| (host, look(host, &policy, fault_log, true))).collect();
+    let mut pause = PAUSE_MIN;
+    loop {
+        left.retain(|(_, suspects)| !suspects.is_empty());
+        if left.is_empty() || world().elapsed() >= began + ZERO_WITHIN {
+            break;
+        }
+        pause = (pause * 2).min(PAUSE_MAX);
+        clock::sleep(pause).await;
+        for (host, suspects) in &mut left {
+            let needs_metrics = suspects.values().any(|suspect| suspect.is_metric);
+            let mut still = look(host, &policy, fault_log, needs_metrics);
+            still.retain(|name, _| suspects.contains_key(name));
+            tracing::debug!("{} is not at rest: {:?}", host.name(), still.keys());
+            *suspects = still;
+        }
+    }
+
+    let mut findings = BTreeMap::new();
+    for (host, suspects) in left {
+        let trouble = fault_log.troubles.nearest(&Scope::Node(host.index), began);
+        for (name, Suspect { value, expected, .. }) in suspects {
+            let detail = format!(
+                "{}: `{name}` is {value}, and was never in {expected:?} for {ZERO_WITHIN:?} of idleness from {began:.3?} on ({trouble})",
+                host.name()
+            );
+            findings.entry(policy::kind_of(&name)).or_insert_with(|| Finding::new("idle-zero", detail));
+        }
+    }
+    findings.into_values().collect()
+}
+
+/// The budgets and caches that the host's current process uses.
+pub fn usages(host: &BrokerHost) -> Vec<Usage> {
+    pending::usages(host.key, host.restarts().last().copied().unwrap_or_default())
+}
+
+fn policy_of(tape: &Tape, fault_log: &FaultLog) -> Policy {
+    let waits = match tape.lists(Experiment::IdleEmpty) {
+        Some(false) => Waits::Moments,
+        _ if tape.seed.is_multiple_of(MINUTE_ONE_IN) => Waits::Minute,
+        _ => Waits::Seconds,
+    };
+    let corrupt_logs = fault_log.corrupted.iter().map(|flip| format!("{}-{}", flip.topic, flip.partition));
+    Policy {
+        waits,
+        corrupt_logs: corrupt_logs.collect(),
+        may_keep_transactions: tape.mirror.is_some()
+            || !fault_log.declared_losses.is_empty()
+            || !fault_log.losses.is_empty(),
+    }
+}
+
+/// The gauges of the host that are not at rest now, by name.
+fn look(
+    host: &BrokerHost,
+    policy: &Policy,
+    fault_log: &FaultLog,
+    needs_metrics: bool,
+) -> BTreeMap<String, Suspect> {
+    let mut suspects = BTreeMap::new();
+    let Some(monitor) = host.monitor() else { return suspects };
+    let implied = Implied::by(&fault_log.newest.image(), host.node(), monitor.is_controller());
+    let mut judge = |name: &str, value: i64, is_metric| {
+        let expected = implied.range_of(name);
+        if !expected.contains(&value) && !policy.exempts(name, value) {
+            suspects.insert(name.to_owned(), Suspect { value, expected, is_metric });
+        }
+    };
+
+    for (name, value) in resources(host) {
+        judge(&name, value, false);
+    }
+    if needs_metrics {
+        for series in metrics::parse(&monitor.metrics_without_requests()).filter(|series| !series.is_counter)
+        {
+            judge(series.name, series.value as i64, true);
+        }
+    }
+    suspects
+}
+
+/// The gauges of the host that are no metrics.
+fn resources(host: &BrokerHost) -> BTreeMap<String, i64> {
+    let mut all: BTreeMap<String, i64> = BTreeMap::new();
+    for (table, len) in pending::tables().into_iter().filter(|(table, _)| table.node == host.key) {
+        all.insert(format!("{} of {}", table.name, table.owner), len as i64);
+    }
+    for usage in usages(host) {
+        all.insert(format!("use of {}", usage.name), usage.used as i64);
+    }
+    for task in wait_report::task_names(&host.name()) {
+        *all.entry(policy::gauge_of_task(&task)).or_default() += 1;
+    }
+    all.insert(
+        "open files that are removed".to_owned(),
+        DiskCtl::current().open_removed_files(host.key) as i64,
+    );
+    all
+}

@@ -1,0 +1,285 @@
+//! `positions`: each offset, leader and epoch that a response states as present is one that its broker had between the request and
+//! the response. No fault excuses anything here, since a broker is compared only with itself.
+//!
+//! Committed offsets, the start offsets of share groups and the base offset of a retry are no present positions.
+
+mod recent;
+mod replica;
+mod responses;
+mod surveyor;
+
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_protocol::messages::ApiKey;
+use norn_broker::{Observation, PublishedPositions};
+use norn_clients::client::{Answer, AnswerObserver};
+use norn_core::metadata::{Image, Partition};
+use norn_env::clock;
+use norn_env::sim::{node, provided, world};
+use norn_env::sync::Mutex;
+use norn_env::task::Tasks;
+use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
+
+use self::recent::Recent;
+use self::replica::{Position, Replica};
+use self::responses::{Leadership, Statement, TopicKey};
+use crate::faults::injector::FaultLog;
+use crate::report::Finding;
+use crate::tape::Tape;
+use crate::world::{observe, on_host, BrokerHost};
+
+/// What the nodes have published recently.
+#[derive(Default)]
+struct Published {
+    /// By the index of the host.
+    nodes: Vec<Node>,
+    /// The ids that the logs of each name have had.
+    topic_ids: BTreeMap<Arc<str>, BTreeSet<TopicId>>,
+    /// The APIs and contradictions that have a finding.
+    reported: BTreeSet<String>,
+}
+
+#[derive(Default)]
+struct Node {
+    images: Recent<Arc<Image>>,
+    replicas: BTreeMap<PartitionId, Recent<Replica>>,
+    /// The replicas that this node has named as leaders while it was isolated.
+    redirects: BTreeSet<(PartitionId, NodeId)>,
+}
+
+/// The partition, the host and the time of a statement.
+#[derive(Clone, Copy)]
+struct Subject<'a> {
+    host: usize,
+    topic: TopicKey<'a>,
+    index: PartitionIndex,
+    sent: Duration,
+}
+
+pub fn watch(
+    tape: &Tape,
+    hosts: &Arc<Vec<BrokerHost>>,
+    fault_log: &Arc<Mutex<FaultLog>>,
+    tasks: &mut Tasks<()>,
+) {
+    let nodes = hosts.iter().map(|_| Node::default()).collect();
+    let published = Arc::new(Mutex::new(Published { nodes, ..Published::default() }));
+    observe(hosts, {
+        let published = published.clone();
+        let hosts = hosts.clone();
+        let fault_log = fault_log.clone();
+        move |value: &dyn Any| {
+            let finding = published.lock().observe(&hosts, value);
+            if let Some(finding) = finding {
+                fault_log.lock().findings.push(finding);
+            }
+        }
+    });
+
+    if !tape.clients.clients.is_empty() {
+        let until = Duration::from_millis(tape.world.phases.chaos().end);
+        let work = surveyor::run(tape.seed, hosts.clone(), fault_log.lock().newest.clone(), until);
+        tasks.spawn("host of the surveyor", async move {
+            on_host(surveyor::NAME, surveyor::HOST, work).await;
+        });
+    }
+
+    let ips: Vec<_> = hosts.iter().map(|host| host.address().ip()).collect();
+    let fault_log = fault_log.clone();
+    provided::provide(AnswerObserver::new(move |answer| {
+        let Some(host) = ips.iter().position(|ip| *ip == answer.broker) else { return };
+        let finding = published.lock().check_answer(host, answer);
+        if let Some(finding) = finding {
+            fault_log.lock().findings.push(finding);
+        }
+    }));
+}
+
+impl Published {
+    fn observe(&mut self, hosts: &[BrokerHost], value: &dyn Any) -> Option<Finding> {
+        let running = || {
+            let key = node::current();
+            hosts.iter().position(|host| host.key == key)
+        };
+        if let Some(Observation::Image(image)) = value.downcast_ref() {
+            self.nodes[running()?].images.push(world().elapsed(), image.clone());
+        }
+
+        let positions = value.downcast_ref::<PublishedPositions>()?;
+        let host = running()?;
+        let log = &positions.log;
+        let node = &mut self.nodes[host];
+        if let Some(leader) = positions.redirects_to {
+            node.redirects.insert((log.partition_id(), leader));
+        }
+        let states = node.replicas.entry(log.partition_id()).or_insert_with(|| {
+            self.topic_ids.entry(log.topic.clone()).or_default().insert(log.topic_id);
+            Recent::default()
+        });
+        let replica = Replica::of(positions);
+        let contradiction = replica.contradiction();
+        states.push(world().elapsed(), replica);
+
+        let what = contradiction?;
+        let detail = format!("{} leads {log}, and {what}: {:?}", hosts[host].name(), Replica::of(positions));
+        self.report(what.to_owned(), detail)
+    }
+
+    fn check_answer(&mut self, host: usize, answer: &Answer<'_>) -> Option<Finding> {
+        let now = world().elapsed();
+        let sent = now.saturating_sub(clock::now() - answer.sent);
+        let mut wrong = None;
+        responses::read(answer, &mut |topic, index, statement| {
+            let subject = Subject { host, topic, index: PartitionIndex(index), sent };
+            let actual = match statement {
+                Statement::Position(position) => self.refute_position(subject, position),
+                Statement::Leadership(leadership) => self.refute_leadership(subject, leadership),
+            };
+            if let Some(actual) = actual {
+                wrong = Some(format!("{statement:?} for {}-{index}, but {actual}", self.name_of(topic)));
+            }
+        });
+
+        let wrong = wrong?;
+        let api = format!("{:?}", ApiKey::try_from(answer.key).ok()?);
+        let broker = norn_clients::broker_name(host);
+        let version = answer.version;
+        let detail =
+            format!("{broker} has answered {api} v{version} between {sent:.3?} and {now:.3?} with {wrong}");
+        self.report(api, detail)
+    }
+
+    fn report(&mut self, kind: String, detail: String) -> Option<Finding> {
+        let is_first = self.reported.insert(kind);
+        is_first.then(|| Finding::new("positions", detail))
+    }
+
+    /// Describes the states of the replica, if none has the position.
+    fn refute_position(&self, subject: Subject<'_>, position: Position) -> Option<String> {
+        let own = &self.nodes[subject.host];
+        // The coordinator of a group asks the leader for the lag.
+        let nodes = if matches!(position, Position::Lag { .. }) {
+            &self.nodes[..]
+        } else {
+            std::slice::from_ref(own)
+        };
+        let ids: Vec<TopicId> = match subject.topic {
+            TopicKey::Id(id) => vec![id],
+            TopicKey::Name(name) => self.topic_ids.get(name).into_iter().flatten().copied().collect(),
+        };
+
+        let mut others = vec![];
+        for id in ids {
+            let position = match position {
+                // A mirrored or promoted topic translates the epochs of its source.
+                Position::EpochEnd { end, .. } if own.may_be_copy(id) => Position::UpToEnd(end),
+                _ => position,
+            };
+            for states in nodes.iter().filter_map(|node| node.replicas.get(&(id, subject.index))) {
+                for replica in states.since(subject.sent)? {
+                    if replica.has(position) {
+                        return None;
+                    }
+                    others.push(replica);
+                }
+            }
+        }
+        Some(format!("its replica went from {:?} to {:?}", others.last(), others.first()))
+    }
+
+    /// Describes the partition in the node's images, if none has the leadership.
+    fn refute_leadership(&self, subject: Subject<'_>, stated: Leadership<'_>) -> Option<String> {
+        let node = &self.nodes[subject.host];
+        let mut others = vec![];
+        for image in node.images.since(subject.sent)? {
+            let topic = match subject.topic {
+                TopicKey::Id(id) => image.topic(id),
+                TopicKey::Name(name) => image.topic_by_name(name),
+            };
+            let Some(topic) = topic else { continue };
+            let Some(partition) = topic.partition(subject.index) else { continue };
+            let is_redirect = |leader| node.redirects.contains(&((topic.id, subject.index), leader));
+            if has_leadership(partition, stated, is_redirect) {
+                return None;
+            }
+            others.push(partition);
+        }
+        Some(format!("its metadata went from {:?} to {:?}", others.last(), others.first()))
+    }
+
+    fn name_of(&self, topic: TopicKey<'_>) -> String {
+        match topic {
+            TopicKey::Name(name) => name.to_owned(),
+            TopicKey::Id(id) => {
+                let known = self.topic_ids.iter().find(|(_, ids)| ids.contains(&id));
+                known.map_or_else(|| id.0.to_string(), |(name, _)| name.to_string())
+            }
+        }
+    }
+}
+
+impl Node {
+    fn may_be_copy(&self, id: TopicId) -> bool {
+        let topic = self.images.newest().and_then(|image| image.topic(id));
+        topic.is_none_or(|topic| topic.origin().is_some())
+    }
+}
+
+fn has_leadership(
+    partition: &Partition,
+    stated: Leadership<'_>,
+    is_redirect: impl Fn(NodeId) -> bool,
+) -> bool {
+    let Leadership { leader, epoch, replicas, isr } = stated;
+    let has_leader = leader.is_none_or(|leader| {
+        partition.leader.map_or(-1, |node| node.0) == leader || is_redirect(NodeId(leader))
+    });
+    let has_replicas = replicas
+        .is_none_or(|nodes| nodes.iter().map(|node| NodeId(node.0)).eq(partition.replicas.iter().copied()));
+    let has_isr = isr.is_none_or(|nodes| {
+        nodes.len() == partition.isr.len() && nodes.iter().all(|node| partition.isr.contains(&NodeId(node.0)))
+    });
+    has_leader && has_replicas && has_isr && epoch.is_none_or(|epoch| epoch == partition.leader_epoch.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_protocol::messages::BrokerId;
+    use norn_core::metadata::PartitionEpoch;
+    use norn_protocol::types::LeaderEpoch;
+
+    use super::*;
+
+    #[test]
+    fn a_leadership_is_that_of_the_image_unless_an_isolated_leader_redirects() {
+        let partition = Partition {
+            replicas: vec![NodeId(2), NodeId(1)],
+            directories: vec![],
+            isr: [NodeId(1)].into(),
+            leader: Some(NodeId(1)),
+            leader_epoch: LeaderEpoch(4),
+            partition_epoch: PartitionEpoch(9),
+            elr: BTreeSet::new(),
+            last_unclean_epoch: LeaderEpoch::NONE,
+            reassignment: None,
+        };
+        let nodes = [BrokerId(2), BrokerId(1)];
+        let right = Leadership {
+            leader: Some(1),
+            epoch: Some(4),
+            replicas: Some(&nodes[..]),
+            isr: Some(&nodes[1..]),
+        };
+        let redirect = Leadership { leader: Some(2), ..right };
+        assert!(has_leadership(&partition, right, |_| false));
+        assert!(has_leadership(&partition, redirect, |node| node == NodeId(2)));
+        for wrong in
+            [redirect, Leadership { epoch: Some(9), ..right }, Leadership { isr: right.replicas, ..right }]
+        {
+            assert!(!has_leadership(&partition, wrong, |_| false), "{wrong:?}");
+        }
+    }
+}
