@@ -188,7 +188,12 @@ impl LogDir {
         let deleted = listed
             .into_iter()
             .filter(|e| e.is_dir && LogId::is_unused_dir_name(&e.name, RenameReason::Deleted));
-        Ok(deleted.map(|entry| entry.name).collect())
+        let deleted: Vec<String> = deleted.map(|entry| entry.name).collect();
+        if let Some(first) = deleted.first() {
+            // Another task may not have synced its rename yet. A partly removed log must not return under its former name.
+            self.disk().sync_dir("").await.map_err(self.files.error("syncing the directory of", first))?;
+        }
+        Ok(deleted)
     }
 
     /// Removes a directory that [`LogDir::deleted`] lists. A crash may leave a part of it, under the same name.

@@ -325,6 +325,10 @@ impl LogOpener {
     ) -> Result<Vec<(Offset, u64)>, LogError> {
         let OpenLog { disk, dir, .. } = &self.open;
         let count = files.iter().skip(1).take_while(|(next, _)| *next <= start).count();
+        if count > 0 {
+            // A killed process may not have synced the log start offset, without which the segments would count as lost.
+            disk.sync_dir(dir).await.map_err(LogError::io("sync", &**dir))?;
+        }
         for (base, _) in files.drain(..count) {
             for suffix in [LOG_SUFFIX, INDEX_SUFFIX] {
                 let removed = none_if_missing(disk.remove(&self.cleaning.name(base).path(dir, suffix)).await);

@@ -114,6 +114,12 @@ impl ProducerSnapshots {
         Ok(())
     }
 
+    /// Removes all snapshots, durably. After a power loss, none may return to a log that has been emptied.
+    pub async fn clear(&mut self, files: &LogFiles) -> Result<(), LogError> {
+        self.remove(files, |_| true).await?;
+        files.sync_dir().await
+    }
+
     /// Passes a snapshot and the batches after it to `visit`. Returns the offset of the snapshot that was used.
     pub async fn replay(
         &self,

@@ -162,6 +162,7 @@ impl PartitionLog {
         if segment.base() != self.writer.segment().base() {
             // The index knows nothing of these batches, so the next start scans the segment instead.
             self.files.remove_file(&segment.index_path()).await?;
+            self.files.sync_dir().await?;
         }
 
         let Replacement { position, batches, resized, max_ts, first, .. } = replacement;

@@ -63,7 +63,7 @@ impl PartitionLog {
 
         let base = self.segments[0].base();
         self.remove_from(base).await?;
-        self.snapshots.remove(&self.files, |_| true).await?;
+        self.snapshots.clear(&self.files).await?;
         // The saved log start offset must never lie before the first segment, or recovery would report a loss.
         if start > base || (start == base && start != self.start) {
             log_start::save(&self.files, start).await?;
@@ -102,7 +102,7 @@ impl PartitionLog {
             return Ok(());
         }
         norn_env::sometimes!("log is emptied where it begins anew");
-        self.snapshots.remove(&self.files, |_| true).await?;
+        self.snapshots.clear(&self.files).await?;
         if self.writer.segment().base() < start {
             self.roll_segment().await?;
         }
