@@ -164,9 +164,10 @@ fn classify_tail(bytes: &Bytes, at: usize, expected: Option<u64>) -> Tail {
     // A later frame's sequence is higher by at most one for each header that fits. This filter keeps the search
     // linear, since few positions pass it and need their CRC computed.
     let highest = expected.saturating_add((bytes.len() - at) as u64 / HEADER_LEN as u64);
-    for next in at + 1..search_end {
-        let sequence = sequence_at(&bytes[next..next + HEADER_LEN]);
-        if sequence > expected && sequence <= highest && !matches!(read_at(bytes, next), Read::Invalid) {
+    for (next, head) in (at + 1..search_end).zip(bytes[at + 1..].windows(HEADER_LEN)) {
+        // One comparison tests both bounds. Separate ones would be mispredicted where zeros and other bytes alternate.
+        let is_later = highest.wrapping_sub(sequence_at(head)) < highest - expected;
+        if is_later && !matches!(read_at(bytes, next), Read::Invalid) {
             return Tail::Corrupt { next };
         }
     }
