@@ -1,9 +1,12 @@
 //! The content of a simulated file: as the page cache has it, as the disk has it, and the changes in between.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 
 use super::crash::{self, Loss};
-use super::image::{Image, PAGE};
+use super::image::{is_preallocation, Image, PAGE, ZEROS};
+use super::inspection::ChangeKind;
 use crate::sim::Stream;
 
 /// With more unwritten changes than this, the kernel writes some back by itself.
@@ -33,17 +36,42 @@ pub(super) struct Content {
     dirty_bytes: u64,
     /// The allocated space, in bytes from the start of the file.
     reserved: u64,
+    /// The time of the first change after the last sync.
+    dirty_since: Option<Instant>,
+    /// The sequence number and the time of the last change that was no append.
+    overwritten: Option<(u64, Instant)>,
+    /// The last write that observers have seen, and the number of changes of names on the disk before it.
+    pub(super) shown: Option<(ChangeKind, usize)>,
+    /// The positions of the flipped bytes that no write has replaced.
+    pub(super) flipped: Vec<u64>,
+    /// How many reads of processes have returned such a byte.
+    pub(super) flipped_reads: u64,
 }
 
 impl Content {
+    /// Reads for a process.
+    pub(super) fn serve(&mut self, pos: u64, len: usize) -> Bytes {
+        let bytes: Bytes = self.cache.read(pos, len).into();
+        let is_flipped = self.flipped.iter().any(|at| (pos..pos + bytes.len() as u64).contains(at));
+        self.flipped_reads += u64::from(is_flipped);
+        bytes
+    }
+
     pub(super) fn write(&mut self, pos: u64, bytes: Bytes) {
         if bytes.is_empty() {
             return;
         }
+        self.flipped.retain(|at| !(pos..pos + bytes.len() as u64).contains(at));
+        self.note(self.kind_of_write(pos));
         self.cache.write(pos, &bytes);
         self.dirty_bytes += bytes.len() as u64;
         // Copied, as the kernel does: the writer's buffer may be larger, or used again.
-        self.dirty.push(Change::Write { pos, bytes: Bytes::copy_from_slice(&bytes) });
+        let bytes = if is_preallocation(&bytes) {
+            Bytes::from_static(&ZEROS[..bytes.len()])
+        } else {
+            Bytes::copy_from_slice(&bytes)
+        };
+        self.dirty.push(Change::Write { pos, bytes });
         if self.dirty_bytes > DIRTY_BYTES_MAX || self.dirty.len() > DIRTY_CHANGES_MAX {
             self.write_back(self.dirty.len() / 2 + 1);
         }
@@ -55,6 +83,7 @@ impl Content {
         }
         self.cache.set_len(len);
         self.reserved = self.reserved.min(len);
+        self.note(ChangeKind::Truncation);
         self.dirty.push(Change::Len(len));
     }
 
@@ -63,6 +92,35 @@ impl Content {
             self.truncate(len);
         }
         self.reserved = self.reserved.max(len);
+    }
+
+    pub(super) fn kind_of_write(&self, pos: u64) -> ChangeKind {
+        if pos == self.cache.len() {
+            ChangeKind::Append
+        } else {
+            ChangeKind::Overwrite
+        }
+    }
+
+    /// Notes the time of the next change.
+    fn note(&mut self, kind: ChangeKind) {
+        if self.dirty.is_empty() {
+            self.dirty_since = Some(Instant::now());
+        }
+        if kind != ChangeKind::Append {
+            self.overwritten = Some((self.changes(), Instant::now()));
+        }
+    }
+
+    /// The last unsynced change that was no append, which counts as an overwrite, or else the first unsynced append.
+    pub(super) fn unsynced(&self) -> Option<(ChangeKind, Instant)> {
+        if self.dirty.is_empty() {
+            return None;
+        }
+        match self.overwritten {
+            Some((sequence, made)) if sequence >= self.completed => Some((ChangeKind::Overwrite, made)),
+            _ => Some((ChangeKind::Append, self.dirty_since?)),
+        }
     }
 
     /// The number of changes so far, which a sync that begins now must make durable.
@@ -89,6 +147,7 @@ impl Content {
         }
         // The length is the inode's, which stays dirty.
         if self.durable.len() != len {
+            self.note(ChangeKind::Truncation);
             self.dirty.push(Change::Len(len));
         }
         loss
@@ -151,6 +210,8 @@ impl Content {
         }
         if whole {
             self.durable.set_len(self.cache.len());
+        } else if count > 0 {
+            self.dirty_since = Some(Instant::now());
         }
     }
 }

@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::content::Change;
+use super::directory::{Dir, DirChange};
 use super::image::{sectors, Image, SECTOR};
-use super::tree::{Dir, DirChange, Ino, Place};
+use super::tree::{Ino, Place};
 use crate::sim::Stream;
 
 /// What a power loss has destroyed.
@@ -162,14 +163,14 @@ pub(super) fn persist_some_names(
             Luck::Prefix(count) => i < count,
             Luck::Scattered(survival) => rng.chance(survival),
         };
-        let free = !lost_inodes.contains(&change.ino())
-            && change.places().iter().all(|place| !lost_places.contains(*place));
+        let free =
+            !lost_inodes.contains(&change.ino()) && change.places().all(|place| !lost_places.contains(place));
         if lucky && free {
             change.apply(dirs);
         } else {
             loss.names += 1;
             lost_inodes.insert(change.ino());
-            lost_places.extend(change.places().into_iter().cloned());
+            lost_places.extend(change.places().cloned());
         }
     }
     for dir in dirs.values_mut() {

@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 
 use super::content::Content;
 use super::faults::{Failure, Latency};
+use super::inspection::DiskView;
 use super::node::{DiskStats, Node};
 use super::tree::Tree;
 use super::unsynced::{NameChange, QUEUED_MAX};
@@ -127,6 +128,14 @@ impl DiskCtl {
         self.0.with(node, |node| node.volumes.values().map(|volume| volume.tree.opens()).sum())
     }
 
+    /// Counts the open handles of files that have no name any more. A real disk would not free their space.
+    pub fn open_removed_files(&self, node: u64) -> u64 {
+        self.0.with(node, |node| {
+            let trees = node.volumes.values().map(|volume| &volume.tree);
+            trees.map(|tree| tree.opens().saturating_sub(tree.opens_of(|_| true))).sum()
+        })
+    }
+
     /// Counts the open handles of the selected files on each disk, and returns the highest count. `selects` gets paths below
     /// the disk's root. Removed files do not count.
     pub fn open_files_on_a_disk(&self, node: u64, selects: impl Fn(&str) -> bool) -> u64 {
@@ -153,6 +162,14 @@ impl DiskCtl {
     /// The path of a changed name, as long as the change is not durable.
     pub fn unsynced_path(&self, change: &NameChange) -> Option<String> {
         self.0.with(change.node, |node| node.unsynced_path(change))
+    }
+
+    /// Looks at the disk with this root, if it exists. `look` must not use the disks in any other way.
+    pub fn inspect<T>(&self, node: u64, root: &str, look: impl FnOnce(DiskView<'_>) -> T) -> Option<T> {
+        self.0.with(node, |node| {
+            let tree = &node.volumes.get(root)?.tree;
+            Some(look(DiskView { tree, interruptions: node.interruptions }))
+        })
     }
 
     /// Makes the next kill of the node a power loss.
@@ -296,6 +313,7 @@ impl DiskCtl {
             if durable {
                 content.durable.flip_bit(pos, bit);
                 content.cache.flip_bit(pos, bit);
+                content.flipped.push(pos);
             }
             durable
         });
@@ -305,6 +323,11 @@ impl DiskCtl {
             node.trace("flip", path, pos, &[bit, u8::from(flipped)]);
         });
         flipped
+    }
+
+    /// How many reads of processes have returned a flipped bit of this file; `None` if the file is missing.
+    pub fn flipped_reads(&self, node: u64, path: &str) -> Option<u64> {
+        self.content(node, path, |content| content.flipped_reads)
     }
 
     /// The statistics of the node's disks.

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::content::Content;
 use super::faults::DiskOp;
+use super::inspection::ChangeKind;
 use super::node::{length, prefix, Node};
 use super::submit::{Effect, Process, Underway};
 use super::tree::{errno, Ino};
@@ -95,7 +96,12 @@ impl Disk {
         let name = path.to_owned();
         let full: Arc<str> = self.full(path).into();
         self.run(DiskOp::Meta, path, move |node, root| {
-            let ino = node.volume(root).tree.open(&name, how)?;
+            let tree = &mut node.volume(root).tree;
+            let changes = tree.changes_made();
+            let ino = tree.open(&name, how)?;
+            if tree.changes_made() > changes {
+                node.show(root, &name, ChangeKind::Creation);
+            }
             node.trace("open", &full, ino, &[]);
             let sync_failed = Arc::default();
             Ok(File(Arc::new(Opened {
@@ -140,7 +146,9 @@ impl Disk {
         let new = to.to_owned();
         self.run(DiskOp::Meta, from, move |node, root| {
             node.trace("rename", &old, 0, new.as_bytes());
-            node.volume(root).tree.rename(&old, &new)
+            node.volume(root).tree.rename(&old, &new)?;
+            node.show(root, &new, ChangeKind::Renaming);
+            Ok(())
         })
         .await
     }
@@ -187,7 +195,9 @@ impl Disk {
         let name = path.to_owned();
         self.run(DiskOp::Meta, path, move |node, root| {
             node.trace("remove", &name, 0, &[]);
-            node.volume(root).tree.remove(&name, is_dir)
+            node.volume(root).tree.remove(&name, is_dir)?;
+            node.show(root, &name, ChangeKind::Removal);
+            Ok(())
         })
         .await
     }
@@ -211,7 +221,7 @@ impl Disk {
     }
 
     fn full(&self, path: &str) -> String {
-        format!("{}/{path}", self.key)
+        [&*self.key, "/", path].concat()
     }
 }
 
@@ -221,7 +231,7 @@ impl File {
             return read;
         }
         let ino = self.0.ino;
-        let read = move |content: &mut Content| content.cache.read(pos, len).into();
+        let read = move |content: &mut Content| content.serve(pos, len);
         self.submit(DiskOp::Read, None, self.on_content(ino, read)).await
     }
 
@@ -235,11 +245,12 @@ impl File {
                 return Ok(None);
             }
             if let Some(code) = node.faults.failure(DiskOp::Read, &this.full, &node.rng) {
+                node.interruptions.failed = Some(Instant::now());
                 node.stats.failures += 1;
                 return Err(errno(code));
             }
             let content = node.volume(&this.root).tree.content(this.ino)?;
-            Ok(Some(content.cache.read(pos, len).into()))
+            Ok(Some(content.serve(pos, len)))
         });
         read.transpose()
     }
@@ -257,6 +268,7 @@ impl File {
             let free = node.free(&root);
             let rng = node.rng.clone();
             let content = node.volume(&root).tree.content(ino)?;
+            let kind = content.kind_of_write(pos);
             let fits = free.filter(|free| content.needed(pos, len) > *free);
             let error = failure.or(fits.map(|_| libc::ENOSPC));
             // A failed write may have written a part.
@@ -267,6 +279,7 @@ impl File {
             for (pos, bytes) in prefix(pos, &bufs, done) {
                 content.write(pos, bytes);
             }
+            node.show_write(&root, &full, ino, kind);
             node.stats.writes += 1;
             node.stats.bytes_written += done;
             for (pos, bytes) in prefix(pos, &bufs, done) {
@@ -335,7 +348,17 @@ impl File {
 
     pub(crate) async fn truncate(&self, len: u64) -> io::Result<()> {
         self.writable(libc::EINVAL)?;
-        self.change("truncate", len, move |content| content.truncate(len)).await
+        let ino = self.0.ino;
+        let root = self.0.root.clone();
+        let full = self.0.full.clone();
+        let effect = self.on_content(ino, move |content| content.truncate(len));
+        self.submit(DiskOp::Write, None, move |node, failure| {
+            effect(node, failure)?;
+            node.trace("truncate", &full, len, &[]);
+            node.show_write(&root, &full, ino, ChangeKind::Truncation);
+            Ok(())
+        })
+        .await
     }
 
     pub(crate) async fn allocate(&self, len: u64) -> io::Result<()> {
@@ -381,22 +404,6 @@ impl File {
     fn on_cache<T>(&self, f: impl FnOnce(&mut Content) -> T) -> io::Result<T> {
         let this = &self.0;
         this.process.with(|node| node.volume(&this.root).tree.content(this.ino).map(f))
-    }
-
-    async fn change(
-        &self,
-        what: &'static str,
-        pos: u64,
-        f: impl FnOnce(&mut Content) + Send + 'static,
-    ) -> io::Result<()> {
-        let full = self.0.full.clone();
-        let effect = self.on_content(self.0.ino, f);
-        self.submit(DiskOp::Write, None, move |node, failure| {
-            effect(node, failure)?;
-            node.trace(what, &full, pos, &[]);
-            Ok(())
-        })
-        .await
     }
 
     /// An effect on the file's content, which an injected error replaces.

@@ -13,6 +13,14 @@ pub(super) const SECTOR: u64 = 512;
 
 type Page = [u8; PAGE as usize];
 
+/// Zeros for the longest write of a preallocation.
+pub(super) const ZEROS: &[u8] = &[0; 128 << 10];
+
+/// Whether a write consists of pages of zeros. Journals write megabytes of them, which need neither copies nor digests.
+pub(super) fn is_preallocation(bytes: &[u8]) -> bool {
+    bytes.len() >= PAGE as usize && ZEROS.starts_with(bytes)
+}
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Image {
     len: u64,
@@ -27,12 +35,10 @@ impl Image {
     /// Reads the range, up to the end of the file.
     pub(super) fn read(&self, pos: u64, len: usize) -> Vec<u8> {
         let len = self.len.saturating_sub(pos).min(len as u64);
-        let mut bytes = vec![0; len as usize];
-        for (page, within, at) in pieces(pos..pos + len) {
-            if let Some(page) = self.pages.get(&page) {
-                let piece = &page[within.start as usize..within.end as usize];
-                bytes[at..at + piece.len()].copy_from_slice(piece);
-            }
+        let mut bytes = Vec::with_capacity(len as usize);
+        for (page, within, _) in pieces(pos..pos + len) {
+            let page = self.pages.get(&page).map_or(ZEROS, |page| &page[..]);
+            bytes.extend_from_slice(&page[within.start as usize..within.end as usize]);
         }
         bytes
     }
@@ -43,7 +49,12 @@ impl Image {
             return;
         }
         let end = pos + bytes.len() as u64;
+        let zeros: Option<Arc<Page>> = is_preallocation(bytes).then(|| Arc::new([0; PAGE as usize]));
         for (page, within, at) in pieces(pos..end) {
+            if let (Some(zeros), PAGE) = (&zeros, within.end - within.start) {
+                self.pages.insert(page, zeros.clone());
+                continue;
+            }
             let page = Arc::make_mut(self.pages.entry(page).or_insert_with(|| Arc::new([0; PAGE as usize])));
             let piece = &mut page[within.start as usize..within.end as usize];
             piece.copy_from_slice(&bytes[at..at + piece.len()]);
@@ -129,6 +140,16 @@ mod tests {
         assert_eq!(image.pages_from(0), 1);
         assert_eq!(image.holes(4095..8193), 2);
         assert_eq!(image.read((1 << 40) - 2, 100), [0, 0]);
+    }
+
+    #[test]
+    fn preallocated_pages_use_space_and_change_one_by_one() {
+        let mut image = Image::default();
+        image.write(0, &[1; 5000]);
+        image.write(1, &ZEROS[..3 * 4096]);
+        image.write(8192, b"a");
+        assert_eq!([0, 1, 4096, 8192].map(|pos| image.read(pos, 1)[0]), [1, 0, 0, b'a']);
+        assert_eq!(image.pages_from(0), 4);
     }
 
     #[test]

@@ -8,8 +8,10 @@ use tokio::sync::mpsc;
 
 use super::crash::Loss;
 use super::faults::Faults;
+use super::image::is_preallocation;
+use super::inspection::{ChangeKind, DiskStep, Interruptions};
 use super::submit::Underway;
-use super::tree::Tree;
+use super::tree::{Ino, Tree};
 use super::unsynced::NameChange;
 use crate::disk::Space;
 use crate::sim::trace::{digest, Event};
@@ -65,6 +67,9 @@ pub(super) struct Node {
     last_token: u64,
     pub(super) underway: BTreeMap<u64, Underway>,
     pub(super) name_watchers: Vec<mpsc::Sender<NameChange>>,
+    pub(super) interruptions: Interruptions,
+    /// The change that the present operation shows to observers, once the disks are unlocked.
+    pub(super) step: Option<DiskStep>,
 }
 
 impl Node {
@@ -81,6 +86,8 @@ impl Node {
             last_token: 0,
             underway: BTreeMap::new(),
             name_watchers: vec![],
+            interruptions: Interruptions::default(),
+            step: None,
             world,
         }
     }
@@ -137,11 +144,25 @@ impl Node {
         self.last_token
     }
 
+    pub(super) fn show(&mut self, root: &str, path: &str, kind: ChangeKind) {
+        self.step = Some(DiskStep { root: root.to_owned(), path: path.to_owned(), kind });
+    }
+
+    /// Shows a write to the file with the absolute path `full`, unless no name has changed since a write of the same kind.
+    pub(super) fn show_write(&mut self, root: &str, full: &str, ino: Ino, kind: ChangeKind) {
+        let tree = &mut self.volume(root).tree;
+        let write = (kind, tree.changes_made());
+        let is_new = tree.content(ino).is_ok_and(|content| content.shown.replace(write) != Some(write));
+        if is_new && tree.named(ino).is_some() {
+            self.show(root, &full[root.len() + 1..], kind);
+        }
+    }
+
     /// Folds a change into the trace hash.
     pub(super) fn trace(&self, what: &str, path: &str, pos: u64, bytes: &[u8]) {
         let what = digest(what.as_bytes()).rotate_left(1) ^ digest(path.as_bytes());
         let len = bytes.len() as u64;
-        let digest = digest(bytes);
+        let digest = if is_preallocation(bytes) { 0 } else { digest(bytes) };
         self.world.trace().fold(Event::Disk { node: self.key, what, pos, len, digest });
     }
 
@@ -167,6 +188,7 @@ impl Node {
                 }
             }
         }
+        self.interruptions.died = Some(self.world.time().now_instant());
         for volume in self.volumes.values_mut() {
             volume.locks.clear();
             volume.tree.close_all();

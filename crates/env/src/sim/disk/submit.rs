@@ -142,13 +142,27 @@ impl<T: Send + 'static, F: Effect<T>> Submitted<T, F> {
 
     fn take_effect(&mut self) {
         let Some(effect) = self.effect.take() else { return };
+        let mut step = None;
         let result = self.process.with(|node| {
             if let Some(ticket) = self.ticket {
                 node.end(ticket);
             }
             let failure = node.faults.failure(self.op, &self.path, &node.rng);
-            effect(node, failure)
+            let result = effect(node, failure);
+            if failure.is_some()
+                || result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull)
+            {
+                node.interruptions.failed = Some(Instant::now());
+            }
+            if self.detached && self.op != DiskOp::Read {
+                node.interruptions.abandoned = Some(Instant::now());
+            }
+            step = node.step.take();
+            result
         });
+        if let Some(step) = step {
+            crate::sim::probes::observe(&step);
+        }
         self.result = Some(result);
     }
 }
@@ -159,6 +173,12 @@ impl<T: Send + 'static, F: Effect<T>> Drop for Submitted<T, F> {
     fn drop(&mut self) {
         if self.has_caller {
             self.record(DiskEnd::Abandoned);
+        }
+        if self.has_caller && self.op != DiskOp::Read {
+            let _dead = self.process.with(|node| {
+                node.interruptions.abandoned = Some(node.world.time().now_instant());
+                Ok(())
+            });
         }
 
         let Some(effect) = self.effect.take() else { return };

@@ -5,9 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::time::Instant;
 
 use super::content::Content;
 use super::crash::{self, Loss};
+use super::directory::{Dir, DirChange};
 use crate::disk::{DirEntry, Open};
 use crate::sim::Stream;
 
@@ -19,66 +21,6 @@ pub(super) type Ino = u64;
 pub(super) type Place = (Ino, String);
 
 const ROOT: Ino = 0;
-
-#[derive(Clone, Debug, Default)]
-pub(super) struct Dir {
-    pub(super) names: BTreeMap<String, Ino>,
-    pub(super) durable: BTreeMap<String, Ino>,
-}
-
-/// A change of names that is not durable yet.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) enum DirChange {
-    Link { at: Place, ino: Ino },
-    Unlink { at: Place, ino: Ino },
-    Rename { from: Place, to: Place, ino: Ino },
-}
-
-impl DirChange {
-    pub(super) fn ino(&self) -> Ino {
-        match self {
-            DirChange::Link { ino, .. } | DirChange::Unlink { ino, .. } | DirChange::Rename { ino, .. } => {
-                *ino
-            }
-        }
-    }
-
-    /// The name that the change creates or removes.
-    pub(super) fn target(&self) -> &Place {
-        match self {
-            DirChange::Link { at, .. } | DirChange::Unlink { at, .. } | DirChange::Rename { to: at, .. } => {
-                at
-            }
-        }
-    }
-
-    pub(super) fn places(&self) -> Vec<&Place> {
-        match self {
-            DirChange::Link { at, .. } | DirChange::Unlink { at, .. } => vec![at],
-            DirChange::Rename { from, to, .. } => vec![from, to],
-        }
-    }
-
-    /// Applies the change to the durable names.
-    pub(super) fn apply(&self, dirs: &mut BTreeMap<Ino, Dir>) {
-        let mut set = |(dir, name): &Place, ino: Option<Ino>| {
-            // Without the directory, its names are gone too.
-            let Some(dir) = dirs.get_mut(dir) else { return };
-            match ino {
-                Some(ino) => dir.durable.insert(name.clone(), ino),
-                None => dir.durable.remove(name),
-            };
-        };
-        match self {
-            DirChange::Link { at, ino } => set(at, Some(*ino)),
-            DirChange::Unlink { at, .. } => set(at, None),
-            DirChange::Rename { from, to, ino } => {
-                set(from, None);
-                set(to, Some(*ino));
-            }
-        }
-    }
-}
 
 #[derive(Clone, Debug, Default)]
 struct Node {
@@ -106,6 +48,15 @@ pub(super) struct Tree {
 
 pub(super) fn errno(code: i32) -> io::Error {
     io::Error::from_raw_os_error(code)
+}
+
+/// The path of a name in a directory, of which `""` is the root.
+pub(super) fn join(dir: &str, name: &str) -> String {
+    if dir.is_empty() {
+        name.to_owned()
+    } else {
+        [dir, "/", name].concat()
+    }
 }
 
 impl Tree {
@@ -136,6 +87,7 @@ impl Tree {
         };
         if let Some(node) = self.files.get_mut(&ino) {
             node.opens += 1;
+            node.content.shown = None;
         }
         Ok(ino)
     }
@@ -155,6 +107,22 @@ impl Tree {
 
     pub(super) fn content(&mut self, ino: Ino) -> io::Result<&mut Content> {
         self.files.get_mut(&ino).map(|node| &mut node.content).ok_or_else(|| errno(libc::ESTALE))
+    }
+
+    /// The content of a file, unless its name was removed.
+    pub(super) fn named(&self, ino: Ino) -> Option<&Content> {
+        self.files.get(&ino).filter(|node| node.links > 0).map(|node| &node.content)
+    }
+
+    /// The content of a file, even if its name was removed.
+    pub(super) fn file(&self, ino: Ino) -> Option<&Content> {
+        self.files.get(&ino).map(|node| &node.content)
+    }
+
+    /// The directory that durable names lead to.
+    pub(super) fn durable_dir(&self, path: &str) -> Option<&Dir> {
+        let mut names = path.split('/').filter(|name| !name.is_empty());
+        names.try_fold(self.dirs.get(&ROOT)?, |dir, name| self.dirs.get(dir.durable.get(name)?))
     }
 
     pub(super) fn find(&mut self, path: &str) -> io::Result<&mut Content> {
@@ -221,7 +189,7 @@ impl Tree {
         }
         self.set_name(&from, None);
         self.set_name(&to, Some(ino));
-        self.change(DirChange::Rename { from, to, ino });
+        self.change(DirChange::Rename { from, to, ino, made: Instant::now() });
         Ok(())
     }
 
@@ -236,7 +204,7 @@ impl Tree {
             _ => {}
         }
         self.set_name(&at, None);
-        self.change(DirChange::Unlink { at, ino });
+        self.change(DirChange::Unlink { at, ino, made: Instant::now() });
         Ok(())
     }
 
@@ -247,8 +215,7 @@ impl Tree {
         while let Some((path, is_dir)) = found.get(next).cloned() {
             if is_dir {
                 for entry in self.list(&path)? {
-                    let separator = if path.is_empty() { "" } else { "/" };
-                    found.push((format!("{path}{separator}{}", entry.name), entry.is_dir));
+                    found.push((join(&path, &entry.name), entry.is_dir));
                 }
             }
             next += 1;
@@ -285,30 +252,36 @@ impl Tree {
 
     /// Makes the changes in this directory durable, and earlier ones that they depend on.
     pub(super) fn sync_dir(&mut self, dir: Ino) {
-        let mut places: BTreeSet<Place> = BTreeSet::new();
+        let mut places: BTreeSet<&Place> = BTreeSet::new();
         let mut inodes: BTreeSet<Ino> = BTreeSet::new();
         let mut due = vec![false; self.changes.len()];
         for (i, change) in self.changes.iter().enumerate().rev() {
             due[i] = inodes.contains(&change.ino())
-                || change.places().into_iter().any(|place| place.0 == dir || places.contains(place));
+                || change.places().any(|place| place.0 == dir || places.contains(place));
             if due[i] {
                 inodes.insert(change.ino());
-                places.extend(change.places().into_iter().cloned());
+                places.extend(change.places());
             }
         }
 
-        let mut unnames = false;
+        let mut unnamed: Vec<Ino> = vec![];
         for (change, due) in std::mem::take(&mut self.changes).into_iter().zip(due) {
             if due {
-                unnames |= !matches!(change, DirChange::Link { .. });
+                let (parent, name) = change.target();
+                unnamed.extend(self.dirs.get(parent).and_then(|parent| parent.durable.get(name)).copied());
                 change.apply(&mut self.dirs);
             } else {
                 self.changes.push(change)
             }
         }
 
-        // The search examines every name.
-        if unnames {
+        // A file has one name at a time, so only a directory needs the search that examines every name.
+        for ino in &unnamed {
+            if self.files.get(ino).is_some_and(|node| !node.is_used()) {
+                self.files.remove(ino);
+            }
+        }
+        if unnamed.iter().any(|ino| self.dirs.contains_key(ino)) {
             self.forget_unnamed();
         }
     }
@@ -326,27 +299,33 @@ impl Tree {
 
     /// All files by path, as a process sees them.
     pub(super) fn walk(&self) -> Vec<(String, &Content)> {
-        self.nodes().into_iter().map(|(path, node)| (path, &node.content)).collect()
+        let mut nodes = self.nodes(|_| true);
+        // The walk leaves long sorted runs, which the stable sort only merges.
+        nodes.sort_by(|a, b| a.0.cmp(&b.0));
+        nodes.into_iter().map(|(path, node)| (path, &node.content)).collect()
     }
 
-    fn nodes(&self) -> Vec<(String, &Node)> {
+    fn nodes(&self, selects: impl Fn(&Node) -> bool) -> Vec<(String, &Node)> {
         let mut found = Vec::new();
         let mut todo = vec![(String::new(), ROOT)];
         while let Some((path, ino)) = todo.pop() {
-            if let Some(node) = self.files.get(&ino) {
-                found.push((path, node));
-            } else if let Some(dir) = self.dirs.get(&ino) {
-                let separator = if path.is_empty() { "" } else { "/" };
-                todo.extend(dir.names.iter().map(|(name, ino)| (format!("{path}{separator}{name}"), *ino)));
+            let Some(dir) = self.dirs.get(&ino) else { continue };
+            let first_below = todo.len();
+            for (name, ino) in &dir.names {
+                match self.files.get(ino) {
+                    Some(node) if selects(node) => found.push((join(&path, name), node)),
+                    Some(_) => {}
+                    None => todo.push((join(&path, name), *ino)),
+                }
             }
+            todo[first_below..].reverse();
         }
-        found.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         found
     }
 
     /// The open handles of the files whose paths are selected.
     pub(super) fn opens_of(&self, selects: impl Fn(&str) -> bool) -> u64 {
-        let nodes = self.nodes().into_iter();
+        let nodes = self.nodes(|node| node.opens > 0).into_iter();
         nodes.filter(|(path, _)| selects(path)).map(|(_, node)| node.opens).sum()
     }
 
@@ -389,7 +368,7 @@ impl Tree {
         })
     }
 
-    fn dir(&self, path: &str) -> io::Result<(Ino, &Dir)> {
+    pub(super) fn dir(&self, path: &str) -> io::Result<(Ino, &Dir)> {
         let ino = self.lookup(path)?;
         self.dirs.get(&ino).map(|dir| (ino, dir)).ok_or_else(|| errno(libc::ENOTDIR))
     }
@@ -413,7 +392,7 @@ impl Tree {
 
     fn link(&mut self, at: Place, ino: Ino) {
         self.set_name(&at, Some(ino));
-        self.change(DirChange::Link { at, ino });
+        self.change(DirChange::Link { at, ino, made: Instant::now() });
     }
 
     fn set_name(&mut self, at: &Place, ino: Option<Ino>) {
@@ -470,7 +449,7 @@ impl Tree {
                 return;
             }
             let dirs = &self.dirs;
-            self.changes.retain(|change| change.places().iter().any(|place| dirs.contains_key(&place.0)));
+            self.changes.retain(|change| change.places().any(|place| dirs.contains_key(&place.0)));
         }
     }
 }

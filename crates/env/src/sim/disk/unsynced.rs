@@ -4,8 +4,8 @@ use std::time::Instant;
 
 use tokio::sync::mpsc;
 
+use super::directory::DirChange;
 use super::node::Node;
-use super::tree::DirChange;
 
 /// The changes that a watcher may have queued. It misses further ones.
 pub(super) const QUEUED_MAX: usize = 1024;
