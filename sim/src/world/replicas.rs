@@ -147,16 +147,18 @@ fn cleaned_difference(one: &StoredLog, other: &StoredLog) -> Option<String> {
     let mut ours = one.records().into_iter();
     let (offset, record) =
         ours.find(|(offset, record)| theirs.get(offset).is_some_and(|their| their != record))?;
-    Some(format!("{record:?} is {:?} there", theirs[&offset]))
+    Some(format!("at offset {offset} the first has {record:?}, and the second {:?}", theirs[&offset]))
 }
 
 /// How two logs differ where both have records. One may have deleted more of its oldest, or all of them.
 fn difference(one: &Batches, other: &Batches) -> Option<String> {
     if one.end != other.end {
-        return Some(format!("they end at {} and {}", one.end, other.end));
+        return Some(format!("the first ends at offset {}, and the second at {}", one.end, other.end));
     }
     let mut pairs = one.batches.iter().rev().zip(other.batches.iter().rev());
-    pairs.find(|(one, other)| one != other).map(|(one, other)| format!("{one:?} is {other:?} there"))
+    pairs
+        .find(|(one, other)| one != other)
+        .map(|(one, other)| format!("the first has {one}, and the second {other}"))
 }
 
 /// How two logs differ in where they begin.
@@ -177,7 +179,10 @@ fn difference_beside(one: &Batches, other: &Batches, was_corrupted: impl Fn(i64)
     let end = one.last()?.base_offset.min(other.last()?.base_offset);
     let covered = start..=end;
     let mut different = one.symmetric_difference(&other).filter(|batch| covered.contains(&batch.base_offset));
-    different.next().map(|batch| format!("only one of them has {batch:?}"))
+    different.next().map(|batch| {
+        let owner = if one.contains(batch) { "first" } else { "second" };
+        format!("only the {owner} has {batch}")
+    })
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The logs on the brokers' disks as batches and records, for the checks that compare replicas.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use bytes::Bytes;
@@ -34,6 +35,20 @@ pub(super) enum BatchContent {
     Empty(i32),
     /// The hash of all bytes of any other batch.
     Hash(u64),
+}
+
+impl fmt::Display for BatchKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "a batch of offsets {}..{} in leader epoch {} ",
+            self.base_offset, self.next_offset, self.leader_epoch
+        )?;
+        match self.content {
+            BatchContent::Empty(sequence) => write!(f, "(empty, base sequence {sequence})"),
+            BatchContent::Hash(hash) => write!(f, "(hash {hash:016x})"),
+        }
+    }
 }
 
 impl BatchContent {
