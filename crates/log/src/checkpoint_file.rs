@@ -42,7 +42,8 @@ fn seal(body: &[u8]) -> Bytes {
     sealed.freeze()
 }
 
-fn unseal(mut sealed: Bytes) -> Option<Bytes> {
+/// The body of a file; `None` if it is corrupt.
+pub(crate) fn unseal(mut sealed: Bytes) -> Option<Bytes> {
     let body_len = sealed.len().checked_sub(4)?;
     let crc = sealed.split_off(body_len);
     (crc32c::crc32c(&sealed).to_be_bytes() == crc[..]).then_some(sealed)

@@ -127,6 +127,7 @@ impl<S: StateMachine> Driver<S> {
     /// Runs until the quorum is closed or fails.
     pub async fn run(mut self) -> Result<(), QuorumError> {
         norn_env::observe!(Observation::Members(self.core.machine.members.clone()));
+        norn_env::observe!(self.core.promise_to_itself());
         let mut tick = self.next_tick();
         let mut is_closing = false;
         let shown = norn_env::pending::PendingWork::of("the quorum");
@@ -281,9 +282,11 @@ impl<S: StateMachine> Driver<S> {
 
     fn done(&mut self, done: Done) -> Result<(), QuorumError> {
         match done {
-            Done::Persisted { number } => self.step(Event::Persisted { number }),
-            Done::Recorded(metadata) => self.step(Event::SnapshotRecorded(metadata)),
+            Done::Persisted { number } => self.step(Event::Persisted { number })?,
+            Done::Recorded(metadata) => self.step(Event::SnapshotRecorded(metadata))?,
         }
+        norn_env::observe!(self.core.promise_to_itself());
+        Ok(())
     }
 
     /// Proposes all pending commands, so that they share one Ready and one fdatasync.
@@ -328,7 +331,10 @@ impl<S: StateMachine> Driver<S> {
     fn perform(&mut self, actions: Vec<Action>) {
         for action in actions {
             match action {
-                Action::Send(message) => self.send(message.to, Outgoing::Message(RaftMessage(message))),
+                Action::Send(message) => {
+                    self.core.show_promise(&message);
+                    self.send(message.to, Outgoing::Message(RaftMessage(message)));
+                }
                 Action::SendSnapshot { send, message } => self.send_snapshot(send, message),
                 Action::Persist { number, records, installed } => {
                     tracing::debug!(number, records = records.len(), "ready to persist");

@@ -17,6 +17,8 @@ mod histories;
 mod members;
 mod observation;
 mod opened;
+#[doc(hidden)]
+pub mod promise;
 mod record;
 pub mod recovery;
 mod replay;

@@ -48,7 +48,7 @@ pub struct ReplayError {
 }
 
 /// A replay in progress.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Replay {
     hard_state: HardState,
     /// The snapshot before the entries; `None` if its record was removed from the WAL.
@@ -124,6 +124,24 @@ impl Replay {
         }
         self.entries.push(entry);
         Ok(())
+    }
+
+    pub fn hard_state(&self) -> &HardState {
+        &self.hard_state
+    }
+
+    /// The index of the last entry so far, which a snapshot may cover.
+    pub fn last_index(&self) -> u64 {
+        self.entries.last().map_or(self.recorded, |entry| entry.index)
+    }
+
+    /// The term of the entry at `index`, if the records so far have it.
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        if let Some(base) = self.base.as_ref().filter(|base| base.index == index) {
+            return Some(base.term);
+        }
+        let position = index.checked_sub(self.entries.first()?.index)?;
+        self.entries.get(position as usize).map(|entry| entry.term)
     }
 
     /// The installed snapshot that the WAL continues. Its file may still have its received name.

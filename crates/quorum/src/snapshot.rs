@@ -284,6 +284,13 @@ fn received_index(name: &str) -> Option<u64> {
     index.parse().ok()
 }
 
+/// The index of the snapshot that a start would load from files of these names, if the WAL continues the `installed` one.
+pub(crate) fn newest_index(names: &[&str], installed: Option<&SnapshotMetadata>) -> Option<u64> {
+    let named = names.iter().filter_map(|name| numbered_name::parse(PREFIX, name, ""));
+    let received = installed.filter(|metadata| names.contains(&received_name(metadata).as_str()));
+    named.chain(received.map(|metadata| metadata.index)).max()
+}
+
 /// Gives a received snapshot its final name, durably, unless it has it already.
 pub(crate) async fn promote_received(
     disk: &Disk,

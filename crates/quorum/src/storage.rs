@@ -127,7 +127,7 @@ impl Storage {
         self.is_snapshot_withdrawn = false;
     }
 
-    fn last(&self) -> u64 {
+    pub fn last(&self) -> u64 {
         self.base.0 + self.entries.len() as u64
     }
 }

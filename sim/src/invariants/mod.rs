@@ -15,6 +15,7 @@ mod quorum;
 mod reload;
 mod removals;
 mod restarts;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod tier;
@@ -42,6 +43,7 @@ use self::quorum::QuorumCheck;
 use self::reload::ReloadCheck;
 use self::removals::RemovalCheck;
 use self::restarts::{RestartCheck, DISK_FAULTS};
+use self::stored::StoredCheck;
 use self::tier::TierCheck;
 use crate::faults::injector::FaultLog;
 use crate::faults::operator::Refounded;
@@ -96,6 +98,7 @@ struct Cluster {
     reloads: ReloadCheck,
     derived: BTreeMap<PartitionId, DerivedCheck>,
     durable: DurableCheck,
+    stored: StoredCheck,
     quorum: QuorumCheck,
     restarts: RestartCheck,
     level: LevelCheck,
@@ -104,13 +107,13 @@ struct Cluster {
     tiers: Option<TierCheck>,
     /// The incarnations that have begun to listen for clients.
     listening: BTreeSet<BrokerEpoch>,
-    /// The first finding of each check.
+    /// The first finding of each check, and of each kind of [`StoredCheck`].
     findings: Vec<Finding>,
     broken: Arc<Notify>,
 }
 
 impl Invariants {
-    /// Checks these brokers from now on. The clients of a single broker see all that it does, but not what it would load.
+    /// Checks these brokers from now on.
     pub fn watch(brokers: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) -> Self {
         let voters = (1..).zip(brokers.iter()).filter(|(_, host)| host.spec.is_voter()).map(|(id, _)| id);
         let quorum = QuorumCheck::new(voters.collect());
@@ -132,11 +135,11 @@ impl Invariants {
                 cluster.note(checked);
             }
 
-            if brokers.len() == 1 {
-                return;
-            }
             if let Some(index) = brokers.iter().position(|host| host.key == key) {
                 cluster.observe(&brokers[index], index, value, &fault_log);
+                for finding in cluster.stored.observe(&brokers[index], value, &fault_log) {
+                    cluster.report(finding);
+                }
             }
         });
         Self(cluster)
@@ -155,12 +158,17 @@ impl Invariants {
 
     /// The Raft terms of a cluster so far.
     pub fn terms(&self) -> Option<Terms> {
-        self.0.lock().quorum.terms()
+        let cluster = self.0.lock();
+        if cluster.broker_count > 1 {
+            cluster.quorum.terms()
+        } else {
+            None
+        }
     }
 }
 
 impl Cluster {
-    /// Runs the checks that also apply to a single broker.
+    /// Runs the checks that need not know the process.
     fn check_any_world(&mut self, host: u64, value: &dyn Any, fault_log: &Mutex<FaultLog>) -> Checked {
         let is_damaged = |topic: &str, index| {
             let fault_log = fault_log.lock();
@@ -169,6 +177,7 @@ impl Cluster {
         if let Some(Refounded(node)) = value.downcast_ref() {
             self.quorum = QuorumCheck::new([*node].into());
             self.removals = RemovalCheck::default();
+            self.stored.note_refounding();
         }
         self.reloads.observe(host, value, is_damaged)?;
         self.durable.observe(host, value)?;
@@ -185,9 +194,21 @@ impl Cluster {
     }
 
     fn observe(&mut self, host: &BrokerHost, index: usize, value: &dyn Any, fault_log: &Mutex<FaultLog>) {
+        if !value.is::<Observation>() && !value.is::<norn_quorum::Observation>() {
+            return;
+        }
         let process = Process { node: NodeId(index as i32 + 1), incarnation: host.incarnation() };
         let checked = match value.downcast_ref::<Observation>() {
             Some(Observation::Coordinator(..) | Observation::Derived(..)) => return,
+            Some(observation) if self.broker_count == 1 => {
+                let checked = self.check_broker(process, observation, |_| false);
+                // A single broker goes on with whatever a fault has left of its logs.
+                if checked.is_err() && fault_log.lock().any(&DAMAGES) {
+                    Ok(())
+                } else {
+                    checked
+                }
+            }
             Some(observation) => {
                 self.note_causes(host, observation, fault_log);
                 let is_intact = |incarnation| {
@@ -217,10 +238,14 @@ impl Cluster {
     fn note(&mut self, checked: Checked) {
         let Err(finding) = checked else { return };
         if self.findings.iter().all(|known| known.checker != finding.checker) {
-            tracing::warn!(target: "norn_sim::invariant", "{}: {}", finding.checker, finding.detail);
-            self.findings.push(finding);
-            self.broken.notify_one();
+            self.report(finding);
         }
+    }
+
+    fn report(&mut self, finding: Finding) {
+        tracing::warn!(target: "norn_sim::invariant", "{}: {}", finding.checker, finding.detail);
+        self.findings.push(finding);
+        self.broken.notify_one();
     }
 
     /// Notes what excuses later findings.

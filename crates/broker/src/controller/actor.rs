@@ -186,6 +186,7 @@ impl ControllerActor {
                         let batch = self.next_committed;
                         self.next_committed += 1;
                         self.step(Event::Committed { batch });
+                        norn_env::observe!(self.controller);
                     }
                     Err(error) => {
                         info!("the controller resigns, because a batch of metadata was not committed: {error}");

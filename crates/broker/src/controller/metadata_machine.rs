@@ -73,6 +73,7 @@ impl StateMachine for MetadataMachine {
 
     fn publish(&mut self) {
         norn_env::observe!(crate::Observation::Image(Arc::new(self.state.image().clone())));
+        norn_env::observe!(self.state);
         // Cheap, since the clone shares the persistent maps of the state.
         self.published.send_replace(self.state.clone());
         self.image.send_replace(Arc::new(self.state.image().clone()));

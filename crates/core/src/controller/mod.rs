@@ -159,6 +159,12 @@ impl Controller {
         self.leadership.is_some()
     }
 
+    /// The state that the active controller decides on, if all its batches are committed. Its index is that of the election.
+    pub fn committed_state(&self) -> Option<&State> {
+        let leadership = self.leadership.as_ref()?;
+        leadership.in_flight.is_empty().then_some(&leadership.state)
+    }
+
     /// The number of batches that are proposed and not yet committed.
     pub fn in_flight(&self) -> usize {
         self.leadership.as_ref().map_or(0, |leadership| leadership.in_flight.len())

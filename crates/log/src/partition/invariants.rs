@@ -9,6 +9,7 @@ use super::PartitionLog;
 
 impl PartitionLog {
     pub(super) fn assert_at_rest(&self) {
+        norn_env::observe!(*self);
         if !cfg!(debug_assertions) {
             return;
         }

@@ -15,7 +15,7 @@ pub(super) async fn read(open: &OpenLog) -> Result<Offset, LogError> {
     let start = match found.map_err(LogError::io("read the start of", &**dir))? {
         Found::Missing => return Ok(Offset::ZERO),
         Found::Corrupt => None,
-        Found::Body(text) => std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok()),
+        Found::Body(text) => decode_start(&text),
     };
     if start.is_none() {
         tracing::error!(
@@ -24,7 +24,7 @@ pub(super) async fn read(open: &OpenLog) -> Result<Offset, LogError> {
             "the checkpoint of the log start offset is corrupt: records that were deleted may be readable again"
         );
     }
-    Ok(start.map_or(Offset::ZERO, Offset))
+    Ok(start.unwrap_or(Offset::ZERO))
 }
 
 /// Writes the log start offset to its checkpoint file, durably.
@@ -55,4 +55,8 @@ async fn write(files: &LogFiles, start: Offset) -> std::io::Result<()> {
 /// The content of the checkpoint file. All have the same length, so that one can overwrite another.
 fn encode_start(start: Offset) -> Vec<u8> {
     format!("{:020}", start.0).into_bytes()
+}
+
+pub(super) fn decode_start(text: &[u8]) -> Option<Offset> {
+    std::str::from_utf8(text).ok()?.parse().ok().map(Offset)
 }

@@ -15,6 +15,7 @@ mod batch_search;
 mod cleaner_state;
 mod cleaning;
 mod cleaning_recovery;
+mod comparison;
 mod dirty_ranges;
 mod epoch_recovery;
 mod files;

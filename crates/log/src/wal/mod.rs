@@ -5,11 +5,14 @@
 //! replacement, and its replay lets later records win. So a crash cannot separate a truncation from what replaces the
 //! records. Each append is one frame, one write and one fdatasync.
 
+mod cursor;
 mod error;
 mod segment;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use cursor::Cursor;
 pub use error::{WalError, REMEDY};
 
 use crate::{frames, reserve};

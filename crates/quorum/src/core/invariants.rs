@@ -4,6 +4,7 @@ use raft::eraftpb::{HardState, Message, MessageType};
 use raft::{Ready, StateRole};
 
 use super::Core;
+use crate::promise::Promise;
 use crate::StateMachine;
 
 impl<S: StateMachine> Core<S> {
@@ -27,6 +28,48 @@ impl<S: StateMachine> Core<S> {
             assert_eq!(raft.vote, raft.id, "a leader has voted for itself");
             assert_eq!(raft.raft_log.last_term(), raft.term, "a leader begins with an entry of its term");
         }
+    }
+
+    /// Shows the simulator what a message that leaves now says about the disk.
+    pub fn show_promise(&self, message: &Message) {
+        let raft = &self.node.raft;
+        let term = message.term;
+        let index = message.index;
+        match message.get_msg_type() {
+            MessageType::MsgRequestVote => norn_env::observe!(Promise::Vote { term, vote: message.from }),
+            MessageType::MsgRequestVoteResponse if !message.reject => {
+                norn_env::observe!(Promise::Vote { term, vote: message.to })
+            }
+            MessageType::MsgAppendResponse if !message.reject && index > 0 => norn_env::observe!({
+                // The leader of a later term may have replaced the entry in memory.
+                let entry_term = if raft.term == term { self.term_at(index) } else { None };
+                Promise::Acknowledgement { term, index, entry_term }
+            }),
+            _ => {}
+        }
+    }
+
+    /// What this node takes for durable now.
+    pub fn promise_to_itself(&self) -> Promise {
+        let store = self.node.store();
+        if self.is_idle() {
+            let HardState { term, vote, commit, .. } = *store.hard_state();
+            let index = store.last();
+            return Promise::Idle {
+                term,
+                vote,
+                commit,
+                index,
+                entry_term: raft::Storage::term(store, index).ok(),
+            };
+        }
+        let index = self.node.raft.raft_log.persisted;
+        Promise::Persisted { index, entry_term: self.term_at(index) }
+    }
+
+    /// The term of an entry, if the log still has it.
+    fn term_at(&self, index: u64) -> Option<u64> {
+        self.node.raft.raft_log.term(index).ok().filter(|term| *term > 0)
     }
 
     /// Asserts that a message does not promise what a crash can undo.

@@ -1,0 +1,194 @@
+//! What is stored equals what is live, and is synced in its order.
+//!
+//! A missing sync or a wrong file shows only if a crash follows at the right moment. These checks look at the disks instead, without
+//! waiting for a crash: [`order`] at all files, [`raft`] at the metadata log, [`metadata`] at snapshots, and [`logs`] at partitions.
+
+mod files;
+mod logs;
+mod metadata;
+mod order;
+mod raft;
+#[cfg(test)]
+mod tests;
+
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use norn_core::controller::Controller;
+use norn_core::metadata::State;
+use norn_env::clock;
+use norn_env::sim::disk::{DiskStep, DiskView};
+use norn_env::sim::{world, DiskCtl};
+use norn_env::sync::Mutex;
+use norn_log::{Observation, PartitionLog};
+use norn_quorum::promise::Promise;
+
+use self::logs::LogCheck;
+use self::metadata::MetadataCheck;
+use self::order::OrderCheck;
+use self::raft::RaftCheck;
+use crate::faults::injector::FaultLog;
+use crate::report::Finding;
+use crate::world::{BrokerHost, Scope};
+
+/// How long a change may stay unsynced on a node without troubles.
+const SYNCED_WITHIN: Duration = Duration::from_secs(3);
+/// The least time between two searches of a node's disks for such changes.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A broken rule. Only the first of each kind is reported.
+#[derive(Debug)]
+struct Breach {
+    checker: &'static str,
+    kind: String,
+    detail: String,
+}
+
+/// The checks of one cluster.
+#[derive(Default)]
+pub(super) struct StoredCheck {
+    hosts: BTreeMap<u64, HostCheck>,
+    metadata: MetadataCheck,
+    reported: BTreeSet<String>,
+}
+
+/// The checks of one host's disks.
+#[derive(Default)]
+struct HostCheck {
+    /// The data directories by their roots.
+    dirs: BTreeMap<String, DirCheck>,
+    raft: RaftCheck,
+    next_search: Duration,
+}
+
+#[derive(Default)]
+struct DirCheck {
+    order: OrderCheck,
+    logs: LogCheck,
+}
+
+impl StoredCheck {
+    /// Checks one step of a host.
+    pub fn observe(
+        &mut self,
+        host: &BrokerHost,
+        value: &dyn Any,
+        fault_log: &Mutex<FaultLog>,
+    ) -> Vec<Finding> {
+        let mut breaches = vec![];
+        if let Some(state) = value.downcast_ref::<State>() {
+            breaches.extend(self.metadata.applied(host.node(), state));
+        } else if let Some(state) = value.downcast_ref().and_then(Controller::committed_state) {
+            breaches.extend(self.metadata.decides_on(host.node(), state));
+        } else if let Some(promise) = value.downcast_ref::<Promise>() {
+            let check = self.hosts.entry(host.key).or_default();
+            breaches.extend(check.raft.promise(host, promise));
+            breaches.extend(check.search(host, fault_log));
+        } else if value.is::<DiskStep>() || value.is::<PartitionLog>() || value.is::<Observation>() {
+            let check = self.hosts.entry(host.key).or_default();
+            let is_damaged = |topic: &str, index| {
+                let fault_log = fault_log.lock();
+                fault_log.has_flipped(topic, index)
+                    || fault_log.damaged_logs.contains(&(topic.to_owned(), index))
+            };
+            breaches = check.observe(host.key, value, is_damaged).unwrap_or_default();
+            if let Some(step) = value.downcast_ref() {
+                breaches.extend(check.raft.step(host, step));
+                breaches.extend(check.search(host, fault_log));
+            }
+        }
+
+        let mut findings = vec![];
+        for Breach { checker, kind, detail } in breaches {
+            if self.reported.insert(kind.clone()) {
+                let trouble = fault_log.lock().troubles.nearest(&Scope::Node(host.index), world().elapsed());
+                findings.push(Finding::new(
+                    checker,
+                    format!("{kind}\n  on {}: {detail}\n  nearest trouble: {trouble}", host.name()),
+                ));
+            }
+        }
+        findings
+    }
+
+    /// Notes a recovery from a lost majority, after which an index may stand for two states.
+    pub fn note_refounding(&mut self) {
+        self.metadata.has_two_histories = true;
+    }
+}
+
+impl HostCheck {
+    /// Checks a step of a disk or a log. `is_damaged` tells whether a fault has changed the records of a partition.
+    fn observe(
+        &mut self,
+        host: u64,
+        value: &dyn Any,
+        is_damaged: impl Fn(&str, i32) -> bool,
+    ) -> Option<Vec<Breach>> {
+        if let Some(step) = value.downcast_ref::<DiskStep>() {
+            return self.inspect(host, &step.root, |check, disk| check.order.step(disk, step));
+        }
+        if let Some(log) = value.downcast_ref::<PartitionLog>() {
+            let (root, dir) = log.directory();
+            let is_intact = !is_damaged(&log.id().topic, log.id().partition);
+            return self.inspect(host, root.to_str()?, |check, disk| {
+                let mut breaches = check.order.log_rests(disk, dir);
+                if is_intact {
+                    breaches.extend(check.logs.compare(disk, log));
+                }
+                breaches
+            });
+        }
+        match value.downcast_ref::<Observation>()? {
+            Observation::Recovered { root } => {
+                self.inspect(host, root.to_str()?, |check, disk| check.order.recovered(disk))
+            }
+            Observation::Opens { root, id } => {
+                let check = self.dirs.entry(root.to_str()?.to_owned()).or_default();
+                check.order.touch(&id.dir_name());
+                check.logs.opens(id);
+                None
+            }
+            Observation::WritesJournal { .. } | Observation::Log(..) => None,
+        }
+    }
+
+    fn inspect(
+        &mut self,
+        host: u64,
+        root: &str,
+        run: impl FnOnce(&mut DirCheck, DiskView<'_>) -> Vec<Breach>,
+    ) -> Option<Vec<Breach>> {
+        let check = self.dirs.entry(root.to_owned()).or_default();
+        let mut breaches = DiskCtl::current().inspect(host, root, |disk| run(check, disk))?;
+        for breach in &mut breaches {
+            breach.detail = format!("in {root}, {}", breach.detail);
+        }
+        Some(breaches)
+    }
+
+    /// Searches the disks for changes that have outlasted a calm period, if a search is due.
+    fn search(&mut self, host: &BrokerHost, fault_log: &Mutex<FaultLog>) -> Vec<Breach> {
+        let now = world().elapsed();
+        if now < self.next_search {
+            return vec![];
+        }
+        self.next_search = now + SEARCH_INTERVAL;
+
+        let troubles = fault_log.lock().troubles.clone();
+        let until = troubles.known_until().min(now);
+        let Some(from) = until.checked_sub(SYNCED_WITHIN) else { return vec![] };
+        if !troubles.is_sampled() || !troubles.delay(&Scope::Node(host.index), from..=until).is_zero() {
+            return vec![];
+        }
+
+        let limit = clock::now() - (now - from);
+        let mut breaches = vec![];
+        for root in host.data_dirs() {
+            let found = self.inspect(host.key, &root, |check, disk| check.order.made_before(disk, limit));
+            breaches.extend(found.unwrap_or_default());
+        }
+        breaches
+    }
+}

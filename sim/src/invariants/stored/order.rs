@@ -1,0 +1,189 @@
+//! `sync-order`: the changes of a data directory are synced in their order. [`files`] has the exceptions.
+//!
+//! - The content of a file is durable before it is renamed.
+//! - A change of a name is durable before the next change in its directory, and before any write or removal below it.
+//! - Nothing but appends to segments, which `flushed-durable` checks, is unsynced between two operations of a log, or for long.
+//! - Not even those are unsynced once a directory is recovered, or gets its clean-shutdown marker.
+//! - A process syncs what a killed one has left, before it relies on that.
+//!
+//! A failed or cancelled operation excuses the changes that were unsynced on its node at that moment.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use norn_env::clock;
+use norn_env::sim::disk::ChangeKind::{Append, Creation, Overwrite, Removal, Renaming};
+use norn_env::sim::disk::{DiskStep, DiskView, Interruptions, Unsynced};
+use norn_log::LogId;
+
+use super::files::{self, split, JOURNAL_DIR};
+use super::{Breach, SYNCED_WITHIN};
+
+const MARKER: &str = ".norn-clean-shutdown";
+/// A producer snapshot with this many newer ones is never read, so it may return.
+const SNAPSHOTS_KEPT: usize = 2;
+
+/// The rule for one data directory.
+#[derive(Default)]
+pub(super) struct OrderCheck {
+    /// The directories in which more than appends have happened since their logs last rested.
+    touched: BTreeSet<String>,
+    /// The paths of the producer snapshots that were removed as surplus.
+    surplus: BTreeSet<String>,
+}
+
+impl OrderCheck {
+    pub fn touch(&mut self, dir: &str) {
+        self.touched.insert(dir.to_owned());
+    }
+
+    /// Checks a change that has just taken effect.
+    pub fn step(&mut self, disk: DiskView<'_>, step: &DiskStep) -> Vec<Breach> {
+        let (dir, name) = split(&step.path);
+        if step.kind != Append {
+            self.touch(dir);
+        }
+        if files::is_disposable(name) {
+            return vec![];
+        }
+        if step.kind == Removal && name.ends_with(".snapshot") {
+            let newer =
+                disk.names(dir).into_iter().filter(|other| other.ends_with(".snapshot") && *other > name);
+            if newer.count() >= SNAPSHOTS_KEPT {
+                self.surplus.insert(step.path.clone());
+            } else {
+                self.surplus.remove(&step.path);
+            }
+        }
+
+        let removes_segment = step.kind == Removal && is_segment(name);
+        let mut early = self.names_in(disk, dir);
+        early.retain(|change| {
+            // Recovery may work on what a killed process has left, but not give up records for it.
+            let is_relied_on = change.path == step.path || (change.kind == Renaming && removes_segment);
+            let (_, earlier) = split(&change.path);
+            (is_own(disk, change) || is_relied_on)
+                && files::must_precede(dir, (earlier, change.kind), (name, step.kind))
+        });
+        match step.kind {
+            Creation => {}
+            Renaming => early.extend(disk.unsynced_files(dir, |other| other == name)),
+            _ => early.extend(name_of_directory(disk, dir)),
+        }
+        if step.kind == Renaming && step.path == MARKER {
+            let mut left = self.everywhere(disk);
+            left.retain(|change| is_own(disk, change) && is_in_log(change));
+            early.extend(left);
+        }
+
+        let mut found =
+            breaches(disk, early, || format!("at the {:?} of {}", step.kind, files::kind_of(&step.path)));
+        for breach in &mut found {
+            breach.detail = format!("{}, and keep that of {}", breach.detail, step.path);
+        }
+        found
+    }
+
+    /// Checks the directory of a log that was just opened, or is between two operations.
+    pub fn log_rests(&mut self, disk: DiskView<'_>, dir: &str) -> Vec<Breach> {
+        if !self.touched.remove(dir) {
+            return vec![];
+        }
+        let mut left = disk.unsynced_files(dir, |name| !files::is_disposable(name));
+        // Recovery syncs the appends of a killed process. It cannot know of other writes, on which that process has not relied yet.
+        left.retain(
+            |change| if is_append_to_segment(change) { !is_own(disk, change) } else { is_own(disk, change) },
+        );
+        left.extend(self.names_in(disk, dir));
+        left.extend(name_of_directory(disk, dir));
+        breaches(disk, left, || "between two operations of its log".to_owned())
+    }
+
+    /// Checks a data directory that has replayed its journal. Its logs and the metadata log are recovered later.
+    pub fn recovered(&self, disk: DiskView<'_>) -> Vec<Breach> {
+        let mut left = self.everywhere(disk);
+        left.retain(|change| {
+            let (dir, _) = split(&change.path);
+            is_own(disk, change) || (["", JOURNAL_DIR].contains(&dir) && !is_of_content(change))
+        });
+        breaches(disk, left, || "after the recovery of its data directory".to_owned())
+    }
+
+    /// Checks that the running process has synced its changes from before `limit`.
+    pub fn made_before(&self, disk: DiskView<'_>, limit: Instant) -> Vec<Breach> {
+        let mut left = self.everywhere(disk);
+        left.retain(|change| {
+            let is_in_journal = change.path.starts_with(JOURNAL_DIR) && is_of_content(change);
+            change.made < limit && is_own(disk, change) && !is_append_to_segment(change) && !is_in_journal
+        });
+        breaches(disk, left, || format!("after {SYNCED_WITHIN:?} without troubles"))
+    }
+
+    fn names_in(&self, disk: DiskView<'_>, dir: &str) -> Vec<Unsynced> {
+        let mut changes = disk.unsynced_names(dir, |name, kind| !files::may_be_undone(dir, name, kind));
+        changes.retain(|change| change.kind != Removal || !self.surplus.contains(&change.path));
+        changes
+    }
+
+    /// The unsynced changes in the root and in its directories.
+    fn everywhere(&self, disk: DiskView<'_>) -> Vec<Unsynced> {
+        let mut changes = vec![];
+        for dir in disk.names("").into_iter().filter(|dir| !files::is_unused(dir)).chain([""]) {
+            changes.extend(self.names_in(disk, dir));
+            changes.extend(disk.unsynced_files(dir, |name| !files::is_disposable(name)));
+        }
+        changes
+    }
+}
+
+fn name_of_directory(disk: DiskView<'_>, dir: &str) -> Vec<Unsynced> {
+    let (parent, name) = split(dir);
+    disk.unsynced_names(parent, |other, _| other == name)
+}
+
+/// Whether the running process has made the change.
+fn is_own(disk: DiskView<'_>, change: &Unsynced) -> bool {
+    Some(change.made) > disk.interruptions.died
+}
+
+fn is_segment(path: &str) -> bool {
+    path.ends_with(".log")
+}
+
+fn is_append_to_segment(change: &Unsynced) -> bool {
+    change.kind == Append && is_segment(&change.path)
+}
+
+fn is_of_content(change: &Unsynced) -> bool {
+    matches!(change.kind, Append | Overwrite)
+}
+
+fn is_in_log(change: &Unsynced) -> bool {
+    let (dir, _) = split(&change.path);
+    LogId::parse_dir_name(dir).is_some()
+}
+
+/// Describes the changes that no interruption excuses.
+fn breaches(disk: DiskView<'_>, changes: Vec<Unsynced>, moment: impl Fn() -> String) -> Vec<Breach> {
+    let Interruptions { failed, abandoned, .. } = disk.interruptions;
+    let mut found = vec![];
+    for change in changes {
+        let Unsynced { path, kind, made } = &change;
+        // An index that could not be written is removed afterwards. It fits its segment if it returns.
+        let is_failed_index = failed.is_some() && path.ends_with(".index");
+        if Some(*made) <= failed.max(abandoned) || is_failed_index {
+            continue;
+        }
+
+        let process = if is_own(disk, &change) { "this" } else { "an earlier" };
+        let age = clock::now() - *made;
+        found.push(Breach {
+            checker: "sync-order",
+            kind: format!("the {kind:?} of {} is unsynced {}", files::kind_of(path), moment()).to_lowercase(),
+            detail: format!(
+                "a power loss could undo the change of {path} that {process} process made {age:.1?} ago"
+            ),
+        });
+    }
+    found
+}

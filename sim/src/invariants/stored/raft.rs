@@ -1,0 +1,95 @@
+//! `raft-safety`: a power loss at this moment would leave a metadata log from which its node starts, with each vote and entry that
+//! the node has promised. Without a write under way, that log equals the one in memory.
+
+use norn_env::sim::disk::{ChangeKind, DiskStep, DiskView};
+use norn_env::sim::DiskCtl;
+use norn_log::dir::METADATA_DIR;
+use norn_quorum::promise::{DurableLog, Promise};
+
+use super::{files, Breach};
+use crate::world::BrokerHost;
+
+const CHECKER: &str = "raft-safety";
+
+/// The check of one host. Faults may change the log while no quorum runs, so each process gets its own replay.
+#[derive(Default)]
+pub(super) struct RaftCheck(Option<Followed>);
+
+struct Followed {
+    incarnation: u64,
+    /// The data directory that has the log.
+    root: String,
+    log: DurableLog,
+}
+
+impl RaftCheck {
+    pub fn promise(&mut self, host: &BrokerHost, promise: &Promise) -> Option<Breach> {
+        let is_first = self.0.as_ref().is_none_or(|followed| followed.incarnation != host.incarnation());
+        if is_first {
+            self.0 = host.data_dirs().into_iter().find_map(|root| Followed::begin(host, root));
+        }
+        let Followed { root, log, .. } = self.0.as_mut()?;
+        if !matches!(promise, Promise::Idle { .. }) && log.keeps(promise) {
+            return None;
+        }
+
+        DiskCtl::current().inspect(host.key, root, |disk| {
+            advance(log, disk);
+            if !log.keeps(promise) {
+                let kind = "a node relies on what its disk does not have".to_owned();
+                let detail = format!("the node promises {promise:?}, and a power loss would leave {log:?}");
+                return Some(Breach { checker: CHECKER, kind, detail });
+            }
+            if is_first {
+                check_start(log, disk, "the start of the quorum")
+            } else {
+                None
+            }
+        })?
+    }
+
+    /// Checks a change of the disk. Only a renaming or a removal can take what a start needs.
+    pub fn step(&mut self, host: &BrokerHost, step: &DiskStep) -> Option<Breach> {
+        let (dir, name) = files::split(&step.path);
+        if dir != METADATA_DIR || !matches!(step.kind, ChangeKind::Renaming | ChangeKind::Removal) {
+            return None;
+        }
+        let Followed { incarnation, root, log } = self.0.as_mut()?;
+        if *incarnation != host.incarnation() || !host.is_running() {
+            return None;
+        }
+
+        DiskCtl::current().inspect(host.key, root, |disk| {
+            if name.ends_with(".wal") {
+                *log = DurableLog::new(&disk.durable_names(METADATA_DIR));
+            }
+            advance(log, disk);
+            check_start(log, disk, &format!("the {:?} of {name}", step.kind).to_lowercase())
+        })?
+    }
+}
+
+impl Followed {
+    /// Begins a replay, if this data directory has the metadata log.
+    fn begin(host: &BrokerHost, root: String) -> Option<Followed> {
+        let log = DiskCtl::current().inspect(host.key, &root, |disk| {
+            let has_log = !disk.names(METADATA_DIR).is_empty();
+            has_log.then(|| DurableLog::new(&disk.durable_names(METADATA_DIR)))
+        });
+        Some(Followed { incarnation: host.incarnation(), root, log: log.flatten()? })
+    }
+}
+
+fn advance(log: &mut DurableLog, disk: DiskView<'_>) {
+    log.advance(&|name, position| disk.read_durable(METADATA_DIR, name, position));
+}
+
+fn check_start(log: &DurableLog, disk: DiskView<'_>, after: &str) -> Option<Breach> {
+    let names = disk.durable_names(METADATA_DIR);
+    let error = log.start_error(&names)?;
+    Some(Breach {
+        checker: CHECKER,
+        kind: format!("a node could not start after a power loss: {error}"),
+        detail: format!("after {after}, the durable files are {names:?}, which give {log:?}"),
+    })
+}
