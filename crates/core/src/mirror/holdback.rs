@@ -68,6 +68,11 @@ impl<T: Clone> Holdback<T> {
         &self.released
     }
 
+    /// The offsets that wait for their results.
+    pub fn waiting(&self) -> impl Iterator<Item = (&TopicId, &T)> {
+        self.waiting.iter().flat_map(|waiting| &waiting.offsets)
+    }
+
     /// Takes the readings of a round. `source` has the topics that are being copied or about to be. They must be listed, and their
     /// ends read, after `offsets`. `copied` has the ends in this cluster.
     pub fn observe(

@@ -53,6 +53,16 @@ impl Positions {
         self.holdback.released().get(&topic).is_some_and(|offsets| !offsets.is_partial)
     }
 
+    /// Whether the released offsets of the topic equal these.
+    pub fn is_released(&self, topic: TopicId, offsets: &TopicOffsets) -> bool {
+        self.holdback.released().get(&topic).is_some_and(|released| released.commits == offsets.commits)
+    }
+
+    /// Whether other offsets than the released ones wait for their results.
+    pub fn awaits_new_offsets(&self) -> bool {
+        self.holdback.waiting().any(|(topic, offsets)| !self.is_released(*topic, offsets))
+    }
+
     fn has_released(&self, offsets: &GroupOffsets) -> bool {
         self.holdback
             .released()
@@ -146,7 +156,7 @@ pub(super) async fn follow(round: &mut Round<'_>, image: &Image, survey: &Survey
     }
 
     let positions = &mut round.memory.positions;
-    if !positions.coordinators.is_subset(&survey.consulted) {
+    if !survey.is_unchanged && !positions.coordinators.is_subset(&survey.consulted) {
         positions.holdback.discard_waiting();
     }
     let delay = positions.holdback.observe(survey.offsets.clone(), &survey.ends, &copied, clock::now());

@@ -61,6 +61,7 @@ const ANY: i8 = 1;
 const LATEST: i64 = -1;
 
 /// The source as one of its brokers sees it.
+#[derive(Clone)]
 pub(super) struct View {
     pub cluster_id: String,
     pub brokers: BTreeSet<NodeId>,
@@ -165,6 +166,25 @@ impl Reader {
             }
         }
         Ok(view)
+    }
+
+    /// The view with the present brokers, and with the present state of these topics. No grants are checked.
+    pub async fn refreshed(&mut self, view: &View, names: &[String]) -> Result<View, RoundError> {
+        // A request for a topic that the user may not describe would be logged as a denial.
+        let names: Vec<_> = names.iter().filter(|name| view.topics.contains_key(*name)).cloned().collect();
+        let request =
+            self.metadata_request(Some(&names)).await?.with_include_topic_authorized_operations(false);
+        let mut seen = view_of(answered(&self.mirror, self.client.metadata(&request)).await?)?;
+        if seen.cluster_id != view.cluster_id {
+            return Err(RoundError::ClusterDisputed);
+        }
+
+        let mut later = View { brokers: seen.brokers, ..view.clone() };
+        for name in names {
+            let listed = seen.topics.remove(&name).unwrap_or(Listed::Missing);
+            later.topics.insert(name, listed);
+        }
+        Ok(later)
     }
 
     /// All topics, as this broker of the cluster in `view` sees them now. No grants are checked.

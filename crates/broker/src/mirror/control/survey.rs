@@ -44,6 +44,8 @@ pub(super) struct Survey {
     pub coordinators: BTreeSet<NodeId>,
     /// The brokers that knew no later leaders than those which have given the ends.
     pub consulted: BTreeSet<NodeId>,
+    /// Whether these offsets and the waiting ones equal the released ones, so that no broker had to be consulted.
+    pub is_unchanged: bool,
 }
 
 pub(super) async fn read(round: &mut Round<'_>, image: &Image) -> Result<Survey, RoundError> {
@@ -53,7 +55,8 @@ pub(super) async fn read(round: &mut Round<'_>, image: &Image) -> Result<Survey,
 
     // A group may have written to a topic or partition that is younger than the round's view.
     let has_offsets = offsets.values().any(|topic| !topic.commits.is_empty());
-    let later = if has_offsets { Some(newest_view(round, &mut survey).await?) } else { None };
+    let later =
+        if has_offsets { Some(newest_view(round, image, &offsets, &mut survey).await?) } else { None };
     let view = later.as_ref().unwrap_or(round.view);
 
     let coming = coming_topics(round, image, view);
@@ -107,14 +110,26 @@ pub(super) async fn read(round: &mut Round<'_>, image: &Image) -> Result<Survey,
 }
 
 /// The topics and leaders that any broker knows. By the old metadata of one, a deposed leader would give too low an end.
-async fn newest_view(round: &mut Round<'_>, survey: &mut Survey) -> Result<View, RoundError> {
+async fn newest_view(
+    round: &mut Round<'_>,
+    image: &Image,
+    offsets: &SourceOffsets,
+    survey: &mut Survey,
+) -> Result<View, RoundError> {
     let first = round.view;
-    let mut view = round.reader.view(round.selection).await?;
-    if view.cluster_id != first.cluster_id {
-        return Err(RoundError::ClusterDisputed);
-    }
+    let names: Vec<_> = offsets.keys().cloned().chain([OFFSETS_TOPIC.to_owned()]).collect();
+    let mut view = round.reader.refreshed(first, &names).await?;
     // The offsets in promoted topics wait for no results.
     if round.memory.report.groups == 0 {
+        return Ok(view);
+    }
+
+    // The results of released offsets are copied already, so too low an end cannot release anything early.
+    let is_unchanged = offsets.iter().filter(|(_, read)| !read.is_promoted).all(|(name, read)| {
+        image.topic_by_name(name).is_some_and(|topic| round.memory.positions.is_released(topic.id, read))
+    });
+    if is_unchanged && round.order.is_none() && !round.memory.positions.awaits_new_offsets() {
+        survey.is_unchanged = true;
         return Ok(view);
     }
 
