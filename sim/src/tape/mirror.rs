@@ -23,16 +23,12 @@ const SOURCE_KINDS: &str = "kill restart graceful-stop power-loss pause disk-slo
     disk-full disk-replace bit-flip peer-cut peer-slow peer-reset peer-loss link-slow link-loss link-cut link-reset accept-error \
     fail-point clock-jump reassign configure trim recreate unclean-election";
 /// The steps in which a source differs from any cluster. Each source gets some of them beside its sequences.
-const OWN_KINDS: [&str; 8] = [
-    "link-cut",
-    "link-cut",
-    "link-slow",
-    "link-reset",
-    "trim",
-    "recreate",
-    "unclean-election",
-    "unclean-election",
-];
+const OWN_KINDS: [&str; 7] =
+    ["link-cut", "link-cut", "link-slow", "link-reset", "trim", "recreate", "unclean-election"];
+/// The share of sources with three nodes. They cost far more than one node, but only they can diverge.
+const REPLICATED: f64 = 0.35;
+/// The share of replicated sources with faults that lose copied records on purpose.
+const DIVERGING: f64 = 0.65;
 
 /// A mirror and its source. Its times count from the start of the run, except those of faults.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,6 +45,20 @@ pub struct Mirror {
     pub topics: Vec<MirroredTopic>,
     #[serde(default)]
     pub acts: Acts,
+    #[serde(default)]
+    pub dialect: Dialect,
+}
+
+/// How the source answers the mirror.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Dialect {
+    #[default]
+    Norn,
+    /// Fetches have gaps, incomplete last batches, and Kafka's order of aborted transactions.
+    Kafka,
+    /// As [`Dialect::Kafka`], in the versions of Kafka 2.8.
+    OldKafka,
 }
 
 /// What happens beside the move of the topics.
@@ -176,12 +186,12 @@ impl Tape {
 
 /// Gives the world a mirror.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
-    let interval_ms = rng.range(300..1_200).to_string();
+    let interval_ms = rng.range(500..1_500).to_string();
     tape.world.configure(&settings(&[
         ("mirror.sync.interval.ms", &interval_ms),
         ("mirror.config.dir", CONFIG_DIR),
     ]));
-    let count = *rng.pick(&[1, 3]);
+    let count = if rng.chance(REPLICATED) { 3 } else { 1 };
     let chaos = tape.world.phases.chaos();
     let mut topics: Vec<_> =
         ["plain", "keyed", "txn"].map(|kind| topic(rng, tape, kind)).into_iter().collect();
@@ -202,13 +212,20 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
         rate: rng.chance(0.2).then(|| rng.range(10_000..40_000)),
         topics,
         acts: Acts::default(),
+        dialect: Dialect::Norn,
     };
+    let diverges = has_faults && count > 1 && rng.chance(DIVERGING);
+    let divergence = diverges.then(|| prepare_divergence(rng, &mut mirror, chaos.start));
 
     let mut source = mirror.source_tape(tape);
     source.hasten_turnover();
     if has_faults {
-        sequence::draw(rng, &mut source, Weather::Showers);
-        for _ in 0..rng.range(1..5) {
+        // A divergence takes the time of the sequences, and needs the other two nodes.
+        match divergence {
+            Some(election) => source.faults.push(election),
+            None => sequence::draw(rng, &mut source, Weather::Showers),
+        }
+        for _ in 0..rng.range(0..3) {
             let kind = *rng.pick(&OWN_KINDS);
             sequence::add_step(rng, &mut source, kind);
         }
@@ -222,6 +239,10 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
         source.faults.retain(|timed| timed.fault.kind() != "reassign");
     }
     source.fit_unclean_elections(rng);
+    // With the default of three nodes no leader commits alone, so an unclean election would lose nothing.
+    if source.faults.iter().any(|timed| timed.fault.kind() == "unclean-election") {
+        source.world.configure(&settings(&[("min.insync.replicas", "1")]));
+    }
     source.fit_timeouts(false);
     mirror.source = source.world.brokers;
     mirror.faults = source.faults;
@@ -229,7 +250,43 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
     tape.mirror = Some(mirror);
 }
 
-/// Gives the world's mirror its acts, if it has one.
+/// Returns an unclean election that loses copied records. Its topic is copied from the start of the faults at `start_ms` to their end.
+fn prepare_divergence(rng: &Stream, mirror: &mut Mirror, start_ms: u64) -> Timed {
+    mirror.create_ms = mirror.create_ms.min(start_ms);
+    // Both halves of the election must outlast a session.
+    for host in &mut mirror.source {
+        host.config
+            .extend(settings(&[("broker.session.timeout.ms", "1500"), ("replica.lag.time.max.ms", "1000")]));
+    }
+
+    let index = rng.below(mirror.topics.len() as u64) as usize;
+    let topic = &mut mirror.topics[index];
+    topic.create_ms = 0;
+    topic.promote_ms = None;
+    let election = Fault::UncleanElection {
+        topic: topic.plan.name.clone(),
+        partition: rng.below(topic.plan.partitions as u64) as i32,
+        lag_ms: rng.range(4_000..5_500),
+        down_ms: rng.range(4_000..5_500),
+    };
+    Timed::new(rng.below(1_500), election)
+}
+
+fn draw_dialect(rng: &Stream, mirror: &mut Mirror) {
+    // Old versions know no share groups. They also fetch by name, and so cannot tell a topic from its successor.
+    let needs_new =
+        mirror.acts.has_share_group || mirror.faults.iter().any(|timed| timed.fault.kind() == "recreate");
+    let oldest = if needs_new { Dialect::Kafka } else { Dialect::OldKafka };
+    mirror.dialect = *rng.pick(&[Dialect::Norn, Dialect::Kafka, oldest]);
+    if mirror.dialect != Dialect::Norn {
+        // All relayed connections come from one address.
+        for host in &mut mirror.source {
+            host.config.remove("max.connections.per.ip");
+        }
+    }
+}
+
+/// Gives the world's mirror its acts and its dialect, if it has one.
 pub(super) fn draw_acts(rng: &Stream, tape: &mut Tape) {
     let Some(mirror) = &mut tape.mirror else { return };
     let end_ms = tape.world.phases.chaos().end;
@@ -240,6 +297,7 @@ pub(super) fn draw_acts(rng: &Stream, tape: &mut Tape) {
         // In any other world the topic of the states would have 50 partitions.
         has_share_group: !tape.clients.share_groups().is_empty(),
     };
+    draw_dialect(rng, mirror);
     if mirror.acts.has_share_group {
         for host in &mut mirror.source {
             host.config.extend(settings(&[("share.coordinator.state.topic.num.partitions", "1")]));
@@ -286,7 +344,8 @@ fn topic(rng: &Stream, tape: &Tape, kind: &str) -> MirroredTopic {
 fn hosts(rng: &Stream, tape: &Tape, count: usize) -> Vec<BrokerNode> {
     let mut common = if count > 1 { config::draw_member(rng, 0, count) } else { config::draw(rng, 0) };
     common.retain(|name, _| {
-        !["flush.mode", "advertised.listeners", "num.replica.fetchers"].contains(&name.as_str())
+        !["flush.mode", "advertised.listeners", "num.replica.fetchers", "broker.heartbeat.interval.ms"]
+            .contains(&name.as_str())
     });
     common.entry("controller.quorum.voters".to_owned()).and_modify(|voters| *voters = at_source(voters));
     let users = format!(
@@ -329,8 +388,8 @@ mod tests {
 
     #[test]
     fn an_eighth_of_the_seeds_have_a_mirror_and_each_kind_strikes_some_source() {
-        let tapes: Vec<_> = (0..3_000).map(Tape::draw).filter(|tape| tape.mirror.is_some()).collect();
-        assert!((300..450).contains(&tapes.len()), "{}", tapes.len());
+        let tapes: Vec<_> = (0..9_000).map(Tape::draw).filter(|tape| tape.mirror.is_some()).collect();
+        assert!((950..1_300).contains(&tapes.len()), "{}", tapes.len());
         for tape in &tapes {
             assert_eq!(tape.contradictions(), [""; 0], "seed {}", tape.seed);
         }
@@ -339,6 +398,17 @@ mod tests {
             faults.map(|timed| timed.fault.kind()).collect::<BTreeSet<_>>(),
             SOURCE_KINDS.split(' ').collect::<BTreeSet<_>>()
         );
+    }
+
+    #[test]
+    fn many_sources_can_lose_committed_records() {
+        let mirrors = (0..).filter_map(|seed| Tape::draw(seed).mirror).take(200);
+        let diverging = mirrors.filter(|mirror| {
+            let commits_alone =
+                mirror.source[0].config.get("min.insync.replicas").is_some_and(|count| count == "1");
+            commits_alone && mirror.faults.iter().any(|timed| timed.fault.kind() == "unclean-election")
+        });
+        assert!(diverging.count() >= 20);
     }
 
     #[test]

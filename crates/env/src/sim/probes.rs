@@ -43,6 +43,8 @@ pub(crate) struct Probes {
     /// The callers of [`next_hit`].
     waiting: Mutex<Vec<(String, oneshot::Sender<u64>)>>,
     buggify: AtomicBool,
+    /// The nodes on which all `buggify!` points are false.
+    exempt: Mutex<Vec<u64>>,
     seed: u64,
     random: Stream,
 }
@@ -57,6 +59,7 @@ impl Probes {
             hits: Mutex::default(),
             waiting: Mutex::default(),
             buggify: AtomicBool::new(buggify),
+            exempt: Mutex::default(),
             seed,
             random,
         }
@@ -102,12 +105,18 @@ pub fn stop_buggify() {
     world().probes.buggify.store(false, Ordering::Relaxed);
 }
 
+/// Makes all `buggify!` points false on this node.
+pub fn exempt_from_buggify(node: u64) {
+    world().probes.exempt.lock().push(node);
+}
+
 /// Whether the rare but legal behaviour `name` happens now. `probability` counts in seeds that have the point on.
 pub fn buggify(name: &'static str, probability: Option<f64>) -> bool {
     let Some(world) = try_world() else { return false };
     let probes = &world.probes;
     let yes = probes.buggify.load(Ordering::Relaxed)
         && probes.is_on(name)
+        && probes.exempt.lock().iter().all(|node| *node != super::node::current())
         && probes.random.chance(probability.unwrap_or(SAYS_YES));
     if yes {
         *probes.hits.lock().entry(name).or_default() += 1;

@@ -85,6 +85,7 @@ pub(super) async fn run(
                     state.monitor = Some(broker.monitor());
                     state.starts.push(world().elapsed());
                 }
+                let _relay = crate::world::mirror::start_relay();
                 broker.run().await.map_err(|error| End::of("", error))
             }
             Err(BrokerError::StartCancelled) => Ok(()),

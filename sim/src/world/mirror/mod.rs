@@ -6,12 +6,14 @@
 
 mod acts;
 mod commands;
+mod dialect;
 mod differences;
 mod goals;
 mod ledger;
 mod operator;
 mod original;
 mod reader;
+mod relay;
 mod results;
 mod source;
 mod writer;
@@ -31,6 +33,7 @@ use tokio::sync::watch;
 
 use self::differences::Causes;
 use self::ledger::Ledger;
+pub use self::relay::start_relay;
 use self::results::Results;
 use self::source::Source;
 pub use self::source::SourceHosts;
@@ -192,7 +195,7 @@ pub fn start(
     phase: &watch::Receiver<Phase>,
 ) -> impl Future<Output = Vec<Finding>> + use<> {
     let running = tape.mirror.as_ref().map(|spec| {
-        let source = Source::start(spec.source_tape(tape))?;
+        let source = Source::start(spec.source_tape(tape), spec.dialect)?;
         fault_log.lock().source = Some(source.cluster.fault_log.clone());
         let shared = Shared {
             seed: tape.seed,

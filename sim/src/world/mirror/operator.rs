@@ -14,13 +14,14 @@ use norn_protocol::types::TopicId;
 
 use super::commands::{Attempts, Commands};
 use super::reader::Reader;
+use super::relay::PORT_SHIFT;
 use super::{
     acts, goals, has_come, Checked, Pair, Shared, ENDS_WITHIN, NAME, OFFSETS_TOPIC, POLL_INTERVAL, PROGRESS,
     PROMOTE, TRIED_FOR,
 };
 use crate::report::Finding;
 use crate::run::secrets;
-use crate::tape::mirror::{source_ip, CONFIG_DIR, LOGIN_PORT, PASSWORD, PREFIX};
+use crate::tape::mirror::{source_ip, Dialect, CONFIG_DIR, LOGIN_PORT, PASSWORD, PREFIX};
 
 pub(super) async fn run(shared: Arc<Shared>, pairs: Vec<Pair>) {
     shared.wait_until(shared.spec.create_ms).await;
@@ -76,6 +77,7 @@ async fn delete(shared: &Arc<Shared>) -> Checked {
 fn prepare(shared: &Shared) -> MirrorOptions {
     let Shared { spec, has_acls, .. } = shared;
     let servers = |port: u16| {
+        let port = if spec.dialect == Dialect::Norn { port } else { port + PORT_SHIFT };
         (0..spec.source.len())
             .map(|index| format!("{}:{port}", source_ip(index)))
             .collect::<Vec<_>>()

@@ -8,16 +8,18 @@ use norn_clients::check::History;
 use norn_clients::workload::Phase;
 use norn_env::clock;
 use norn_env::sim::provided::provide;
+use norn_env::sim::{probes, NetCtl, Stream};
 use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 
+use super::relay::Relays;
 use super::{Cluster, Shared};
 use crate::faults::injector::{FaultInjector, FaultLog};
 use crate::faults::operator;
 use crate::invariants::Invariants;
 use crate::report::Finding;
 use crate::run::errors::judge_exit;
-use crate::tape::mirror::at_source;
+use crate::tape::mirror::{at_source, Dialect};
 use crate::tape::Tape;
 use crate::world::{self, on_host, troubles, BrokerHost, Clients, ConfigRejected};
 
@@ -33,10 +35,20 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub fn start(tape: Tape) -> Result<Self, ConfigRejected> {
+    pub fn start(tape: Tape, dialect: Dialect) -> Result<Self, ConfigRejected> {
         let fault_log = Arc::<Mutex<FaultLog>>::default();
         let (hosts, invariants) = world::start_cluster(&tape, &fault_log)?;
         provide(SourceHosts(hosts.len()));
+        let keys: Vec<_> = hosts.iter().map(|host| host.key).collect();
+        // Random events are counted for the whole world, so those of the source would excuse the mirroring cluster.
+        for key in &keys {
+            probes::exempt_from_buggify(*key);
+            NetCtl::current().mark_foreign(*key);
+        }
+        if dialect != Dialect::Norn {
+            provide(Relays { hosts: keys, dialect, rng: Stream::traced(tape.seed, "mirror/relays") });
+        }
+
         let mut managers = Tasks::new();
         managers.spawn("watcher of the source", troubles::watch(&tape, hosts.clone(), fault_log.clone()));
         for host in hosts.iter() {

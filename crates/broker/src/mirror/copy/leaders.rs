@@ -152,6 +152,7 @@ pub(super) struct Suspicion {
 pub(super) async fn halt_if_confirmed(node: &Node, mirror: &Mirror, suspicion: Suspicion) {
     match is_confirmed(node, mirror, &suspicion).await {
         Ok(true) => {
+            norn_env::sometimes!("mirror confirms that its source has diverged");
             let halt = MirrorRequest::Halt { topic: suspicion.topic, reason: suspicion.reason.to_string() };
             // The partition stays suspected until the image has the halt, so a failure is repeated.
             let _ = node.controller.request(Request::ChangeMirrors(halt), clock::now() + HALT_TIMEOUT).await;

@@ -201,7 +201,17 @@ impl NetCtl {
 
     /// When all packets that are in transit now will have arrived. `None` while some wait for a link or a host.
     pub fn drained_by(&self) -> Option<Instant> {
-        self.with(|state| state.drained_by())
+        self.with(|state| state.drained_by(&[]))
+    }
+
+    /// As [`NetCtl::drained_by`], without the connections of foreign hosts.
+    pub fn drained_locally_by(&self) -> Option<Instant> {
+        self.with(|state| state.drained_by(&state.foreign))
+    }
+
+    /// Declares that a host is outside of the cluster under test. Its connections are not reset at random.
+    pub fn mark_foreign(&self, node: u64) {
+        self.with(|state| state.foreign.push(node));
     }
 
     /// The number of connections that a process can still notice.

@@ -51,7 +51,8 @@ impl State {
         if !self.passes(src, dst) {
             return self.stall(id, side);
         }
-        if src != dst && self.random.chance(self.config.reset_probability) {
+        let is_foreign = self.foreign.contains(&src) || self.foreign.contains(&dst);
+        if src != dst && !is_foreign && self.random.chance(self.config.reset_probability) {
             self.stats.random_resets += 1;
             return self.break_both(id);
         }

@@ -46,6 +46,8 @@ pub(super) struct State {
     pub(super) trace: Arc<Trace>,
     pub(super) now: Instant,
     pub(super) hosts: BTreeMap<u64, Host>,
+    /// The hosts outside of the cluster under test.
+    pub(super) foreign: Vec<u64>,
     pub(super) links: Links,
     pub(super) conns: BTreeMap<u64, Conn>,
     pub(super) events: BTreeMap<(Instant, u64), Event>,
@@ -67,6 +69,7 @@ impl State {
             trace,
             now,
             hosts: BTreeMap::new(),
+            foreign: vec![],
             links: Links::default(),
             conns: BTreeMap::new(),
             events: BTreeMap::new(),
