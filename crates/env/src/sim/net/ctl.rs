@@ -1,6 +1,7 @@
 //! Controls the simulated network.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -62,6 +63,11 @@ impl NetCtl {
     /// Changes the configuration of the network from now on.
     pub fn configure(&self, change: impl FnOnce(&mut NetConfig)) {
         self.with(|state| change(&mut state.config));
+    }
+
+    /// Lets only about one in this number of connections split short writes and reads. Each piece costs several events.
+    pub fn split_one_in(&self, connections: NonZeroU64) {
+        self.with(|state| state.splits_one_in = connections);
     }
 
     /// Shows `tap` all bytes that are sent from now on. It must not use the network.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
@@ -16,11 +17,14 @@ use super::events::Event;
 use super::link::Links;
 use super::{NetConfig, Stream};
 use crate::net::Resolver;
+use crate::seeded::mix;
 use crate::sim::recording::Recorded;
 use crate::sim::trace::Trace;
 
 /// The most places at which one write is split.
 const CUTS_MAX: usize = 6;
+/// The payload of one Ethernet frame. Any connection may split a longer write or read.
+const PACKET_BYTES: usize = 1_460;
 /// The number of pieces that a throttled link delivers each second, unless they would have less than a byte.
 const THROTTLED_PIECES_PER_S: u64 = 10;
 
@@ -42,6 +46,8 @@ pub(super) struct Host {
 
 pub(super) struct State {
     pub(super) config: NetConfig,
+    /// One connection in this number also splits what would fit into a packet.
+    pub(super) splits_one_in: NonZeroU64,
     pub(super) random: Stream,
     pub(super) trace: Arc<Trace>,
     pub(super) now: Instant,
@@ -61,10 +67,16 @@ pub(super) struct State {
     pub(super) dropped: Vec<Waker>,
 }
 
+/// Whether the connection `id` may split a write or a read of `len` bytes.
+fn may_split(id: u64, len: usize, one_in: NonZeroU64) -> bool {
+    len > PACKET_BYTES || mix(id).is_multiple_of(one_in.get())
+}
+
 impl State {
     pub(super) fn new(config: NetConfig, random: Stream, trace: Arc<Trace>, now: Instant) -> Self {
         let mut state = Self {
             config,
+            splits_one_in: NonZeroU64::MIN,
             random,
             trace,
             now,
@@ -170,7 +182,7 @@ impl State {
         self.trace.record(|| Recorded::Sent { conn: id, side, src, dst, len: n as u64 });
         let piece =
             self.links.throttled_to(src, dst).map(|rate| (rate / THROTTLED_PIECES_PER_S).max(1) as usize);
-        let mut cuts = piece.map_or_else(|| self.cuts(n), |piece| (piece..n).step_by(piece).collect());
+        let mut cuts = piece.map_or_else(|| self.cuts(id, n), |piece| (piece..n).step_by(piece).collect());
         cuts.push(n);
 
         let ends = self.conns[&id].ends.each_ref().map(|end| end.addr);
@@ -198,8 +210,8 @@ impl State {
 
     /// The places at which to split a write of `n` bytes: often none, sometimes within the first few bytes, where
     /// headers are.
-    fn cuts(&self, n: usize) -> Vec<usize> {
-        if n < 2 {
+    fn cuts(&self, id: u64, n: usize) -> Vec<usize> {
+        if n < 2 || !may_split(id, n, self.splits_one_in) {
             return vec![];
         }
 
@@ -279,8 +291,8 @@ impl State {
         let Some(conn) = self.conns.get_mut(&id) else { return Poll::Ready(Ok(0)) };
         let there = conn.pipes[1 - side].unread().min(len);
         if there > 0 {
-            let n =
-                if self.random.below(8) == 0 { 1 + self.random.below(there as u64) as usize } else { there };
+            let is_split = may_split(id, there, self.splits_one_in) && self.random.below(8) == 0;
+            let n = if is_split { 1 + self.random.below(there as u64) as usize } else { there };
             conn.pipes[1 - side].take(n, buf);
             self.acknowledge(id, 1 - side);
             return Poll::Ready(Ok(n));
@@ -412,5 +424,20 @@ impl State {
         let ends =
             self.conns.iter().flat_map(|(id, conn)| [(*id, 0, &conn.ends[0]), (*id, 1, &conn.ends[1])]);
         ends.filter(|(_, _, end)| end.node == node).map(|(id, side, _)| (id, side)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn some_connections_split_short_writes_and_all_split_long_ones() {
+        let splitting = |len, one_in| {
+            let one_in = NonZeroU64::new(one_in).unwrap();
+            (0..1_000).filter(|id| may_split(*id, len, one_in)).count()
+        };
+        assert!((50..150).contains(&splitting(PACKET_BYTES, 10)));
+        assert_eq!([splitting(2, 1), splitting(PACKET_BYTES + 1, 10)], [1_000; 2]);
     }
 }
