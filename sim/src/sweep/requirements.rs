@@ -13,10 +13,14 @@ const SIGNIFICANCE: f64 = 1e-4;
 /// The number of records that half of all seeds must acknowledge.
 pub(super) const ACKED_MEDIAN_MIN: u64 = 250;
 /// The percentage of their faults' time for which half of all seeds must be judged.
-pub(super) const JUDGED_MEDIAN_MIN: u64 = 50;
+pub(super) const JUDGED_MEDIAN_MIN: u64 = 70;
+/// The percentage for which nine seeds in ten must be judged.
+pub(super) const JUDGED_DECILE_MIN: u64 = 30;
 /// The number of faults that half of all seeds must apply.
 pub(super) const FAULTS_MEDIAN_MIN: u64 = 5;
-/// The least share of seeds that apply a kind of fault, or meet a probe.
+/// The least share of seeds that apply a kind of fault. Tapes aim at 3 % and more.
+const KIND_SHARE: f64 = 0.02;
+/// The share of seeds by which a probe that none has met is tested. One that some have met needs half of it. Tapes aim at 1 %.
 const RARE_SHARE: f64 = 0.005;
 /// The least share of seeds for a fault or probe that is common.
 const COMMON_SHARE: f64 = 0.05;
@@ -59,9 +63,14 @@ pub(super) fn is_median_below(values: &[u64], min: u64) -> bool {
     is_too_few(values.iter().filter(|value| **value >= min).count() as u64, values.len(), 0.5)
 }
 
+/// Whether more than a tenth of all seeds is below `min`, judged by the `values` of some.
+pub(super) fn is_decile_below(values: &[u64], min: u64) -> bool {
+    is_too_few(values.iter().filter(|value| **value >= min).count() as u64, values.len(), 0.9)
+}
+
 /// The kinds of faults that too few of the seeds have applied.
 pub(super) fn lacking_kinds(faults: &BTreeMap<String, FaultCount>, seeds: usize) -> Vec<(&str, u64)> {
-    let share = |kind: &str| if COMMON_KINDS.contains(&kind) { COMMON_SHARE } else { RARE_SHARE };
+    let share = |kind: &str| if COMMON_KINDS.contains(&kind) { COMMON_SHARE } else { KIND_SHARE };
     let counts = faults.iter().map(|(kind, count)| (kind.as_str(), count.seeds));
     counts.filter(|(kind, hits)| is_too_few(*hits, seeds, share(kind))).collect()
 }
@@ -76,6 +85,12 @@ pub(super) fn lacking_probes(probes: &BTreeMap<String, u64>, seeds: usize) -> Ve
     } else {
         vec![]
     }
+}
+
+/// The probes that some seeds have met, but too few. `met_in` has the number of these seeds.
+pub(super) fn scarce_probes(met_in: &BTreeMap<String, u64>, seeds: usize) -> Vec<(&str, u64)> {
+    let counts = met_in.iter().map(|(name, hits)| (name.as_str(), *hits));
+    counts.filter(|(_, hits)| is_too_few(*hits, seeds, RARE_SHARE / 2.0)).collect()
 }
 
 #[cfg(test)]
@@ -93,9 +108,22 @@ mod tests {
 
     #[test]
     fn a_rare_kind_is_missed_only_by_a_large_sweep() {
-        assert!(!lacks("disk-restore", 3, 700) && !lacks("a new kind", 0, 700));
-        assert!(lacks("a new kind", 0, 2_000) && !lacks("a new kind", 1, 2_000));
-        assert!(lacks("a new kind", 4_000, 1_000_000) && !lacks("a new kind", 4_900, 1_000_000));
+        assert!(!lacks("disk-restore", 3, 700) && !lacks("a new kind", 0, 400));
+        assert!(lacks("a new kind", 10, 2_000) && !lacks("a new kind", 25, 2_000));
+        assert!(lacks("a new kind", 19_000, 1_000_000) && !lacks("a new kind", 19_900, 1_000_000));
+    }
+
+    #[test]
+    fn a_tenth_of_the_seeds_may_be_hardly_judged() {
+        let fails = |hardly: usize| is_decile_below(&[vec![29; hardly], vec![30; 500 - hardly]].concat(), 30);
+        assert_eq!([0, 60, 100].map(fails), [false, false, true]);
+    }
+
+    #[test]
+    fn a_probe_that_few_seeds_meet_fails_only_a_very_large_sweep() {
+        let met_in = BTreeMap::from([("rare".to_owned(), 5), ("usual".to_owned(), 160)]);
+        assert!(scarce_probes(&met_in, 2_000).is_empty());
+        assert_eq!(scarce_probes(&met_in, 16_000), [("rare", 5)]);
     }
 
     #[test]
@@ -125,12 +153,12 @@ mod tests {
     /// Tapes cost little, so this notices a kind that is hardly ever drawn long before a sweep could.
     #[test]
     fn tapes_draw_each_kind_more_often_than_sweeps_must_apply_it() {
-        let tapes: Vec<_> = (0..1_000).map(Tape::draw).collect();
+        let tapes: Vec<_> = (0..3_000).map(Tape::draw).collect();
         for &kind in Fault::KINDS {
             let has_kind = |tape: &&Tape| tape.faults.iter().any(|timed| timed.fault.kind() == kind);
             let drawn = tapes.iter().filter(has_kind).count();
-            let share = if COMMON_KINDS.contains(&kind) { COMMON_SHARE } else { RARE_SHARE };
-            assert!(drawn as f64 >= 2.0 * share * tapes.len() as f64, "{kind} is drawn by {drawn} tapes");
+            let share = if COMMON_KINDS.contains(&kind) { COMMON_SHARE } else { KIND_SHARE };
+            assert!(drawn as f64 >= 1.5 * share * tapes.len() as f64, "{kind} is drawn by {drawn} tapes");
         }
     }
 }

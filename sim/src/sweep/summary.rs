@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::requirements::{self, ACKED_MEDIAN_MIN, FAULTS_MEDIAN_MIN, JUDGED_MEDIAN_MIN};
+use super::requirements::{self, ACKED_MEDIAN_MIN, FAULTS_MEDIAN_MIN, JUDGED_DECILE_MIN, JUDGED_MEDIAN_MIN};
 use crate::faults::Fault;
 use crate::report::{Finding, Report, Verdict};
 use crate::tape::Class;
@@ -98,6 +98,8 @@ pub struct Summary {
     pub commits_median: f64,
     pub faults_median: f64,
     pub judged_median: f64,
+    /// The judged percentage that nine seeds in ten reach.
+    pub judged_decile: u64,
     pub cpu_median: f64,
     pub terms: TermsSpent,
     pub virtual_s: f64,
@@ -111,6 +113,8 @@ pub struct Summary {
     pub wall_s: f64,
     pub faults: BTreeMap<String, FaultCount>,
     pub probes: BTreeMap<String, u64>,
+    /// The number of seeds that have met each probe, if any has.
+    pub probe_seeds: BTreeMap<String, u64>,
 }
 
 impl Summary {
@@ -121,6 +125,7 @@ impl Summary {
             Fault::KINDS.iter().map(|kind| ((*kind).to_owned(), FaultCount::default())).collect();
         let mut probes: BTreeMap<String, u64> =
             crate::probes::names().map(|name| (name.to_owned(), 0)).collect();
+        let mut probe_seeds: BTreeMap<String, u64> = BTreeMap::new();
         let mut groups: BTreeMap<String, Vec<&Report>> = BTreeMap::new();
         for report in reports {
             for (kind, applied) in &report.faults {
@@ -130,6 +135,7 @@ impl Summary {
             }
             for (probe, hits) in &report.probes {
                 *probes.entry(probe.clone()).or_default() += hits;
+                *probe_seeds.entry(probe.clone()).or_default() += 1;
             }
             if report.verdict != Verdict::Pass {
                 groups.entry(report.signature()).or_default().push(report);
@@ -155,6 +161,7 @@ impl Summary {
             commits_median: median(whole().map(|report| report.commits as f64)),
             faults_median: median(whole().map(|report| report.faults.values().sum::<u64>() as f64)),
             judged_median: median(whole().map(|report| report.judged_percent as f64)),
+            judged_decile: lowest_decile(whole().map(|report| report.judged_percent).collect()),
             cpu_median: median(whole().map(|report| report.cpu_s)),
             virtual_s,
             cpu_s,
@@ -164,6 +171,7 @@ impl Summary {
             terms: TermsSpent::of(reports),
             faults,
             probes,
+            probe_seeds,
             ..Self::default()
         };
         if default_seeds {
@@ -191,7 +199,7 @@ impl Summary {
     /// The minimum requirements that the sweep has not met. They grow with the number of `unforked` runs, since they are
     /// made for what seeds draw: a guide leaves out faults and load on purpose.
     fn too_little(&self, unforked: &[&Report]) -> Vec<String> {
-        let Self { acked_median, faults_median, judged_median, seeds, .. } = self;
+        let Self { acked_median, faults_median, judged_median, judged_decile, seeds, .. } = self;
         let mut missing = vec![];
         let acked: Vec<_> = unforked.iter().map(|report| report.acked_records).collect();
         if requirements::is_median_below(&acked, ACKED_MEDIAN_MIN) {
@@ -210,11 +218,17 @@ impl Summary {
                 "the median seed is judged {judged_median} % of its time, not {JUDGED_MEDIAN_MIN}"
             ));
         }
+        if requirements::is_decile_below(&judged, JUDGED_DECILE_MIN) {
+            missing.push(format!("nine seeds in ten are judged {judged_decile} %, not {JUDGED_DECILE_MIN}"));
+        }
         for (kind, applied_in) in requirements::lacking_kinds(&self.faults, unforked.len()) {
             missing.push(format!("{kind} was applied in {applied_in} of {seeds} seeds only"));
         }
         for name in requirements::lacking_probes(&self.probes, unforked.len()) {
             missing.push(format!("the probe {name:?} was never met"));
+        }
+        for (name, met_in) in requirements::scarce_probes(&self.probe_seeds, unforked.len()) {
+            missing.push(format!("the probe {name:?} was met in {met_in} of {seeds} seeds only"));
         }
         missing
     }
@@ -251,6 +265,7 @@ impl Summary {
         let Self { acked_median, fetched_median, commits_median, faults_median, .. } = self;
         println!("median seed: {acked_median} records acknowledged, {fetched_median} fetched, {commits_median} offset commits, {faults_median} faults");
         println!("median seed: {} % judged, {:.2} CPU s", self.judged_median, self.cpu_median);
+        println!("nine seeds in ten: at least {} % judged", self.judged_decile);
         self.terms.print();
         println!(
             "loaded: {:.0} virtual s in {:.0} CPU s: {:.0} virtual s per CPU s (median seed {:.0})",
@@ -273,6 +288,12 @@ impl Summary {
         println!("probes:");
         for (name, hits) in &self.probes {
             println!("  {hits:>9}  {name}");
+        }
+
+        let rare = self.probe_seeds.iter().filter(|(_, seeds)| **seeds * 100 < self.seeds as u64);
+        let rare: Vec<_> = rare.map(|(name, seeds)| format!("{name} ({seeds})")).collect();
+        if !rare.is_empty() {
+            println!("met in less than 1 % of the seeds: {}", rare.join("; "));
         }
 
         let unreached = self.unreached();
@@ -330,6 +351,12 @@ fn first_few(seeds: &[u64]) -> String {
     format!("{}{}", shown.join(", "), if seeds.len() > shown.len() { ", …" } else { "" })
 }
 
+/// The value that nine in ten reach; 0 without values.
+fn lowest_decile(mut values: Vec<u64>) -> u64 {
+    values.sort_unstable();
+    values.get(values.len() / 10).copied().unwrap_or_default()
+}
+
 /// The median; 0 without values.
 fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.collect();
@@ -353,7 +380,7 @@ mod tests {
         let mut report = Report::bare(seed, Verdict::Pass, Finding::new("", ""));
         report.findings.clear();
         report.acked_records = acked;
-        report.judged_percent = 60;
+        report.judged_percent = 80;
         report.virtual_s = 80.0;
         report.cpu_s = 0.5;
         report.faults = Fault::KINDS.iter().map(|kind| ((*kind).to_owned(), 1)).collect();
