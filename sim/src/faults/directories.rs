@@ -37,7 +37,7 @@ pub enum Mistake {
 impl Mistake {
     pub const ALL: &[Self] = <Self as strum::VariantArray>::VARIANTS;
 
-    fn is_of_metadata(self) -> bool {
+    pub fn is_of_metadata(self) -> bool {
         matches!(self, Self::CorruptSnapshot | Self::CorruptWal | Self::LostSnapshot | Self::LostWal)
     }
 

@@ -3,7 +3,7 @@
 use std::mem::discriminant;
 use std::ops::Range;
 
-use norn_clients::workload::{Plan, Role};
+use norn_clients::workload::Plan;
 use norn_env::sim::Stream;
 
 use super::Experiment::{Failover, IdleEmpty, SlowDisks, SlowNetwork, Throttle, Tls};
@@ -16,6 +16,7 @@ pub struct Class {
     /// The numbers of brokers with which a world may begin.
     brokers: &'static [usize],
     pub(super) steady_ms: Range<u64>,
+    /// The time over which faults are drawn. The calm after them may lengthen the phase.
     pub(super) chaos_ms: Range<u64>,
     pub(super) features_max: &'static [u64],
     /// The probability that a world keeps the clients of a role, beside its first producer and consumer.
@@ -27,7 +28,7 @@ pub struct Class {
 
 const SMALL: Class = Class {
     name: "small",
-    percent: 78,
+    percent: 85,
     brokers: &[1, 3, 3, 3],
     steady_ms: 1_500..3_000,
     chaos_ms: 12_000..19_000,
@@ -39,9 +40,9 @@ const SMALL: Class = Class {
 };
 const MEDIUM: Class = Class {
     name: "medium",
-    percent: 18,
+    percent: 13,
     brokers: &[2, 3, 3, 4, 5],
-    chaos_ms: 25_000..35_000,
+    chaos_ms: 22_000..30_000,
     features_max: &[3, 4],
     roles_kept: 0.45,
     partitions_max: 6,
@@ -50,7 +51,7 @@ const MEDIUM: Class = Class {
 };
 pub const LARGE: Class = Class {
     name: "large",
-    percent: 4,
+    percent: 2,
     brokers: &[1, 1, 1, 1, 1, 1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 6, 7],
     steady_ms: 2_000..6_000,
     chaos_ms: 60_000..75_000,
@@ -81,10 +82,6 @@ const TURNOVER: [(&str, u64); 16] = [
     ("segment.ms", 1_000),
     ("transactional.id.expiration.ms", 3_000),
 ];
-/// How long a burst of work lasts before and after each start or end of a fault.
-const BURST_MS: (u64, u64) = (300, 600);
-/// The probability that a client is idle between two bursts. The others show how a calm cluster answers.
-const IDLE: f64 = 0.8;
 
 impl Class {
     pub fn of(seed: u64) -> &'static Self {
@@ -151,27 +148,6 @@ impl Tape {
                 let Some(text) = settings.get_mut(name) else { continue };
                 let value: u64 = text.parse().expect("each was drawn as a number");
                 *text = phases.scaled(value).max(least).min(value).to_string();
-            }
-        }
-    }
-
-    /// Lets producers and readers work in bursts around the faults. Requests cost most of a run, and few of the others meet anything new.
-    pub(super) fn draw_bursts(&mut self, rng: &Stream) {
-        let chaos = self.world.phases.chaos();
-        let edges = self.faults.iter().flat_map(|timed| [timed.at_ms, timed.at_ms + timed.fault.lasts_ms()]);
-        let mut edges: Vec<_> = edges.map(|at_ms| chaos.end.min(chaos.start + at_ms)).collect();
-        if !self.faults.is_empty() {
-            edges.extend([chaos.start - BURST_MS.1, chaos.end]);
-        }
-        edges.sort_unstable();
-        let calm = edges.windows(2).map(|pair| pair[0] + BURST_MS.1..pair[1] - BURST_MS.0);
-        for client in &mut self.clients.clients {
-            // Members would lose their sessions.
-            if !matches!(
-                client.role,
-                Role::Member { .. } | Role::Grouped(_) | Role::Share(_) | Role::SlowReader { .. }
-            ) {
-                client.idle_ms = calm.clone().filter(|ms| !ms.is_empty() && rng.chance(IDLE)).collect();
             }
         }
     }

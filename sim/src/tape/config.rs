@@ -145,8 +145,8 @@ pub fn draw(rng: &Stream, index: usize) -> BTreeMap<String, String> {
     set("listeners", format!("PLAINTEXT://{}:9092", broker_ip(index)));
     set("http.port", "-1".to_owned());
     set("log.dirs", dirs.join(","));
-    set("num.partitions", rng.range(1..7).to_string());
-    set("offsets.topic.num.partitions", rng.range(1..9).to_string());
+    set("num.partitions", rng.range(1..5).to_string());
+    set("offsets.topic.num.partitions", rng.range(1..5).to_string());
     set("group.initial.rebalance.delay.ms", rng.range(0..2_000).to_string());
     set("group.min.session.timeout.ms", "1000".to_owned());
     set("log.retention.check.interval.ms", rng.range(1_000..30_000).to_string());

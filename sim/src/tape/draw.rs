@@ -2,6 +2,7 @@
 //! random rates, instead of a little of everything.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use norn_clients::workload::txn_plan::TIMEOUT_MS_MAX;
@@ -13,9 +14,7 @@ use norn_env::sim::Stream;
 use super::changes::Shape;
 use super::features::{self, Feature};
 use super::sequence::Weather;
-use super::{
-    config, limits, replication_factor, sequence, BrokerNode, Class, DiskSpeed, Phases, Tape, World,
-};
+use super::{config, limits, replication_factor, strikes, BrokerNode, Class, DiskSpeed, Phases, Tape, World};
 use crate::faults::Fault;
 
 impl Tape {
@@ -45,6 +44,7 @@ impl Tape {
         let world = World {
             brokers: brokers(seed, count, changes, only_delays),
             net: net(&stream("tape/net"), only_delays),
+            splits_one_in: NonZeroU64::new(*stream("tape/splits").pick(&SPLITS_ONE_IN)),
             buggify: stream("tape/buggify").chance(0.7),
             small_limits: false,
             security: Default::default(),
@@ -88,18 +88,9 @@ impl Tape {
         if features::has_mirror(&stream("tape/has-mirror"), &features) {
             super::mirror::draw(&stream("tape/Mirror"), &mut tape, has_faults);
         }
+        let weather = weather(&stream("tape/storm"), &tape.world, only_delays);
         if has_faults {
-            // A world that is too slow to be judged has nothing to gain from calm.
-            let is_stormy = stream("tape/storm").chance(STORMY)
-                || tape.world.latency_max() > Duration::from_millis(1_800);
-            let weather = if only_delays {
-                Weather::Delays
-            } else if is_stormy {
-                Weather::Storm
-            } else {
-                Weather::Showers
-            };
-            sequence::draw(&stream("tape/sequences"), &mut tape, weather);
+            strikes::draw(&stream("tape/sequences"), &mut tape, weather);
         }
         tape.fit_unclean_elections(&stream("tape/unclean"));
         tape.fit_timeouts(only_delays);
@@ -108,11 +99,12 @@ impl Tape {
         limits::draw(&stream("tape/small-limits"), &mut tape);
         limits::draw_open_files(&stream("tape/open-files"), &mut tape);
         class.draw_experiments(&stream("tape/experiments"), &mut tape);
-        tape.draw_bursts(&stream("tape/bursts"));
         if has_faults {
             super::tiering::draw_mishaps(&stream("tape/mishaps"), &mut tape, only_delays);
         }
         super::mirror::draw_acts(&stream("tape/mirror-acts"), &mut tape);
+        tape.add_calm(weather);
+        tape.draw_bursts(&stream("tape/bursts"));
         super::manners::draw(&stream("tape/manners"), &mut tape);
         tape
     }
@@ -183,8 +175,10 @@ const QUIET_CHANGING: f64 = 0.12;
 const QUIET: f64 = 0.02;
 /// The share of the clusters without restarts that are fast, and whose faults only delay.
 const ONLY_DELAYS: f64 = 0.25;
-/// The share of the other worlds whose faults leave no calm.
-const STORMY: f64 = 0.24;
+/// The share of the other worlds whose faults leave no calm between them.
+const STORMY: f64 = 0.27;
+/// The choices for [`World::splits_one_in`]. Each piece of a write costs several events, so most worlds split few.
+const SPLITS_ONE_IN: [u64; 8] = [1, 4, 16, 16, 16, 16, 16, 16];
 /// The probability that a host has another kind of disk than the others.
 const OTHER_DISK: f64 = 0.15;
 /// The probability that the brokers of a larger cluster are in two racks.
@@ -249,6 +243,18 @@ fn brokers(seed: u64, count: usize, changes: Shape, is_fast: bool) -> Vec<Broker
     brokers
 }
 
+fn weather(rng: &Stream, world: &World, only_delays: bool) -> Weather {
+    // A world that is too slow to be judged has little to gain from calm.
+    let is_stormy = rng.chance(STORMY) || world.latency_max() > Duration::from_millis(1_800);
+    if only_delays {
+        Weather::Delays
+    } else if is_stormy {
+        Weather::Storm
+    } else {
+        Weather::Showers
+    }
+}
+
 fn phases(rng: &Stream, class: &Class) -> Phases {
     Phases {
         start_ms: 1_000,
@@ -272,13 +278,13 @@ fn broker(rng: &Stream, index: usize, disk: DiskSpeed) -> BrokerNode {
 
 fn disk(rng: &Stream, is_fast: bool) -> DiskSpeed {
     let cold_reads = *rng.pick(&[0.0, 0.02, 0.1, 0.5]);
-    let (read_us, write_us, sync_us, meta_us, slow) = match rng.below(if is_fast { 15 } else { 20 }) {
+    let (read_us, write_us, sync_us, meta_us, slow) = match rng.below(if is_fast { 75 } else { 100 }) {
         // A disk with a battery-backed cache.
-        0..=4 => (5..50, 2..10, 20..200, 5..50, 0.001),
+        0..=24 => (5..50, 2..10, 20..200, 5..50, 0.001),
         // A solid-state disk.
-        5..=14 => (20..300, 4..40, 50..2_000, 10..200, 0.005),
+        25..=82 => (20..300, 4..40, 50..2_000, 10..200, 0.005),
         // A busy solid-state disk.
-        15..=18 => (50..2_000, 4..200, 500..10_000, 50..2_000, 0.02),
+        83..=97 => (50..2_000, 4..200, 500..10_000, 50..2_000, 0.02),
         // A hard disk.
         _ => (1_000..12_000, 4..100, 3_000..20_000, 100..8_000, 0.01),
     };
@@ -303,7 +309,8 @@ fn net(rng: &Stream, is_fast: bool) -> NetConfig {
         return NetConfig { spike_probability: 0.0, ..net };
     }
     net.spike_probability = *rng.pick(&[0.0, 0.002, 0.01]);
-    if rng.chance(0.07) {
+    // A lasting loss lets any response take seconds. Other worlds lose packets during some faults.
+    if rng.chance(0.015) {
         net.loss = rng.unit() * 0.01;
     }
     if rng.chance(0.2) {

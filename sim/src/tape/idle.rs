@@ -82,6 +82,7 @@ fn calm_world(broker: BrokerNode, phases: Phases) -> World {
     World {
         brokers: vec![broker],
         net: NetConfig::default(),
+        splits_one_in: None,
         buggify: false,
         small_limits: false,
         security: Default::default(),

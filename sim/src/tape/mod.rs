@@ -3,6 +3,8 @@
 //! Each part has its own random stream, so that a change of one part does not affect the others.
 
 mod auth;
+mod bursts;
+mod calm;
 mod changes;
 mod class;
 mod compaction;
@@ -23,6 +25,7 @@ mod schedule;
 mod security;
 mod sequence;
 mod shares;
+mod strikes;
 mod subject;
 mod tiering;
 mod tls;
@@ -30,6 +33,7 @@ mod transactions;
 mod validation;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
@@ -118,6 +122,9 @@ impl Timed {
 pub struct World {
     pub brokers: Vec<BrokerNode>,
     pub net: NetConfig,
+    /// Only one connection in this number splits short writes and reads. Without a number, all do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub splits_one_in: Option<NonZeroU64>,
     /// Whether `buggify!` takes rare branches.
     pub buggify: bool,
     /// Whether some internal limits of the brokers are small. The seed determines which.

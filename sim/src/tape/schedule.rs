@@ -77,11 +77,28 @@ fn disk_replace(rng: &Stream, world: &World, broker: usize) -> Fault {
 fn slowdown(rng: &Stream, world: &World) -> u32 {
     let sync_us = world.brokers.iter().map(|node| node.disk.sync_us.end).max().unwrap_or(1);
     let slowest_us = *rng.pick(&[1_200_000, 4_000_000]);
-    if rng.chance(0.5) {
-        rng.range(2..30) as u32
-    } else {
-        (rng.range(400_000..slowest_us) / sync_us.max(1)) as u32
+    let factor = match rng.below(5) {
+        0 => rng.range(2..30),
+        // Such a disk reaches no timeout, and only a comparison with the others shows it.
+        1 | 2 => rng.range(60_000..160_000) / sync_us.max(1),
+        _ => rng.range(400_000..slowest_us) / sync_us.max(1),
+    };
+    factor as u32
+}
+
+/// A mistake that an operator can make at this node.
+fn mistake(rng: &Stream, node: &BrokerNode) -> Mistake {
+    let mut mistakes = Mistake::ALL.to_vec();
+    if node.can_lose_metadata() {
+        mistakes.retain(|mistake| !mistake.is_of_metadata());
     }
+    if node.dir_count() > 1 {
+        // Only such a node serves without a directory, so it loses one more often.
+        mistakes.push(Mistake::MissingDir);
+    } else {
+        mistakes.retain(|mistake| *mistake != Mistake::SwappedDirs);
+    }
+    *rng.pick(&mistakes)
 }
 
 /// A follower needs a snapshot only where the leader takes them often, and only after some time.
@@ -182,7 +199,7 @@ pub(super) fn fault(
         }
         "bad-start" => Fault::BadStart {
             broker,
-            mistake: *rng.pick(Mistake::ALL),
+            mistake: mistake(rng, &world.brokers[broker]),
             choice: rng.u64(),
             for_ms: rng.range(500..5_000),
         },

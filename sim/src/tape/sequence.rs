@@ -1,6 +1,8 @@
 //! Generates the faults of a tape. Independent faults rarely meet in the order that a bug needs. So a seed draws a subject and a short
 //! sequence of steps around it, and repeats that with new timings. Any kind of step may follow any other, for any subject.
 
+use std::ops::Range;
+
 use norn_env::sim::Stream;
 
 use super::schedule::{lasts_ms, CALM_MS};
@@ -49,8 +51,8 @@ const INTERRUPTED: [&str; 11] = [
 /// Most faults are brief, since no time of an outage is judged.
 const BRIEF_MS_MAX: u64 = 1_500;
 /// About how long a cluster takes to recover. A calm period follows, in which the whole cluster is judged.
-const RECOVERS_MS: u64 = 1_500;
-/// The time between two independent faults in a storm. Every second one waits for a probe.
+pub(super) const RECOVERS_MS: u64 = 1_500;
+/// A storm has one independent fault for this much of the chaos phase. Every second one waits for a probe.
 const STORM_EVERY_MS: u64 = 2_000;
 
 /// How hard the faults of a seed are.
@@ -60,7 +62,7 @@ pub(super) enum Weather {
     Delays,
     /// The cluster is calm for most of the time, so that a slow recovery shows.
     Showers,
-    /// Sequences follow each other at once, beside independent faults.
+    /// Sequences follow each other at once, beside independent faults, for two thirds of the time.
     Storm,
 }
 
@@ -95,6 +97,11 @@ struct Step {
     /// Whether the fault lasts until a timeout has noticed it.
     outlasts: bool,
     next: Next,
+}
+
+/// Whether a step can be of this kind.
+pub(super) fn is_step(kind: &str) -> bool {
+    CLASSES.iter().chain(&OF_TIERS).any(|(_, kinds)| kinds.split(' ').any(|known| known == kind))
 }
 
 fn draw_kind(rng: &Stream, tape: &Tape, subject: &Subject) -> &'static str {
@@ -275,8 +282,33 @@ pub(super) fn add_step(rng: &Stream, tape: &mut Tape, kind: &'static str) {
     }
 }
 
-/// Adds the faults of a seed.
+/// Adds one strike of this kind at `at_ms`, and returns its end. Only a fault of the store may strike several nodes.
+pub(super) fn strike_once(
+    rng: &Stream,
+    tape: &mut Tape,
+    subject: &Subject,
+    kind: &'static str,
+    at_ms: u64,
+) -> u64 {
+    let mut step = Step { times: 1, ..Step::of_kind(kind, rng, tape, subject) };
+    if matches!(step.target, Target::Others | Target::All | Target::InTurn)
+        && !kind.starts_with(store::PREFIX)
+    {
+        step.target = Target::Node;
+    }
+    // Replicas compare their disks only over some time.
+    step.outlasts |= kind == "disk-slow";
+    play(rng, tape, subject, &[step], at_ms);
+    tape.faults.last().map_or(at_ms, |timed| timed.span_ms().end)
+}
+
+/// Adds the sequences of a seed.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
+    draw_from(rng, tape, weather, 0);
+}
+
+/// Adds sequences that begin after `from_ms`, or else in the middle of the chaos phase. Returns the time that they span.
+pub(super) fn draw_from(rng: &Stream, tape: &mut Tape, weather: Weather, from_ms: u64) -> Range<u64> {
     let end_ms = tape.world.phases.chaos_ms - CALM_MS;
     let only_delays = weather == Weather::Delays;
     let mut sequences = vec![];
@@ -286,13 +318,21 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
         sequences.push((Step::sequence(rng, tape, &subject), subject));
     }
 
-    let mut at_ms = rng.below(2_000);
+    let first_ms = from_ms.min(end_ms / 2) + rng.below(2_000);
+    let last_ms = if weather == Weather::Storm { end_ms.min(first_ms + end_ms * 2 / 3) } else { end_ms };
+    let mut at_ms = first_ms;
+    let mut ended_ms = first_ms;
     let mut busy_ms = 0;
     for (steps, subject) in sequences.iter().cycle() {
-        let ended_ms = play(rng, tape, subject, steps, at_ms);
+        ended_ms = play(rng, tape, subject, steps, at_ms);
         busy_ms += ended_ms - at_ms + RECOVERS_MS;
-        at_ms = ended_ms + rng.range(200..2_000) + if weather == Weather::Showers { RECOVERS_MS } else { 0 };
-        if at_ms >= end_ms || (weather == Weather::Showers && 4 * busy_ms > end_ms) {
+        let pause_ms = match weather {
+            Weather::Delays => rng.range(200..2_000),
+            Weather::Showers => rng.range(200..2_000) + RECOVERS_MS,
+            Weather::Storm => rng.range(100..700),
+        };
+        at_ms = ended_ms + pause_ms;
+        if at_ms >= last_ms || (weather == Weather::Showers && 4 * busy_ms > end_ms) {
             break;
         }
     }
@@ -302,10 +342,11 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
         let step = Step { times: 1, outlasts: false, ..Step::draw(rng, tape, &subject) };
         let step =
             if count % 2 == 0 { Step { kind: "at-probe", target: Target::Node, ..step } } else { step };
-        play(rng, tape, &subject, &[step], rng.below(end_ms));
+        play(rng, tape, &subject, &[step], rng.range(first_ms..last_ms));
     }
     tape.faults.retain(|timed| timed.at_ms < end_ms);
     tape.faults.sort_by_key(|timed| timed.at_ms);
+    first_ms..ended_ms.min(end_ms)
 }
 
 #[cfg(test)]

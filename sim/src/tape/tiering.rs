@@ -11,7 +11,7 @@ use strum::VariantArray;
 use super::schedule::CALM_MS;
 use super::{Tape, Timed};
 use crate::faults::operator::TierMode;
-use crate::faults::{store, Fault};
+use crate::faults::{self, store, Fault};
 
 /// The setting that names the store, and its value in all worlds.
 pub const STORE_URL: (&str, &str) = ("remote.log.storage.url", "s3://sim");
@@ -25,6 +25,8 @@ const TRIMMED_TOPIC: &str = "r0";
 const TIERED: f64 = 0.75;
 /// The probability that a topic becomes tiered only during the faults.
 const LATER: f64 = 0.15;
+/// The further probability for a topic that DeleteRecords trims.
+const TRIMMED_LATER: f64 = 0.2;
 /// The most partitions of a tiered topic.
 /// Each tiered partition has its own commits, so larger topics would make a seed expensive.
 const PARTITIONS_MAX: i32 = 4;
@@ -33,7 +35,7 @@ const LATE_PUTS_MS: u64 = 6_000;
 /// The probability that a world ends with an act.
 const ACT: f64 = 0.5;
 /// The faults of the whole store, each with the probability that a world has it.
-const MISHAPS: [(&str, f64); 3] = [("store-full", 0.15), ("store-false-miss", 0.15), ("store-damage", 0.4)];
+const MISHAPS: [(&str, f64); 3] = [("store-full", 0.22), ("store-false-miss", 0.22), ("store-damage", 0.8)];
 /// The probability that a cluster is cloned, beside the copies that its sequences draw.
 const CLONED: f64 = 0.15;
 
@@ -135,7 +137,8 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
             if topic.name != share_plan::TOPIC {
                 tiered.push(index);
             }
-            if draw_is_later() {
+            let is_trimmed = has_operator && topic.trim == TrimPlan::Records;
+            if draw_is_later() || (is_trimmed && own_rng.chance(TRIMMED_LATER)) {
                 later.push(topic.name.clone())
             } else {
                 topic.configs.extend(topic_settings(rng))
@@ -181,7 +184,30 @@ pub(super) fn draw_mishaps(rng: &Stream, tape: &mut Tape, only_delays: bool) {
     for fault in faults {
         tape.faults.push(Timed::new(rng.below(tape.world.phases.chaos_ms - CALM_MS), fault));
     }
+    if !only_delays {
+        trim_before_switches(rng, tape);
+    }
     tape.faults.sort_by_key(|timed| timed.at_ms);
+}
+
+/// Lets each switch of the trimmed topic's tiering meet a deletion, which a short stall of the leader's log keeps in progress.
+fn trim_before_switches(rng: &Stream, tape: &mut Tape) {
+    if !tape.clients.topics.iter().any(|topic| topic.name == TRIMMED_TOPIC && topic.trim == TrimPlan::Records)
+    {
+        return;
+    }
+
+    let is_switch =
+        |timed: &&Timed| matches!(&timed.fault, Fault::SwitchTier { topic, .. } if topic == TRIMMED_TOPIC);
+    let switches_ms: Vec<_> = tape.faults.iter().filter(is_switch).map(|timed| timed.at_ms).collect();
+    for switch_ms in switches_ms {
+        let at_ms = switch_ms.saturating_sub(100);
+        let log = format!("{TRIMMED_TOPIC}-0");
+        let role = Some(faults::Role::Leader(log.clone()));
+        let stall = Fault::LogStall { broker: 0, log, for_ms: rng.range(300..600) };
+        let trim = Fault::Trim { topic: TRIMMED_TOPIC.to_owned(), partition: 0, kept: rng.below(3) as i64 };
+        tape.faults.extend([Timed { at_ms, role, fault: stall }, Timed::new(at_ms, trim)]);
+    }
 }
 
 /// Lets the operator tier these topics, after the upgrade if there is one. An old build with tiers gets them before it.
@@ -251,7 +277,7 @@ fn broker_settings(rng: &Stream, chaos_ms: u64) -> BTreeMap<String, String> {
         ("remote.log.storage.timeout.ms", rng.range(1_000..3_000)),
         ("remote.log.copy.interval.ms", rng.range(600..3_000)),
         ("remote.log.manager.task.interval.ms", rng.range(600..1_500) + chaos_ms / 100),
-        ("remote.log.cache.bytes", *rng.pick(&[48 << 10, 128 << 10, 16 << 20])),
+        ("remote.log.cache.bytes", *rng.pick(&[32 << 10, 48 << 10, 128 << 10, 16 << 20])),
         ("remote.log.copy.buffer.bytes", *rng.pick(&[16 << 10, 1 << 20])),
         ("internal.remote.log.object.bytes", 1 << rng.range(11..16)),
         ("internal.remote.log.chunk.bytes", 1 << rng.range(8..13)),

@@ -90,6 +90,9 @@ pub async fn execute(
     if tape.world.small_limits {
         sim::probes::use_small_limits();
     }
+    if let Some(connections) = tape.world.splits_one_in {
+        sim::NetCtl::current().split_one_in(connections);
+    }
     Secured::install(&tape);
     let (brokers, invariants) = start_cluster(&tape, &fault_log)?;
     let log = || fault_log.lock();

@@ -16,10 +16,10 @@ def test_a_fork_repeats_its_seed_up_to_its_time():
         ran = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120)
         return [line for line in ran.stdout.splitlines() if " DEBUG " in line]
 
-    seed, fork = log(), log("--fork", "11500/1")
+    seed, fork = log(), log("--fork", "2500/1")
     parted = next(ours for ours, theirs in zip(fork, seed) if ours != theirs)
-    assert 11.5 <= float(parted.split("s")[0]) < 13
-    assert fork == log("--fork", "11500/1") != log("--fork", "11500/2")
+    assert 2.5 <= float(parted.split("s")[0]) < 4
+    assert fork == log("--fork", "2500/1") != log("--fork", "2500/2")
 
 
 IDLE_TAPE = ("idle", "--seed", "5", "--idle", "--about", "nothing happens")

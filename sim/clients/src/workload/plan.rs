@@ -90,7 +90,7 @@ pub struct ClientPlan {
     pub style: ClientOptions,
     /// The longest pause between two actions.
     pub think_ms: u64,
-    /// The times in which the client begins no operation, in milliseconds of the history. Only `shrink` sets them.
+    /// The times in which the client begins no operation, in milliseconds of the history.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub idle_ms: Vec<Range<u64>>,
     #[serde(flatten)]

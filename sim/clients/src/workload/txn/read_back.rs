@@ -89,6 +89,9 @@ async fn read(actor: &mut Actor, tp: TopicPartition, deadline: Instant) {
             let ends = format!("the last stable offset is {last_stable} and the high watermark {hw}");
             let detail = format!("{tp}: the final read stays at offset {position}: {ends}");
             return give_up(actor, Some(tp), detail);
+        } else {
+            // A fetch of corrupt records fails at once, and may do so until the deadline.
+            clock::sleep(POLL_INTERVAL / 4).await;
         }
     }
 }

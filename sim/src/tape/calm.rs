@@ -1,0 +1,118 @@
+//! Lets calm follow the faults, while the clients still work. A fault excuses delays, so only calm shows a job that has stalled or a
+//! wake-up that was lost.
+
+use std::ops::Range;
+
+use super::schedule::CALM_MS;
+use super::sequence::Weather;
+use super::{Tape, Timed, World};
+use crate::faults::{effect, Fault};
+
+/// The calm after the last outage. The shortest exceeds the bounds of most background jobs.
+const FINAL_CALM_MS: Range<u64> = 10_000..20_000;
+/// How much calm a world should have for each millisecond of an outage.
+const CALM_PER_OUTAGE: u64 = 3;
+/// The budget for the final calm, summed over all hosts. Idle nodes still send heartbeats.
+const HOSTS_CALM_MS: u64 = 80_000;
+/// About how long an act or a wait takes whose duration the tape does not state.
+const UNSTATED_MS: u64 = 2_000;
+
+impl Timed {
+    /// About when the fault is active.
+    pub(super) fn span_ms(&self) -> Range<u64> {
+        let unstated_ms = match self.fault {
+            Fault::DiskRestore { age_ms, .. } => age_ms,
+            Fault::DiskError { stays_ms, .. } => stays_ms,
+            Fault::AtProbe { .. } | Fault::AtUnsynced { .. } | Fault::LostMajority { .. } => UNSTATED_MS,
+            Fault::SecureCluster => 3 * UNSTATED_MS,
+            _ => 0,
+        };
+        self.at_ms..self.at_ms + self.fault.lasts_ms() + unstated_ms
+    }
+
+    /// About when the fault excuses requests, if it does.
+    fn outage_ms(&self, world: &World) -> Option<Range<u64>> {
+        let aftermath_ms = match self.fault {
+            Fault::Throttle { .. } => return None,
+            // These acts stop nodes through faults of their own.
+            Fault::UncleanElection { .. } | Fault::SecureCluster => UNSTATED_MS,
+            _ if self.fault.affected_client() != Some(None) => return None,
+            _ => effect::settles_within(&self.fault, world).as_millis() as u64,
+        };
+        Some(self.at_ms..self.span_ms().end + aftermath_ms)
+    }
+}
+
+impl Tape {
+    /// Lengthens the chaos phase until it ends in calm. All that was drawn for the shorter phase keeps its time.
+    pub(super) fn add_calm(&mut self, weather: Weather) {
+        let outages = merged(self.faults.iter().filter_map(|timed| timed.outage_ms(&self.world)).collect());
+        let calm_end_ms = match weather {
+            Weather::Delays => 0,
+            Weather::Showers => end_of_calm(&outages, HOSTS_CALM_MS / self.host_count()),
+            Weather::Storm => end_of_calm(&outages, FINAL_CALM_MS.start),
+        };
+        let last_ms = self.faults.iter().map(|timed| timed.at_ms).max().unwrap_or_default();
+        let phases = &mut self.world.phases;
+        phases.chaos_ms = phases.chaos_ms.max(calm_end_ms).max(last_ms + CALM_MS);
+    }
+
+    /// The number of the brokers' hosts, with those of a mirror's source.
+    pub(super) fn host_count(&self) -> u64 {
+        let sources = self.mirror.as_ref().map_or(0, |mirror| mirror.source.len());
+        (self.world.brokers.len() + sources) as u64
+    }
+}
+
+/// When the calm after these ordered outages may end, in a world that can afford `affordable_ms` of it.
+fn end_of_calm(outages: &[Range<u64>], affordable_ms: u64) -> u64 {
+    let Some(last) = outages.last() else { return 0 };
+    let wanted_ms = (total_ms(outages) * (1 + CALM_PER_OUTAGE)).saturating_sub(last.end);
+    last.end + wanted_ms.min(affordable_ms).clamp(FINAL_CALM_MS.start, FINAL_CALM_MS.end)
+}
+
+/// The same times as ordered spans that do not touch each other.
+pub(super) fn merged(mut spans: Vec<Range<u64>>) -> Vec<Range<u64>> {
+    spans.sort_by_key(|span| span.start);
+    let mut merged: Vec<Range<u64>> = vec![];
+    for span in spans {
+        match merged.last_mut() {
+            Some(last) if span.start <= last.end => last.end = last.end.max(span.end),
+            _ => merged.push(span),
+        }
+    }
+    merged
+}
+
+pub(super) fn total_ms(spans: &[Range<u64>]) -> u64 {
+    spans.iter().map(|span| span.end - span.start).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spans_that_touch_become_one() {
+        assert_eq!(merged(vec![7..9, 0..5, 1..2, 5..6]), [0..6, 7..9]);
+    }
+
+    #[test]
+    fn the_calm_grows_with_the_outages_as_far_as_the_world_affords() {
+        assert_eq!(end_of_calm(&[], 30_000), 0);
+        assert_eq!(end_of_calm(&[0..100, 900..1_000], 30_000), 11_000);
+        assert_eq!(end_of_calm(&[0..3_000, 4_000..7_000], 30_000), 24_000);
+        assert_eq!(end_of_calm(&[0..3_000, 4_000..7_000], 12_000), 19_000);
+        assert_eq!(end_of_calm(&[0..9_000, 10_000..15_000], 30_000), 35_000);
+    }
+
+    #[test]
+    fn calm_follows_each_kill() {
+        for tape in (0..200).map(Tape::draw) {
+            for timed in tape.faults.iter().filter(|timed| timed.fault.kind() == "kill") {
+                let calm_end_ms = timed.span_ms().end + FINAL_CALM_MS.start;
+                assert!(calm_end_ms <= tape.world.phases.chaos_ms, "seed {}", tape.seed);
+            }
+        }
+    }
+}

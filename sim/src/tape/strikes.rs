@@ -1,0 +1,139 @@
+//! Gives single faults to a tape, beside its sequences. Sequences choose among dozens of kinds, so each is rare, and many of their steps
+//! find a node that is down already. So a seed also enables a few kinds and fail points, and each strikes once.
+
+use std::ops::Range;
+
+use norn_env::sim::Stream;
+
+use super::sequence::{self, Weather, RECOVERS_MS};
+use super::subject::Subject;
+use super::{Tape, Timed};
+use crate::faults::effect::LATE_POINTS;
+use crate::faults::fail_points::{FailPoint, FAIL_POINTS, LATE_COMMIT, OF_MIRRORS, OF_TRANSACTIONS};
+use crate::faults::{store, Fault};
+
+/// The probability that a seed enables a kind or a fail point that [`odds`] does not name, also a new one.
+const ENABLED: f64 = 0.025;
+/// These kinds take data only from a healthy cluster. They come first, and the sequences meet their repair.
+const FIRST: [&str; 3] = ["disk-restore", "disk-replace", "metadata-damage"];
+/// These kinds need a node that serves, and the files that it has written in some time.
+const LAST: [&str; 2] = ["file-damage", "bad-start"];
+/// These kinds change the same key files, so each waits for the one before it.
+const OF_KEYS: [&str; 3] = ["tls-file-damage", "tls-expiry", "tls-rotation"];
+/// These kinds disturb no client, so they also suit a world whose faults only delay.
+const HARMLESS: [&str; 4] = ["tls-file-damage", "tls-rotation", "tls-stall", "tls-stranger"];
+/// The number of subjects among which a strike looks for one that permits it.
+const SUBJECTS_TRIED: usize = 8;
+/// How long a fail point waits for the sequences to lead a broker to it.
+const ARMED_MS: Range<u64> = 3_000..9_000;
+
+/// The probability that a world which permits a kind or a fail point enables it. It is high where few worlds do, or few runs reach it.
+fn odds(name: &str, tape: &Tape) -> f64 {
+    match name {
+        "tls-expiry" | "tls-rotation" => 0.7,
+        "tls-file-damage" | "tls-stall" | "tls-stranger" => 0.5,
+        "verification is late" | "switch-tier" => 0.25,
+        "recreate" if tape.world.store.is_some() => 0.25,
+        "disk-restore" | "snapshot is lost" | "mirror append is late" | "mirror round is late" => 0.2,
+        "file-damage" | "order to truncate is late" | "tier commit is late" => 0.12,
+        "disk-replace" | "metadata-damage" | "lost-majority" | "peer-reset" | "disk-slow" => 0.07,
+        "blunder" | "accept-error" | "link-loss" | "AlterPartition is lost" | "marker is late" => 0.05,
+        "copies" | "peer-misresolved" | "peer-throttle" | "slow-resolver" => 0.04,
+        // Each fail point has odds of its own. An unclean election is common, and costs its world a replica.
+        "fail-point" | "unclean-election" => 0.0,
+        _ if name.starts_with(store::PREFIX) => 0.14,
+        _ => ENABLED,
+    }
+}
+
+/// The random stream of a kind or a fail point, if the seed enables it. A new kind leaves the choice of the others as it is.
+fn enabled(name: &str, tape: &Tape) -> Option<Stream> {
+    let rng = Stream::detached(tape.seed, &format!("tape/strikes/{name}"));
+    rng.chance(odds(name, tape)).then_some(rng)
+}
+
+/// Adds the sequences of a seed, which `rng` draws, and the single faults before, among and after them.
+pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
+    let opened_ms = strike_in_turn(tape, weather, &FIRST, 0);
+    let burst_ms = sequence::draw_from(rng, tape, weather, opened_ms);
+
+    let placed = [&FIRST[..], &LAST[..], &OF_KEYS[..]].concat();
+    for kind in Fault::KINDS.iter().copied().filter(|kind| sequence::is_step(kind)) {
+        if !placed.contains(&kind) {
+            strike(tape, weather, kind, burst_ms.clone());
+        }
+    }
+    strike_in_turn(tape, weather, &OF_KEYS, 0);
+    strike_in_turn(tape, weather, &LAST, burst_ms.end + RECOVERS_MS);
+    arm_fail_points(tape, weather, &burst_ms);
+    tape.faults.sort_by_key(|timed| timed.at_ms);
+}
+
+/// Adds a fault of each enabled kind after the end of the one before it, and returns the end of the last.
+fn strike_in_turn(tape: &mut Tape, weather: Weather, kinds: &[&'static str], mut at_ms: u64) -> u64 {
+    for kind in kinds.iter().copied() {
+        at_ms = strike(tape, weather, kind, at_ms + 100..at_ms + 500).unwrap_or(at_ms);
+    }
+    at_ms
+}
+
+/// Adds a fault that begins within `span_ms`, if its kind is permitted and enabled. Returns its end.
+fn strike(tape: &mut Tape, weather: Weather, kind: &'static str, span_ms: Range<u64>) -> Option<u64> {
+    let suits_weather = weather != Weather::Delays || HARMLESS.contains(&kind);
+    if !suits_weather || !tape.world.permits(kind) {
+        return None;
+    }
+
+    let rng = enabled(kind, tape)?;
+    let subject = (0..SUBJECTS_TRIED)
+        .map(|_| Subject::draw_unlimited(&rng, tape))
+        .find(|subject| subject.permits(kind, tape))?;
+    Some(sequence::strike_once(&rng, tape, &subject, kind, rng.range(span_ms)))
+}
+
+/// Arms the enabled fail points on all nodes during the sequences. Most lie on paths that only another fault opens.
+fn arm_fail_points(tape: &mut Tape, weather: Weather, burst_ms: &Range<u64>) {
+    if !tape.world.permits("fail-point") {
+        return;
+    }
+
+    let only_delays = weather == Weather::Delays;
+    let for_ms = (burst_ms.end - burst_ms.start + RECOVERS_MS).clamp(ARMED_MS.start, ARMED_MS.end);
+    let families: [(&[FailPoint], bool); 4] = [
+        (&FAIL_POINTS, true),
+        (&OF_TRANSACTIONS, tape.clients.transactions.is_some()),
+        (&OF_MIRRORS, tape.mirror.is_some()),
+        (&[LATE_COMMIT], tape.world.store.is_some()),
+    ];
+    let present = families.into_iter().filter(|(_, is_present)| *is_present).flat_map(|(points, _)| points);
+    for point in present.filter(|point| !only_delays || LATE_POINTS.contains(&point.name)) {
+        let Some(rng) = enabled(point.name, tape) else { continue };
+        let subject = Subject::draw(&rng, tape, only_delays);
+        for broker in 0..tape.world.brokers.len() {
+            let fault = subject.fault(point.name, &rng, tape, broker, for_ms);
+            tape.faults.push(Timed::new(burst_ms.start, fault));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn kinds(seed: u64, weather: Weather) -> Vec<&'static str> {
+        let mut tape = Tape::draw(seed).without_faults();
+        draw(&Stream::detached(seed, "sequences"), &mut tape, weather);
+        tape.faults.iter().map(|timed| timed.fault.kind()).collect()
+    }
+
+    #[test]
+    fn an_enabled_kind_strikes_unless_the_faults_of_its_world_only_delay() {
+        for kind in ["disk-restore", "peer-reset", "file-damage", "tls-expiry"] {
+            let has_kind = |tape: &Tape| tape.world.permits(kind) && enabled(kind, tape).is_some();
+            for tape in (0..).map(Tape::draw).filter(has_kind).take(3) {
+                assert!(kinds(tape.seed, Weather::Showers).contains(&kind), "{kind} in seed {}", tape.seed);
+                assert!(!kinds(tape.seed, Weather::Delays).contains(&kind), "{kind} in seed {}", tape.seed);
+            }
+        }
+    }
+}
