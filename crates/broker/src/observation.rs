@@ -56,6 +56,13 @@ pub enum CoordinatorObservation {
     Idle,
 }
 
+/// Shows that the coordinator of this partition answers a query. Its core follows as a separate observed value.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct CoordinatorQueried {
+    pub partition: i32,
+}
+
 /// What the task of a partition shows, so that the states which it derives from batches can be compared with those.
 #[derive(Debug)]
 pub enum DerivedObservation {

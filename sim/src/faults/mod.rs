@@ -208,6 +208,8 @@ pub enum Fault {
     Recreate { topic: String },
     /// The operator asks for something that the cluster must refuse.
     Blunder { broker: usize, blunder: Blunder },
+    /// The operator sends `count` rounds of a few administrative requests, with pauses of `every_ms`. `choice` selects them.
+    Requests { choice: u64, count: u64, every_ms: u64 },
     /// The followers of the partition are down for `lag_ms`, and then its leader is. Meanwhile the operator asks for unclean elections.
     UncleanElection { topic: String, partition: i32, lag_ms: u64, down_ms: u64 },
     /// All nodes are killed, and one is recovered as the only voter. The others return with their records or with empty disks.

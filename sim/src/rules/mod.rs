@@ -22,6 +22,7 @@ pub fn watch(
     tasks: &mut Tasks<()>,
 ) {
     rescue::watch(tape, hosts, fault_log, tasks);
+    crate::faults::operator::requests::watch(tape, hosts);
     lag::watch(tape, hosts, fault_log, tasks);
     positions::watch(tape, hosts, fault_log, tasks);
     tasks.spawn("sampler of metrics", gauges::sample(tape.seed, hosts.clone(), fault_log.clone()));

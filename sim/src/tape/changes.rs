@@ -30,6 +30,8 @@ const NODES_EVERY_MS: u64 = 4_000;
 const MOVES_EVERY_MS: u64 = 4_000;
 /// The mean time between two throttles.
 const THROTTLES_EVERY_MS: u64 = 12_000;
+/// The share of all worlds whose operator sends random requests.
+const WITH_REQUESTS: f64 = 0.5;
 
 /// The hosts of a cluster beside the brokers that it begins with, and their builds.
 #[derive(Clone, Copy, Debug, Default)]
@@ -183,6 +185,7 @@ pub(super) fn change(kind: &str, rng: &Stream, broker: usize, for_ms: u64) -> Fa
             Fault::Remove { broker, is_dead: rng.chance(DEAD), cancel_after_ms: cancel_after_ms(rng) }
         }
         "balance" => balance(rng),
+        "requests" => requests(rng),
         "throttle" => throttle(rng, for_ms),
         _ => Fault::Upgrade,
     }
@@ -192,6 +195,23 @@ pub(super) fn reassign(rng: &Stream, topic: &str) -> Fault {
     let replicas = *rng.pick(&[1, 2, 2, 3, 3, 3, 3, 4]);
     let choice = rng.u64();
     Fault::Reassign { topic: topic.to_owned(), replicas, choice, cancel_after_ms: cancel_after_ms(rng) }
+}
+
+/// Adds the act `requests` to any kind of world: once at any time, and once just before a fault or a change.
+pub(super) fn add_requests(rng: &Stream, tape: &mut Tape) {
+    if tape.clients.idle_partitions > 0 || !rng.chance(WITH_REQUESTS) {
+        return;
+    }
+    let mut times = vec![rng.below(tape.world.phases.chaos_ms - CALM_MS)];
+    if !tape.faults.is_empty() {
+        times.push(rng.pick(&tape.faults).at_ms.saturating_sub(rng.below(300)));
+    }
+    tape.faults.extend(times.into_iter().map(|at_ms| Timed::new(at_ms, requests(rng))));
+    tape.faults.sort_by_key(|timed| timed.at_ms);
+}
+
+fn requests(rng: &Stream) -> Fault {
+    Fault::Requests { choice: rng.u64(), count: rng.range(5..13), every_ms: *rng.pick(&[5, 50, 300]) }
 }
 
 fn balance(rng: &Stream) -> Fault {

@@ -105,6 +105,7 @@ impl Tape {
         super::mirror::draw_acts(&stream("tape/mirror-acts"), &mut tape);
         tape.add_calm(weather);
         tape.draw_bursts(&stream("tape/bursts"));
+        super::changes::add_requests(&stream("tape/requests"), &mut tape);
         super::manners::draw(&stream("tape/manners"), &mut tape);
         tape
     }

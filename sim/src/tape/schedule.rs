@@ -25,7 +25,7 @@ impl World {
             "disk-restore" => is_cluster && self.brokers[0].dir_count() > 1,
             "segment-loss" | "log-damage" | "fail-point" | "address-change" => is_cluster,
             "reassign" | "balance" | "throttle" | "unclean-election" => is_cluster,
-            "configure" | "trim" | "recreate" => true,
+            "configure" | "trim" | "recreate" | "requests" => true,
             // What these ask for may be legal by the time at which a changing cluster gets it.
             "blunder" | "lost-majority" => is_cluster && !self.is_changing() && !self.may_lack_level(),
             // The copies would need certificates of their own.

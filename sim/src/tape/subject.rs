@@ -4,7 +4,6 @@ use norn_clients::workload::{share_plan, txn_plan, Role, TrimPlan, COMPACTED_TOP
 use norn_core::share_state::SHARE_STATE_TOPIC;
 use norn_core::txn::TRANSACTION_STATE_TOPIC;
 use norn_env::sim::Stream;
-use strum::VariantArray;
 
 use super::{changes, schedule, Tape};
 use crate::faults::effect::LATE_POINTS;
@@ -274,7 +273,7 @@ impl Subject {
                 is_stopped: rng.chance(0.6),
                 for_ms: rng.range(1_500..5_000),
             },
-            "blunder" => Fault::Blunder { broker, blunder: *rng.pick(Blunder::VARIANTS) },
+            "blunder" => Fault::Blunder { broker, blunder: Blunder::Demote },
             kind if tls::KINDS.contains(&kind) => super::tls::fault(kind, rng, world, broker, for_ms),
             kind => schedule::fault(kind, rng, world, self.client(rng, tape), broker, for_ms),
         };

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::controller::Controller;
 use crate::partition::{Acks, CoordinatorIncarnation, Origin, Partition, Produce, Produced, ReadySet};
-use crate::{CoordinatorObservation, GroupObservation, Observation};
+use crate::{CoordinatorObservation, CoordinatorQueried, GroupObservation, Observation};
 
 /// How long the commit of an append may take. Then its outcome is unknown.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -207,7 +207,13 @@ impl<M: Machine> Actor<M> {
 
     async fn receive(&mut self, message: Message<M>) {
         match message {
-            Message::Query(query) => query(self.state.as_ref().ok_or(ErrorCode::CoordinatorLoadInProgress)),
+            Message::Query(query) => {
+                if let Some(state) = &self.state {
+                    norn_env::observe!(CoordinatorQueried { partition: self.seat.index.0 });
+                    state.observe_core();
+                }
+                query(self.state.as_ref().ok_or(ErrorCode::CoordinatorLoadInProgress));
+            }
             Message::Event { event, reply } => {
                 let slot = Slot(self.next_slot);
                 self.next_slot += 1;

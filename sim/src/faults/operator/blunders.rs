@@ -1,5 +1,7 @@
 //! `unsafe-refused`: a careless operator asks once for something harmful, without a look at the cluster. The refusals that
 //! `docs/operating/` promises must come. The request excuses nothing, so the other checks see whatever it has changed.
+//!
+//! Seeds draw only the demotion, which may be legal and must then be undone. The act `requests` covers the others, which tapes may have.
 
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use crate::world::BrokerHost;
 /// How much later than its session ends all nodes know that a voter is down.
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::VariantArray)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Blunder {
     /// Unregisters a node that has a vote.

@@ -8,6 +8,7 @@ mod blunders;
 mod losses;
 mod nodes;
 mod replicas;
+pub mod requests;
 mod tiers;
 mod topics;
 
@@ -31,13 +32,14 @@ use crate::tape::{Tape, Timed};
 use crate::world::{addresses, BrokerHost, Newest};
 
 /// The kinds of changes. Those of one row wait for each other.
-pub const KINDS: [&[&str]; 6] = [
+pub const KINDS: [&[&str]; 7] = [
     &["join", "promote", "demote", "remove", "upgrade", "blunder", "lost-majority"],
     &["reassign", "balance"],
     &["throttle"],
     &["configure", "recreate", "switch-tier"],
     &["trim"],
     &["unclean-election"],
+    &[requests::KIND],
 ];
 /// The setting with which a node acts as a build that knows no higher feature level.
 pub const LEVEL_MAX: &str = "internal.feature.level.max";
@@ -72,6 +74,8 @@ struct Operator {
     removes_nodes: bool,
     /// The place of the present change among the periods of the fault log.
     period: Option<usize>,
+    /// The state of the act `requests`, for the operator of that row.
+    desk: Option<requests::Desk>,
 }
 
 /// Makes the changes of the tape, whose times count from now. Returns when the cluster has completed them, or with those that it has not.
@@ -118,6 +122,7 @@ impl Operator {
             brokers_min: usize::from(tape.clients.replication_factor.unsigned_abs()),
             removes_nodes: tape.faults.iter().any(|timed| timed.fault.kind() == "remove"),
             period: None,
+            desk: if name == requests::KIND { requests::Desk::new(injector, tape) } else { None },
         }
     }
 
@@ -129,6 +134,10 @@ impl Operator {
             if ended.is_err() {
                 return Some(self.overdue(&fault.to_string()).await);
             }
+        }
+        if self.desk.is_some() && clock::timeout_at(self.deadline(), self.delete_own_topics()).await.is_err()
+        {
+            return Some(self.overdue("the deletion of the operator's topics").await);
         }
         None
     }
@@ -151,6 +160,7 @@ impl Operator {
             Fault::Trim { .. } => self.trim(change).await,
             Fault::Recreate { .. } => self.recreate(change).await,
             Fault::Blunder { broker, blunder } => self.blunder(change, &hosts[broker], blunder).await,
+            Fault::Requests { .. } => self.send_requests(change).await,
             Fault::UncleanElection { .. } => self.unclean_election(change).await,
             Fault::LostMajority { .. } => self.lost_majority(change).await,
             Fault::Balance { cancel_after_ms } => self.balance(change, cancel_after_ms).await,

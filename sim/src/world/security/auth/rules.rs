@@ -11,6 +11,7 @@ use norn_core::metadata::Image;
 use norn_env::sim::{node, probes};
 use norn_env::sync::{Mutex, MutexGuard};
 
+use crate::faults::operator::requests::OWN_PREFIX;
 use crate::world::BrokerHost;
 
 /// What the nodes have applied. Clones share it.
@@ -86,13 +87,18 @@ impl State {
 fn rules_of(image: &Image) -> Rules {
     // `mirror-progress` judges the ACLs that a mirror has copied.
     let acls = image.acls().iter().filter(|acl| !acl.name.starts_with(crate::tape::mirror::PREFIX));
+    // The act `requests` judges its own ACLs, users and quotas, which concern no client.
+    let acls = acls.filter(|acl| !acl.name.starts_with(OWN_PREFIX));
     let acls = acls.map(|acl| (Rule::Acl(to_client_acl(acl)), 1));
     let mode = image.authorizer_mode().map(|mode| (Rule::Audit, u64::from(mode == Mode::Audit)));
     // Each byte of a salt is the number of its password.
-    let users = image.users().iter().filter(|(user, ..)| *user != FIRST_USER);
+    let users =
+        image.users().iter().filter(|(user, ..)| *user != FIRST_USER && !user.starts_with(OWN_PREFIX));
     let users =
         users.map(|(user, _, credential)| (Rule::Password(user.to_owned()), u64::from(credential.salt[0])));
-    let rates = image.quotas().iter().flat_map(|(_, rates)| rates.iter()).filter_map(|(kind, rate)| {
+    let is_own = |name: Option<&str>| name.is_some_and(|name| name.starts_with(OWN_PREFIX));
+    let quotas = image.quotas().iter().filter(|(entity, _)| !entity.parts().any(|(_, name)| is_own(name)));
+    let rates = quotas.flat_map(|(_, rates)| rates.iter()).filter_map(|(kind, rate)| {
         let quota = Quota::ALL.into_iter().find(|quota| quota.key() == kind.key())?;
         Some((Rule::Quota(quota), (rate.get() * 1_000.0).round() as u64))
     });

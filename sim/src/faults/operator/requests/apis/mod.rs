@@ -1,0 +1,102 @@
+//! For each API, how its requests are drawn and what they must yield.
+//!
+//! The expectations follow from the request and the cluster's state. They call none of the broker's validation, whose bugs they
+//! would share.
+
+mod acls;
+pub mod commands;
+mod groups;
+mod listings;
+mod membership;
+mod nodes;
+mod offsets;
+mod replicas;
+mod settings;
+mod topics;
+mod transactions;
+mod users;
+
+use std::fmt::Debug;
+
+use kafka_protocol::messages::BrokerId;
+use kafka_protocol::protocol::{Request, StrBytes};
+use norn_core::metadata::{Image, Partition};
+use norn_protocol::types::{NodeId, PartitionIndex};
+
+pub use self::membership::OwnGroup;
+pub use self::transactions::OpenTransaction;
+use super::case::{Case, Expected, DESCRIPTION, EFFECT};
+use super::draw::{self, Draw};
+use super::facts::{self, Object};
+use super::timing::TIMEOUT_MS;
+use super::witness;
+
+/// What an answer waits for, beside its broker and the partition that the request aims at.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Needs {
+    Metadata,
+    /// A change of the metadata that concerns the operator's [`facts`].
+    Change,
+    /// The initial delay of a group, so that no bound applies.
+    Rebalance,
+    Anything,
+}
+
+/// A request that the operator can draw.
+pub trait Api: Request<Response: Debug + Send + 'static> + Debug + Send + Sync + Sized + 'static {
+    const NEEDS: Needs = Needs::Metadata;
+    /// Limits the versions of a request that only serves to prepare or observe others.
+    const VERSION_MAX: i16 = i16::MAX;
+
+    /// `None` if the round has no use for such a request.
+    fn draw(draw: &mut Draw) -> Option<Self>;
+
+    /// Judges the response, and notes in the case what an accepted request has changed.
+    fn judge(&self, response: &Self::Response, case: &mut Case);
+}
+
+fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
+fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut items: Vec<_> = items.collect();
+    items.sort();
+    items
+}
+
+fn has_repeats<T: Ord>(items: impl Iterator<Item = T>) -> bool {
+    sorted(items).windows(2).any(|pair| pair[0] == pair[1])
+}
+
+fn node_ids(brokers: &[BrokerId]) -> Vec<NodeId> {
+    brokers.iter().map(|broker| NodeId(broker.0)).collect()
+}
+
+fn partition_of<'a>(image: &'a Image, topic: &str, index: i32) -> Option<&'a Partition> {
+    let partition: &Partition = image.topic_by_name(topic)?.partition(PartitionIndex(index))?;
+    Some(partition)
+}
+
+/// Kafka's rule for the names of topics.
+fn is_legal_name(name: &str) -> bool {
+    let has_legal_letters =
+        name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter));
+    has_legal_letters && (1..=249).contains(&name.len()) && name != "." && name != ".."
+}
+
+/// Whether these nodes can be the replicas of a partition.
+fn are_legal_replicas(image: &Image, nodes: &[NodeId]) -> bool {
+    !nodes.is_empty() && !has_repeats(nodes.iter()) && nodes.iter().all(|node| image.is_broker(*node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_legal_up_to_its_longest_length() {
+        assert!(is_legal_name("a.B_-9") && is_legal_name(&"x".repeat(249)));
+        assert!(!["", "..", "a b", "x".repeat(250).as_str()].into_iter().any(is_legal_name));
+    }
+}

@@ -1,0 +1,263 @@
+//! The rules for one response. Pure.
+//!
+//! - `unsafe-refused`: an item that was invalid in each state during its request is refused.
+//! - `admin-answer`: without a trouble, each error has a reason in one of these states. So a valid item is accepted.
+//! - `admin-description`: a description fits one of the broker's states. Without a trouble, that state is not outdated.
+//! - `admin-effect`: the metadata change as the answers say.
+
+use std::collections::BTreeSet;
+use std::fmt::{Debug, Display};
+use std::time::Duration;
+
+use norn_core::metadata::{FeatureLevel, Image};
+use norn_protocol::types::NodeId;
+use norn_protocol::ErrorCode;
+
+use super::draw::Notes;
+use super::facts::Facts;
+use super::witness::Seen;
+
+pub const REFUSED: &str = "unsafe-refused";
+pub const ANSWER: &str = "admin-answer";
+pub const DESCRIPTION: &str = "admin-description";
+pub const EFFECT: &str = "admin-effect";
+
+/// The errors after which a request may have taken effect, or still may.
+const UNCERTAIN: [ErrorCode; 8] = [
+    ErrorCode::RequestTimedOut,
+    ErrorCode::NotController,
+    ErrorCode::NotCoordinator,
+    ErrorCode::CoordinatorNotAvailable,
+    ErrorCode::CoordinatorLoadInProgress,
+    ErrorCode::NotLeaderOrFollower,
+    ErrorCode::KafkaStorageError,
+    ErrorCode::UnknownServerError,
+];
+
+/// The right answers to one item of a request, in one state. An item with several defects may get the error of any.
+#[derive(Clone, Debug, Default)]
+pub struct Expected {
+    is_invalid: bool,
+    errors: Vec<ErrorCode>,
+    takes_any_error: bool,
+}
+
+impl Expected {
+    pub fn valid() -> Self {
+        Self::default()
+    }
+
+    /// With this defect the item must be refused.
+    pub fn must(mut self, has_defect: bool, error: ErrorCode) -> Self {
+        self.is_invalid |= has_defect;
+        self.may(has_defect, error)
+    }
+
+    /// Under this condition the item may be refused.
+    pub fn may(mut self, condition: bool, error: ErrorCode) -> Self {
+        if condition {
+            self.errors.push(error);
+        }
+        self
+    }
+
+    /// With this defect the item must be refused, with any error.
+    pub fn must_fail(mut self, has_defect: bool) -> Self {
+        self.is_invalid |= has_defect;
+        self.may_fail(has_defect)
+    }
+
+    pub fn may_fail(mut self, condition: bool) -> Self {
+        self.takes_any_error |= condition;
+        self
+    }
+
+    pub fn needs(self, image: &Image, level: FeatureLevel) -> Self {
+        self.must(!image.has_level(level), ErrorCode::UnsupportedVersion)
+    }
+
+    fn allows(&self, code: i16) -> bool {
+        if code == 0 {
+            return !self.is_invalid;
+        }
+        self.takes_any_error || self.errors.iter().any(|error| error.code() == code)
+    }
+}
+
+/// A broken rule.
+pub struct Flaw {
+    pub check: &'static str,
+    pub detail: String,
+    /// Whether a trouble during the round explains the flaw.
+    pub is_excusable: bool,
+}
+
+/// One response with all that is known about it.
+#[derive(Default)]
+pub struct Case {
+    pub version: i16,
+    /// The broker that has answered.
+    pub node: NodeId,
+    pub seen: Seen,
+    /// The index that a description must include. Zero for an API that describes without asking the quorum.
+    pub current_from: u64,
+    /// Without a trouble, all that a broker began before this time was complete when the request was sent.
+    pub complete_before: Duration,
+    pub facts: Facts,
+    pub notes: Notes,
+    /// Whether the answer depends on states that the witness does not see, so that a trouble excuses any flaw.
+    pub is_excusable: bool,
+    /// Whether any item has an unknown outcome.
+    pub is_uncertain: bool,
+    pub flaws: Vec<Flaw>,
+}
+
+impl Case {
+    /// Judges the error code of an item. Returns whether the item was accepted.
+    pub fn expect(&mut self, item: impl Display, code: i16, rule: impl Fn(&Image) -> Expected) -> bool {
+        self.is_uncertain |= UNCERTAIN.iter().any(|error| error.code() == code);
+        let states = self.seen.newest.iter().chain(&self.seen.images);
+        let expected: Vec<Expected> = states.map(|image| rule(image.as_ref())).collect();
+        if !expected.iter().any(|expected| expected.allows(code)) {
+            let errors = &expected[0].errors;
+            if code == 0 {
+                self.report(REFUSED, format!("{item} is accepted, but is invalid {errors:?}"));
+            } else {
+                let detail = format!("{item} gets error {code}, but has reasons only for {errors:?}");
+                self.flaws.push(Flaw { check: ANSWER, detail, is_excusable: true });
+            }
+        }
+        code == 0
+    }
+
+    /// Judges the error code of a valid item.
+    pub fn expect_success(&mut self, item: impl Display, code: i16) -> bool {
+        self.expect(item, code, |_| Expected::valid())
+    }
+
+    /// Compares a description with those that the broker's images give.
+    pub fn agree<T: PartialEq + Debug>(&mut self, what: &str, found: T, describe: impl Fn(&Image) -> T) {
+        let fitting = self.seen.images.iter().rfind(|image| describe(image) == found);
+        match fitting.map(|image| image.applied()) {
+            Some(applied) if applied >= self.current_from => {}
+            Some(applied) => {
+                let current = self.current_from;
+                let detail = format!(
+                    "{what}: the answer is as of entry {applied}, but {current} was committed before"
+                );
+                self.flaws.push(Flaw { check: DESCRIPTION, detail, is_excusable: true });
+            }
+            None => {
+                let known = describe(self.seen.images.last().expect("a broker has an image"));
+                self.equal(what, found, known);
+            }
+        }
+    }
+
+    /// Compares a part of the response with its only right value, and returns whether they are equal.
+    pub fn equal<T: PartialEq + Debug>(&mut self, what: &str, found: T, known: T) -> bool {
+        self.among(what, found, &[known])
+    }
+
+    pub fn among<T: PartialEq + Debug>(&mut self, what: &str, found: T, known: &[T]) -> bool {
+        let fits = known.contains(&found);
+        if !fits {
+            self.report(
+                DESCRIPTION,
+                format!("{what}: the answer has {found:?}, and the simulator knows {known:?}"),
+            );
+        }
+        fits
+    }
+
+    /// Requires a result for each item, in their order.
+    pub fn answers_each<T: PartialEq + Debug>(
+        &mut self,
+        results: impl Iterator<Item = T>,
+        items: impl Iterator<Item = T>,
+    ) {
+        self.equal("the items", results.collect::<Vec<_>>(), items.collect());
+    }
+
+    /// Judges a listing that several coordinators give in pages. `sources` has the entries of each at each of its queries.
+    pub fn lists(&mut self, found: &[String], sources: &[Vec<BTreeSet<String>>]) {
+        for (position, entry) in found.iter().enumerate() {
+            if found[..position].contains(entry) {
+                self.report(DESCRIPTION, format!("{entry} is listed twice"));
+            } else if !sources.iter().flatten().any(|state| state.contains(entry)) {
+                self.report(DESCRIPTION, format!("{entry} is listed, but the filters select {sources:?}"));
+            }
+        }
+        for states in sources {
+            let is_missing =
+                |entry: &&String| !found.contains(entry) && states.iter().all(|state| state.contains(*entry));
+            // A coordinator that ends between two pages is left out.
+            if let Some(entry) = states.iter().flatten().find(is_missing) {
+                self.flaws.push(Flaw {
+                    check: DESCRIPTION,
+                    detail: format!("{entry} is not listed"),
+                    is_excusable: true,
+                });
+            }
+        }
+    }
+
+    pub fn report(&mut self, check: &'static str, detail: String) {
+        self.flaws.push(Flaw { check, detail, is_excusable: self.is_excusable });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    /// The checks that fail, and whether a trouble would excuse each.
+    fn flaws<T>(judge: impl FnOnce(&mut Case) -> T) -> Vec<(&'static str, bool)> {
+        let seen = Seen { images: vec![Arc::default()], ..Seen::default() };
+        let mut case = Case { seen, ..Case::default() };
+        judge(&mut case);
+        case.flaws.iter().map(|flaw| (flaw.check, flaw.is_excusable)).collect()
+    }
+
+    #[test]
+    fn an_invalid_item_needs_its_error_and_no_trouble_excuses_its_acceptance() {
+        let error = ErrorCode::InvalidConfig;
+        let answer = |code| flaws(|case| case.expect("a", code, |_| Expected::valid().must(true, error)));
+        assert!(answer(error.code()).is_empty());
+        assert_eq!(answer(0), [(REFUSED, false)]);
+        assert_eq!(answer(ErrorCode::InvalidRequest.code()), [(ANSWER, true)]);
+    }
+
+    #[test]
+    fn only_a_trouble_excuses_the_refusal_of_a_valid_item() {
+        assert!(flaws(|case| case.expect_success("a", 0)).is_empty());
+        assert_eq!(
+            flaws(|case| case.expect_success("a", ErrorCode::RequestTimedOut.code())),
+            [(ANSWER, true)]
+        );
+    }
+
+    #[test]
+    fn a_description_fits_an_image_that_is_not_outdated() {
+        assert!(flaws(|case| case.agree("topics", 0, Image::topic_count)).is_empty());
+        assert_eq!(flaws(|case| case.agree("topics", 1, Image::topic_count)), [(DESCRIPTION, false)]);
+        let outdated = flaws(|case| {
+            case.current_from = 1;
+            case.agree("topics", 0, Image::topic_count);
+        });
+        assert_eq!(outdated, [(DESCRIPTION, true)]);
+    }
+
+    #[test]
+    fn a_listing_has_each_lasting_entry_once_and_no_unknown_one() {
+        let state = |letters: &str| letters.chars().map(String::from).collect::<BTreeSet<_>>();
+        let sources = [vec![state("a"), state("ab")]];
+        let count = |letters: &str| {
+            let found: Vec<_> = letters.chars().map(String::from).collect();
+            flaws(|case| case.lists(&found, &sources)).len()
+        };
+        assert_eq!(["a", "ab", "b", "aa", "ac"].map(count), [0, 0, 1, 1, 1]);
+    }
+}

@@ -1,0 +1,62 @@
+//! The act `requests`: the operator sends administrative requests of any API, version and validity, whatever else goes on.
+//!
+//! The [`catalog`] names the requests, each file of [`apis`] draws their arguments and says what Kafka answers, and [`case`] has the
+//! rules. The act excuses nothing. A request may arrive at any later time, so it aims at an object of the clients only if it just
+//! validates, or if no state of the cluster makes it legal.
+
+mod apis;
+mod case;
+mod catalog;
+mod desk;
+mod draw;
+mod facts;
+mod timing;
+mod witness;
+
+use norn_env::sim::Stream;
+
+pub(super) use self::desk::Desk;
+pub use self::witness::watch;
+use super::{pause, Operator};
+use crate::faults::Fault;
+use crate::world::security::Secured;
+
+/// The kind of this act in a tape.
+pub const KIND: &str = "requests";
+/// The start of the names of the operator's own topics, groups, users and ACLs.
+pub const OWN_PREFIX: &str = "op-";
+
+impl Operator {
+    pub(super) async fn send_requests(&mut self, change: &Fault) {
+        let Fault::Requests { choice, count, every_ms } = *change else { return };
+        // The operator has no lasting listener and no rights while the cluster is being secured.
+        if !Secured::current().is_complete() {
+            return;
+        }
+        let Some(mut desk) = self.desk.take() else { return };
+        self.injector.note(change);
+
+        for round in 0..count {
+            if !self.has_faults() {
+                break;
+            }
+            desk.play(Stream::detached(choice, &format!("round {round}"))).await;
+            self.injector.wait_ms(every_ms).await;
+        }
+        desk.conclude().await;
+        self.desk = Some(desk);
+    }
+
+    /// Deletes the operator's topics, so that no late request moves them during the final checks.
+    pub(super) async fn delete_own_topics(&mut self) {
+        loop {
+            let image = self.newest.image();
+            let own = image.topics().find(|topic| topic.name.starts_with(OWN_PREFIX)).map(|topic| topic.id);
+            let Some(id) = own else { return };
+            self.tools().delete(id.0).await;
+            if self.newest.image().topic(id).is_some() {
+                pause().await;
+            }
+        }
+    }
+}

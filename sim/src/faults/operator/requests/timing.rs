@@ -1,0 +1,43 @@
+//! How long a response may take, and when a cluster counts as calm. Pure.
+
+use std::time::Duration;
+
+/// The time that a request grants the broker.
+pub const TIMEOUT_MS: i32 = 8_000;
+/// The most steps of one request that each take the world's latency: a read of the metadata, a change, and the opening of logs.
+const STEPS: u32 = 3;
+/// A broker waits this long for the quorum or for a silent node, and then answers with what it knows.
+pub const GIVES_UP_AFTER: Duration = Duration::from_secs(1);
+
+/// The longest time for a response, in a world with this `latency` whose troubles excuse this `delay`.
+pub fn bound(latency: Duration, delay: Duration) -> Duration {
+    latency.saturating_add(delay).saturating_mul(STEPS).saturating_add(GIVES_UP_AFTER)
+}
+
+/// Whether nothing explains an error: there was no trouble, and the world is too fast for a timeout.
+pub fn is_calm(latency: Duration, delay: Duration) -> bool {
+    delay.is_zero() && bound(latency, delay) < Duration::from_millis(TIMEOUT_MS as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_clients::check::OUTAGE;
+
+    use super::*;
+
+    const FAST: Duration = Duration::from_millis(300);
+
+    #[test]
+    fn a_delay_widens_the_bound_and_an_outage_lifts_it() {
+        assert_eq!(bound(FAST, Duration::ZERO).as_millis(), 1_900);
+        assert_eq!(bound(FAST, FAST).as_millis(), 2_800);
+        assert!(bound(FAST, OUTAGE) >= OUTAGE);
+    }
+
+    #[test]
+    fn neither_a_troubled_nor_a_slow_world_is_calm() {
+        assert!(is_calm(FAST, Duration::ZERO));
+        assert!(!is_calm(FAST, FAST));
+        assert!(!is_calm(10 * FAST, Duration::ZERO));
+    }
+}
