@@ -36,6 +36,7 @@ mod replay;
 #[cfg(madsim)]
 mod report;
 #[cfg(madsim)]
+mod rules;
 mod run;
 #[cfg(madsim)]
 mod shrink;

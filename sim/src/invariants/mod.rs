@@ -115,7 +115,9 @@ struct Cluster {
 impl Invariants {
     /// Checks these brokers from now on.
     pub fn watch(brokers: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) -> Self {
-        let voters = (1..).zip(brokers.iter()).filter(|(_, host)| host.spec.is_voter()).map(|(id, _)| id);
+        // A single broker votes without a setting that says so.
+        let votes = |host: &BrokerHost| host.spec.is_voter() || brokers.len() == 1;
+        let voters = (1..).zip(brokers.iter()).filter(|(_, host)| votes(host)).map(|(id, _)| id);
         let quorum = QuorumCheck::new(voters.collect());
         let tiers = brokers[0].setting(STORE_URL.0).map(|_| TierCheck::new(&brokers[0]));
         let cluster = Arc::new(Mutex::new(Cluster {

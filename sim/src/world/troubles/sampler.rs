@@ -258,7 +258,7 @@ impl Sampler {
 
         for (part, outage) in &mut self.outages {
             if outage.struck_at < before && outage.ends_by.is_none() {
-                let rest = reconnects_within(*part, now - outage.struck_at);
+                let rest = reconnects_within(*part, now - outage.struck_at, &self.hosts);
                 outage.ends_by = rest.map(|rest| now + rest + self.latency);
             }
             sample.add(*part, OUTAGE);
@@ -403,12 +403,15 @@ fn slowest<'a>(delays: &[Duration], nodes: impl Iterator<Item = &'a NodeId>) -> 
 }
 
 /// How long the part's connections need after an outage that ended some time `ago`. `None` while that is unknown.
-fn reconnects_within(part: Part, ago: Duration) -> Option<Duration> {
+fn reconnects_within(part: Part, ago: Duration, hosts: &[BrokerHost]) -> Option<Duration> {
     if !matches!(part, Part::Node(_) | Part::Background(_) | Part::Peers(..) | Part::Link(..) | Part::Source)
     {
         return Some(Duration::ZERO);
     }
-    match NetCtl::current().drained_by() {
+    let net = NetCtl::current();
+    let is_of_source = matches!(part, Part::Source) || hosts.iter().any(|host| host.spec.is_source());
+    let drained_by = if is_of_source { net.drained_by() } else { net.drained_locally_by() };
+    match drained_by {
         Some(drained_by) => Some(drained_by.saturating_duration_since(clock::now()) + REDIALS_WITHIN),
         None => (ago >= DRAINS_WITHIN).then_some(REDIALS_WITHIN),
     }
