@@ -459,8 +459,11 @@ impl Planner {
             self.unrecorded.add(&name, commit.bytes, now);
         }
         for change in commit.file_changes() {
-            if let FileChange::Deleted { segment } = change {
-                self.ring.forget_segment(&(name.clone(), *segment));
+            match change {
+                FileChange::Deleted { segment } => self.ring.forget_segment(&(name.clone(), *segment)),
+                // The later segments are removed. The log awaits this ticket before it writes to new ones.
+                FileChange::Truncated { segment, .. } => self.ring.forget_from(&name, Offset(segment.0 + 1)),
+                FileChange::Created { .. } | FileChange::Truncating { .. } => {}
             }
         }
         if commit.opened {

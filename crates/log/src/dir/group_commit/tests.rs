@@ -3,10 +3,11 @@
 use super::background::BackgroundDone;
 use super::planner::{Action, Event, Planner, Synced};
 use super::queue::{Queue, Submission, Submit};
+use crate::dir::journal::entry::{Change, Entry};
 use crate::dir::journal::ring::Ring;
 use crate::dir::log_state::LogStates;
 use crate::dir::JournalConfig;
-use crate::durability::{DirtyRange, GroupCommit, LogKey, SyncError, SyncRequest, SyncTicket};
+use crate::durability::{DirtyRange, FileChange, GroupCommit, LogKey, SyncError, SyncRequest, SyncTicket};
 use norn_env::clock;
 use norn_env::disk::{Disk, File, Open};
 use norn_env::testing::run;
@@ -136,5 +137,29 @@ fn a_background_sync_that_fails_after_its_log_was_removed_fails_no_log() {
             driven.step(Event::Background(done));
             assert_eq!(!driven.planner.has_failed(), removed);
         }
+    });
+}
+
+#[test]
+fn a_truncation_releases_the_files_of_the_segments_that_it_removes() {
+    run(|| async {
+        let mut driven = Driven::new().await;
+        for segment in [0, 10, 11].map(Offset) {
+            let change = Change::Range { segment, position: 0, bytes: vec![] };
+            let entries = [Entry { log: driven.name.clone(), change }];
+            let files = [((driven.name.clone(), segment), driven.file.clone())];
+            let write = driven.planner.ring.plan(vec!["range".into()], &LogStates::new()).unwrap();
+            driven.planner.ring.written(&write, &entries, &files.into());
+        }
+
+        let (log, _) = driven.queue.register(driven.name.clone());
+        let change = FileChange::Truncated { segment: Offset(10), len: 0, end: Offset(10) };
+        let ticket = Submit(driven.queue.clone()).change_file(log, change);
+        driven.step(Event::Tick);
+        driven.step(Event::JournalWritten(Ok(())));
+        ticket.await.unwrap();
+
+        let kept: Vec<_> = driven.planner.unsynced_segments().keys().map(|(_, segment)| segment.0).collect();
+        assert_eq!(kept, [0, 10]);
     });
 }

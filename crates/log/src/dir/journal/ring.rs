@@ -291,9 +291,14 @@ impl Ring {
 
     /// Drops the ranges of a removed log.
     pub fn forget_log(&mut self, log: &Arc<str>) {
-        self.unsyncable.retain(|(name, _)| name != log);
+        self.forget_from(log, Offset(i64::MIN));
+    }
+
+    /// Drops the ranges of a log's segments from the base offset `first` on, whose files are removed.
+    pub fn forget_from(&mut self, log: &Arc<str>, first: Offset) {
+        self.unsyncable.retain(|(name, segment)| name != log || *segment < first);
         for file in &mut self.files {
-            file.dirty.extract_if(segments_of(log, Offset(i64::MIN)), |_, _| true).for_each(drop);
+            file.dirty.extract_if(segments_of(log, first), |_, _| true).for_each(drop);
         }
     }
 
