@@ -126,7 +126,7 @@ impl<S: StateMachine> Driver<S> {
 
     /// Runs until the quorum is closed or fails.
     pub async fn run(mut self) -> Result<(), QuorumError> {
-        norn_env::observe!(Observation::Members(self.core.machine.members.clone()));
+        norn_env::observe!(Observation::Members(self.channels.members.borrow().clone()));
         norn_env::observe!(self.core.promise_to_itself());
         let mut tick = self.next_tick();
         let mut is_closing = false;

@@ -9,7 +9,7 @@ use crate::{Members, Status};
 pub enum Observation {
     /// The status has changed.
     Status(Status),
-    /// The applied members, at the start and after each change.
+    /// The published members, at the start and after each change. At the start they may be committed but not yet applied.
     Members(Members),
     /// A caller proposes a command: for this term only, or for any.
     Proposed { term: Option<u64>, command: Bytes },
