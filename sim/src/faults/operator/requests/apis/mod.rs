@@ -69,6 +69,17 @@ fn has_repeats<T: Ord>(items: impl Iterator<Item = T>) -> bool {
     sorted(items).windows(2).any(|pair| pair[0] == pair[1])
 }
 
+/// The first of each set of equal items, in their order. Many APIs give one answer for whatever a request names twice.
+fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut kept = vec![];
+    for item in items {
+        if !kept.contains(&item) {
+            kept.push(item);
+        }
+    }
+    kept
+}
+
 fn node_ids(brokers: &[BrokerId]) -> Vec<NodeId> {
     brokers.iter().map(|broker| NodeId(broker.0)).collect()
 }

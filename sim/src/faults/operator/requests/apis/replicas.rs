@@ -14,8 +14,8 @@ use norn_protocol::types::NodeId;
 use norn_protocol::ErrorCode::*;
 
 use super::{
-    are_legal_replicas, node_ids, partition_of, sorted, text, Api, Case, Draw, Expected, Needs, DESCRIPTION,
-    EFFECT, TIMEOUT_MS,
+    are_legal_replicas, distinct, node_ids, partition_of, sorted, text, Api, Case, Draw, Expected, Needs,
+    DESCRIPTION, EFFECT, TIMEOUT_MS,
 };
 
 /// The types of elections.
@@ -55,11 +55,12 @@ impl Api for AlterPartitionReassignmentsRequest {
             return;
         }
         let results = || response.responses.iter().flat_map(|topic| &topic.partitions);
+        let moves = distinct(self.topics.iter());
         case.answers_each(
             results().map(|result| result.partition_index),
-            self.topics.iter().map(|topic| topic.partitions[0].partition_index),
+            moves.iter().map(|topic| topic.partitions[0].partition_index),
         );
-        for (topic, result) in self.topics.iter().zip(results()) {
+        for (topic, result) in moves.into_iter().zip(results()) {
             let name = topic.name.as_str();
             let index = result.partition_index;
             let target = topic.partitions[0].replicas.as_deref().map(node_ids);

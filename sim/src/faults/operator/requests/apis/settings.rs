@@ -8,7 +8,7 @@ use norn_protocol::types::NodeId;
 use norn_protocol::ErrorCode::*;
 
 use super::draw::{INTERNAL_TOPICS, UNKNOWN, UNKNOWN_NODE};
-use super::{has_repeats, is_legal_name, sorted, text, Api, Case, Draw, Expected, Needs, Object};
+use super::{distinct, has_repeats, is_legal_name, sorted, text, Api, Case, Draw, Expected, Needs, Object};
 use crate::faults::operator::requests::OWN_PREFIX;
 
 /// The types of resources.
@@ -302,6 +302,18 @@ impl Api for IncrementalAlterConfigsRequest {
     }
 }
 
+/// A resource that is named twice gets one answer, with the settings that either selects.
+fn merged(resources: &[DescribeConfigsResource]) -> Vec<DescribeConfigsResource> {
+    let with_all_keys = |resource: &DescribeConfigsResource| {
+        let repeats = resources.iter().filter(|other| {
+            other.resource_type == resource.resource_type && other.resource_name == resource.resource_name
+        });
+        let selections: Option<Vec<_>> = repeats.map(|other| other.configuration_keys.clone()).collect();
+        resource.clone().with_configuration_keys(selections.map(|keys| keys.concat()))
+    };
+    distinct(resources.iter().map(with_all_keys))
+}
+
 impl Api for DescribeConfigsRequest {
     fn draw(draw: &mut Draw) -> Option<Self> {
         let resources = draw.some(|| {
@@ -318,17 +330,18 @@ impl Api for DescribeConfigsRequest {
     }
 
     fn judge(&self, response: &DescribeConfigsResponse, case: &mut Case) {
+        let resources = merged(&self.resources);
         case.answers_each(
             response.results.iter().map(|result| (result.resource_type, &result.resource_name)),
-            self.resources.iter().map(|asked| (asked.resource_type, &asked.resource_name)),
+            resources.iter().map(|asked| (asked.resource_type, &asked.resource_name)),
         );
         let own_id = case.node.to_string();
-        for (asked, result) in self.resources.iter().zip(&response.results) {
+        for (asked, result) in resources.iter().zip(&response.results) {
             let name = asked.resource_name.as_str();
             // A response may find no memory.
             let valid = || {
                 Expected::valid()
-                    .may(asked.configuration_keys.is_none() || self.resources.len() > 1, PolicyViolation)
+                    .may(asked.configuration_keys.is_none() || resources.len() > 1, PolicyViolation)
             };
             let rule = |image: &Image| match asked.resource_type {
                 TOPIC if !is_legal_name(name) => valid().must(true, InvalidTopicException),

@@ -16,7 +16,7 @@ use norn_protocol::ErrorCode::*;
 use super::draw::{TRANSACTIONS_TOPIC, UNKNOWN};
 use super::groups::{at_coordinator, require_coordinators};
 use super::witness::LastBatch;
-use super::{is_legal_name, partition_of, text, Api, Case, Draw, Expected, Needs, DESCRIPTION};
+use super::{distinct, is_legal_name, partition_of, text, Api, Case, Draw, Expected, Needs, DESCRIPTION};
 
 const STATES: [&str; 6] = ["Empty", "Ongoing", "Ongoing", "PrepareCommit", "CompleteCommit", "CompleteAbort"];
 /// Longer than any run, with any error of its clocks.
@@ -144,7 +144,7 @@ impl Api for DescribeTransactionsRequest {
     fn judge(&self, response: &DescribeTransactionsResponse, case: &mut Case) {
         case.answers_each(
             response.transaction_states.iter().map(|txn| &txn.transactional_id),
-            self.transactional_ids.iter(),
+            distinct(self.transactional_ids.iter()).into_iter(),
         );
         let node = case.node;
         let topic = case.seen.images.iter().find_map(|image| image.topic_by_name(TRANSACTIONS_TOPIC));
