@@ -11,7 +11,11 @@ use std::{
     sync::Arc,
 };
 
-use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use futures::{
+    future::{Abortable, BoxFuture},
+    stream::FuturesUnordered,
+    FutureExt, StreamExt,
+};
 use norn_core::{metadata::Mirror, mirror::Position};
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -24,6 +28,7 @@ use super::{
     cursor::{Cursor, Need, Ticket},
     exchange::{Answer, Asked, Exchange, Exchanged},
     failure::Failure,
+    in_flight::InFlight,
     leaders::{self, Leaders, Original},
     local::Local,
     pace::Pace,
@@ -51,6 +56,7 @@ enum Outcome {
         result: Box<Result<(Client, Leaders), ClientError>>,
     },
     Exchanged(Sent, Box<Result<Exchanged, ClientError>>),
+    Cancelled(Sent),
     Appended {
         id: PartitionId,
         read: Option<Ticket>,
@@ -80,10 +86,18 @@ struct Broker {
     connection: Option<Connection>,
     /// When the next exchange may begin; `None` during one.
     ready_at: Option<Instant>,
+    in_flight: Option<InFlight>,
     /// Checks and fetches take turns, so that partitions which keep failing do not stop the others.
     has_checked: bool,
     /// So do the smallest and the largest groups; see [`Cursor::group_max`].
     has_fetched_few: bool,
+}
+
+impl Broker {
+    fn end_exchange(&mut self, ready_at: Instant) {
+        self.ready_at = Some(ready_at);
+        self.in_flight = None;
+    }
 }
 
 /// The reading of the source's leaders.
@@ -154,6 +168,9 @@ impl Copier {
         self.begin_reads(PartitionId::default(), now);
         self.begin_lookup(now);
         self.begin_halt(now);
+        for exchange in self.brokers.values().filter_map(|broker| broker.in_flight.as_ref()) {
+            exchange.cancel_if_outdated(self.cursors.values().filter_map(Cursor::exchange_ticket), now);
+        }
         for (&id, cursor) in &mut self.cursors {
             let Some(start) = cursor.next_start() else { continue };
             cursor.is_trimming = true;
@@ -302,6 +319,8 @@ impl Copier {
         let asked = led.into_iter().filter_map(|(_, cursor)| cursor.begin_exchange(ticket)).collect();
         let connector = broker.connector.clone();
         let sent = Sent { broker: id, connector, ticket, at: now, is_fetch: turn == Need::Fetch, asked };
+        let (in_flight, registration) = InFlight::new(ticket, now, sent.asked.len());
+        broker.in_flight = Some(in_flight);
         broker.ready_at = None;
         broker.has_checked = turn == Need::Check;
         let exchange = Exchange {
@@ -313,8 +332,11 @@ impl Copier {
             fetch: (turn == Need::Fetch).then(|| self.pace.size(behind, is_any_missing)),
         };
         self.spawn("fetch", async move {
-            let result = Box::new(exchange.run(&sent.asked).await);
-            Outcome::Exchanged(sent, result)
+            let result = Abortable::new(exchange.run(&sent.asked), registration).await;
+            match result {
+                Ok(result) => Outcome::Exchanged(sent, Box::new(result)),
+                Err(_) => Outcome::Cancelled(sent),
+            }
         });
     }
 
@@ -336,6 +358,7 @@ impl Copier {
                 Ok(exchanged) => self.exchanged(sent, exchanged),
                 Err(error) => self.exchange_failed(sent, &error),
             },
+            Outcome::Cancelled(sent) => self.exchange_cancelled(&sent),
             Outcome::Appended { id, read, bytes, records, result } => {
                 if let Some(cursor) = self.cursors.get_mut(&id).filter(|cursor| cursor.read_ticket() == read)
                 {
@@ -412,8 +435,15 @@ impl Copier {
             if Arc::ptr_eq(&broker.connector, &sent.connector) {
                 broker.connection = Some(connection);
             }
-            broker.ready_at = Some(ready_at);
+            broker.end_exchange(ready_at);
         }
+    }
+
+    fn exchange_cancelled(&mut self, sent: &Sent) {
+        for cursor in self.cursors.values_mut() {
+            cursor.end_exchange(sent.ticket);
+        }
+        self.brokers.entry(sent.broker).and_modify(|broker| broker.end_exchange(clock::now()));
     }
 
     fn exchange_failed(&mut self, sent: Sent, error: &ClientError) {
@@ -434,6 +464,6 @@ impl Copier {
 
         self.brokers
             .entry(sent.broker)
-            .and_modify(|broker| broker.ready_at = Some(clock::now() + RECONNECT_PAUSE));
+            .and_modify(|broker| broker.end_exchange(clock::now() + RECONNECT_PAUSE));
     }
 }

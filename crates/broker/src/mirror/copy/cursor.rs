@@ -201,6 +201,10 @@ impl Cursor {
         Some(Asked { id, original: self.original.clone(), leader_epoch: leader.epoch, at })
     }
 
+    pub fn exchange_ticket(&self) -> Option<Ticket> {
+        self.exchange
+    }
+
     /// Returns whether the cursor has waited for this exchange.
     pub fn end_exchange(&mut self, ticket: Ticket) -> bool {
         self.exchange.take_if(|awaited| *awaited == ticket).is_some()

@@ -26,6 +26,8 @@ use crate::{
 
 /// After this time any other broker may answer in place of the one whose turn it is.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the source may take to accept a connection, or to name its leaders. No new leader is learned meanwhile.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 const HALT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A partition at the source.
@@ -130,12 +132,13 @@ pub(super) async fn read(
     };
     let mut client = match client {
         Some(client) if is_current => client,
-        _ => connect(node, mirror).await?,
+        _ => until(clock::now() + LOOKUP_TIMEOUT, connect(node, mirror)).await?,
     };
     if let Some(broker) = turn {
         until(clock::now() + TURN_TIMEOUT, client.prefer(broker)).await;
     }
-    let response = client.metadata(&request(topics)).await?;
+    let request = request(topics);
+    let response = until(clock::now() + LOOKUP_TIMEOUT, client.metadata(&request)).await?;
     let leaders = Leaders::new(&client, response, mirror)?;
     Ok((client, leaders))
 }

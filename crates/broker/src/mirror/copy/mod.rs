@@ -8,6 +8,7 @@ mod copier;
 mod cursor;
 mod exchange;
 mod failure;
+mod in_flight;
 mod leaders;
 mod local;
 mod pace;
