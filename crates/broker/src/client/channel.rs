@@ -296,13 +296,11 @@ fn api_of<R: Request>() -> ApiKey {
 /// Awaits a response for `timeout`, and then for `RESPONSE_GRACE`.
 async fn with_grace<F: Future>(timeout: Duration, response: F) -> Option<F::Output> {
     let mut response = pin!(response);
-    for time in [timeout, RESPONSE_GRACE] {
-        let outcome = clock::timeout_at(clock::now() + time, response.as_mut()).await;
-        if let Ok(output) = outcome {
-            return Some(output);
-        }
+    if let Ok(output) = clock::timeout_at(clock::now() + timeout, response.as_mut()).await {
+        return Some(output);
     }
-    None
+    // The grace belongs to the wait that has just expired, so it is no rescue of its own.
+    clock::wait_until(clock::now() + RESPONSE_GRACE, response).await.ok()
 }
 
 async fn start_tls(stream: Stream, tls: &ClientTls, address: &str) -> Result<Stream, ClientError> {

@@ -43,9 +43,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let is_idle = span.done - span.sent + ctx.latency_max(span.sent) >= idle_max;
                 // A broker can report the error of a Produce with acks=0 in no other way, and their producer does not keep to the leaders.
                 let is_error = *sent_unanswered && !ctx.single_broker;
-                let is_unexplained = !is_idle
-                    && !is_error
-                    && !ctx.may_fail(Some(*client), &Route { broker: Some(*broker), needs: vec![] }, *span);
+                // A single broker rejects such records while their partition is out, and the event names no partition.
+                let needs = if *sent_unanswered { vec![Subject::Cluster] } else { vec![] };
+                let route = Route { broker: Some(*broker), needs };
+                let is_unexplained = !is_idle && !is_error && !ctx.may_fail(Some(*client), &route, *span);
                 is_unexplained.then(|| {
                     (*client, span.done, format!("lost its connection to {}", crate::broker_name(*broker)))
                 })
@@ -200,6 +201,7 @@ impl Group {
 mod tests {
     use super::super::context::{Causes, FaultSpan};
     use super::super::testing::*;
+    use super::super::troubles::{Course, Troubles};
     use super::*;
 
     /// Checks the events of a cluster whose fault, if any, is felt from second 10 to 12. Connections may be idle for 30 s.
@@ -250,6 +252,24 @@ mod tests {
         };
         assert_eq!([(9, 20), (20, 21), (20, 50)].map(|(answered, at)| found(false, answered, at)), [0, 1, 0]);
         assert_eq!(found(true, 20, 21), 0);
+    }
+
+    #[test]
+    fn the_outage_of_a_partition_ends_only_connections_with_unacknowledged_records() {
+        let course = Course { delays: vec![(secs(10)..=secs(12), OUTAGE)], leaders: vec![] };
+        let courses = vec![(Subject::Partition("t".to_owned(), 0), course)];
+        let spans = vec![FaultSpan { client: None, span: secs(0)..=secs(30) }];
+        let ctx = CheckContext {
+            single_broker: true,
+            causes: Some(Causes { spans, first_fault: None, lasting_since: None, idle_max: secs(30) }),
+            troubles: Some(Troubles { courses, offsets_partitions: 1 }),
+            ..CheckContext::default()
+        };
+        let found = |sent_unanswered, at| {
+            let events = [Event::Disconnected { client: 1, broker: 0, sent_unanswered, span: span(at, at) }];
+            check(&Log::of(&events), &ctx).len()
+        };
+        assert_eq!([found(true, 11), found(false, 11), found(true, 20)], [0, 1, 1]);
     }
 
     #[test]

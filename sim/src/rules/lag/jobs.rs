@@ -19,6 +19,8 @@ const REQUESTS: u32 = 2;
 const STORE_REQUESTS: u32 = 40;
 /// A call or a pause that began during a fault may outlast it by this time. The slack covers the rest of the usual timeout of 5 s.
 const RETRIED_WITHIN: Duration = Duration::from_secs(3);
+/// A mirror's timeout for the requests that read its source's metadata.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a leader waits for a good moment to hand over, and before it asks an offline replica again.
 const LEADER_PAUSE: Duration = Duration::from_secs(5);
 /// What a throttle or a small key map may add to one step.
@@ -99,6 +101,7 @@ impl Policy {
             | "tier purge rounds"
             | "tier retention rounds"
             | "store checks"
+            | "store reports"
             | "local retention"
             | "tier retention"
             | "trimmed manifests" => (TIER, tier_round()),
@@ -121,6 +124,9 @@ impl Policy {
     /// The delay of this work that faults excuse in `span`.
     pub fn excused_delay(&self, work: &Work, log: &FaultLog, span: RangeInclusive<Duration>) -> Duration {
         let (mut from, to) = span.into_inner();
+        if self.needs.contains(&Need::Source) && may_await_lost_response(log, from, to) {
+            return OUTAGE;
+        }
         if self.needs.iter().any(|need| ![Need::Cleaner, Need::ValidRecords].contains(need)) {
             from = from.saturating_sub(RETRIED_WITHIN);
         }
@@ -169,6 +175,15 @@ impl Need {
             _ => false,
         }
     }
+}
+
+/// A source that loses power resets no connection, so only the timeout ends a request that it has already received.
+fn may_await_lost_response(log: &FaultLog, from: Duration, to: Duration) -> bool {
+    let Some(source) = &log.source else { return false };
+    let source = source.lock();
+    let struck = from.saturating_sub(SOURCE_TIMEOUT)..=to;
+    let mut losses = source.periods.iter().filter(|period| matches!(period.fault, Fault::PowerLoss { .. }));
+    losses.any(|period| struck.contains(period.span.start()))
 }
 
 fn may_meet_corruption(work: &Work, log: &FaultLog) -> bool {

@@ -116,6 +116,11 @@ async fn run(rule: Arc<Mutex<Rule>>, fault_log: Arc<Mutex<FaultLog>>) {
     }
 }
 
+/// Whether a bit has flipped in a log of this cluster, or of its mirror's source.
+fn had_corruption(log: &FaultLog) -> bool {
+    !log.corrupted.is_empty() || log.source.as_ref().is_some_and(|source| !source.lock().corrupted.is_empty())
+}
+
 impl Rule {
     fn running_host(&self) -> Option<usize> {
         let key = node::current();
@@ -174,6 +179,10 @@ impl Rule {
     }
 
     fn finding(&self, suspect: &Suspect, log: &FaultLog) -> Option<Finding> {
+        if suspect.terms.reads_records && had_corruption(log) {
+            return None;
+        }
+
         let scopes = self.scopes(suspect)?;
         let from = *suspect.span.start();
         let to = *suspect.span.end();

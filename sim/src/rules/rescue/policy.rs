@@ -35,6 +35,8 @@ enum Clause {
     Takes(u64),
     /// The fault may precede the reported wait by this number of milliseconds.
     CausedWithin(u64),
+    /// The work waits at corrupt records, long after the bit has flipped.
+    ReadsRecords,
     Only(Needs),
 }
 
@@ -77,6 +79,9 @@ const SITES: &[(&str, Clause)] = &[
     ("broker/src/nodes/supervisor.rs", Clause::Takes(1_000)),
     ("use the remote storage", Clause::Takes(3_000)),
     ("copy a partition", Clause::Takes(6_000)),
+    // An upload gives corrupt records up only when no repair has come for 15 s, and a mirror never does.
+    ("use the remote storage", Clause::ReadsRecords),
+    ("copy a partition", Clause::ReadsRecords),
     // A backoff begins with the end of the first attempt.
     ("broker/src/backoff.rs", Clause::CausedWithin(4_000)),
     // A follower draws up to twice the timeout that it reports.
@@ -93,6 +98,8 @@ pub(super) struct Terms {
     pub needs: Needs,
     /// How long before the wait a trouble may have caused it.
     pub causes_within: Duration,
+    /// Whether corrupt records excuse any wait.
+    pub reads_records: bool,
     /// The number of response times that the work may take.
     steps: u32,
     by_design: Duration,
@@ -104,6 +111,7 @@ impl Terms {
         let mut terms = Terms {
             needs: if kind == Kind::Neglected { Needs::Node } else { Needs::Reported },
             causes_within: if kind == Kind::Reconnected { NOTICED_WITHIN } else { Duration::ZERO },
+            reads_records: false,
             // Work that has lost a race waits for the winner first, and then takes its own time.
             steps: if matches!(kind, Kind::Completed | Kind::Paused) { 2 } else { 1 },
             by_design: Duration::ZERO,
@@ -115,6 +123,7 @@ impl Terms {
                 Clause::MayLast => {}
                 Clause::Takes(ms) => terms.by_design += Duration::from_millis(ms),
                 Clause::CausedWithin(ms) => terms.causes_within = Duration::from_millis(ms),
+                Clause::ReadsRecords => terms.reads_records = true,
                 Clause::Only(needs) => terms.needs = needs,
             }
         }
