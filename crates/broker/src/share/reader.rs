@@ -214,6 +214,10 @@ impl Reader {
         aborted: &Aborted,
         found: &mut Found,
     ) -> Option<Offset> {
+        debug_assert!(
+            self.want.settings.share_read_committed || self.ranges_from(readable.end).is_empty(),
+            "only read_committed withholds planned records"
+        );
         let read = found.homes.len() - 1;
         let mut next = readable.start;
         let end = readable.end;

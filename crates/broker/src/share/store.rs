@@ -140,6 +140,13 @@ async fn choose_start(led: &Led) -> Result<Offset, ErrorCode> {
     }
 
     let view = led.partition.view();
+    debug_assert!(
+        matches!(reset, OffsetReset::Earliest)
+            || view.epoch != led.epoch
+            || view.unavailable.is_some()
+            || view.high_watermark >= view.epoch_start,
+        "a start offset does not come from a stale high watermark"
+    );
     let age = match reset {
         OffsetReset::Earliest => return Ok(view.log_start),
         OffsetReset::Latest => return Ok(view.high_watermark),

@@ -86,6 +86,10 @@ impl Appends {
         self.pending.len()
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&AppendToken, &PendingAppend)> {
+        self.pending.iter()
+    }
+
     pub(super) fn get_mut(&mut self, token: AppendToken) -> Option<&mut PendingAppend> {
         self.pending.get_mut(&token)
     }

@@ -18,6 +18,7 @@ use super::event::{
     AppendToken, Event, HeartbeatRequest, JobId, JoinRequest, LeaveRequest, LeavingMember, Slot, SyncRequest,
 };
 use super::groups::{Group, Groups};
+use super::invariants::Before;
 use super::offsets::Offsets;
 use super::records::Record;
 use super::shapes::TopicChanges;
@@ -55,8 +56,12 @@ impl Coordinator {
         topics: &dyn Topics,
         actions: &mut Vec<Action>,
     ) {
+        let before = Before::of(self, &event, actions);
         let (groups, ctx) = &mut self.context(now, wall, topics, actions);
         handle(groups, event, ctx);
+        if let Some(before) = before {
+            before.assert_step(self, actions);
+        }
     }
 
     /// Sets the size of the largest batch that the partition accepts, which may change between steps.

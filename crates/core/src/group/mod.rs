@@ -22,6 +22,7 @@ mod error;
 mod event;
 mod group_type;
 mod groups;
+mod invariants;
 mod job;
 mod join;
 mod load;

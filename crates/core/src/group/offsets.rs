@@ -59,6 +59,16 @@ impl Offsets {
         pending.compare(&loaded.pending)
     }
 
+    pub(super) fn assert_valid(&self) {
+        assert!(
+            !self.committed.values().any(BTreeMap::is_empty),
+            "a group's entry ends with its last offset"
+        );
+        let count: usize = self.committed.values().map(BTreeMap::len).sum();
+        assert!(self.marks.len() <= count, "a mark ends with its offset");
+        self.pending.assert_valid();
+    }
+
     pub(super) fn groups_in_flight(&self) -> usize {
         self.in_flight.len()
     }

@@ -37,6 +37,16 @@ impl PendingOffsets {
         same_entries("the keys of an open transaction", by_producer, &loaded.by_producer)
     }
 
+    pub(super) fn assert_valid(&self) {
+        for (group, keys) in &self.by_group {
+            let is_used = !keys.is_empty() && !keys.values().any(Vec::is_empty);
+            assert!(is_used, "an entry ends with its last pending offset\n{group}");
+            let is_open =
+                keys.values().flatten().all(|pending| self.by_producer.contains_key(&pending.producer));
+            assert!(is_open, "a pending offset has an open transaction\n{group}");
+        }
+    }
+
     pub(super) fn of_group(&self, group: &str) -> Option<&BTreeMap<Partition, Vec<PendingOffset>>> {
         self.by_group.get(group)
     }

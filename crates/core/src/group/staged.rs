@@ -97,6 +97,23 @@ impl<S: Replay> Staged<S> {
         self.queue.is_empty()
     }
 
+    /// The number of replies that wait for a commit.
+    pub(super) fn unanswered(&self) -> usize {
+        self.queue.iter().map(|change| change.replies.len()).sum()
+    }
+
+    pub(super) fn assert_valid(&self) {
+        let group = &self.group;
+        let bytes: usize = self.queue.iter().map(|change| change.bytes).sum();
+        assert_eq!(self.queue_bytes, bytes, "a queue counts its bytes\n{group}");
+        assert_eq!(self.in_flight.is_none(), self.is_idle(), "staged changes are being appended\n{group}");
+        assert!(self.last_of.len() <= self.queue.len(), "a committed change is forgotten\n{group}");
+        assert!(
+            !self.is_overdue() || self.unanswered() == 0,
+            "no reply waits for an overdue append\n{group}"
+        );
+    }
+
     /// Whether a request may add changes.
     pub(super) fn accepts(&self) -> bool {
         !self.is_overdue() && self.queue_bytes < QUEUE_BYTES_MAX

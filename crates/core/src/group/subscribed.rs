@@ -86,6 +86,23 @@ impl Subscribers {
         }
     }
 
+    pub(super) fn assert_valid(&self, exists: impl Fn(&str) -> bool) {
+        for group in self.by_group.keys().chain(&self.with_patterns) {
+            assert!(exists(group), "a removed group follows no topics\n{group}");
+        }
+        assert!(!self.by_topic.values().any(BTreeSet::is_empty), "a topic's entry ends with its last group");
+        let by_topic: usize = self.by_topic.values().map(BTreeSet::len).sum();
+        let by_group: usize = self.by_group.values().map(|topics| topics.0.len()).sum();
+        assert_eq!(by_topic, by_group, "both indexes have each subscription");
+    }
+
+    pub(super) fn assert_follows(&self, group: &str, topics: &Subscribed) {
+        let follows = self.by_group.get(group).map_or(topics.0.is_empty(), |followed| {
+            followed.0.ptr_eq(&topics.0) || followed.names().eq(topics.names())
+        });
+        assert!(follows, "a group follows the topics of its members\n{group}");
+    }
+
     pub(super) fn forget(&mut self, group: &Arc<str>) {
         self.follow(group, &Subscribed::default());
         self.with_patterns.remove(group);

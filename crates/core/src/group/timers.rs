@@ -86,6 +86,18 @@ impl Timers {
         self.set_for.contains_key(timer)
     }
 
+    pub(super) fn has_session(&self, group: &Arc<str>, member: &Arc<str>) -> bool {
+        self.is_set(&Timer::Session { group: group.clone(), member: member.clone() })
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.set_for.len()
+    }
+
+    pub(super) fn assert_valid(&self) {
+        assert_eq!(self.by_time.len(), self.set_for.len(), "a timer has one deadline");
+    }
+
     /// The earliest deadline.
     pub(super) fn next(&self) -> Option<Instant> {
         self.by_time.first().map(|(at, _)| *at)

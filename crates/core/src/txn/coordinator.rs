@@ -225,12 +225,19 @@ impl Ids {
         let open = entry.open_producer();
         let producer = entry.producer();
         change(entry);
+        entry.assert_advanced(now);
         reindex(&mut self.deadlines, &id, deadline, entry.deadline());
         reindex(&mut self.open, &id, open, entry.open_producer());
         reindex(&mut self.producers, &id, producer, entry.producer());
+        debug_assert!(
+            entry.deadline().is_none_or(|at| self.deadlines.contains(&(at, id.clone()))),
+            "the deadline of an id is in the index"
+        );
         if entry.is_vacant() {
             self.entries.remove(&id);
         }
+        debug_assert!(!self.entries.get(&id).is_some_and(Entry::is_vacant), "a vacant id is forgotten");
+        debug_assert!(self.deadlines.len() <= self.entries.len(), "an id has at most one deadline");
     }
 
     fn due(&self, now: Instant) -> Vec<Arc<str>> {

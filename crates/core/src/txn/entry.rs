@@ -145,6 +145,27 @@ impl Entry {
         [due, self.completion_due, request_due].into_iter().flatten().min()
     }
 
+    /// Checks that an event has left nothing undone.
+    pub fn assert_advanced(&self, now: Instant) {
+        // A full queue rejects a request and does nothing else.
+        if !cfg!(debug_assertions) || self.waiting.len() == WAITING_MAX {
+            return;
+        }
+
+        let check = |holds: bool, rule: &str| assert!(holds, "{rule}\n{self:?}");
+        let is_prepared = self.state().is_some_and(|txn| txn.state.is_prepared());
+        check(
+            is_prepared == matches!(self.work, Work::Marking),
+            "markers are written while an id is prepared",
+        );
+        check(self.waiting.is_empty() || !self.is_idle(), "a request waits only for work that is under way");
+        check(self.deadline().is_none_or(|at| at > now), "all that is due has been done");
+        check(
+            self.completion_due.is_none() || self.open_producer().is_none(),
+            "a completion precedes the next record",
+        );
+    }
+
     pub fn request(&mut self, slot: Slot, request: Request, ctx: &mut StepContext) {
         if self.waiting.len() == WAITING_MAX {
             return ctx.reply(slot, Err(ErrorCode::ConcurrentTransactions));

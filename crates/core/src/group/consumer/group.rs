@@ -373,6 +373,16 @@ impl ConsumerGroup {
                 } else if is_reassigned && member.current.epoch == former_epoch {
                     self.unconfirmed.insert(id.clone());
                 }
+                debug_assert!(
+                    !is_reassigned
+                        || self.survives_lost_response(
+                            id,
+                            former_epoch,
+                            &member.current,
+                            asked.claimed.as_ref()
+                        ),
+                    "an assignment is repeated until its member has it"
+                );
                 let sends = needs_assignment || is_reassigned || self.unconfirmed.contains(id);
                 Response::ConsumerHeartbeat(Ok(HeartbeatAnswer {
                     member_id: id.clone(),

@@ -167,6 +167,7 @@ impl ConsumerGroup {
             None => self.remove_member(id, RemovalCause::Left, ctx),
         }
 
+        debug_assert!(self.held.members().all(|held| held != id), "no earlier request undoes a leave");
         let answer = HeartbeatAnswer {
             member_id: id.clone(),
             member_epoch: request.member_epoch,

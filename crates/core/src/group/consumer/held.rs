@@ -54,6 +54,10 @@ struct HeldRequest {
 pub(super) struct HeldRequests(BTreeMap<Arc<str>, HeldRequest>);
 
 impl HeldRequests {
+    pub(super) fn members(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.0.keys()
+    }
+
     /// Holds a member's request, and returns the deadline of its wait.
     pub(super) fn hold(&mut self, member: Arc<str>, asked: Asked, epoch: i32, now: Instant) -> Instant {
         let until = now + HOLD_MAX;

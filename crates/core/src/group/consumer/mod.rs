@@ -10,6 +10,7 @@ mod commit;
 mod group;
 mod heartbeat;
 mod held;
+mod invariants;
 mod lifecycle;
 mod migration;
 mod owners;

@@ -47,6 +47,10 @@ impl Planner {
         self.is_paused
     }
 
+    pub(super) fn has_job(&self) -> bool {
+        self.job.is_some()
+    }
+
     pub(super) fn is_target_incomplete(&self) -> bool {
         self.is_target_incomplete
     }

@@ -93,6 +93,18 @@ impl Storage {
         !self.waiting.is_empty() || self.running.as_ref().is_some_and(|running| running.client.is_some())
     }
 
+    /// The number of requests that run or wait.
+    pub fn unanswered(&self) -> usize {
+        self.waiting.len() + self.running.iter().filter_map(|running| running.client).count()
+    }
+
+    pub fn assert_valid(&self) {
+        assert!(
+            self.waiting.is_empty() || self.running.is_some(),
+            "a request waits only for an operation\n{self:?}"
+        );
+    }
+
     /// The subscriptions or the topics have changed.
     pub fn wake(&mut self) {
         self.is_due = true;
@@ -248,6 +260,7 @@ impl Storage {
             for topic_id in deleted {
                 stored.forget(topic_id);
             }
+            debug_assert_ne!(stored, *state.stored, "only an intent is written without a change");
             let needs_epoch = has_more && !state.members.is_empty();
             let epoch = needs_epoch.then(|| state.next_epoch(&[], ctx.topics));
             let records = [ShareRecord::Stored(Some(Arc::new(stored)))].into_iter().chain(epoch);
