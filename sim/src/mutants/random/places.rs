@@ -14,13 +14,26 @@ use syn::{Attribute, BinOp, Block, Expr, Signature, Stmt};
 use super::bug::{hash, Bug, Change, Operator};
 
 /// The ends of the names of modules that only watch.
-const WATCHING_MODULES: [&str; 4] = ["invariants", "metrics", "gauges", "observation"];
+const WATCHING_MODULES: [&str; 6] =
+    ["invariants", "metrics", "gauges", "observation", "reload", "comparison"];
 /// The beginnings of the names of functions and macros that only watch.
-const WATCHING_CALLS: [&str; 5] = ["assert", "debug_assert", "observe", "sometimes", "register_collector"];
+const WATCHING_CALLS: [&str; 9] = [
+    "assert",
+    "debug_assert",
+    "observe",
+    "sometimes",
+    "register_collector",
+    "compare_with_log",
+    "show_pending",
+    "show_if_idle",
+    "show_derived",
+];
 /// The macros that log, or that end the process over a broken invariant.
 const REPORTING_MACROS: [&str; 7] = ["trace", "debug", "info", "warn", "error", "panic", "unreachable"];
 /// Pieces of statements and signatures that register metrics or check invariants.
 const WATCHING_CODE: [&str; 4] = ["registry.register", "metrics.register", "&mut Registry", "invariants::"];
+/// The beginnings of statements and signatures that serve only the simulator's checks.
+const HOOKS: [&str; 4] = ["rescue::inspect(", "duty.due_", "pending.show(", "fn compare(&self, loaded:"];
 /// The macros in conditions whose value depends on the build.
 const BUILD_SWITCHES: [&str; 3] = ["cfg!", "buggify!", "fail_point!"];
 
@@ -105,7 +118,11 @@ impl Finder<'_> {
     fn function(&mut self, attributes: &[Attribute], signature: &Signature, body: &Block) {
         let name = signature.ident.to_string();
         let watches = self.is_watching_call(&name) || self.contains(signature.span(), &WATCHING_CODE);
-        if watches || is_conditional(attributes) || signature.constness.is_some() {
+        if watches
+            || self.is_hook(signature.span())
+            || is_conditional(attributes)
+            || signature.constness.is_some()
+        {
             return;
         }
 
@@ -123,6 +140,11 @@ impl Finder<'_> {
             }
         }
         visit::visit_expr(self, condition);
+    }
+
+    fn is_hook(&self, span: Span) -> bool {
+        let code = self.text[span.byte_range()].trim_start_matches("self.");
+        HOOKS.iter().any(|start| code.starts_with(start))
     }
 
     fn is_watching_call(&self, name: &str) -> bool {
@@ -201,7 +223,7 @@ impl Visit<'_> for Finder<'_> {
 
     fn visit_stmt(&mut self, statement: &Stmt) {
         let span = statement.span();
-        if self.text[span.byte_range()].starts_with("#[cfg(") {
+        if self.text[span.byte_range()].starts_with("#[cfg(") || self.is_hook(span) {
             return;
         }
         match statement {
@@ -334,6 +356,8 @@ pub(super) mod tests {
             "impl A { #[cfg(test)] fn f() { g(); } const B: bool = 1 < 2; }",
             "fn f() { #[cfg(test)] g(); }",
             "const fn f() -> bool { a < b }",
+            "fn f() { rescue::inspect(|| a < b); self.duty.due_at(a); }",
+            "impl A { pub fn compare(&self, loaded: &A) { g(); } }",
             "fn f() { const A: bool = 1 < 2; let a = [const { 1 < 2 }; (1 < 2) as usize]; }",
             "fn f() { if a < b { tracing::warn!(\"x\"); } else { sometimes!(\"y\"); } assert!(a < b); }",
             "fn f() { log_it(a < b); } fn log_it(a: bool) { if a { return; } info!(\"x\"); }",
