@@ -1,9 +1,11 @@
 //! Rules that hold for every feature. A new timer, job, gauge or file of the broker falls under them without a check of its own.
 
+mod defaults;
 pub mod gauges;
 mod lag;
 mod positions;
 mod rescue;
+mod waste;
 
 use std::sync::Arc;
 
@@ -24,6 +26,9 @@ pub fn watch(
     rescue::watch(tape, hosts, fault_log, tasks);
     crate::faults::operator::requests::watch(tape, hosts);
     lag::watch(tape, hosts, fault_log, tasks);
+    waste::watch(hosts, fault_log, tasks);
     positions::watch(tape, hosts, fault_log, tasks);
-    tasks.spawn("sampler of metrics", gauges::sample(tape.seed, hosts.clone(), fault_log.clone()));
+    tasks.spawn("check of defaults", defaults::check(tape.seed, hosts.clone(), fault_log.clone()));
+    let tallies = gauges::Tallies::watch(hosts);
+    tasks.spawn("sampler of metrics", gauges::sample(tape.seed, tallies, hosts.clone(), fault_log.clone()));
 }

@@ -46,7 +46,8 @@ pub(crate) async fn follow_members(
             let name = format!("raft messages to node {}", member.node);
             // Its pings show that this process runs, and must not wait for the node's work.
             let sender = task::spawn_urgent(name, raft_sender::run(id, member, messages, context.clone()));
-            senders.insert(id, sender);
+            let replaced = senders.insert(id, sender);
+            debug_assert!(replaced.is_none(), "a member keeps its connection when others change");
         }
 
         let changed = async {

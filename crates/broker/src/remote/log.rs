@@ -116,6 +116,7 @@ impl RemoteLog<'_> {
     }
 
     fn read_ahead(&self, state: &mut State, mut offset: Offset) -> Result<(), ErrorCode> {
+        let position = offset;
         let mut spare = self.cache.spare_bytes(state);
         let mut ahead = 0;
         while ahead < AHEAD_CHUNKS && spare > 0 && is_remote(self.view, offset) {
@@ -153,10 +154,20 @@ impl RemoteLog<'_> {
             if pieces.is_empty() {
                 break;
             }
+            debug_assert!(
+                self.chunks_within(state, position, from) < AHEAD_CHUNKS,
+                "loads stay near their reader"
+            );
             ahead += pieces.len();
             self.load(state, Job::Pieces { place, pieces }, from, OnMiss::Load)?;
         }
         Ok(())
+    }
+
+    /// The number of adjacent chunks that the cache has from `start` up to `end`.
+    fn chunks_within(&self, state: &State, start: Offset, end: Offset) -> usize {
+        let key_at = |offset| state.table.key_at(self.source(), Kind::Chunk, offset);
+        std::iter::successors(key_at(start), |key| key_at(key.next)).take_while(|key| key.next <= end).count()
     }
 
     /// The records at `offset`; `None` if they are not loaded yet.

@@ -1,6 +1,14 @@
 //! Answers the calls of one connection.
 
-use std::{convert::Infallible, io, net::SocketAddr, sync::Arc};
+use std::{
+    convert::Infallible,
+    io,
+    net::SocketAddr,
+    sync::{
+        atomic::{AtomicBool, Ordering::Relaxed},
+        Arc,
+    },
+};
 
 use futures::future::BoxFuture;
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
@@ -19,7 +27,10 @@ use super::{
     watched::{watch, PING_TIMEOUT},
     Method, Services, FROM, MESSAGE_BYTES_MAX, MISDIRECTED, TO_CLUSTER, TO_NODE,
 };
-use crate::{peers::PeerContext, security::pending::LoginSlot};
+use crate::{
+    peers::PeerContext,
+    security::pending::{Evicted, LoginSlot},
+};
 
 /// The longest that a call may take, whatever its caller says.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,14 +62,23 @@ pub(crate) async fn serve(
         .keep_alive_timeout(PING_TIMEOUT);
 
     let called = Notify::new();
+    let has_served = AtomicBool::new(false);
     let service = service_fn(|request: http::Request<Incoming>| {
         called.notify_one();
+        if cfg!(debug_assertions) {
+            has_served.store(true, Relaxed);
+        }
         let answer = answer(request.map(Body::new), context.clone());
         async move { Ok::<_, Infallible>(answer.await) }
     });
     let evicted = async {
         if let Some(slot) = slot {
-            slot.guard(called.notified()).await.map_err(io::Error::other)?;
+            let admitted = slot.guard(called.notified()).await;
+            debug_assert!(
+                !(matches!(admitted, Err(Evicted::TimedOut(_))) && has_served.load(Relaxed)),
+                "only a connection without calls times out"
+            );
+            admitted.map_err(io::Error::other)?;
         }
         std::future::pending().await
     };

@@ -224,6 +224,7 @@ fn unless_lost<T>(read: Result<T, TierError>) -> Result<Option<T>, TierError> {
 pub(super) async fn put_ledger(context: &TierContext, ledger: &Ledger) -> Result<(), TierError> {
     let name = ledger.manifest.prefix.manifest(ledger.manifest.id);
     let bytes = task::compute(is_long(ledger), || ledger.encode());
+    debug_assert_eq!(Ledger::decode(&bytes).as_ref(), Ok(ledger), "a manifest decodes as it was");
     context.confirm_owner().await?;
     put_while_mounted(context, &name, vec![bytes]).await
 }

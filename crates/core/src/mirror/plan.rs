@@ -96,6 +96,10 @@ impl Plan {
                 .into_iter()
                 .map(TopicUpdate::from)
                 .collect();
+            debug_assert!(
+                updates.iter().all(|update| has_effect(&update.change, topic)),
+                "a mirror asks only for changes: {updates:?}"
+            );
 
             if let (Some(source), Some(following)) = (source, following) {
                 plan.note(name, &following);
@@ -192,6 +196,19 @@ impl Plan {
             lines.push(format!("{noun} {names}: {remark}"));
         }
         lines
+    }
+}
+
+/// Whether the change would make the topic differ from its present state.
+fn has_effect(change: &TopicChange, topic: Option<&Topic>) -> bool {
+    let Some(topic) = topic else { return matches!(change, TopicChange::Create { .. }) };
+    match change {
+        TopicChange::Create { .. } => false,
+        TopicChange::Grow { total, .. } => *total > topic.partition_count(),
+        TopicChange::Configure { configs, .. } => {
+            configs.iter().any(|(name, value)| topic.configs.get(name) != Some(value))
+        }
+        TopicChange::Halt { .. } | TopicChange::CaughtUp { .. } => true,
     }
 }
 

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::{node, world, Stream};
 use crate::{
     clock::{self, Duration, Instant},
+    duty::Effort,
     objects::{with_slash, Created, Listed, Location, Page, StoreError, StoreErrorKind, Wanted},
     sync::{Mutex, MutexGuard},
 };
@@ -263,6 +264,7 @@ impl ObjectsCtl {
     }
 
     fn queue(&self, change: QueuedChange) {
+        Effort::show("change of an object", || change.name.clone());
         crate::observe!(RequestedChange { name: change.name.clone(), content: change.content.clone() });
         let mut state = self.state();
         let index = state.queued.partition_point(|other| other.due <= change.due);
@@ -422,6 +424,7 @@ impl Backend {
     }
 
     pub async fn list(&self, folder: &str, after: &str, limit: usize) -> Result<Vec<Listed>, StoreError> {
+        Effort::show("listing of the store", || format!("{folder} after {after:?}"));
         let request = Request::begin(&self.url).await?;
         let all = request.answer(|store| store.listed(folder)).await?;
         Ok(all.into_iter().filter(|object| object.name.as_str() > after).take(limit).collect())

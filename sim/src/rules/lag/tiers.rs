@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use norn_core::metadata::{FeatureLevel, Tier, TierOwner};
+use norn_core::metadata::{FeatureLevel, StoreReach, Tier, TierOwner};
 use norn_core::tier::{Delay, Ledger};
 use norn_env::sim::world;
 use norn_protocol::types::PartitionId;
@@ -64,6 +64,9 @@ impl Tiers {
         let Replica { topic, progress, .. } = *leader;
         if !topic.is_tiered() || !self.may_change_store(leader.host) {
             return;
+        }
+        if survey.image.store_reach(leader.host.node()) != StoreReach::Found {
+            lags.push(leader.work("store reports").must_leave(0));
         }
         let Some(tier) = topic.tier(leader.id.1).filter(|tier| !tier.is_outdated) else { return };
         if tier.is_trimmed {

@@ -80,6 +80,13 @@ pub(super) async fn run(pair: Pair) {
     // No record follows the last changes.
     clock::sleep(POLL_INTERVAL).await;
     writer.administer().await;
+    // Only a log that stays empty shows whether the copy's start can reach its end.
+    if rng.chance(0.25) {
+        if let Some(partition) = writer.some_partition() {
+            let kept = 0;
+            writer.client.trim(partition, kept).await;
+        }
+    }
     writer.commit().await;
     pair.written.lock().has_ended = true;
 }

@@ -18,6 +18,7 @@ use norn_core::{
         acceptance,
         api::TopicState,
         difference::Differences,
+        losses,
         progress::Tracker,
         status::{self, shortened, Copies},
     },
@@ -201,6 +202,11 @@ impl Supervisor {
         }
 
         let image = self.mirrors.controller.image();
+        debug_assert_eq!(
+            losses::differences(&image, &self.mirror.name, findings.skipped()),
+            losses::differences(&image, &self.mirror.name, &self.skipped),
+            "each loss outlasts the round that has found it"
+        );
         self.memory.positions.report(
             &image,
             &self.mirror,

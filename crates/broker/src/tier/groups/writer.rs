@@ -299,6 +299,11 @@ impl Shelf {
     async fn put(&mut self, context: &TierContext, snapshot: &OffsetSnapshot) -> Result<(), TierError> {
         let is_long = snapshot.offsets.len() > OFFSETS_AT_ONCE;
         let bytes = task::compute(is_long, || snapshot.encode());
+        debug_assert_eq!(
+            OffsetSnapshot::decode(&bytes).as_ref(),
+            Ok(snapshot),
+            "a snapshot decodes as it was"
+        );
         let name = self.history.next_name(self.owner_epoch.number, rand::u64());
         context.confirm_owner().await?;
         if let Err(error) = put_while_mounted(context, &name.within(&self.folder), vec![bytes]).await {

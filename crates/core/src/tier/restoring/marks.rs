@@ -50,12 +50,14 @@ impl Taken {
     }
 
     pub fn encode(&self) -> Bytes {
-        seal(TAKEN_MAGIC, |out| {
+        let bytes = seal(TAKEN_MAGIC, |out| {
             put_text(out, &self.name);
             put_source(out, &self.successor);
             out.put_u128(self.store.as_u128());
             out.put_i64(self.at_ms);
-        })
+        });
+        debug_assert_eq!(Taken::decode(&bytes).as_ref(), Ok(self), "an object decodes as it was");
+        bytes
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Taken, FormatError> {
@@ -88,12 +90,14 @@ impl Receipt {
     }
 
     pub fn encode(&self) -> Bytes {
-        seal(RECEIPT_MAGIC, |out| {
+        let bytes = seal(RECEIPT_MAGIC, |out| {
             put_source(out, &self.source);
             out.put_u128(self.store.as_u128());
             out.put_i64(self.at_ms);
             put_list(out, self.ends.iter(), |out, end| out.put_i64(end.0));
-        })
+        });
+        debug_assert_eq!(Receipt::decode(&bytes).as_ref(), Ok(self), "an object decodes as it was");
+        bytes
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Receipt, FormatError> {
