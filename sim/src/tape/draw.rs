@@ -125,8 +125,18 @@ impl Tape {
             return;
         }
         self.clients.replication_factor = 2;
-        for topic in &mut self.clients.topics {
-            topic.configs.remove("min.insync.replicas");
+        for topic in self.clients.topics.iter_mut().filter(|topic| !topic.auto) {
+            topic.configs.insert("min.insync.replicas".to_owned(), "1".to_owned());
+        }
+        if rng.chance(0.7) {
+            // Both halves of an election must outlast a session, and the second one also the choice of a controller.
+            self.world.configure(&[("broker.session.timeout.ms".to_owned(), "1500".to_owned())].into());
+            for timed in &mut self.faults {
+                if let Fault::UncleanElection { lag_ms, down_ms, .. } = &mut timed.fault {
+                    *lag_ms = (*lag_ms).max(3_000);
+                    *down_ms = (*down_ms).max(4_000);
+                }
+            }
         }
         if rng.chance(0.25) {
             self.world.configure(&[("unclean.leader.election.enable".to_owned(), "true".to_owned())].into());
