@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use norn_protocol::types::{Offset, TopicId};
 
+use crate::segment::reader::FileRange;
 use crate::{FileChange, FlushMode, LogId};
 
 /// The value of an `observe!` in this crate. `root` is a data directory, and paths are relative to it.
@@ -28,6 +29,23 @@ pub enum LogObservation {
     Changes(FileChange),
     /// A ticket has resolved with this flushed offset.
     Flushed(Offset),
+}
+
+/// The files that a journal does not use when it begins, relative to the data directory `root`.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct UnusedJournalFiles {
+    pub root: PathBuf,
+    pub paths: Vec<String>,
+}
+
+/// A read of a segment has found records.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Located {
+    pub range: FileRange,
+    /// The position that the range must reach, unless records are corrupt.
+    pub end_min: u64,
 }
 
 impl LogObservation {

@@ -17,7 +17,7 @@ use super::{
     node::Node,
     pass::{self, Host, PassError, Report, Resources, Target},
 };
-use crate::partition::{CleanerRequest, Partition, PassStart, View, INTERNAL_ACTIVE_BYTES};
+use crate::partition::{internal_active_bytes, CleanerRequest, Partition, PassStart, View};
 
 /// How long a partition may take for a request. After this time its disk counts as hanging, and the pass ends.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -109,7 +109,7 @@ impl Job {
 fn slows_down_loads(log: &LogView) -> bool {
     let active = log.segments.last().map_or(0, |segment| segment.size());
     let clean = log.segments.iter().take_while(|segment| segment.next_offset() <= log.cleaning.cleaned);
-    active >= INTERNAL_ACTIVE_BYTES && active >= clean.map(|segment| segment.size()).sum()
+    active >= internal_active_bytes() && active >= clean.map(|segment| segment.size()).sum()
 }
 
 struct PassHost<'a> {

@@ -16,7 +16,9 @@ use super::{
 
 /// A new coordinator reads all of its partition, at about 60 MB a second. So the active segment of an internal topic is closed for the
 /// cleaner at this size, unless the rest of the log is larger.
-pub(crate) const INTERNAL_ACTIVE_BYTES: u64 = 8 << 20;
+pub(crate) fn internal_active_bytes() -> u64 {
+    norn_env::limit!("bytes of an internal topic's active segment", 8 << 20, 4_096..32_768) as u64
+}
 
 /// The state of compaction that a partition shows to its cleaner.
 #[derive(Default)]
@@ -36,7 +38,7 @@ pub(super) struct Compaction {
 pub(super) struct Milestone {
     /// The segments that begin at or below the last stable offset.
     stable_segments: usize,
-    /// The size of the active segment of an internal topic, in multiples of [`INTERNAL_ACTIVE_BYTES`].
+    /// The size of the active segment of an internal topic, in multiples of [`internal_active_bytes`].
     active_size: u64,
     rules: Rules,
     everywhere: Offset,
@@ -92,7 +94,7 @@ impl Compaction {
         let active = if is_internal(&context.id.topic) { view.log.segments.last() } else { None };
         Some(Milestone {
             stable_segments: view.log.segments.partition_point(|segment| segment.base() <= view.last_stable),
-            active_size: active.map_or(0, |segment| segment.size() / INTERNAL_ACTIVE_BYTES),
+            active_size: active.map_or(0, |segment| segment.size() / internal_active_bytes()),
             rules,
             everywhere: cleaned.everywhere,
             wanted,

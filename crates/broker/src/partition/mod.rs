@@ -61,7 +61,7 @@ mod verify;
 mod view;
 
 pub(crate) use cleaner_inbox::CleanerInbox;
-pub(crate) use compaction::INTERNAL_ACTIVE_BYTES;
+pub(crate) use compaction::internal_active_bytes;
 pub(crate) use control_mailbox::ControlMailbox;
 pub(crate) use handle::Partition;
 pub(crate) use manager::{identify_logs, CloseReport, ManagerSetup, PartitionManager};

@@ -6,6 +6,7 @@ use norn_env::duty::Duty;
 use norn_log::{LogId, LogView};
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionId};
 
+use super::compaction::internal_active_bytes;
 use super::view::PublishedView;
 
 /// The subject of the duty that each partition's task has.
@@ -27,6 +28,8 @@ pub struct ReplicaProgress {
     pub last_stable: Offset,
     pub high_watermark: Offset,
     pub log: LogView,
+    /// The size at which the cleaner closes the active segment of an internal topic. `None` if the log is not cleaned now.
+    pub internal_active_bytes: Option<u64>,
 }
 
 impl ShownReplica {
@@ -37,6 +40,7 @@ impl ShownReplica {
     /// The result keeps the files of deleted segments open, so the caller must drop it before it waits.
     pub fn progress(&self) -> ReplicaProgress {
         let view = self.published.view();
+        let is_cleaned = view.compaction.rules.is_some() && !view.compaction.is_paused;
         ReplicaProgress {
             epoch: view.epoch,
             is_impaired: view.is_offline() || view.is_restoring,
@@ -44,6 +48,7 @@ impl ShownReplica {
             last_stable: view.last_stable,
             high_watermark: view.high_watermark,
             log: view.log.clone(),
+            internal_active_bytes: is_cleaned.then(internal_active_bytes),
         }
     }
 }

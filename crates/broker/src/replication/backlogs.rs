@@ -104,6 +104,14 @@ impl Backlogs {
     pub fn end_outdated(&mut self, image: &Image) {
         let epoch_of = |(topic, index)| Some(image.topic(topic)?.partition(index)?.leader_epoch);
         self.end_before_epochs(image.applied(), epoch_of);
+
+        let is_current = |append: &ToReplica| {
+            epoch_of(append.partition).is_some_and(|epoch| epoch <= append.message.id.leader_epoch)
+        };
+        debug_assert!(
+            self.backlogs.values().filter_map(|backlog| backlog.rest.as_ref()).all(is_current),
+            "no outdated backlog keeps other partitions waiting"
+        );
     }
 
     fn end_before_epochs(&mut self, applied: u64, epoch_of: impl Fn(PartitionId) -> Option<LeaderEpoch>) {
@@ -245,6 +253,25 @@ impl Backlogs {
             !partitions.is_empty()
         });
         backlog.later
+    }
+
+    /// Asserts what holds while no part is being sent. Production does not check it.
+    pub fn assert_at_rest(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        let parts: usize = self.backlogs.values().map(|backlog| backlog.unacknowledged.len()).sum();
+        assert_eq!(self.unacknowledged, parts, "each unacknowledged part belongs to a backlog");
+        assert!(self.backlogs.values().all(|backlog| backlog.rest.is_some()), "each backlog has its Append");
+        assert!(self.paused.iter().all(|(_, partitions)| !partitions.is_empty()), "no paused queue is empty");
+
+        let paused = self.paused.iter().flat_map(|(_, partitions)| partitions);
+        let mut queued: Vec<_> = self.round_robin.iter().chain(paused).collect();
+        queued.sort_unstable();
+        let ready = self.backlogs.iter().filter(|(_, backlog)| backlog.unacknowledged.len() < PARTS_MAX);
+        let ready: Vec<_> = ready.map(|(partition, _)| partition).collect();
+        assert_eq!(queued, ready, "exactly the backlogs that may send a part are queued, once each");
     }
 }
 

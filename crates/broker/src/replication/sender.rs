@@ -143,6 +143,7 @@ async fn send_all(
     let mut has_released = false;
     let shown = norn_env::pending::PendingWork::of(format_args!("replication to node {node}"));
     loop {
+        backlogs.assert_at_rest();
         shown.show(|| [("long Appends", usize::from(!backlogs.is_empty()))]);
         let mut is_timer = false;
         let mut next = if backlogs.can_send() || has_released {

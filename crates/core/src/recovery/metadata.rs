@@ -72,6 +72,13 @@ pub(super) fn recovered(
             let mut ends = ends.remove(&(topic.id, index)).unwrap_or_default();
             ends.retain(|(node, _)| partition.replicas.contains(node));
             let (end, in_sync) = best(&ends);
+            debug_assert_eq!(in_sync.is_empty(), ends.is_empty(), "a partition with a log gets a leader");
+            debug_assert!(
+                end.is_none_or(
+                    |end| end.epoch == LeaderEpoch::NONE || ends.iter().all(|(_, other)| *other <= end)
+                ),
+                "no survivor has a better log than {end:?}: {ends:?}"
+            );
             let outlook = match end {
                 None => Outlook::Offline,
                 Some(_) if in_sync.iter().any(|node| partition.is_electable(*node)) => Outlook::InSync,

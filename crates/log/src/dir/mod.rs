@@ -28,6 +28,8 @@ pub use error::DirError;
 pub use group_commit::SyncTimes;
 pub use health::Health;
 pub use inspect::{data_directory_of, recorded_recovery_points, JournalFrames};
+#[doc(hidden)]
+pub use journal::dry_run::JournalDryRun;
 pub use journal::JournalConfig;
 pub use listing::FoundLogs;
 pub use log_state::RecoveryPoint;

@@ -382,6 +382,7 @@ impl PartitionLog {
         if boundaries.last().is_none_or(|(last, _)| *last < self.end) {
             boundaries.push((self.end, self.position_of(self.end)));
         }
+        debug_assert!(boundaries.is_sorted_by(|one, next| one.0 < next.0), "boundaries rise: {boundaries:?}");
         LogSnapshot { view: self.view(), boundaries }
     }
 

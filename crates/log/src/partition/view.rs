@@ -13,6 +13,7 @@ use crate::cleaning::checkpoint::CleanerCheckpoint;
 use crate::decoding::Decoding;
 use crate::epoch_cache::EpochCache;
 use crate::error::ReadError;
+use crate::observation::Located;
 use crate::segment::reader::{FileRange, Wanted};
 use crate::segment::timestamps::TimestampedOffset;
 use crate::segment::validation::{valid_prefix, Check};
@@ -111,7 +112,12 @@ impl LogView {
         }
         let end = if segment.base() == limit.segment { limit.byte } else { segment.size() };
         let wanted = Wanted { offset, max_bytes, end, min_one, compare_after };
-        self.checked(segment.locate(wanted, &self.epochs).await)
+        let Some(range) = self.checked(segment.locate(wanted, &self.epochs).await)? else { return Ok(None) };
+        norn_env::observe!({
+            let end_min = if self.is_truncated() { None } else { segment.end_min(&range, wanted) };
+            Located { range: range.clone(), end_min: end_min.unwrap_or(0) }
+        });
+        Ok(Some(range))
     }
 
     /// Reads the batches that [`LogView::locate`] finds, at least one, and verifies them again: their CRCs, and also their offsets

@@ -94,6 +94,13 @@ impl Segment {
         Ok(Some(self.range(first.position, end, wanted.offset)))
     }
 
+    /// The position that a range of valid batches reaches at least: that of the last index entry within the reader's limits.
+    /// `None` if the index is not in memory.
+    pub(crate) fn end_min(&self, range: &FileRange, wanted: Wanted) -> Option<u64> {
+        let entry_before = |byte: u64| Some(self.interval(|entries| floor_by_position(entries, byte))?.start);
+        entry_before(entry_before(range.pos)?.saturating_add(wanted.max_bytes).min(wanted.end))
+    }
+
     fn range(&self, pos: u64, end: u64, offset: Offset) -> FileRange {
         FileRange { file: self.file.clone(), pos, len: end - pos, offset }
     }

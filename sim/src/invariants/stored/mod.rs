@@ -15,19 +15,22 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use norn_core::controller::Controller;
 use norn_core::metadata::State;
 use norn_env::clock;
 use norn_env::sim::disk::{DiskStep, DiskView};
 use norn_env::sim::{world, DiskCtl};
 use norn_env::sync::Mutex;
-use norn_log::{Observation, PartitionLog};
+use norn_log::{FileChange, Located, LogObservation, Observation, PartitionLog, UnusedJournalFiles};
+use norn_protocol::types::PartitionIndex;
 use norn_quorum::promise::Promise;
 
 use self::logs::LogCheck;
 use self::metadata::MetadataCheck;
 use self::order::OrderCheck;
 use self::raft::RaftCheck;
+use super::DAMAGES;
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::world::{BrokerHost, Scope};
@@ -85,7 +88,17 @@ impl StoredCheck {
             let check = self.hosts.entry(host.key).or_default();
             breaches.extend(check.raft.promise(host, promise));
             breaches.extend(check.search(host, fault_log));
-        } else if value.is::<DiskStep>() || value.is::<PartitionLog>() || value.is::<Observation>() {
+        } else if let Some(read) = value.downcast_ref::<Located>() {
+            let is_damaged = || {
+                let fault_log = fault_log.lock();
+                fault_log.any(&DAMAGES) || !fault_log.corrupted.is_empty()
+            };
+            breaches.extend(logs::check_read(read, || is_damaged() || host.met_failing_disk()));
+        } else if value.is::<DiskStep>()
+            || value.is::<UnusedJournalFiles>()
+            || value.is::<PartitionLog>()
+            || value.is::<Observation>()
+        {
             let check = self.hosts.entry(host.key).or_default();
             let is_damaged = |topic: &str, index| {
                 let fault_log = fault_log.lock();
@@ -140,17 +153,40 @@ impl HostCheck {
                 breaches
             });
         }
+        if let Some(unused) = value.downcast_ref::<UnusedJournalFiles>() {
+            return self.inspect(host, unused.root.to_str()?, |_, disk| {
+                Vec::from_iter(logs::check_unused(disk, unused))
+            });
+        }
         match value.downcast_ref::<Observation>()? {
-            Observation::Recovered { root } => {
-                self.inspect(host, root.to_str()?, |check, disk| check.order.recovered(disk))
-            }
+            Observation::Recovered { root } => self.inspect(host, root.to_str()?, |check, disk| {
+                check.logs = LogCheck::default();
+                check.order.recovered(disk)
+            }),
             Observation::Opens { root, id } => {
+                for check in self.dirs.values_mut() {
+                    check.logs.opened.remove(&id.partition_id());
+                }
                 let check = self.dirs.entry(root.to_str()?.to_owned()).or_default();
                 check.order.touch(&id.dir_name());
                 check.logs.opens(id);
                 None
             }
-            Observation::WritesJournal { .. } | Observation::Log(..) => None,
+            Observation::WritesJournal { root, bytes, .. } => {
+                self.dirs.get_mut(root.to_str()?)?.logs.journal.add(&Bytes::copy_from_slice(bytes));
+                None
+            }
+            Observation::Log(topic, index, LogObservation::Changes(FileChange::Truncated { end, .. })) => {
+                let (root, id) = self.dirs.iter().find_map(|(root, check)| {
+                    let id = check.logs.opened.get(&(*topic, PartitionIndex(*index)))?;
+                    Some((root.clone(), id.clone()))
+                })?;
+                if is_damaged(&id.topic, id.partition) {
+                    return None;
+                }
+                self.inspect(host, &root, |check, disk| Vec::from_iter(check.logs.truncated(disk, &id, *end)))
+            }
+            Observation::Log(..) => None,
         }
     }
 

@@ -76,6 +76,7 @@ impl Policy {
             | "snapshot tasks" => (&[], none),
             "retention" => (&[ValidRecords], host.duration("log.retention.check.interval.ms", 300_000)),
             "cleaner rounds" => (&[Cleaner], cleaner_pass(host, step)),
+            "rolling of internal topics" => (&[Cleaner, ValidRecords], cleaner_pass(host, step)),
             "cleaning" => (
                 &[Cleaner, ValidRecords],
                 host.duration("log.cleaner.backoff.ms", 15_000) + cleaner_pass(host, step),

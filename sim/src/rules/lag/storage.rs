@@ -76,6 +76,15 @@ impl Storage {
         {
             lags.extend(replica.own_work("retention").must_approach(first.0, end.0));
         }
+        // A full disk postpones the roll until the cleaner's next round.
+        let may_roll = topic.is_internal() && !replica.host.met_full_disk();
+        if may_roll && survey.image.has_level(FeatureLevel::EXACTLY_ONCE) {
+            if let Some(base) =
+                progress.internal_active_bytes.and_then(|limit| overgrown_base(&progress.log, limit))
+            {
+                lags.push(replica.own_work("rolling of internal topics").must_leave(base.0));
+            }
+        }
         if is_cleaned_eagerly(topic) && survey.image.has_level(FeatureLevel::EXACTLY_ONCE) {
             let cleaned = progress.cleaned.max(progress.log.start);
             let cleanable = closed_end(&progress.log, progress.last_stable);
@@ -97,6 +106,13 @@ fn is_cleaned_eagerly(topic: &Topic) -> bool {
     setting("min.cleanable.dirty.ratio") == Some("0")
         && setting("min.compaction.lag.ms").is_none()
         && setting("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
+}
+
+/// The base offset of the active segment, if that exceeds the rest of the log by `limit` bytes.
+fn overgrown_base(log: &LogView, limit: u64) -> Option<Offset> {
+    let active = log.segments.last()?;
+    let rest = log.size().saturating_sub(active.size());
+    (active.size() >= rest + limit).then(|| active.base())
 }
 
 /// The end of the closed segments below `limit`.

@@ -2,6 +2,7 @@
 //! durable with one fdatasync, and the journal records the flushed offsets of what was synced in place. Only a start
 //! after a crash reads it.
 
+pub(super) mod dry_run;
 pub(super) mod entry;
 mod outdated;
 pub(super) mod replay;

@@ -82,7 +82,7 @@ impl ReplayPlan {
         }
     }
 
-    fn entry(&mut self, entry: Entry) {
+    pub(super) fn entry(&mut self, entry: Entry) {
         let Entry { log, change } = entry;
         self.note_written(&log, &change);
         match change {

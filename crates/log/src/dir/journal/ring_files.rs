@@ -10,6 +10,7 @@ use crate::dir::error::DirError;
 use crate::dir::files::Files;
 use crate::dir::log_state::{LogState, LogStates};
 use crate::frames;
+use crate::observation::UnusedJournalFiles;
 use bytes::Bytes;
 use norn_env::clock::{self, Duration};
 use norn_env::disk::{File, Open};
@@ -51,6 +52,8 @@ pub(in crate::dir) async fn open_ring(
     let first =
         first_file(files, JournalConfig { file_bytes: wanted_len, ..config }, &mut found, newest, logs).await;
 
+    let unused: Vec<String> = (0..config.files).filter(|index| found[*index].is_none()).map(path).collect();
+
     // The last process may have newest valid frames that it never synced and that this start has not seen. Their
     // sequences are skipped, so that such a frame is never taken for a new one.
     let mut ring = Ring::new(config, vec![None; config.files], first, next_sequence + SEQUENCES_UNSURE);
@@ -76,6 +79,7 @@ pub(in crate::dir) async fn open_ring(
     if let Some(path) = outgrown {
         empty(&files.disk, &path).await.map_err(files.error("emptying", &path))?;
     }
+    norn_env::observe!(UnusedJournalFiles { root: files.disk.root().to_owned(), paths: unused });
     Ok(ring)
 }
 
