@@ -3,11 +3,13 @@
 use std::{future::Future, net::SocketAddr, sync::Arc};
 
 use bytes::Bytes;
-use norn_core::acl::Principal;
+use futures::{stream::FuturesUnordered, StreamExt};
+use norn_core::{acl::Principal, metadata::CredentialId};
 use norn_env::{
     clock::{self, Instant},
-    task,
+    select, task,
 };
+use tokio::sync::watch;
 
 use super::{
     exchange::{Check, Checked, Failure},
@@ -38,6 +40,8 @@ pub(crate) struct Authenticator {
     began: Instant,
     /// When the token of the latest login expires.
     token_ends: Option<Instant>,
+    /// The stored credentials of all logins. With PLAIN, a renewal may use the user's credential for the other SCRAM mechanism.
+    credentials: watch::Sender<Vec<CredentialId>>,
 }
 
 impl Authenticator {
@@ -54,6 +58,7 @@ impl Authenticator {
             peer,
             began: clock::now(),
             token_ends: None,
+            credentials: watch::Sender::new(vec![]),
         })
     }
 
@@ -77,14 +82,12 @@ impl Authenticator {
         self.token_ends
     }
 
-    /// Ends when the stored credential of the present session is deleted. Pending for ever if there is none.
+    /// Ends when a stored credential is deleted with which the connection logs in, also in a later renewal.
     pub fn until_deleted(&self) -> impl Future<Output = ()> + Send + 'static {
-        let id = self.login.session().and_then(|session| session.credential.clone());
-        let deleted = id.map(|id| self.listener.until_deleted(id));
+        let credentials = self.credentials.subscribe();
         let listener = self.listener.clone();
         async move {
-            let Some(deleted) = deleted else { return std::future::pending().await };
-            deleted.await;
+            until_any(credentials, |id| listener.until_deleted(id)).await;
             listener.count_disconnect(Disconnect::UserDeleted);
         }
     }
@@ -112,6 +115,7 @@ impl Authenticator {
                 }
                 Step::Answer(answer) => return Verdict::Answer(answer),
                 Step::Accept(answer) => {
+                    self.note_credential();
                     self.report_success(is_renewal);
                     return Verdict::Answer(answer);
                 }
@@ -142,6 +146,14 @@ impl Authenticator {
         self.report_failure(&Failure::new(None, reason));
     }
 
+    fn note_credential(&self) {
+        let Some(id) = self.login.session().and_then(|session| session.credential.as_ref()) else { return };
+        let is_known = self.credentials.borrow().contains(id);
+        if !is_known {
+            self.credentials.send_modify(|known| known.push(id.clone()));
+        }
+    }
+
     fn report_success(&self, is_renewal: bool) {
         if is_renewal {
             self.listener.metrics.renewals.inc();
@@ -164,5 +176,46 @@ impl Authenticator {
 
     fn mechanism(&self) -> &'static str {
         self.login.mechanism().map_or("SASL", |mechanism| mechanism.name())
+    }
+}
+
+/// Waits for the first end of any item in a list that may grow meanwhile.
+async fn until_any<T: Clone, F: Future<Output = ()>>(
+    mut items: watch::Receiver<Vec<T>>,
+    end_of: impl Fn(T) -> F,
+) {
+    loop {
+        let present = items.borrow_and_update().clone();
+        let mut ends = FuturesUnordered::new();
+        for item in present {
+            ends.push(end_of(item));
+        }
+        select! {
+            Some(()) = ends.next() => return,
+            Ok(()) = items.changed() => {}
+            else => std::future::pending::<()>().await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn the_credential_of_a_renewal_is_watched_too() {
+        let (used, credentials) = watch::channel(vec!["kept"]);
+        let mut deleted = pin!(until_any(credentials, |name| async move {
+            if name == "kept" {
+                std::future::pending::<()>().await;
+            }
+        }));
+        assert_eq!(deleted.as_mut().now_or_never(), None);
+        used.send_modify(|names| names.push("deleted"));
+        assert_eq!(deleted.now_or_never(), Some(()));
     }
 }
