@@ -118,6 +118,11 @@ impl Cleaner {
                     }
                 }
             }
+            debug_assert_eq!(
+                self.node.setup.metrics.cleaner.shows_running(self.id),
+                is_running,
+                "the metrics show whether a cleaner runs"
+            );
             was_running = is_running;
             duty.due_at(is_running.then(|| checked_at + settings.backoff));
             if let Some(partition) = self.due.take_most_urgent() {

@@ -94,6 +94,11 @@ impl CleanerMetrics {
         change(self.statuses.lock().entry(cleaner).or_default());
     }
 
+    /// Whether the metrics show this cleaner as running.
+    pub fn shows_running(&self, cleaner: CleanerId) -> bool {
+        self.statuses.lock().get(&cleaner).is_some_and(|status| status.ran_at.is_some())
+    }
+
     /// A line for the node's health, if logs cannot be cleaned.
     pub fn trouble(&self) -> Option<String> {
         let statuses = self.statuses.lock();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::error::ControllerError;
-use super::invariants::assert_sound;
+use super::invariants::{assert_sound, Elections};
 use crate::metadata::{put_record, Batch, Image, Record, State};
 
 /// The largest batch in bytes, without the outcome of its request. It stays below the bound of an entry of the metadata log.
@@ -18,11 +18,12 @@ pub(super) struct Draft<'a> {
     batches: Vec<Vec<u8>>,
     /// The batch that grows; empty if nothing was written.
     last: Vec<u8>,
+    elections: Elections,
 }
 
 impl<'a> Draft<'a> {
     pub fn new(state: &'a mut State) -> Self {
-        Draft { state, batches: vec![], last: vec![] }
+        Draft { state, batches: vec![], last: vec![], elections: Elections::default() }
     }
 
     /// The speculative image, including the records written so far.
@@ -82,6 +83,7 @@ impl<'a> Draft<'a> {
     fn apply(&mut self, record: &Record) {
         if cfg!(debug_assertions) {
             assert_sound(self.image(), record);
+            self.elections.note(self.state.image(), record);
         }
         if let Err(error) = self.state.apply_record(record) {
             panic!("the controller decides only what its image allows: {error}");
@@ -95,6 +97,7 @@ impl<'a> Draft<'a> {
 
     /// The batches to propose, in order.
     pub fn finish(self) -> Vec<Bytes> {
+        self.elections.assert_sound(self.image());
         let last = if self.last.is_empty() { None } else { Some(self.last) };
         self.batches.into_iter().chain(last).map(Bytes::from).collect()
     }

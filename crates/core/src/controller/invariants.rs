@@ -1,5 +1,7 @@
 //! What holds for each record that a controller decides, before it is proposed. Production does not check this.
 
+use norn_protocol::types::PartitionId;
+
 use crate::metadata::{put_record, Batch, Image, Partition, Record};
 
 /// Asserts the invariants of a record that `image` has not applied yet.
@@ -24,6 +26,41 @@ pub(super) fn assert_sound(image: &Image, record: &Record) {
         }
         _ => {}
     }
+}
+
+/// The partitions whose leader one decision changes. They are checked at its end, since a broker is unfenced after its elections.
+#[derive(Default)]
+pub(super) struct Elections(Vec<PartitionId>);
+
+impl Elections {
+    /// Notes a record that `image` has not applied yet.
+    pub fn note(&mut self, image: &Image, record: &Record) {
+        let (id, leader) = match record {
+            Record::PartitionChange { topic, index, change } => {
+                let id = (*topic, *index);
+                (id, partition_of(image, id).and_then(|former| former.changed(change).leader))
+            }
+            Record::PartitionReplicas { topic, index, partition } => ((*topic, *index), partition.leader),
+            _ => return,
+        };
+        if partition_of(image, id).is_some_and(|former| former.leader != leader) {
+            self.0.push(id);
+        }
+    }
+
+    pub fn assert_sound(&self, image: &Image) {
+        for partition in self.0.iter().filter_map(|id| partition_of(image, *id)) {
+            assert!(
+                partition.leader.is_none_or(|leader| image.serves(partition, leader)),
+                "a new leader is not fenced, and has its data directory: {partition:?}"
+            );
+        }
+    }
+}
+
+fn partition_of(image: &Image, id: PartitionId) -> Option<&Partition> {
+    let partition: &Partition = image.topic(id.0)?.partition(id.1)?;
+    Some(partition)
 }
 
 fn assert_partition(partition: &Partition) {

@@ -40,6 +40,8 @@ pub(crate) struct Probes {
     has_small_limits: AtomicBool,
     fail_rules: Mutex<Vec<FailRule>>,
     hits: Mutex<BTreeMap<&'static str, u64>>,
+    /// The hits by node, of the probes that [`hits_on`] was asked for.
+    hits_by_node: Mutex<BTreeMap<&'static str, BTreeMap<u64, u64>>>,
     /// The callers of [`next_hit`].
     waiting: Mutex<Vec<(String, oneshot::Sender<u64>)>>,
     buggify: AtomicBool,
@@ -57,6 +59,7 @@ impl Probes {
             has_small_limits: AtomicBool::new(false),
             fail_rules: Mutex::default(),
             hits: Mutex::default(),
+            hits_by_node: Mutex::default(),
             waiting: Mutex::default(),
             buggify: AtomicBool::new(buggify),
             exempt: Mutex::default(),
@@ -68,6 +71,10 @@ impl Probes {
     /// Counts a hit, and wakes the callers of [`next_hit`].
     fn hit(&self, name: &'static str) {
         *self.hits.lock().entry(name).or_default() += 1;
+        if let Some(by_node) = self.hits_by_node.lock().get_mut(name) {
+            *by_node.entry(super::node::current()).or_default() += 1;
+        }
+
         let mut waiting = self.waiting.lock();
         for (_, waiter) in waiting.extract_if(.., |(probe, _)| probe == name) {
             let _has_left = waiter.send(super::node::current());
@@ -143,6 +150,11 @@ pub fn limit(name: &'static str, usual: usize, small: Range<usize>) -> usize {
 /// How often a probe was hit, or a `buggify!` point took effect.
 pub fn hits(name: &str) -> u64 {
     world().probes.hits.lock().get(name).copied().unwrap_or_default()
+}
+
+/// How often a node has hit a probe since the first call for that probe.
+pub fn hits_on(node: u64, name: &'static str) -> u64 {
+    world().probes.hits_by_node.lock().entry(name).or_default().get(&node).copied().unwrap_or_default()
 }
 
 /// Adds a rule, and returns its number.

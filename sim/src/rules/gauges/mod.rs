@@ -2,10 +2,11 @@
 //!
 //! - `idle-zero`: once the clients have gone, each gauge becomes zero, or what the metadata imply, unless [`policy`] exempts it.
 //!   A leak hurts clients only when it reaches a limit, long after a run has ended.
-//! - `metrics-valid`: no metric is negative or has wrapped, and no counter falls within a process.
+//! - `metrics-valid`: no metric is negative or has wrapped, no counter falls within a process, and counters agree with [`tallies`].
 
 mod metrics;
 mod policy;
+mod tallies;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -19,6 +20,7 @@ use norn_env::{clock, wait_report};
 
 use self::metrics::Counters;
 use self::policy::{Implied, Policy, Waits};
+pub(super) use self::tallies::Tallies;
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::{Experiment, Tape};
@@ -43,7 +45,12 @@ struct Suspect {
 }
 
 /// Checks `metrics-valid` now and then.
-pub async fn sample(seed: u64, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) {
+pub(super) async fn sample(
+    seed: u64,
+    tallies: Tallies,
+    hosts: Arc<Vec<BrokerHost>>,
+    fault_log: Arc<Mutex<FaultLog>>,
+) {
     let mut reported = BTreeSet::new();
     let mut processes: BTreeMap<(usize, u64), Counters> = BTreeMap::new();
     let first = seed as usize % hosts.len();
@@ -52,7 +59,14 @@ pub async fn sample(seed: u64, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex
         let host = &hosts[(first + round / SAMPLES) % hosts.len()];
         let Some(monitor) = host.monitor() else { continue };
         let counters = processes.entry((host.index, host.incarnation())).or_default();
-        for series in metrics::parse(&monitor.metrics_without_requests()) {
+        let text = monitor.metrics_without_requests();
+        for (counter, wrong) in tallies.check(host, &text) {
+            if reported.insert(counter.to_owned()) {
+                let detail = format!("{}: {wrong} at {:.3?}", host.name(), world().elapsed());
+                fault_log.lock().findings.push(Finding::new("metrics-valid", detail));
+            }
+        }
+        for series in metrics::parse(&text) {
             let Some(wrong) = counters.check(&series) else { continue };
             if reported.insert(policy::kind_of(series.name)) {
                 let detail = format!("{}: {} {wrong} at {:.3?}", host.name(), series.name, world().elapsed());

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use norn_broker::{Observation, ReplicaProgress, ShownReplica};
-use norn_core::metadata::{Image, Partition, Topic};
+use norn_core::metadata::{FeatureLevel, Image, Partition, Topic};
 use norn_env::clock::{self, Instant};
 use norn_env::duty::ShownDuty;
 use norn_env::sim::{node, pending, probes, ClockCtl};
 use norn_env::sync::Mutex;
 use norn_protocol::types::{NodeId, PartitionId};
+use norn_quorum::Members;
 
 use super::ledger::{Lag, Work};
 use super::replication;
@@ -27,6 +28,7 @@ struct Shown {
     duties: Vec<Registered>,
     duty_count: usize,
     metadata: BTreeMap<u64, Applied>,
+    members: BTreeMap<u64, Members>,
 }
 
 struct Registered {
@@ -118,6 +120,8 @@ impl Surveyor {
                 shared.lock().applied().image = image.applied();
             } else if let Some(Observation::Snapshot(state)) = value.downcast_ref() {
                 shared.lock().applied().snapshot = state.image().applied();
+            } else if let Some(norn_quorum::Observation::Members(members)) = value.downcast_ref() {
+                shared.lock().members.insert(node::current(), Members::clone(members));
             } else if let Some(norn_quorum::Observation::SnapshotReceived { index }) = value.downcast_ref() {
                 shared.lock().applied().note_snapshot(*index);
             }
@@ -197,6 +201,10 @@ impl Surveyor {
             }
             if host.is_broker() && !image.is_alive(host.node()) {
                 lags.push(work("unfencing").must_leave(0));
+            }
+
+            if shown.members.get(&host.key).is_some_and(|members| awaits_address(host, members, image)) {
+                lags.push(work("stored addresses").must_leave(0));
             }
 
             let supervises =
@@ -287,6 +295,14 @@ fn is_at_work(host: &BrokerHost, image: &Image) -> bool {
     let stays = image.broker(host.node()).is_some_and(|broker| !broker.shutting_down)
         && !image.is_stopping(host.node());
     stays && host.is_member() && host.serves() && !host.is_stopping()
+}
+
+/// Whether the quorum has yet to store the address with which this member has greeted its leader.
+fn awaits_address(host: &BrokerHost, members: &Members, image: &Image) -> bool {
+    let newest = members.of_node(host.node().0 as u64).max();
+    newest.is_some_and(|id| members.address(id).is_none())
+        && image.has_level(FeatureLevel::NODE_CHANGES)
+        && !host.is_controller()
 }
 
 fn is_assigned(image: &Image, id: PartitionId, host: usize) -> bool {

@@ -1,8 +1,9 @@
-//! `positions`: each offset, leader and epoch that a response states as present is one that its broker had between the request and
+//! `positions`: each offset, leader, epoch and feature that a response states as present is one that its broker had between the request and
 //! the response. No fault excuses anything here, since a broker is compared only with itself.
 //!
 //! Committed offsets, the start offsets of share groups and the base offset of a retry are no present positions.
 
+mod features;
 mod recent;
 mod replica;
 mod responses;
@@ -13,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kafka_protocol::messages::ApiKey;
+use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
 use norn_broker::{Observation, PublishedPositions};
 use norn_clients::client::{Answer, AnswerObserver};
 use norn_core::metadata::{Image, Partition};
@@ -131,7 +132,7 @@ impl Published {
     fn check_answer(&mut self, host: usize, answer: &Answer<'_>) -> Option<Finding> {
         let now = world().elapsed();
         let sent = now.saturating_sub(clock::now() - answer.sent);
-        let mut wrong = None;
+        let mut wrong = self.nodes[host].refute_features(answer, sent);
         responses::read(answer, &mut |topic, index, statement| {
             let subject = Subject { host, topic, index: PartitionIndex(index), sent };
             let actual = match statement {
@@ -222,6 +223,20 @@ impl Published {
 }
 
 impl Node {
+    /// Describes the features in a response to ApiVersions, if none of the node's images has them.
+    fn refute_features(&self, answer: &Answer<'_>, sent: Duration) -> Option<String> {
+        let response = answer.response.downcast_ref::<ApiVersionsResponse>()?;
+        if response.error_code != 0 || answer.version < features::SINCE {
+            return None;
+        }
+        let levels: Vec<_> = self.images.since(sent)?.map(|image| image.feature_level()).collect();
+        if levels.iter().any(|level| features::are_those_of(*level, response, answer.version)) {
+            return None;
+        }
+        let ApiVersionsResponse { finalized_features, supported_features, .. } = response;
+        Some(format!("{finalized_features:?} of {supported_features:?}, but its levels were {levels:?}"))
+    }
+
     fn may_be_copy(&self, id: TopicId) -> bool {
         let topic = self.images.newest().and_then(|image| image.topic(id));
         topic.is_none_or(|topic| topic.origin().is_some())

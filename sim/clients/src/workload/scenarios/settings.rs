@@ -1,9 +1,12 @@
 //! Dynamic settings: changes that must be rejected, and the precedence of topic, broker and cluster (KIP-226).
 
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::CreateTopicsRequest;
 use kafka_protocol::ResponseError::{self, *};
 use norn_env::clock;
 
 use super::session::{ensure, Session, Stop, CLUSTER, KNOWN_WITHIN};
+use crate::client::topic_name;
 use crate::workload::requests::{self, Edit, Resource, APPEND, BROKER, SET, SUBTRACT, TOPIC};
 
 /// An invalid edit gets Kafka's error, and the valid edit before it has no effect.
@@ -47,6 +50,10 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
         session
             .expect(Some(error), (1, requests::alter(resource, edits)), |r| r.responses[0].error_code)
             .await?;
+        // A topic cannot begin with settings that it cannot get later.
+        if error == InvalidConfig && edits.iter().all(|edit| edit.0 == SET) {
+            session.expect(Some(error), (4, creation_with(edits)), |r| r.topics[0].error_code).await?;
+        }
     }
     for (error, resource) in
         [(InvalidTopicException, (TOPIC, "never/ever")), (InvalidRequest, (BROKER, "99"))]
@@ -59,6 +66,20 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
         session.setting(topic, valid.1).await?.as_deref() != valid.2,
         "a part of a rejected change is in effect",
     )
+}
+
+/// Validates the creation of a topic with the values of these edits.
+fn creation_with(edits: &[Edit<'_>]) -> CreateTopicsRequest {
+    let configs = edits.iter().map(|&(_, name, value)| {
+        CreatableTopicConfig::default()
+            .with_name(name.to_owned().into())
+            .with_value(value.map(|value| value.to_owned().into()))
+    });
+    let topic = CreatableTopic::default()
+        .with_name(topic_name("never"))
+        .with_num_partitions(1)
+        .with_replication_factor(1);
+    requests::create(topic.with_configs(configs.collect())).with_validate_only(true)
 }
 
 /// The topic's value hides the broker's, which hides the cluster's. Each appears again when the one above it is removed.

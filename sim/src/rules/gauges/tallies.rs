@@ -1,0 +1,170 @@
+//! Ties counters to the events that the simulator has seen in the same process, and to each other. A dropped update breaks a tie.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use norn_broker::{Observation, ShareObservation};
+use norn_env::sim::{node, probes};
+use norn_env::sync::Mutex;
+
+use self::Source::{Deliveries, Metric, Probe};
+use super::metrics;
+use crate::world::{observe, BrokerHost};
+
+/// What a sum of counters is compared with.
+#[derive(Clone, Copy, Debug)]
+enum Source {
+    Probe(&'static str),
+    /// Another metric, summed over its labels.
+    Metric(&'static str),
+    /// The records that members of share groups have acquired.
+    Deliveries,
+}
+
+type Tie = (&'static [&'static str], Source);
+
+/// The counters whose sum equals their source.
+const EQUAL: &[Tie] = &[
+    (&["kafka_server_addpartitionstotxnmanager_verificationfailures_total"], Probe("verification failed")),
+    (&["kafka_server_replicamanager_isrexpands_total"], Probe("ISR expands")),
+    (&["kafka_server_replicamanager_isrshrinks_total"], Probe("ISR shrinks")),
+    (
+        &[
+            "norn_replication_memory_bytes_total",
+            "norn_replication_read_bytes_total",
+            "norn_replication_sendfile_bytes_total",
+        ],
+        Metric("kafka_server_brokertopicmetrics_replicationbytesout_total"),
+    ),
+    (&["norn_share_acquired_records_total"], Deliveries),
+    (&["norn_tier_copied_objects_total"], Probe("tier object put")),
+    (&["norn_transaction_marker_retries_total"], Probe("marker sent again")),
+    (
+        &["norn_transactions_aborted_total", "norn_transactions_committed_total"],
+        Probe("all markers of a transaction committed"),
+    ),
+    (&["norn_transactions_timed_out_total"], Probe("transaction timed out")),
+];
+
+/// The counters that are above zero once their source is. Their units differ.
+const IMPLIED: &[Tie] = &[
+    (
+        &["kafka_server_brokertopicmetrics_bytesin_total"],
+        Metric("kafka_server_brokertopicmetrics_messagesin_total"),
+    ),
+    (&["kafka_server_brokertopicmetrics_bytesout_total"], Metric("norn_topic_bytes_out_total")),
+    (&["kafka_server_brokertopicmetrics_messagesin_total"], Metric("norn_topic_records_in_total")),
+    (&["norn_cleaner_io_bytes_total"], Metric("norn_cleaner_removed_records_total")),
+    (&["norn_cleaner_passes_total"], Metric("norn_cleaner_removed_records_total")),
+    (&["norn_leader_elections_total"], Probe("ISR shrinks")),
+    (&["norn_share_exhausted_records_total"], Probe("a record reaches the delivery limit of a share group")),
+    (&["norn_share_expired_locks_total"], Probe("a lock of a share group expires")),
+    (&["norn_share_renewed_locks_total"], Probe("a lock of a share group is renewed")),
+    (&["norn_tier_read_requests_total"], Metric("norn_tier_read_bytes_total")),
+];
+
+/// The events of the latest process of each host, by the host's key.
+#[derive(Clone, Default)]
+pub struct Tallies(Arc<Mutex<BTreeMap<u64, Tally>>>);
+
+#[derive(Default)]
+struct Tally {
+    incarnation: u64,
+    /// The hits of each probe in the host's earlier processes.
+    earlier_hits: BTreeMap<&'static str, u64>,
+    deliveries: u64,
+}
+
+impl Tallies {
+    pub fn watch(hosts: &Arc<Vec<BrokerHost>>) -> Self {
+        let tallies = Self::default();
+        let shared = tallies.clone();
+        let watched = hosts.clone();
+        observe(hosts, move |value: &dyn Any| shared.note(&watched, value));
+        tallies
+    }
+
+    fn note(&self, hosts: &[BrokerHost], value: &dyn Any) {
+        // A process shows the quorum's members before it serves any partition.
+        if let Some(norn_quorum::Observation::Members(_)) = value.downcast_ref() {
+            let Some(host) = hosts.iter().find(|host| host.key == node::current()) else { return };
+            let mut all = self.0.lock();
+            let tally = all.entry(host.key).or_default();
+            if tally.incarnation != host.incarnation() {
+                *tally = Tally::begin(host);
+            }
+        } else if let Some(Observation::Share(.., ShareObservation::Acquired { first, last, .. })) =
+            value.downcast_ref()
+        {
+            self.0.lock().entry(node::current()).or_default().deliveries += last.0.abs_diff(first.0) + 1;
+        }
+    }
+
+    /// Describes each tie that the host's rendered metrics break, by its first counter.
+    pub fn check(&self, host: &BrokerHost, text: &str) -> BTreeMap<&'static str, String> {
+        let all = self.0.lock();
+        let tally = all.get(&host.key).filter(|tally| tally.incarnation == host.incarnation());
+        let Some(tally) = tally else { return BTreeMap::new() };
+        broken_ties(text, tally.deliveries, |name| probes::hits_on(host.key, name) - tally.earlier_hits[name])
+    }
+}
+
+impl Tally {
+    fn begin(host: &BrokerHost) -> Self {
+        let mut earlier_hits = BTreeMap::new();
+        for (_, source) in EQUAL.iter().chain(IMPLIED) {
+            if let Probe(name) = *source {
+                earlier_hits.insert(name, probes::hits_on(host.key, name));
+            }
+        }
+        Self { incarnation: host.incarnation(), earlier_hits, deliveries: 0 }
+    }
+}
+
+fn broken_ties(
+    text: &str,
+    deliveries: u64,
+    hits: impl Fn(&'static str) -> u64,
+) -> BTreeMap<&'static str, String> {
+    let mut sums: BTreeMap<&str, f64> = BTreeMap::new();
+    for series in metrics::parse(text).filter(|series| series.is_counter) {
+        *sums.entry(series.name.split('{').next().unwrap_or_default()).or_default() += series.value;
+    }
+    let sum_of = |name: &str| sums.get(name).copied().unwrap_or_default() as u64;
+
+    let mut broken = BTreeMap::new();
+    for (ties, is_exact) in [(EQUAL, true), (IMPLIED, false)] {
+        for (counters, source) in ties {
+            let counted: u64 = counters.iter().copied().map(sum_of).sum();
+            let seen = match *source {
+                Probe(name) => hits(name),
+                Metric(name) => sum_of(name),
+                Deliveries => deliveries,
+            };
+            if counted != seen && (is_exact || counted == 0) {
+                broken.insert(
+                    counters[0],
+                    format!("{} is {counted}, but {source:?} is {seen}", counters.join(" + ")),
+                );
+            }
+        }
+    }
+    broken
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_event_that_its_counter_has_missed_breaks_a_tie() {
+        let broken = |shrinks: u64, elections: u64| {
+            let text = format!(
+                "# TYPE all counter\nkafka_server_replicamanager_isrshrinks_total {shrinks}\nnorn_leader_elections_total {elections}\n"
+            );
+            broken_ties(&text, 0, |probe| if probe == "ISR shrinks" { 2 } else { 0 }).len()
+        };
+        assert_eq!([broken(2, 1), broken(1, 1), broken(3, 1), broken(2, 0)], [0, 1, 1, 1]);
+    }
+}
