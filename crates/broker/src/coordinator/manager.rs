@@ -93,6 +93,7 @@ impl<M: Machine> CoordinatorManager<M> {
             let image = images.borrow_and_update().clone();
             self.report_changed_topics(image);
             self.start_missing();
+            self.check_invariants();
             shown.show(|| [("coordinators to start again", self.not_before.len())]);
             let retry = self.not_before.values().min().copied();
             select! {
@@ -123,6 +124,16 @@ impl<M: Machine> CoordinatorManager<M> {
                 }
             }
         }
+    }
+
+    fn check_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        assert!(self.table.borrow().keys().eq(self.running.keys()), "handlers see the running coordinators");
+        let is_early = self.not_before.keys().any(|index| self.running.contains_key(index));
+        assert!(!is_early, "no coordinator runs during the pause of its partition");
     }
 
     /// Whether an open partition of the topic has no coordinator. A change of that partition may allow one.

@@ -132,6 +132,7 @@ async fn run(shared: Arc<Shared>) {
         let queued = shared.state().queued();
         shared.metrics.remote_reads.queued.set(queued as i64);
         pending.show(|| [("loads", queued + running.len()), ("searches", shared.state().search_count())]);
+        shared.check_invariants(running.len(), now);
         let timer = if queued > 0 { Some(now + QUEUE_CHECK_INTERVAL) } else { expiry };
         select! {
             Some(outcome) = running.next() => shared.finish(outcome),
@@ -145,6 +146,17 @@ impl Shared {
     // Never locked across an await.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
+    }
+
+    fn check_invariants(&self, running: usize, now: Instant) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        let state = self.state();
+        let loads = state.queued() + running;
+        assert!(state.search_count() <= loads, "each search has a load that will end it");
+        state.table.check_invariants(loads > 0, now);
     }
 
     fn rate(&self) -> Option<u64> {
@@ -191,5 +203,9 @@ impl Shared {
                 break;
             }
         }
+        debug_assert!(
+            self.memory.admits(0) || state.table.is_all_protected(now),
+            "above its limit, the cache keeps only protected entries"
+        );
     }
 }

@@ -6,6 +6,8 @@
 //! has to be loaded again. Readers that leave then hardly delay the others, and slow ones advance at the cost of a second load.
 //! Such reservations take at most half of the cache, so the other half serves fast readers.
 
+mod invariants;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound::{Excluded, Included},

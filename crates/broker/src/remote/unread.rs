@@ -33,6 +33,7 @@ impl<K: Copy + Ord> Unread<K> {
         }
         self.evicted_at.insert(key, now);
         self.oldest_first.push_back((key, now));
+        debug_assert!(self.evicted_at.len() <= self.oldest_first.len(), "each key will be forgotten");
     }
 
     /// Forgets a key. Returns whether it was added lately.

@@ -67,6 +67,7 @@ impl Acls {
         self.by_name.entry((acl.resource_type, acl.pattern)).or_default().insert(&acl.name, &shared);
         self.by_principal.insert(&acl.principal, &shared);
         self.len += 1;
+        self.check_invariants(acl);
         true
     }
 
@@ -79,7 +80,22 @@ impl Acls {
         self.by_name.retain(|_, lists| !lists.0.is_empty());
         self.by_principal.remove(&acl.principal, acl);
         self.len -= 1;
+        self.check_invariants(acl);
         true
+    }
+
+    /// Checks the lists of an ACL that was added or removed.
+    fn check_invariants(&self, acl: &Acl) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        let lists = self.by_name.get(&(acl.resource_type, acl.pattern));
+        let named = lists.and_then(|lists| lists.get(&acl.name));
+        let is_named = named.is_some_and(|list| list.binary_search_by(|listed| (**listed).cmp(acl)).is_ok());
+        assert_eq!(is_named, self.contains(acl), "both indexes have the same ACLs");
+        assert!(named.is_none_or(|list| !list.is_empty()), "a name without ACLs is forgotten");
+        assert_eq!(self.is_empty(), self.by_name.is_empty(), "the count agrees with the indexes");
     }
 
     pub(super) fn of_principal(&self, principal: &str) -> &[Arc<Acl>] {

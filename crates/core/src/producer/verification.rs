@@ -105,6 +105,11 @@ impl<T> Unverified<T> {
     pub fn take(&mut self, producer_id: ProducerId) -> Vec<T> {
         let batches = self.batches.remove(&producer_id).unwrap_or_default();
         self.len -= batches.len();
+        debug_assert_eq!(
+            self.len,
+            self.batches.values().map(Vec::len).sum::<usize>(),
+            "each batch counts once"
+        );
         batches
     }
 

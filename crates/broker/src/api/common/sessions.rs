@@ -206,6 +206,7 @@ impl<S: Kind> Sessions<S> {
             unreachable!("the session is not lent")
         };
         entry.latest = Arc::downgrade(client);
+        entry.check_invariants();
         let table = self.clone();
         let key = key.clone();
         let identity = entry.identity.clone();
@@ -230,6 +231,7 @@ impl<S: Kind> Sessions<S> {
         let mut entries = self.lock();
         let entry = entries.get_mut(key).filter(|entry| Arc::ptr_eq(&entry.identity, identity))?;
         let next = entry.review(&self.orphan_partitions, clock::now());
+        entry.check_invariants();
         let _ended = next.is_none().then(|| entries.remove(key));
         drop(entries);
         next
@@ -237,6 +239,23 @@ impl<S: Kind> Sessions<S> {
 }
 
 impl<S: Kind> Entry<S> {
+    fn check_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        assert!(self.connections.len() <= CONNECTIONS_MAX, "a session remembers few connections");
+        for (at, (client, _)) in self.connections.iter().enumerate() {
+            let is_repeated = self.connections[..at].iter().any(|(other, _)| other.ptr_eq(client));
+            assert!(!is_repeated, "a session remembers a connection once");
+        }
+        assert!(self.orphan.is_none() || self.connections.is_empty(), "an orphan has no connection");
+        if let State::Lent { returned, .. } = &self.state {
+            assert!(!returned.is_signaled(), "a lent session has a lease that will return it");
+            assert!(self.orphan.is_none(), "a session in use cannot be evicted");
+        }
+    }
+
     /// Records the connection of a request. Returns whether the previous request came from another connection.
     fn attach(&mut self, client: &Arc<Client>) -> bool {
         let is_its = |known: &Weak<Client>| known.as_ptr() == Arc::as_ptr(client);

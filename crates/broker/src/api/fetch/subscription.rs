@@ -21,6 +21,9 @@ use crate::{
     partition::{Partition, PartitionTable, ReadySet},
 };
 
+/// Debug builds check up to this number of slots for each response.
+const CHECKED_SLOTS_MAX: usize = 32;
+
 /// A partition as the client names it: by topic name up to version 12, by topic id from 13 on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PartitionKey {
@@ -282,8 +285,26 @@ impl Subscriptions {
 
     /// Makes the slots with records in the previous response pending, whether it was sent or not.
     pub fn begin_response(&mut self) {
+        self.check_invariants();
         self.pending.extend(std::mem::take(&mut self.collected).into_keys());
         self.available_bytes = 0;
+    }
+
+    fn check_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        assert_eq!(self.by_key.len(), self.slots.len(), "each subscribed partition has one slot");
+        let available: u64 = self.collected.values().sum();
+        assert_eq!(self.available_bytes, available, "the available bytes are the sum of the slots");
+        if self.slots.len() <= CHECKED_SLOTS_MAX {
+            let missing = self.slots.iter().filter(|(_, subscription)| subscription.partition.is_err());
+            assert!(
+                missing.map(|(slot, _)| slot).eq(&self.unresolved),
+                "exactly the slots without a partition are looked up again"
+            );
+        }
     }
 
     /// Notes the available bytes of a slot that was read, or `None` if the response has no records of it.

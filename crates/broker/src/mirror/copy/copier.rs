@@ -148,6 +148,7 @@ pub(super) async fn run(node: Arc<Node>, mirror: Arc<Mirror>) {
         if tick_at <= now {
             tick_at = now + TICK;
             copier.tick(now);
+            copier.check_invariants();
             reporter.report(&mut copier.cursors);
         }
         let wake_at = copier.begin_exchanges(now).map_or(tick_at, |at| at.min(tick_at));
@@ -176,6 +177,32 @@ impl Copier {
             cursor.is_trimming = true;
             self.work.push(cursor.local.clone().trim(start).map(move |()| Outcome::Trimmed(id)).boxed());
         }
+    }
+
+    /// Checks that nothing waits for work that is not under way. Work may outlast its cursor.
+    fn check_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        let mut awaited = self.reads + usize::from(self.lookup.is_running) + usize::from(self.is_halting);
+        for broker in self.brokers.values() {
+            assert_eq!(broker.ready_at.is_none(), broker.in_flight.is_some(), "only exchanges hold a broker");
+            awaited += usize::from(broker.in_flight.is_some());
+        }
+        for cursor in self.cursors.values() {
+            cursor.check_invariants();
+            awaited += cursor.awaited_writes();
+            let Some(id) = cursor.broker() else { continue };
+            let leader = self.brokers.get(&id).expect("the leader of a cursor has an address");
+            let running = leader.in_flight.as_ref().map(InFlight::ticket);
+            let ticket = cursor.exchange_ticket();
+            assert!(ticket.is_none() || ticket == running, "a cursor awaits only its leader's exchange");
+        }
+
+        let reading = self.cursors.values().filter(|cursor| cursor.is_reading()).count();
+        assert!((reading..=READS_MAX).contains(&self.reads), "each read counts against the limit");
+        assert!(awaited <= self.work.len(), "all that a copier waits for is under way");
     }
 
     /// Keeps a cursor for each partition that is copied, and led here. Another leader epoch gets a new one.

@@ -26,6 +26,10 @@ impl InFlight {
         (InFlight { ticket, sent_at, partitions, abort }, registration)
     }
 
+    pub fn ticket(&self) -> Ticket {
+        self.ticket
+    }
+
     /// Cancels a late exchange if one of its partitions no longer waits for it. `awaited` has the ticket of each waiting partition.
     pub fn cancel_if_outdated(&self, awaited: impl Iterator<Item = Ticket>, now: Instant) {
         let is_late = self.sent_at + ANSWERED_WITHIN <= now;

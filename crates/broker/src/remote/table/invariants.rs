@@ -1,0 +1,52 @@
+//! What must hold of the cache's table. Only debug builds ask.
+
+use norn_env::clock::Instant;
+
+use super::{Entry, Kind, Rank, State, Table, IDLE_MAX, OFFERED_FOR, PROTECTED_FOR, REDIRECTS_MAX};
+
+/// A check reads all entries, so it skips a larger table.
+const CHECKED_ENTRIES_MAX: usize = 128;
+
+impl<V> Table<V> {
+    /// Whether each entry is loading, or is still kept for a reader that has not got it.
+    pub fn is_all_protected(&self, now: Instant) -> bool {
+        self.entries.values().filter_map(|entry| entry.rank).all(|(rank, since)| match rank {
+            Rank::Spent | Rank::Useful => false,
+            Rank::Offered => now < since + OFFERED_FOR,
+            Rank::Awaited | Rank::Reserved => now < since + PROTECTED_FOR,
+        })
+    }
+
+    /// Checks a table whose idle entries were dropped at `now`. `has_loads` says whether any load is queued or running.
+    pub fn check_invariants(&self, has_loads: bool, now: Instant) {
+        if self.entries.len() > CHECKED_ENTRIES_MAX {
+            return;
+        }
+
+        let mut ranked = 0;
+        for (key, entry) in &self.entries {
+            let is_loading = matches!(entry.state, State::Loading { .. });
+            assert!(!is_loading || has_loads, "a loading entry has a load that will end it: {key:?}");
+            assert_eq!(is_loading, entry.rank.is_none(), "only a loading entry has no rank: {key:?}");
+            assert!(entry.failures.redirects <= REDIRECTS_MAX, "redirects are bounded: {key:?}");
+
+            let Some((rank, used)) = entry.rank else { continue };
+            ranked += 1;
+            assert!(self.by_rank[rank as usize].contains(&(used, *key)), "an entry can be evicted: {key:?}");
+            assert!(now < used + IDLE_MAX, "no idle entry stays: {key:?}");
+            let fits_kind = match rank {
+                Rank::Spent | Rank::Useful => true,
+                Rank::Offered | Rank::Reserved => key.kind == Kind::Chunk,
+                Rank::Awaited => key.kind != Kind::Chunk,
+            };
+            assert!(fits_kind, "an entry has the protection of its kind: {key:?} is {rank:?}");
+        }
+
+        let indexed: usize = self.by_rank.iter().map(|keys| keys.len()).sum();
+        assert_eq!(indexed, ranked, "the order of eviction has only present entries");
+        let needed: u64 = self.entries.values().map(Entry::needed_bytes).sum();
+        assert_eq!(self.needed_bytes, needed, "the needed bytes are the sum of the entries");
+        let reserved: u64 = self.entries.values().map(Entry::reserved_bytes).sum();
+        assert_eq!(self.reserved_bytes, reserved, "the reserved bytes are the sum of the entries");
+    }
+}
