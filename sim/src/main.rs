@@ -37,6 +37,7 @@ mod replay;
 mod report;
 #[cfg(madsim)]
 mod rules;
+#[cfg(madsim)]
 mod run;
 #[cfg(madsim)]
 mod shrink;
