@@ -187,12 +187,9 @@ impl ControlMailbox {
 
     /// Waits until there is a message, and takes all of them.
     pub(super) async fn receive(&self) -> ControlMessages {
-        loop {
-            let messages = std::mem::take(&mut *self.messages());
-            if !messages.is_empty() {
-                return messages;
-            }
+        while self.messages().is_empty() {
             self.added.notified().await;
         }
+        std::mem::take(&mut *self.messages())
     }
 }
