@@ -31,8 +31,8 @@ const ZERO_WITHIN: Duration = Duration::from_secs(320);
 /// The pauses between two looks grow, and are out of step with periodic work.
 const PAUSE_MIN: Duration = Duration::from_millis(37);
 const PAUSE_MAX: Duration = Duration::from_millis(4_370);
-/// The share of the experiments that also wait for a minute, which is longer than most runs.
-const MINUTE_ONE_IN: u64 = 4;
+/// The share of a single broker's experiments that also wait for a minute. Clusters wait less often, since each idle node has its cost.
+const MINUTE_ONE_IN: u64 = 2;
 /// Rendering the metrics is dear, so a run samples only three hosts, each three times.
 const SAMPLES: usize = 3;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(4_700);
@@ -130,7 +130,7 @@ pub fn usages(host: &BrokerHost) -> Vec<Usage> {
 fn policy_of(tape: &Tape, fault_log: &FaultLog) -> Policy {
     let waits = match tape.lists(Experiment::IdleEmpty) {
         Some(false) => Waits::Moments,
-        _ if tape.seed.is_multiple_of(MINUTE_ONE_IN) => Waits::Minute,
+        _ if tape.seed.is_multiple_of(MINUTE_ONE_IN * tape.world.brokers.len() as u64) => Waits::Minute,
         _ => Waits::Seconds,
     };
     let corrupt_logs = fault_log.corrupted.iter().map(|flip| format!("{}-{}", flip.topic, flip.partition));

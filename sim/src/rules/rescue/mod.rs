@@ -138,6 +138,11 @@ impl Rule {
     }
 
     fn add(&mut self, work: Work, kind: Kind, waited: Duration) {
+        // Nearly all work completes within the least bound, which saves the search for its terms.
+        if kind == Kind::Completed && waited <= self.latency {
+            return;
+        }
+
         let Some(host) = self.running_host() else { return };
         let Some(terms) = Terms::of(work.site.file(), work.name, kind) else { return };
         if !policy::is_violation(kind, waited, terms.bound(self.latency, Duration::ZERO))

@@ -94,6 +94,10 @@ impl Image {
 
     /// The number of pages from `pos` on.
     pub(super) fn pages_from(&self, pos: u64) -> u64 {
+        // Most files have no reservation, and counting a range visits each page.
+        if pos == 0 {
+            return self.pages.len() as u64;
+        }
         self.pages.range(pos / PAGE..).count() as u64
     }
 

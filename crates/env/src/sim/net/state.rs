@@ -182,12 +182,11 @@ impl State {
         self.trace.record(|| Recorded::Sent { conn: id, side, src, dst, len: n as u64 });
         let piece =
             self.links.throttled_to(src, dst).map(|rate| (rate / THROTTLED_PIECES_PER_S).max(1) as usize);
-        let mut cuts = piece.map_or_else(|| self.cuts(id, n), |piece| (piece..n).step_by(piece).collect());
-        cuts.push(n);
+        let cuts = piece.map_or_else(|| self.cuts(id, n), |piece| (piece..n).step_by(piece).collect());
 
         let ends = self.conns[&id].ends.each_ref().map(|end| end.addr);
         let mut at = 0;
-        for cut in cuts {
+        for cut in cuts.into_iter().chain([n]) {
             let arrival = self.arrival(id, side, cut - at);
             let pipe = &mut self.conns.get_mut(&id).expect("the caller has it").pipes[side];
             while at < cut {
