@@ -48,8 +48,8 @@ pub(super) fn select(options: &TlsOptions) -> (Arc<CryptoProvider>, Vec<&'static
 
     let mut provider = CryptoProvider { cipher_suites, ..crypto::provider() };
     if cfg!(madsim) {
-        // The library prefers P-384, whose key exchange takes most of the CPU time of a handshake.
-        provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
+        // A server picks P-384 wherever the list has it, and that key exchange takes most of the CPU time of a handshake.
+        provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
     }
     (Arc::new(provider), versions)
 }
