@@ -106,6 +106,8 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
         if view.epoch != epoch || view.unavailable.is_some() {
             break CoordinatorEnd::EpochOver(epoch);
         }
+        // During the wait, the view would keep the files open that the cleaner removes.
+        drop(view);
         actor.show_if_idle();
 
         let deadline = actor.state.as_ref().and_then(M::deadline);
