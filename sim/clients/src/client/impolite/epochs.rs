@@ -29,7 +29,8 @@ struct Accepted {
     epoch: i32,
     /// The epoch that was accepted before `epoch`, or 0.
     previous: i32,
-    assigned: Partitions,
+    /// `None` until a response has it. The first one is missed if the join names no member, as version 0 permits.
+    assigned: Option<Partitions>,
 }
 
 #[derive(Default)]
@@ -38,7 +39,7 @@ pub struct Epochs(BTreeMap<Holder, BTreeMap<Keeper, Accepted>>);
 impl Epochs {
     /// Notes a successful request, and the assignment in its response.
     pub fn accept(&mut self, fence: &Fence, link: Link, assigned: Option<Partitions>) {
-        let first = Accepted { link, epoch: fence.epoch, previous: 0, assigned: Partitions::new() };
+        let first = Accepted { link, epoch: fence.epoch, previous: 0, assigned: None };
         let keepers = self.0.entry(fence.holder.clone()).or_default();
         let last = keepers.entry(fence.keeper.clone()).or_insert(first);
         if fence.epoch != last.epoch {
@@ -46,7 +47,7 @@ impl Epochs {
         }
         last.epoch = fence.epoch;
         last.link = link;
-        if let Some(assigned) = assigned {
+        if assigned.is_some() {
             last.assigned = assigned;
         }
     }
@@ -73,10 +74,14 @@ impl Epochs {
 }
 
 impl Accepted {
+    fn may_be_assigned(&self, claims: &Partitions) -> bool {
+        self.assigned.as_ref().is_none_or(|assigned| claims.is_subset(assigned))
+    }
+
     fn fences(&self, fence: &Fence) -> bool {
         match &fence.rule {
             Rule::Once => fence.epoch <= self.epoch,
-            Rule::Heartbeat { claims: Some(claims) } if claims.is_subset(&self.assigned) => {
+            Rule::Heartbeat { claims: Some(claims) } if self.may_be_assigned(claims) => {
                 fence.epoch < self.previous
             }
             _ => fence.epoch < self.epoch,
@@ -125,5 +130,21 @@ mod tests {
         assert_eq!(duties(claiming(0), 0), [REFUSE, None, None]);
         assert_eq!(duties(claiming(1), 0), [REFUSE, REFUSE, None]);
         assert_eq!(duties(Rule::Heartbeat { claims: None }, 0), [REFUSE, REFUSE, None]);
+    }
+
+    #[test]
+    fn an_unknown_assignment_may_contain_any_claim() {
+        let link = Link { broker: 0, opened: Duration::ZERO };
+        let fences = [1, 3, 5].map(|epoch| Fence {
+            holder: Holder::Member("m".to_owned()),
+            epoch,
+            keeper: Keeper::GroupCoordinator,
+            rule: Rule::Heartbeat { claims: Some([(Uuid::nil(), 0)].into()) },
+        });
+        let mut epochs = Epochs::default();
+        for fence in &fences {
+            epochs.accept(fence, link, None);
+        }
+        assert_eq!(fences.map(|fence| epochs.duty(&fence, link)), [REFUSE, None, None]);
     }
 }
