@@ -76,19 +76,3 @@ impl Duty {
         }
     }
 }
-
-/// One piece of work that costs another node or a service something. The simulator fails a run that keeps repeating the same one.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub struct Effort {
-    pub kind: &'static str,
-    pub subject: String,
-}
-
-impl Effort {
-    /// Shows an effort of this node. Production does not call `subject`.
-    #[inline]
-    pub fn show(kind: &'static str, subject: impl FnOnce() -> String) {
-        crate::observe!(Effort { kind, subject: subject() });
-    }
-}

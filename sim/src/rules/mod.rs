@@ -5,7 +5,7 @@ pub mod gauges;
 mod lag;
 mod positions;
 mod rescue;
-mod waste;
+pub mod waste;
 
 use std::sync::Arc;
 

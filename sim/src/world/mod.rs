@@ -350,6 +350,9 @@ async fn inspect(
     if findings.is_empty() {
         findings.extend(crate::rules::gauges::check_idle(tape, nodes, fault_log).await);
     }
+    if findings.is_empty() {
+        findings.extend(crate::rules::waste::check_rest(tape.seed, nodes, fault_log).await);
+    }
     if let Some(baseline) = baseline {
         findings.extend(baseline.check(nodes, &fault_log.troubles).await);
     }

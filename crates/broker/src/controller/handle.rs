@@ -223,10 +223,6 @@ impl Controller {
     /// Requests a change. Returns after the change is durable and visible in this node's image, or with an error by the
     /// deadline.
     pub async fn request(&self, request: Request, deadline: Instant) -> Result<Response, RequestError> {
-        // Clients may repeat the other requests at any rate.
-        if matches!(request, Request::Tier(_) | Request::ChangeMirrors(_) | Request::ChangeNodes(_)) {
-            norn_env::duty::Effort::show("request to the controller", || format!("{request:?}"));
-        }
         if norn_env::buggify!("a change is slow to be proposed") {
             clock::idle_until(deadline.min(clock::now() + Duration::from_secs(1))).await;
         }

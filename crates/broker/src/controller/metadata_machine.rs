@@ -64,6 +64,7 @@ impl StateMachine for MetadataMachine {
         task::compute(entry.len() > BYTES_AT_ONCE, || {
             let batch = Batch::decode(entry).map_err(|error| Fatal(error.to_string()))?;
             tracing::trace!(index, ?batch, "metadata applied");
+            norn_env::observe!(batch);
             self.state.apply(index, &batch).map_err(|error| Fatal(error.to_string()))
         })?;
         self.check_level()?;

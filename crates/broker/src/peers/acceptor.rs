@@ -118,7 +118,6 @@ async fn serve(stream: Stream, slot: LoginSlot, context: &Arc<PeerContext>) -> i
     };
     let purpose =
         Purpose::of(&first).ok_or_else(|| io::Error::other("it is of no node of a Norn cluster"))?;
-    norn_env::duty::Effort::show("connection of a peer", || format!("{purpose:?} from {}", peer.ip()));
     if purpose == Purpose::Rpc {
         let calls = rpc::serve(Io::new(first.freeze(), reader, writer), peer, slot, context.clone());
         return calls.await;

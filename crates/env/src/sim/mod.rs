@@ -7,6 +7,7 @@
 //! locked, and timer callbacks with its timer locked. Functions that need either hang in these callbacks.
 //! Get what they need once, before (see [`World`]).
 
+pub mod activity;
 mod alarm;
 pub mod clock;
 mod deadlines;

@@ -11,10 +11,9 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{node, world, Stream};
+use super::{activity::RequestedListing, node, world, Stream};
 use crate::{
     clock::{self, Duration, Instant},
-    duty::Effort,
     objects::{with_slash, Created, Listed, Location, Page, StoreError, StoreErrorKind, Wanted},
     sync::{Mutex, MutexGuard},
 };
@@ -264,7 +263,6 @@ impl ObjectsCtl {
     }
 
     fn queue(&self, change: QueuedChange) {
-        Effort::show("change of an object", || change.name.clone());
         crate::observe!(RequestedChange { name: change.name.clone(), content: change.content.clone() });
         let mut state = self.state();
         let index = state.queued.partition_point(|other| other.due <= change.due);
@@ -310,6 +308,8 @@ impl Request {
     async fn begin(url: &str) -> Result<Request, StoreError> {
         let store = ObjectsCtl::of(url);
         let random = world().streams().stream("objects");
+        let key = node::current();
+        world().trace().with_activity(|all| *all.store_requests.entry(key).or_default() += 1);
         while store.faults().hangs {
             clock::sleep(HANG_STEP).await;
         }
@@ -420,11 +420,14 @@ impl Backend {
             flipped[random.below(parts[index].len() as u64) as usize] ^= 1 << random.below(8);
             parts[index] = flipped.into();
         }
+        let key = node::current();
+        let read: u64 = parts.iter().map(|part| part.len() as u64).sum();
+        world().trace().with_activity(|all| *all.store_bytes_read.entry(key).or_default() += read);
         Ok(parts)
     }
 
     pub async fn list(&self, folder: &str, after: &str, limit: usize) -> Result<Vec<Listed>, StoreError> {
-        Effort::show("listing of the store", || format!("{folder} after {after:?}"));
+        crate::observe!(RequestedListing { folder: folder.to_owned(), after: after.to_owned() });
         let request = Request::begin(&self.url).await?;
         let all = request.answer(|store| store.listed(folder)).await?;
         Ok(all.into_iter().filter(|object| object.name.as_str() > after).take(limit).collect())

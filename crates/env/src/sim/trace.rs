@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use madsim::time::TimeHandle;
 
+use super::activity::Activity;
 use super::recording::Recorded;
 use super::world::world;
 use crate::seeded::mix;
@@ -128,6 +129,7 @@ struct State {
     chain: Vec<u64>,
     captured_range: Range<u64>,
     captured: Vec<(u64, Duration, Event)>,
+    activity: Activity,
 }
 
 /// The trace of one world.
@@ -145,8 +147,14 @@ impl Trace {
 
     /// A trace without a clock.
     pub(crate) fn detached() -> Self {
-        let state =
-            State { lanes: Lanes::START, events: 0, chain: vec![], captured_range: 0..0, captured: vec![] };
+        let state = State {
+            lanes: Lanes::START,
+            events: 0,
+            chain: vec![],
+            captured_range: 0..0,
+            captured: vec![],
+            activity: Activity::default(),
+        };
         Self { time: None, state: Mutex::new(state), recorded: OnceLock::new() }
     }
 
@@ -183,6 +191,7 @@ impl Trace {
         let mut state = self.state.lock();
         state.lanes.fold(at.as_nanos() as u64);
         event.fold_into(&mut state.lanes);
+        state.activity.count(&event);
         if state.captured_range.contains(&state.events) {
             let index = state.events;
             state.captured.push((index, at, event));
@@ -192,6 +201,10 @@ impl Trace {
             let value = state.lanes.value();
             state.chain.push(value);
         }
+    }
+
+    pub(crate) fn with_activity<T>(&self, access: impl FnOnce(&mut Activity) -> T) -> T {
+        access(&mut self.state.lock().activity)
     }
 
     /// The hash so far.

@@ -155,7 +155,7 @@ impl HostCheck {
         }
         if let Some(unused) = value.downcast_ref::<UnusedJournalFiles>() {
             return self.inspect(host, unused.root.to_str()?, |_, disk| {
-                Vec::from_iter(logs::check_unused(disk, unused))
+                logs::check_unused(disk, unused).into_iter().collect()
             });
         }
         match value.downcast_ref::<Observation>()? {
@@ -184,7 +184,9 @@ impl HostCheck {
                 if is_damaged(&id.topic, id.partition) {
                     return None;
                 }
-                self.inspect(host, &root, |check, disk| Vec::from_iter(check.logs.truncated(disk, &id, *end)))
+                self.inspect(host, &root, |check, disk| {
+                    check.logs.truncated(disk, &id, *end).into_iter().collect()
+                })
             }
             Observation::Log(..) => None,
         }

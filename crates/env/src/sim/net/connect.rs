@@ -170,6 +170,7 @@ impl State {
         let conn = Conn { ends: [End::new(src, from), End::new(dst, to)], pipes };
         self.conns.insert(id, conn);
         self.stats.connected += 1;
+        self.trace.with_activity(|all| *all.connections_opened.entry((src, dst)).or_default() += 1);
 
         let host = self.hosts.get_mut(&dst).expect("looked up above");
         let listening = host.listeners.get_mut(&to.port()).expect("looked up above");

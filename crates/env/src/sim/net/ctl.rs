@@ -225,6 +225,11 @@ impl NetCtl {
         self.with(|state| state.conns.len())
     }
 
+    /// The node that has opened each connection, and the one that has accepted it.
+    pub fn connected_nodes(&self) -> Vec<(u64, u64)> {
+        self.with(|state| state.conns.values().map(|conn| (conn.ends[0].node, conn.ends[1].node)).collect())
+    }
+
     /// The statistics of the network so far.
     pub fn stats(&self) -> Stats {
         self.with(|state| state.stats)

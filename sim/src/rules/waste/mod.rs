@@ -1,0 +1,110 @@
+//! The rule `no-waste`: without a fault, the nodes consume no more than their work explains.
+//!
+//! A loop that has lost its pause or its end still gives right answers. But it costs polls, connections, writes or requests to the
+//! store. The simulated world counts all these, so a feature needs no hook to fall under the rule.
+
+mod repeats;
+mod rest;
+mod traffic;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use norn_env::clock;
+use norn_env::sim::world;
+use norn_env::sync::Mutex;
+use norn_env::task::Tasks;
+
+use self::repeats::Repeats;
+pub use self::rest::check_rest;
+use self::traffic::{Calm, Traffic};
+use crate::faults::injector::FaultLog;
+use crate::report::Finding;
+use crate::world::tier::times::Times;
+use crate::world::{observe, BrokerHost, Scope, TroubleLog};
+
+const WINDOW: Duration = Duration::from_secs(3);
+/// What a node sends to one peer without any load: heartbeats, pings, and the positions of replicas.
+const IDLE_BYTES_PER_S: u64 = 8 << 10;
+
+/// One measurement, with the most that is explained.
+struct Figure {
+    kind: &'static str,
+    subject: String,
+    value: u64,
+    bound: u64,
+}
+
+impl Figure {
+    fn is_excess(&self) -> bool {
+        self.value > self.bound
+    }
+
+    fn log(&self) {
+        tracing::debug!(kind = self.kind, value = self.value, bound = self.bound, "{}", self.subject);
+    }
+
+    fn finding(&self, span: &RangeInclusive<Duration>, troubles: &TroubleLog) -> Finding {
+        let Self { kind, subject, value, bound } = self;
+        let detail = format!(
+            "too many {kind}, and no fault explains them\n\
+             subject: {subject:.400}; measured: {value}; bound: {bound}; during: {span:.3?}; nearest trouble: {}",
+            troubles.nearest(&Scope::Anything, *span.end()),
+        );
+        Finding { at_ms: Some(span.end().as_millis() as u64), ..Finding::new("no-waste", detail) }
+    }
+}
+
+/// Applies the rule to these hosts until `tasks` is dropped.
+pub fn watch(hosts: &Arc<Vec<BrokerHost>>, fault_log: &Arc<Mutex<FaultLog>>, tasks: &mut Tasks<()>) {
+    let repeats = Arc::new(Mutex::new(Repeats::default()));
+    let shared = repeats.clone();
+    observe(hosts, move |value| Repeats::observe(&shared, value));
+    tasks.spawn("rule on waste", run(repeats, hosts.clone(), fault_log.clone()));
+}
+
+/// The intervals of the store's lease that a window touches.
+fn lease_intervals(host: &BrokerHost) -> u64 {
+    WINDOW.as_millis().div_ceil(Times::of(host).lease_interval.as_millis().max(1)) as u64
+}
+
+/// Reports the first excess of each kind. A window waits until its troubles are known.
+async fn run(repeats: Arc<Mutex<Repeats>>, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) {
+    let keys: Vec<u64> = hosts.iter().map(|host| host.key).collect();
+    let scopes: Vec<_> = hosts.iter().map(|host| Scope::Store(host.index)).chain([Scope::Anything]).collect();
+    let mut windows: VecDeque<(Duration, Traffic, Vec<Figure>)> = VecDeque::new();
+    let mut calm = Calm::default();
+    let mut calm_since = world().elapsed();
+    let mut reported = BTreeSet::new();
+    loop {
+        clock::idle_for(WINDOW).await;
+        let repeated = repeats.lock().take_figures(lease_intervals(&hosts[0]));
+        let traffic = Traffic::so_far(&keys);
+        let mut log = fault_log.lock();
+        if !log.troubles.is_sampled() {
+            continue;
+        }
+
+        windows.push_back((world().elapsed(), traffic, repeated));
+        let known_until = log.troubles.known_until();
+        while let Some((to, traffic, mut figures)) = windows.pop_front_if(|(to, ..)| *to <= known_until) {
+            let from = to.saturating_sub(WINDOW);
+            if scopes.iter().any(|scope| !log.troubles.delay(scope, from..=to).is_zero()) {
+                calm.skip(traffic);
+                calm_since = to;
+                continue;
+            }
+            figures.extend(calm.count(traffic, keys.len() as u64));
+            figures.extend(calm.connections());
+            for figure in figures {
+                figure.log();
+                if figure.is_excess() && reported.insert(figure.kind) {
+                    let finding = figure.finding(&(calm_since..=to), &log.troubles);
+                    log.findings.push(finding);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Connections between nodes last, and the bytes that nodes move stay in proportion to those of their clients.
+
+use std::collections::BTreeMap;
+
+use norn_env::sim::activity::Activity;
+use norn_env::sim::{node, NetCtl};
+
+use super::{Figure, IDLE_BYTES_PER_S, WINDOW};
+
+/// A snapshot has a connection of its own, and a node may notice only late that a fault has broken one.
+const CLOSED_MAX: u64 = 2;
+/// Raft, calls, a snapshot and up to five lanes of replication each connect at their first use.
+const OPENED_MAX: u64 = 8 + CLOSED_MAX;
+/// A record reaches each node once, and once more if its replica moves.
+const COPIES_PER_NODE: u64 = 2;
+/// A fetch reads whole blocks, their index, and ahead.
+const STORE_READ_FACTOR: u64 = 8;
+/// Manifests, leases and snapshots are read without a client.
+const STORE_BYTES_PER_S: u64 = 16 << 10;
+
+/// Counts by the keys of the node that connects and of its peer.
+type ByLink = BTreeMap<(u64, u64), u64>;
+
+/// The totals of one cluster since the world began.
+#[derive(Clone, Default)]
+pub(super) struct Traffic {
+    opened: ByLink,
+    closed: ByLink,
+    /// The bytes from clients, and from the source of a mirror.
+    received: u64,
+    served: u64,
+    between_nodes: u64,
+    from_store: u64,
+}
+
+impl Traffic {
+    pub fn so_far(keys: &[u64]) -> Self {
+        let activity = Activity::so_far();
+        let bytes = |from_node: bool, to_node: bool| -> u64 {
+            let links = activity.bytes_sent.iter();
+            links
+                .filter(|((src, dst), _)| keys.contains(src) == from_node && keys.contains(dst) == to_node)
+                .map(|(_, bytes)| *bytes)
+                .sum()
+        };
+        let mut opened = activity.connections_opened.clone();
+        opened.retain(|(src, dst), _| keys.contains(src) && keys.contains(dst));
+        let mut closed = opened.clone();
+        for link in NetCtl::current().connected_nodes() {
+            closed.entry(link).and_modify(|count| *count -= 1);
+        }
+        Self {
+            opened,
+            closed,
+            received: bytes(false, true),
+            served: bytes(true, false),
+            between_nodes: bytes(true, true),
+            from_store: keys.iter().filter_map(|key| activity.store_bytes_read.get(key)).sum(),
+        }
+    }
+}
+
+/// Sums up the calm windows of a run.
+#[derive(Default)]
+pub(super) struct Calm {
+    last: Traffic,
+    after_trouble: Traffic,
+    seconds: u64,
+    between_nodes: u64,
+    from_store: u64,
+}
+
+impl Calm {
+    /// Ends a window with a trouble.
+    pub fn skip(&mut self, now: Traffic) {
+        self.after_trouble = now.clone();
+        self.last = now;
+    }
+
+    /// Ends a calm window. The load of the whole run counts, since a fault may have put work off.
+    pub fn count(&mut self, now: Traffic, nodes: u64) -> [Figure; 2] {
+        self.seconds += WINDOW.as_secs();
+        self.between_nodes += now.between_nodes - self.last.between_nodes;
+        self.from_store += now.from_store - self.last.from_store;
+        let Traffic { received, served, .. } = now;
+        self.last = now;
+
+        let subject = format!(
+            "{nodes} nodes in {} s of calm, with {received} bytes received and {served} served",
+            self.seconds
+        );
+        let idle = IDLE_BYTES_PER_S * self.seconds * nodes * (nodes - 1);
+        [
+            Figure {
+                kind: "bytes between nodes",
+                subject: subject.clone(),
+                value: self.between_nodes,
+                bound: COPIES_PER_NODE * nodes * received + served + idle,
+            },
+            Figure {
+                kind: "bytes from the store",
+                subject,
+                value: self.from_store,
+                bound: STORE_READ_FACTOR * served + nodes * (received + STORE_BYTES_PER_S * self.seconds),
+            },
+        ]
+    }
+
+    /// The links that have closed and opened the most connections since the last trouble.
+    pub fn connections(&self) -> Vec<Figure> {
+        let busiest = |kind: &'static str, before: &ByLink, now: &ByLink, bound: u64| {
+            let rises = now.iter().map(|(link, count)| (count - before.get(link).unwrap_or(&0), *link));
+            let (value, (src, dst)) = rises.max()?;
+            let subject = format!("from {} to {}", node::name(src), node::name(dst));
+            Some(Figure { kind, subject, value, bound })
+        };
+        let closed = busiest("closed connections", &self.after_trouble.closed, &self.last.closed, CLOSED_MAX);
+        let opened = busiest("new connections", &self.after_trouble.opened, &self.last.opened, OPENED_MAX);
+        closed.into_iter().chain(opened).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_load_or_a_fault_explains_bytes() {
+        let moved = Traffic { between_nodes: 4 << 20, from_store: 4 << 20, ..Traffic::default() };
+        assert!(Calm::default().count(moved.clone(), 3).iter().all(Figure::is_excess));
+
+        let loaded = Traffic { received: 1 << 20, served: 1 << 20, ..moved.clone() };
+        assert!(!Calm::default().count(loaded, 3).iter().any(Figure::is_excess));
+
+        let mut calm = Calm::default();
+        calm.skip(moved.clone());
+        assert!(!calm.count(moved, 3).iter().any(Figure::is_excess));
+    }
+}
