@@ -170,7 +170,9 @@ impl Copier {
         self.begin_lookup(now);
         self.begin_halt(now);
         for exchange in self.brokers.values().filter_map(|broker| broker.in_flight.as_ref()) {
-            exchange.cancel_if_outdated(self.cursors.values().filter_map(Cursor::exchange_ticket), now);
+            let awaited = self.cursors.values().filter_map(Cursor::exchange_ticket);
+            let outdated = self.cursors.values().filter_map(|cursor| cursor.outdated);
+            exchange.cancel_if_outdated(awaited, outdated, now);
         }
         for (&id, cursor) in &mut self.cursors {
             let Some(start) = cursor.next_start() else { continue };
@@ -346,7 +348,7 @@ impl Copier {
         let asked = led.into_iter().filter_map(|(_, cursor)| cursor.begin_exchange(ticket)).collect();
         let connector = broker.connector.clone();
         let sent = Sent { broker: id, connector, ticket, at: now, is_fetch: turn == Need::Fetch, asked };
-        let (in_flight, registration) = InFlight::new(ticket, now, sent.asked.len());
+        let (in_flight, registration) = InFlight::new(ticket, now);
         broker.in_flight = Some(in_flight);
         broker.ready_at = None;
         broker.has_checked = turn == Need::Check;

@@ -65,6 +65,8 @@ pub(super) struct Cursor {
     leader: Option<Leader>,
     stage: Stage,
     exchange: Option<Ticket>,
+    /// The last exchange during which the source has named another leader or epoch.
+    pub outdated: Option<Ticket>,
     /// The last exchange that brought records. Partitions with an earlier one come first in a fetch.
     pub served: Ticket,
     /// The most partitions in a fetch with this one. It is halved to find the one whose batch makes responses too long.
@@ -96,6 +98,7 @@ impl Cursor {
             leader: None,
             stage: Stage::Unchecked,
             exchange: None,
+            outdated: None,
             served: 0,
             group_max: usize::MAX,
             source_start: Offset::ZERO,
@@ -201,6 +204,7 @@ impl Cursor {
             (_, Ok(leader)) => {
                 self.leader = Some(leader);
                 self.stage = Stage::Unchecked;
+                self.outdated = self.exchange.or(self.outdated);
                 self.exchange = None;
             }
             (None, Err(failure)) => self.source_failed(failure),

@@ -15,25 +15,31 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
 pub(super) struct InFlight {
     ticket: Ticket,
     sent_at: Instant,
-    partitions: usize,
     abort: AbortHandle,
 }
 
 impl InFlight {
     /// The exchange must run under the returned registration.
-    pub fn new(ticket: Ticket, sent_at: Instant, partitions: usize) -> (InFlight, AbortRegistration) {
+    pub fn new(ticket: Ticket, sent_at: Instant) -> (InFlight, AbortRegistration) {
         let (abort, registration) = AbortHandle::new_pair();
-        (InFlight { ticket, sent_at, partitions, abort }, registration)
+        (InFlight { ticket, sent_at, abort }, registration)
     }
 
     pub fn ticket(&self) -> Ticket {
         self.ticket
     }
 
-    /// Cancels a late exchange if one of its partitions no longer waits for it. `awaited` has the ticket of each waiting partition.
-    pub fn cancel_if_outdated(&self, awaited: impl Iterator<Item = Ticket>, now: Instant) {
+    /// Cancels a late exchange that no partition awaits, or that a new leader has outdated for one of them. A partition that fails
+    /// in this cluster is no reason: the source may only be slow or throttled, and the others need its response.
+    pub fn cancel_if_outdated(
+        &self,
+        mut awaited: impl Iterator<Item = Ticket>,
+        mut outdated: impl Iterator<Item = Ticket>,
+        now: Instant,
+    ) {
         let is_late = self.sent_at + ANSWERED_WITHIN <= now;
-        if is_late && awaited.filter(|ticket| *ticket == self.ticket).count() < self.partitions {
+        let is_own = |ticket: Ticket| ticket == self.ticket;
+        if is_late && (outdated.any(is_own) || !awaited.any(is_own)) {
             self.abort.abort();
         }
     }
@@ -45,19 +51,20 @@ mod tests {
 
     use super::*;
 
-    fn is_cancelled(awaited: [Ticket; 2], after: Duration) -> bool {
+    fn is_cancelled(awaited: &[Ticket], outdated: &[Ticket], after: Duration) -> bool {
         let sent_at = clock::now();
-        let (exchange, _registration) = InFlight::new(7, sent_at, 2);
-        exchange.cancel_if_outdated(awaited.into_iter(), sent_at + after);
+        let (exchange, _registration) = InFlight::new(7, sent_at);
+        exchange.cancel_if_outdated(awaited.iter().copied(), outdated.iter().copied(), sent_at + after);
         exchange.abort.is_aborted()
     }
 
     #[test]
-    fn an_exchange_is_cancelled_only_if_it_is_late_and_has_lost_a_partition() {
+    fn an_exchange_is_cancelled_only_if_it_is_late_and_outdated_or_useless() {
         run(|| async {
-            assert!(is_cancelled([7, 8], ANSWERED_WITHIN));
-            assert!(!is_cancelled([7, 8], ANSWERED_WITHIN / 2));
-            assert!(!is_cancelled([7, 7], ANSWERED_WITHIN * 20));
+            assert!(is_cancelled(&[7], &[7], ANSWERED_WITHIN));
+            assert!(is_cancelled(&[8], &[], ANSWERED_WITHIN));
+            assert!(!is_cancelled(&[7], &[7], ANSWERED_WITHIN / 2));
+            assert!(!is_cancelled(&[7], &[6], ANSWERED_WITHIN * 20));
         });
     }
 }
