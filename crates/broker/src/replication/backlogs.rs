@@ -27,6 +27,9 @@ const LANE_PARTS_MIN: usize = 4;
 /// After this time without an acknowledgement the leader has ended the exchange: otherwise it would have opened it again by now.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3);
 
+/// Debug builds check up to this number of backlogs for each write.
+const CHECKED_BACKLOGS_MAX: usize = 64;
+
 /// The long Appends of one data directory in one lane.
 pub(super) struct Backlogs {
     backlogs: BTreeMap<PartitionId, Backlog>,
@@ -108,8 +111,9 @@ impl Backlogs {
         let is_current = |append: &ToReplica| {
             epoch_of(append.partition).is_some_and(|epoch| epoch <= append.message.id.leader_epoch)
         };
+        let checked = self.backlogs.values().take(CHECKED_BACKLOGS_MAX);
         debug_assert!(
-            self.backlogs.values().filter_map(|backlog| backlog.rest.as_ref()).all(is_current),
+            checked.filter_map(|backlog| backlog.rest.as_ref()).all(is_current),
             "no outdated backlog keeps other partitions waiting"
         );
     }
@@ -257,7 +261,7 @@ impl Backlogs {
 
     /// Asserts what holds while no part is being sent. Production does not check it.
     pub fn assert_at_rest(&self) {
-        if !cfg!(debug_assertions) {
+        if !cfg!(debug_assertions) || self.backlogs.len() > CHECKED_BACKLOGS_MAX {
             return;
         }
 

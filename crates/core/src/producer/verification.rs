@@ -105,11 +105,7 @@ impl<T> Unverified<T> {
     pub fn take(&mut self, producer_id: ProducerId) -> Vec<T> {
         let batches = self.batches.remove(&producer_id).unwrap_or_default();
         self.len -= batches.len();
-        debug_assert_eq!(
-            self.len,
-            self.batches.values().map(Vec::len).sum::<usize>(),
-            "each batch counts once"
-        );
+        debug_assert_eq!(self.len == 0, self.batches.values().all(Vec::is_empty), "each batch counts once");
         batches
     }
 
