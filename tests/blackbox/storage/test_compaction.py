@@ -118,6 +118,8 @@ def test_committed_offsets_are_compacted_with_default_settings(tmp_path):
         for offset in range(100):
             commit(group, *(TopicPartition("read", partition, offset, "m" * 4000) for partition in range(25)))
         wait_for(lambda: metric(node, "norn_cleaner_removed_records_total") > 2000)
+        # The idle coordinator keeps no removed segment open.
+        wait_for(lambda: node.open_segments("__consumer_offsets") <= len(list(tmp_path.rglob("__consumer_offsets-0/*.log"))))
         node.kill()
         node.start()
         assert group.committed([TopicPartition("read", 0)], 60)[0].offset == 99

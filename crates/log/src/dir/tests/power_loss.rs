@@ -74,3 +74,21 @@ fn a_failed_sync_loses_unsynced_writes_without_a_reboot() {
         assert!(dir.report().lost_unsynced);
     });
 }
+
+#[test]
+fn a_deleted_log_is_listed_for_removal_only_once_its_name_is_durable() {
+    run_on_hanging_disk(|disk| async move {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, task) = open(root.path()).await;
+        // No sync of the journal may meet the failure.
+        task.abort();
+        assert!(task.await.is_err());
+        let log = LogId { topic: "t".into(), partition: 0, topic_id: TopicId::NONE };
+        let name = log.unused_dir_name(RenameReason::Deleted, norn_env::rand::uuid_bytes());
+        dir.disk().create_dir_all(&name).await.unwrap();
+
+        disk.fail_next_sync("");
+        assert!(dir.deleted().await.is_err());
+        assert_eq!(dir.deleted().await.unwrap(), [name]);
+    });
+}

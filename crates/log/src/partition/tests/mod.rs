@@ -6,6 +6,7 @@ mod cleaning;
 mod concurrency;
 mod corruption;
 mod crashes;
+mod directory_syncs;
 mod headers;
 mod journal;
 mod loss;
