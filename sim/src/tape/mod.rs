@@ -68,7 +68,7 @@ pub struct Tape {
     /// The faults and the changes of the cluster, in order.
     pub faults: Vec<Timed>,
     pub clients: Plan,
-    #[serde(default, skip_serializing_if = "Manners::is_default")]
+    #[serde(default = "Manners::implied", skip_serializing_if = "Manners::is_implied")]
     pub manners: Manners,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror: Option<mirror::Mirror>,

@@ -20,6 +20,8 @@ pub struct Manners {
     pub keeps_generations: bool,
     /// Whether the members of consumer groups stay and keep their subscriptions. No rebalance then hides a missed change of a topic.
     pub has_steady_groups: bool,
+    /// Whether only transactional clients repeat requests, and only the clients of consumer groups lose responses.
+    pub is_by_role: bool,
     /// The time in the history at which duplicates and losses end.
     #[serde(skip)]
     pub until: Duration,
@@ -29,8 +31,24 @@ pub struct Manners {
 }
 
 impl Manners {
-    pub fn is_default(&self) -> bool {
-        *self == Self::default()
+    /// The manners of a tape that names none. Such tapes count on late requests of transactions, and on missed assignments.
+    pub fn implied() -> Self {
+        Self { repeat_percent: 30, loss_percent: 10, is_by_role: true, ..Self::default() }
+    }
+
+    pub fn is_implied(&self) -> bool {
+        *self == Self::implied()
+    }
+
+    /// The manners of a client with this role.
+    pub(super) fn of_role(mut self, role: &Role) -> Self {
+        if self.is_by_role && !matches!(role, Role::Transactional(_)) {
+            self.repeat_percent = 0;
+        }
+        if self.is_by_role && !matches!(role, Role::Grouped(_)) {
+            self.loss_percent = 0;
+        }
+        self
     }
 
     /// The habits of a client with this role. `None` if it is polite.

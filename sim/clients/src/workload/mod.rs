@@ -92,6 +92,7 @@ impl Workload {
     pub async fn run_client_with(self, manners: Manners, me: ClientPlan, process: u32) {
         let stream = format!("client/{}/{process}", me.number);
         let mut cluster = self.cluster(me.number as u32, &me.style, &stream);
+        let manners = manners.of_role(&me.role);
         if let Some(habits) = manners.habits(&self.plan, &me.role) {
             cluster.take_habits(habits, Stream::traced(self.plan.seed, &format!("{stream}/manners")));
         }
