@@ -5,6 +5,7 @@ pub mod gauges;
 mod lag;
 mod positions;
 mod rescue;
+mod shown;
 pub mod waste;
 
 use std::sync::Arc;
@@ -25,6 +26,7 @@ pub fn watch(
 ) {
     rescue::watch(tape, hosts, fault_log, tasks);
     crate::faults::operator::requests::watch(tape, hosts);
+    shown::watch(tape, hosts, fault_log, tasks);
     lag::watch(tape, hosts, fault_log, tasks);
     waste::watch(hosts, fault_log, tasks);
     positions::watch(tape, hosts, fault_log, tasks);

@@ -4,7 +4,7 @@
 //!   A leak hurts clients only when it reaches a limit, long after a run has ended.
 //! - `metrics-valid`: no metric is negative or has wrapped, no counter falls within a process, and counters agree with [`tallies`].
 
-mod metrics;
+pub(super) mod metrics;
 mod policy;
 mod tallies;
 

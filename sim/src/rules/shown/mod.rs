@@ -1,0 +1,237 @@
+//! The rule `trouble-shown`: a trouble that lasts shows in the health of its node, and in its gauge.
+//!
+//! The other rules only require silence of a healthy cluster, so a node that never reports anything would pass them.
+
+mod signs;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use norn_broker::{Monitor, Observation};
+use norn_core::metadata::Image;
+use norn_env::clock;
+use norn_env::sim::{node, world};
+use norn_env::sync::Mutex;
+use norn_env::task::Tasks;
+use norn_protocol::types::NodeId;
+
+use self::signs::Trouble;
+use crate::faults::injector::FaultLog;
+use crate::faults::Fault;
+use crate::report::Finding;
+use crate::tape::Tape;
+use crate::world::{observe, BrokerHost, Scope};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Rendering the metrics is dear, so a run confirms each gauge only this often.
+const CONFIRMATIONS_MAX: usize = 2;
+
+/// What one process has to show.
+#[derive(Default)]
+struct Process {
+    incarnation: u64,
+    image: Arc<Image>,
+    /// Since when each trouble has lasted; `None` once it is judged.
+    since: BTreeMap<Trouble, Option<Duration>>,
+}
+
+struct Rule {
+    hosts: Arc<Vec<BrokerHost>>,
+    /// How long a sign may be late.
+    grace: Duration,
+    /// The processes, by the keys of their hosts.
+    processes: BTreeMap<u64, Process>,
+    confirmations: BTreeMap<&'static str, usize>,
+}
+
+/// Applies the rule to these hosts until `tasks` is dropped.
+pub fn watch(
+    tape: &Tape,
+    hosts: &Arc<Vec<BrokerHost>>,
+    fault_log: &Arc<Mutex<FaultLog>>,
+    tasks: &mut Tasks<()>,
+) {
+    // Each look visits all partitions.
+    if tape.clients.idle_partitions > 0 {
+        return;
+    }
+
+    let rule = Arc::new(Mutex::new(Rule {
+        hosts: hosts.clone(),
+        grace: INTERVAL + 2 * tape.world.latency_max(),
+        processes: BTreeMap::new(),
+        confirmations: BTreeMap::new(),
+    }));
+    let shared = rule.clone();
+    observe(hosts, move |value| {
+        let Some(Observation::Image(image)) = value.downcast_ref() else { return };
+        let mut rule = shared.lock();
+        let process = rule.processes.entry(node::current()).or_default();
+        process.image = image.clone();
+        // A node may return and be fenced again between two looks.
+        process.since.retain(|trouble, _| !matches!(trouble, Trouble::Fenced(node) if image.is_alive(*node)));
+    });
+    tasks.spawn("rule on shown troubles", run(rule, hosts.clone(), fault_log.clone()));
+}
+
+async fn run(rule: Arc<Mutex<Rule>>, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) {
+    loop {
+        clock::idle_for(INTERVAL).await;
+        for host in hosts.iter() {
+            rule.lock().look(host, &mut fault_log.lock(), world().elapsed());
+        }
+    }
+}
+
+impl Rule {
+    fn look(&mut self, host: &BrokerHost, log: &mut FaultLog, now: Duration) {
+        let process = self.processes.entry(host.key).or_default();
+        let is_new = std::mem::replace(&mut process.incarnation, host.incarnation()) != host.incarnation();
+        let is_judged = !is_new && host.is_member() && !host.is_stopping() && !host.was_suspended();
+        let monitor = if is_judged { host.monitor() } else { None };
+        let Some(monitor) = monitor else {
+            process.since.clear();
+            return;
+        };
+
+        let mut present = admitted(&monitor);
+        present.extend(of_partitions(host, &process.image, log, now));
+        if !is_held_up(host, log, now) {
+            present.extend(of_nodes(host, &self.hosts, &process.image, log, now));
+            if has_full_disk(host, log, now) {
+                present.insert(Trouble::FullDirectory);
+            }
+        }
+        process.since.retain(|trouble, _| present.contains(trouble));
+
+        let mut rendered = None;
+        for trouble in present {
+            let Some(since) = *process.since.entry(trouble).or_insert(Some(now)) else { continue };
+            let sign = trouble.sign();
+            let confirmations = self.confirmations.entry(sign.gauge).or_default();
+            if now < since + sign.after || *confirmations >= CONFIRMATIONS_MAX {
+                continue;
+            }
+
+            let rendered = rendered.get_or_insert_with(|| monitor.metrics_without_requests());
+            let health = monitor.health().err().unwrap_or_default();
+            let bound = sign.after + self.grace;
+            match trouble.omission(&health, rendered) {
+                None => *confirmations += 1,
+                Some(_) if now < since + bound => continue,
+                Some(omission) => {
+                    *confirmations = CONFIRMATIONS_MAX;
+                    let detail = format!(
+                        "{omission}; trouble: {trouble:?}; node: {}; from {since:.3?} to {now:.3?}; bound: {bound:.3?}; nearest trouble: {}",
+                        host.name(),
+                        log.troubles.nearest(&Scope::Node(host.index), now),
+                    );
+                    log.findings.push(Finding::new("trouble-shown", detail));
+                }
+            }
+            process.since.insert(trouble, None);
+        }
+    }
+}
+
+/// Whether a fault may keep the node's periodic checks from running.
+fn is_held_up(host: &BrokerHost, log: &FaultLog, now: Duration) -> bool {
+    let mut recent = log.periods.iter().filter(|period| period.meets(now.saturating_sub(INTERVAL), now));
+    recent.any(|period| {
+        period.fault.broker() == Some(host.index) && !matches!(period.fault, Fault::DiskFull { .. })
+    })
+}
+
+/// Whether the disk has filled up under a process that keeps the default of free space.
+fn has_full_disk(host: &BrokerHost, log: &FaultLog, now: Duration) -> bool {
+    // A process fits that default to the volume that it starts on.
+    let started = || host.restarts().last().map_or(Duration::ZERO, |at| host.served_since(*at));
+    let is_full = log.periods.iter().any(|period| {
+        matches!(period.fault, Fault::DiskFull { broker, .. } if broker == host.index)
+            && period.span.contains(&now)
+            && started().max(log.healed) < *period.span.start()
+    });
+    is_full
+        && host.spec.is_broker()
+        && !host.met_failing_disk()
+        && host.setting("log.dir.min.free.bytes").is_none()
+}
+
+/// The troubles that only the node knows for certain. Its gauges must agree with its health.
+fn admitted(monitor: &Monitor) -> BTreeSet<Trouble> {
+    let mut troubles = BTreeSet::new();
+    for failure in monitor.failures() {
+        let names = |trouble: Trouble| failure.contains(trouble.sign().sentence);
+        if failure.starts_with("data directory") && names(Trouble::OfflineDirectory) {
+            troubles.insert(Trouble::OfflineDirectory);
+        } else if names(Trouble::OfflineReplica) {
+            troubles.insert(Trouble::OfflineReplica);
+        } else if names(Trouble::FailingStore) && !monitor.awaits_store() {
+            troubles.insert(Trouble::FailingStore);
+        }
+    }
+    troubles
+}
+
+/// The troubles of other nodes that the host must know.
+fn of_nodes(
+    host: &BrokerHost,
+    hosts: &[BrokerHost],
+    image: &Image,
+    log: &FaultLog,
+    now: Duration,
+) -> Vec<Trouble> {
+    let fenced = image.registrations().filter(|broker| broker.fenced).map(|broker| broker.node);
+    let needed = fenced.filter(|node| *node != host.node() && image.replicas_on(*node).all > 0);
+    let mut troubles: Vec<_> = needed.map(Trouble::Fenced).collect();
+
+    let voters = log.newest.voters();
+    let stays_dead = |peer: &&BrokerHost| {
+        !peer.is_running() && peer.is_member() && peer.restarts().last().is_none_or(|at| *at + INTERVAL < now)
+    };
+    let dead: Vec<NodeId> =
+        hosts.iter().filter(stays_dead).map(BrokerHost::node).filter(|node| voters.contains(node)).collect();
+    if !dead.is_empty() && 2 * dead.len() >= voters.len() {
+        troubles.push(Trouble::NoQuorum);
+    } else if host.is_controller() {
+        troubles.extend(dead.into_iter().map(Trouble::DeadVoter));
+    }
+    troubles
+}
+
+/// The troubles of partitions in the host's own image.
+fn of_partitions(host: &BrokerHost, image: &Image, log: &FaultLog, now: Duration) -> Vec<Trouble> {
+    // A replica that cannot lead resigns before the metadata tell of it.
+    let is_calm = |scope| log.troubles.delay(&scope, now.saturating_sub(INTERVAL)..=now).is_zero();
+    let can_lead = !host.met_failing_disk()
+        && !host.met_full_disk()
+        && is_calm(Scope::Node(host.index))
+        && is_calm(Scope::Metadata);
+
+    let mut troubles = vec![];
+    for topic in image.topics() {
+        if topic.mirrored().is_some_and(|origin| origin.halt().is_some()) {
+            troubles.push(Trouble::HaltedMirror);
+        }
+        for (index, partition) in topic.partitions() {
+            if partition.leader.is_none() {
+                troubles.push(Trouble::Leaderless);
+            }
+
+            let id = (topic.id, index);
+            let leads = can_lead && partition.leader == Some(host.node());
+            if !leads || partition.isr.len() >= partition.replication_factor() {
+                continue;
+            }
+            if log.has_flipped(&topic.name, index.0) || log.store_waits.partitions.contains(&id) {
+                continue;
+            }
+            troubles.push(Trouble::UnderReplicated(id));
+            if partition.isr.len() < image.min_insync_replicas_of(topic.id) {
+                troubles.push(Trouble::BelowMinIsr(id));
+            }
+        }
+    }
+    troubles
+}
