@@ -59,6 +59,8 @@ pub enum Part {
     /// The copying from a mirror's source.
     Source,
     Clock(usize),
+    /// The slowest of all parts but the links to clients and the source.
+    Cluster,
     /// The slowest of all parts.
     Anything,
 }

@@ -85,6 +85,13 @@ impl FaultLog {
             || self.declared_losses.iter().any(|loss| loss.topic == topic && loss.first < i64::MAX)
     }
 
+    /// As [`Self::may_have_lost`], for one partition.
+    pub fn partition_may_have_lost(&self, topic: &str, partition: i32, is_sync: bool) -> bool {
+        let mut declared =
+            self.declared_losses.iter().filter(|loss| loss.topic == topic && loss.partition == partition);
+        (!is_sync && !self.losses.is_empty()) || declared.any(|loss| loss.first < i64::MAX)
+    }
+
     /// The replicas of the partition in which this offset was corrupted.
     pub fn corrupted_at<'a>(
         &'a self,

@@ -51,8 +51,9 @@ pub async fn check(
                 return None;
             }
             let observed = observed.get(&TopicPartition::new(&topic.into(), partition));
-            let mut finding = judge(plan, replicas, observed.unwrap_or(&Observed::default()), fault_log);
-            if finding.is_none() && keeps_markers(tape, topic, fault_log) {
+            let mut finding =
+                judge(plan, partition, replicas, observed.unwrap_or(&Observed::default()), fault_log);
+            if finding.is_none() && keeps_markers(tape, topic, partition, fault_log) {
                 finding = lost_marker(replicas);
             }
             let finding = finding?;
@@ -84,6 +85,7 @@ fn observations(events: &[Event]) -> BTreeMap<TopicPartition, Observed> {
 
 fn judge(
     plan: Option<&TopicPlan>,
+    partition: i32,
     replicas: &[(String, StoredLog)],
     observed: &Observed,
     fault_log: &FaultLog,
@@ -101,7 +103,7 @@ fn judge(
     }
 
     let plan = plan?;
-    let has_all = !fault_log.may_have_lost(&plan.name, plan.sync);
+    let has_all = !fault_log.partition_may_have_lost(&plan.name, partition, plan.sync);
     let cleaned_everywhere = replicas.iter().map(|(_, log)| log.active_base).min()?;
     replicas.iter().find_map(|(broker, log)| {
         let (checker, detail) = match forgotten_producer(log, observed, start) {
@@ -113,11 +115,14 @@ fn judge(
 }
 
 /// Whether only transactions write to the topic, and none of their markers can be lost or expire within a run.
-fn keeps_markers(tape: &Tape, topic: &str, fault_log: &FaultLog) -> bool {
+fn keeps_markers(tape: &Tape, topic: &str, partition: i32, fault_log: &FaultLog) -> bool {
     let may_expire =
         tape.world.brokers.iter().any(|host| host.config.contains_key("log.cleaner.delete.retention.ms"));
-    let has_all =
-        tape.clients.transactions.as_ref().is_some_and(|plan| !fault_log.may_have_lost(topic, plan.sync));
+    let has_all = tape
+        .clients
+        .transactions
+        .as_ref()
+        .is_some_and(|plan| !fault_log.partition_may_have_lost(topic, partition, plan.sync));
     txn_plan::TOPICS.contains(&topic) && has_all && !may_expire
 }
 
@@ -222,7 +227,7 @@ mod tests {
     fn a_deleted_key_needs_no_tombstone_and_has_no_value() {
         let differs = |other: &[(&'static str, bool)]| {
             let replicas = [log(&[("a", true), ("b", true), ("b", false)]), log(other)];
-            judge(None, &replicas, &Observed::default(), &FaultLog::default()).is_some()
+            judge(None, 0, &replicas, &Observed::default(), &FaultLog::default()).is_some()
         };
         assert!(!differs(&[("a", true)]));
         assert!(differs(&[("a", true), ("b", true)]) && differs(&[("a", false)]));

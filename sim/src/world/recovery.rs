@@ -24,6 +24,15 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const REPORTED_FOR: Duration = Duration::from_secs(3);
 /// How long a node may take to load its repaired key files.
 const KEYS_LOADED_WITHIN: Duration = Duration::from_secs(10);
+/// Parts of the sentences by which health reports nodes, links and disks.
+const OF_MACHINES: [&str; 6] = [
+    "is fenced:",
+    "is unreachable for",
+    "reaches no metadata quorum",
+    "is isolated from",
+    "too little free space",
+    "a disk that does not respond",
+];
 /// The owners of tables that are not empty while clients are connected.
 const OF_CONNECTIONS: [&str; 4] =
     ["client connections", "fetch sessions", "share sessions", "pending logins"];
@@ -122,9 +131,13 @@ impl Watcher {
         self.looked_at = now;
 
         let since = self.flawed_since.take().unwrap_or(now);
-        let flaw = self.flaw(&log.newest.image(), |topic, index| log.has_flipped(&topic.name, index.0))?;
-        if matches!(flaw, Flaw::Ill(..)) && may_be_ill(log, now) {
+        let mut flaw =
+            self.flaw(&log.newest.image(), |topic, index| log.has_flipped(&topic.name, index.0))?;
+        if matches!(flaw, Flaw::Ill(..)) && has_bad_keys(log, now) {
             return None;
+        }
+        if matches!(flaw, Flaw::Ill(..)) && may_lack_records(log) {
+            flaw = self.brokers.iter().filter(|host| host.is_member()).find_map(failure_of_machine)?;
         }
         self.flawed_since = Some(since);
         let bound = REPORTED_FOR + grace;
@@ -213,14 +226,24 @@ impl Watcher {
     }
 }
 
-/// Whether a fault has left something that a node rightly reports to its operator: lost records, or unusable keys.
-fn may_be_ill(log: &FaultLog, now: Duration) -> bool {
+/// A failure that no loss of records explains.
+fn failure_of_machine(host: &BrokerHost) -> Option<Flaw> {
+    let mut failures = host.monitor()?.failures().into_iter().filter(|failure| !tier::is_of_store(failure));
+    let failure = failures.find(|failure| OF_MACHINES.iter().any(|part| failure.contains(part)))?;
+    Some(Flaw::Ill(host.index, failure))
+}
+
+/// Whether a fault may have taken records, which nodes rightly report to their operator.
+fn may_lack_records(log: &FaultLog) -> bool {
     let has_async_loss =
         !log.losses.is_empty() && (log.is_async_by_default || !log.async_txn_topics.is_empty());
+    has_async_loss || !log.corrupted.is_empty() || !log.declared_losses.is_empty()
+}
+
+fn has_bad_keys(log: &FaultLog, now: Duration) -> bool {
     let mut recent =
         log.periods.iter().filter(|period| period.meets(now.saturating_sub(KEYS_LOADED_WITHIN), now));
-    let has_bad_keys = recent.any(|period| period.fault.kind() == "tls-file-damage");
-    has_async_loss || has_bad_keys || !log.corrupted.is_empty() || !log.declared_losses.is_empty()
+    recent.any(|period| period.fault.kind() == "tls-file-damage")
 }
 
 #[cfg(test)]

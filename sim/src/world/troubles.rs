@@ -51,6 +51,8 @@ pub enum Scope {
     Store(usize),
     /// A mirror's source and the links to it.
     Source,
+    /// Anything but the links to clients, and a mirror's source.
+    Cluster,
     /// All of these, and the moment at which a wall clock jumps.
     Anything,
 }
@@ -225,6 +227,7 @@ fn struck_parts(scope: &Scope, host_count: usize) -> Vec<Part> {
         Scope::Metadata => vec![Part::Metadata],
         Scope::Store(host) => vec![Part::Store(host)],
         Scope::Source => vec![Part::Source],
+        Scope::Cluster => (0..host_count).map(Part::Node).collect(),
         Scope::Anything => (0..host_count).map(Part::Node).chain([Part::Source]).collect(),
     }
 }

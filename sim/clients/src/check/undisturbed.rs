@@ -3,7 +3,7 @@
 //!
 //! Clients retry, reconnect and rejoin, so that no other check notices a broker that makes them do so all the time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
@@ -44,7 +44,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 // A broker can report the error of a Produce with acks=0 in no other way, and their producer does not keep to the leaders.
                 let is_error = *sent_unanswered && !ctx.single_broker;
                 // A single broker rejects such records while their partition is out, and the event names no partition.
-                let needs = if *sent_unanswered { vec![Subject::Cluster] } else { vec![] };
+                let needs =
+                    if *sent_unanswered && !is_error { written_by(log, *client, *span) } else { vec![] };
                 let route = Route { broker: Some(*broker), needs };
                 let is_unexplained = !is_idle && !is_error && !ctx.may_fail(Some(*client), &route, *span);
                 is_unexplained.then(|| {
@@ -195,6 +196,24 @@ impl Group {
         }
         None
     }
+}
+
+/// What the client's records up to the end of the span have needed; the whole cluster if the history has none.
+fn written_by(log: &Log<'_>, client: u32, span: Span) -> Vec<Subject> {
+    let mut partitions = BTreeSet::new();
+    for event in log.events {
+        match event {
+            Event::Produced { tp, first, at, .. } if first.client == client && *at <= span.done => {
+                partitions.insert(tp);
+            }
+            _ => {}
+        }
+    }
+    if partitions.is_empty() {
+        return vec![Subject::Cluster];
+    }
+    let subjects = partitions.into_iter().map(|tp| Subject::Partition(tp.topic.to_string(), tp.partition));
+    subjects.chain([Subject::Metadata]).collect()
 }
 
 #[cfg(test)]

@@ -151,7 +151,7 @@ impl TierCheck {
                         partition.committed.as_ref().map(|manifest| manifest.prefix.manifest(manifest.id));
                     if let Some(Ok(ledger)) = name.as_deref().map(ledger) {
                         self.requests.delays.committed(&ledger, slowest_clock_ms(&faults.host_keys));
-                        stored = stored.and(partition.check_annex(&ledger, faults));
+                        stored = stored.and(partition.check_annex(topic, &ledger, faults));
                     }
                     let with_name = |finding| in_partition(format_args!("{}-{index}", topic.name), finding);
                     let committed = moved.and(stored).map_err(with_name);
@@ -221,7 +221,9 @@ impl PartitionTier {
             written: &self.written,
             exact_from: self.exact_from,
             may_be_lost: &may_be_lost,
-            may_disagree: may_have_lost_records(faults),
+            may_disagree: may_have_lost_records(faults, |name, index| {
+                *name == *topic.name && index == prefix.partition
+            }),
             tiers: &faults.tiers,
         };
         let mut covering = |checker: &str, name: &str, start: Offset| {
@@ -246,7 +248,7 @@ impl PartitionTier {
     }
 
     /// Checks that a committed manifest names its store, and has the producers of its batches.
-    fn check_annex(&self, ledger: &Ledger, faults: &FaultLog) -> Checked {
+    fn check_annex(&self, topic: &Topic, ledger: &Ledger, faults: &FaultLog) -> Checked {
         let Ledger { manifest, annex, .. } = ledger;
         let id = manifest.id;
         if self.was_unguarded && annex.producers.is_empty() {
@@ -261,7 +263,8 @@ impl PartitionTier {
         })?;
 
         let had_full_disk = faults.periods.iter().any(|period| period.fault.kind() == "disk-full");
-        if self.was_unguarded || had_full_disk || may_have_lost_records(faults) {
+        let is_own = |name: &str, index: i32| *name == *topic.name && index == manifest.prefix.partition;
+        if self.was_unguarded || had_full_disk || may_have_lost_records(faults, is_own) {
             return Ok(());
         }
         self.check_producers(manifest.end, &producers.table(Trust::All)).map_err(|finding| Finding {
@@ -374,13 +377,13 @@ impl PartitionTier {
     }
 }
 
-/// Whether faults may have taken committed records from any log.
-fn may_have_lost_records(faults: &FaultLog) -> bool {
+/// Whether faults may have taken committed records from a partition that `selects` accepts by topic and index.
+fn may_have_lost_records(faults: &FaultLog, selects: impl Fn(&str, i32) -> bool) -> bool {
     faults.unclean > Unclean::Never
         || !faults.losses.is_empty()
         || faults.blackout.get().is_some()
-        || !faults.corrupted.is_empty()
-        || !faults.damaged_logs.is_empty()
+        || faults.corrupted.iter().any(|flip| selects(&flip.topic, flip.partition))
+        || faults.damaged_logs.iter().any(|(topic, index)| selects(topic, *index))
 }
 
 /// Whether faults may have cost the log its producers.
@@ -395,7 +398,7 @@ fn may_forget_producers(log: &LogId, was_unguarded: bool, faults: &FaultLog) -> 
     let image = faults.newest.image();
     let mode = image.topic(log.topic_id).and_then(|topic| topic.configs.get("flush.mode"));
     let is_async = mode.map_or(faults.is_async_by_default, |mode| mode == "async");
-    faults.may_have_lost(&log.topic, !is_async)
+    faults.partition_may_have_lost(&log.topic, log.partition, !is_async)
         || faults.periods.iter().any(|period| period.fault.kind() == "disk-full")
         || image
             .topic(log.topic_id)

@@ -69,7 +69,8 @@ impl RequestCheck {
         self.delays.written(&ledger, faults.any(&["clock-jump"]));
 
         // No clone of this cluster ever becomes the owner, so only a loss can part its log from a manifest.
-        let is_explained = !is_fork(ledger.manifest.prefix.topic_id) || may_have_lost_records(faults);
+        let is_explained = !is_fork(ledger.manifest.prefix.topic_id)
+            || may_have_lost_records(faults, |topic, _| !topic.starts_with("__"));
         ensure(is_explained, COMPLETE, || format!("{name} is a fork, and no record was lost"))
     }
 }

@@ -106,8 +106,11 @@ impl Tiers {
 impl Deletions {
     /// Whether the store has an object whose delay is over, or a manifest that was replaced.
     fn is_any_due(&mut self, survey: &Survey<'_>, leader: &Replica<'_>, tier: &Tier, wait: Duration) -> bool {
+        let (_, index) = leader.id;
         // The fork after a loss keeps its objects, and a clock that was set back postpones what was due.
-        if survey.log.may_have_lost(&leader.topic.name, false) || survey.log.any(&["clock-jump"]) {
+        if survey.log.partition_may_have_lost(&leader.topic.name, index.0, false)
+            || survey.log.any(&["clock-jump"])
+        {
             return false;
         }
         let store = store();

@@ -3,11 +3,12 @@
 //! A timeout or a retry turns a lost message, a lost wake-up or a wait cycle into a delay that clients may never notice. So the brokers
 //! report each such rescue ([`norn_env::rescue`]), and the troubles of what the work has waited for must explain its wait.
 
+mod corruption;
 mod isr;
 mod policy;
 
 use std::any::Any;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +19,10 @@ use norn_env::rescue::{Awaited, Kind, Rescue, Work};
 use norn_env::sim::{node, world};
 use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
-use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
+use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
+use self::corruption::Reader;
 use self::isr::IsrRequests;
 use self::policy::{Needs, Terms};
 use crate::faults::injector::FaultLog;
@@ -48,6 +50,8 @@ struct Rule {
     controller: Option<usize>,
     isr_requests: IsrRequests,
     suspects: VecDeque<Suspect>,
+    /// The last time at which corrupt records may have held up each reader of a node.
+    held_up_at: BTreeMap<(Reader, NodeId), Duration>,
 }
 
 /// Applies the rule to these hosts until `tasks` is dropped.
@@ -63,6 +67,7 @@ pub fn watch(
         controller: None,
         isr_requests: IsrRequests::default(),
         suspects: VecDeque::new(),
+        held_up_at: BTreeMap::new(),
     }));
     let shared = rule.clone();
     observe(hosts, move |value| note(&shared, value));
@@ -100,6 +105,12 @@ async fn run(rule: Arc<Mutex<Rule>>, fault_log: Arc<Mutex<FaultLog>>) {
         clock::idle_for(INTERVAL).await;
         let mut rule = rule.lock();
         let mut log = fault_log.lock();
+        for reader in [Reader::Tier, Reader::Mirror] {
+            for node in reader.held_up(&log) {
+                rule.held_up_at.insert((reader, node), world().elapsed());
+            }
+        }
+
         let is_sampled = log.troubles.is_sampled();
         let known_until = if is_sampled { log.troubles.known_until() } else { Duration::MAX };
         while let Some(suspect) = rule.suspects.pop_front_if(|suspect| *suspect.span.end() <= known_until) {
@@ -114,11 +125,6 @@ async fn run(rule: Arc<Mutex<Rule>>, fault_log: Arc<Mutex<FaultLog>>) {
             }
         }
     }
-}
-
-/// Whether a bit has flipped in a log of this cluster, or of its mirror's source.
-fn had_corruption(log: &FaultLog) -> bool {
-    !log.corrupted.is_empty() || log.source.as_ref().is_some_and(|source| !source.lock().corrupted.is_empty())
 }
 
 impl Rule {
@@ -170,6 +176,7 @@ impl Rule {
         let mut scopes = match (suspect.terms.needs, suspect.work.awaited) {
             (Needs::Node, _) => return Some(vec![Scope::Node(own)]),
             (Needs::Store, _) => return Some(vec![Scope::Store(own)]),
+            (Needs::Cluster, _) => return Some(vec![Scope::Cluster]),
             (Needs::Metadata, _) | (_, Awaited::Metadata) => vec![],
             (_, Awaited::Peer(node)) => vec![Scope::Peers(own, peer(node)?), to_controller(peer(node)?)],
             (_, Awaited::Partition { topic, index }) => vec![Scope::Replicas(partition_id(topic, index))],
@@ -184,14 +191,16 @@ impl Rule {
     }
 
     fn finding(&self, suspect: &Suspect, log: &FaultLog) -> Option<Finding> {
-        if suspect.terms.reads_records && had_corruption(log) {
-            return None;
-        }
-
         let scopes = self.scopes(suspect)?;
         let from = *suspect.span.start();
         let to = *suspect.span.end();
         let causes_from = from.saturating_sub(suspect.terms.causes_within + self.latency);
+        let node = self.hosts[suspect.host].node();
+        let held_up_at = suspect.terms.reader.and_then(|reader| self.held_up_at.get(&(reader, node)));
+        if held_up_at.is_some_and(|at| causes_from <= *at + INTERVAL) {
+            return None;
+        }
+
         let delays = scopes.iter().map(|scope| log.troubles.delay(scope, causes_from..=to));
         let excused = delays.max().unwrap_or_default();
         let bound = suspect.terms.bound(self.latency, excused);

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use norn_env::rescue::Kind;
 
+use super::corruption::Reader;
+
 /// The shortest timeout of a connection between nodes.
 const LINK_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// How long a connection may have been broken when its node notices.
@@ -22,6 +24,7 @@ pub(super) enum Needs {
     Node,
     Metadata,
     Store,
+    Cluster,
 }
 
 /// How a site differs from the default.
@@ -36,7 +39,7 @@ enum Clause {
     /// The fault may precede the reported wait by this number of milliseconds.
     CausedWithin(u64),
     /// The work waits at corrupt records, long after the bit has flipped.
-    ReadsRecords,
+    ReadsRecords(Reader),
     Only(Needs),
 }
 
@@ -80,14 +83,24 @@ const SITES: &[(&str, Clause)] = &[
     ("use the remote storage", Clause::Takes(3_000)),
     ("copy a partition", Clause::Takes(6_000)),
     // An upload gives corrupt records up only when no repair has come for 15 s, and a mirror never does.
-    ("use the remote storage", Clause::ReadsRecords),
-    ("copy a partition", Clause::ReadsRecords),
+    ("use the remote storage", Clause::ReadsRecords(Reader::Tier)),
+    ("copy a partition", Clause::ReadsRecords(Reader::Mirror)),
     // A backoff begins with the end of the first attempt.
     ("broker/src/backoff.rs", Clause::CausedWithin(4_000)),
     // A follower draws up to twice the timeout that it reports.
     ("keep the quorum's leader", Clause::CausedWithin(2_000)),
     ("quorum/src/", Clause::Only(Needs::Metadata)),
     ("broker/src/controller/request.rs", Clause::Only(Needs::Metadata)),
+    // These calls wait neither for a client nor for the source of a mirror.
+    ("/norn.Broker/HighWatermarks", Clause::Only(Needs::Cluster)),
+    ("/norn.Broker/ReadProducers", Clause::Only(Needs::Cluster)),
+    ("/norn.Broker/ReadRecords", Clause::Only(Needs::Cluster)),
+    ("/norn.Broker/ShareState", Clause::Only(Needs::Cluster)),
+    ("/norn.Broker/Transactions", Clause::Only(Needs::Cluster)),
+    ("/norn.Broker/Usage", Clause::Only(Needs::Cluster)),
+    ("/norn.Controller/Forward", Clause::Only(Needs::Cluster)),
+    ("/norn.Quorum/LogEnd", Clause::Only(Needs::Cluster)),
+    // Storage waits only for its own node.
     ("log/src/", Clause::Only(Needs::Node)),
     ("broker/src/data_dirs/", Clause::Only(Needs::Node)),
 ];
@@ -98,8 +111,8 @@ pub(super) struct Terms {
     pub needs: Needs,
     /// How long before the wait a trouble may have caused it.
     pub causes_within: Duration,
-    /// Whether corrupt records excuse any wait.
-    pub reads_records: bool,
+    /// The work as a reader, if corrupt records may hold it up.
+    pub reader: Option<Reader>,
     /// The number of response times that the work may take.
     steps: u32,
     by_design: Duration,
@@ -111,7 +124,7 @@ impl Terms {
         let mut terms = Terms {
             needs: if kind == Kind::Neglected { Needs::Node } else { Needs::Reported },
             causes_within: if kind == Kind::Reconnected { NOTICED_WITHIN } else { Duration::ZERO },
-            reads_records: false,
+            reader: None,
             // Work that has lost a race waits for the winner first, and then takes its own time.
             steps: if matches!(kind, Kind::Completed | Kind::Paused) { 2 } else { 1 },
             by_design: Duration::ZERO,
@@ -123,7 +136,7 @@ impl Terms {
                 Clause::MayLast => {}
                 Clause::Takes(ms) => terms.by_design += Duration::from_millis(ms),
                 Clause::CausedWithin(ms) => terms.causes_within = Duration::from_millis(ms),
-                Clause::ReadsRecords => terms.reads_records = true,
+                Clause::ReadsRecords(reader) => terms.reader = Some(reader),
                 Clause::Only(needs) => terms.needs = needs,
             }
         }

@@ -25,9 +25,9 @@ pub(super) fn of(code: &str) -> &'static [Cause] {
         "coordinator-load-failed" => &[BAD_DISK, CorruptRecords],
 
         "journal-corrupt" => &[DamagedFile(FileKind::Journal)],
-        "partition-metadata-corrupt" => &[DamagedFile(FileKind::PartitionMetadata), DamagedLog],
-        "log-start-corrupt" => &[DamagedLog],
-        "segment-missing" => &[LostSegment, DamagedLog],
+        "partition-metadata-corrupt" => &[DamagedFile(FileKind::PartitionMetadata), DamagedReplica],
+        "log-start-corrupt" => &[DamagedReplica],
+        "segment-missing" => &[LostSegment, DamagedReplica],
         "segment-corrupt" => &[CorruptRecords, DamagedLog, LostTruncation],
         "log-incomplete" | "log-reset" => &[CorruptRecords, DamagedLog],
         // A failed sync may drop bytes that a reader still expects.
@@ -66,11 +66,13 @@ pub(super) enum Cause {
     FlippedFollowerSnapshot,
     /// A replica of the partition got a flipped bit, or lost a segment.
     CorruptRecords,
-    /// A replica of the partition lost a segment.
+    /// The node's replica of the partition lost a segment.
     LostSegment,
     /// The fault `log-damage` struck a replica of the partition.
     DamagedLog,
-    /// An unclean election may have chosen such a replica before its repair.
+    /// The fault `log-damage` struck the partition and the node. Other replicas copy records, but no files.
+    DamagedReplica,
+    /// An unclean election may have chosen a damaged replica before its repair.
     DamagedLeader,
     /// The replica truncated its log, then its journal was damaged, and then it lost power. That looks like lost records.
     LostTruncation,
@@ -85,6 +87,8 @@ pub(super) enum Cause {
 impl Cause {
     pub(super) fn explains(self, error: &Logged, log: &FaultLog) -> bool {
         let broker = log.host_keys.iter().position(|key| *key == error.node);
+        // The host of a drill may have the files of any node.
+        let is_here = |struck: usize| broker.is_none_or(|broker| broker == struck);
         let mut begun = log.periods.iter().filter(|period| *period.span.start() <= error.at);
         let mut own = begun.clone().filter(|period| broker.is_some() && period.fault.broker() == broker);
         let mut flips = log
@@ -110,10 +114,14 @@ impl Cause {
             }),
             Self::CorruptRecords => flips.next().is_some(),
             // No bit flips in the first byte of a segment.
-            Self::LostSegment => flips.any(|flip| flip.position == 0),
+            Self::LostSegment => flips.any(|flip| flip.position == 0 && is_here(flip.broker)),
             Self::DamagedLog => {
                 begun.any(|period| matches!(period.fault, Fault::LogDamage { .. }))
                     && log.damaged_logs.iter().any(|(topic, partition)| error.concerns(topic, *partition))
+            }
+            Self::DamagedReplica => {
+                begun.any(|period| matches!(period.fault, Fault::LogDamage { broker, .. } if is_here(broker)))
+                    && Self::DamagedLog.explains(error, log)
             }
             Self::DamagedLeader => {
                 Self::DamagedLog.explains(error, log) && Self::DeclaredLoss.explains(error, log)

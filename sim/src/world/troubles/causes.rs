@@ -27,6 +27,7 @@ const SLEEPS: [(&str, u64, Part); 5] = [
     ("replies are slow to leave", 200, Part::Link(None, None)),
     ("a write is slow to be told of", 20, Part::Logs),
 ];
+const NODE_DOWN: &str = "a node is down";
 const SLOW_OPEN: &str = "a log is slow to open";
 /// An event that a sample finds has happened at least this long before the sample.
 const MOMENT: Duration = Duration::from_nanos(1);
@@ -191,6 +192,15 @@ impl Causes {
         permits
     }
 
+    /// Whether this host is the only one that is down, and no rough window has another subject.
+    pub fn is_only_down(&self, state: &State, down: usize) -> bool {
+        let is_down = |host: &&BrokerHost| host.is_member() && (!host.is_running() || host.is_stopping());
+        let is_alone = self.hosts.iter().filter(is_down).map(|host| host.index).eq([down]);
+        let windows = self.open.iter().map(|open| &state.windows[open.window]);
+        let mut rough = windows.filter(|window| window.effect.is_rough);
+        is_alone && rough.all(|window| window.cause == NODE_DOWN || window.effect.parts == [Part::Node(down)])
+    }
+
     /// Begins to follow the new windows.
     fn adopt(&mut self, state: &mut State, period: Option<usize>) {
         for (position, window) in state.windows.iter_mut().enumerate().skip(self.windows_seen) {
@@ -234,7 +244,7 @@ impl Causes {
                 let effect = Effect { parts: vec![Part::Node(host.index)], ..Effect::rough(Felt::Errors) };
                 self.note(state, &format!("a start of {}", host.name()), effect);
             } else if !host.is_running() || host.is_stopping() {
-                self.note(state, "a node is down", Effect::rough(Felt::Errors));
+                self.note(state, NODE_DOWN, Effect::rough(Felt::Errors));
             } else if host.met_failing_disk() {
                 self.note(state, "a process runs on after a disk error", Effect::rough(Felt::Errors));
             } else if presence == Presence::Leaving {

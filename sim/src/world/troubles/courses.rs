@@ -79,6 +79,7 @@ impl Courses {
             Scope::Metadata => vec![Part::Metadata, Part::Proposals],
             Scope::Store(host) => node(host).chain([Part::Store(host)]).collect(),
             Scope::Source => vec![Part::Source],
+            Scope::Cluster => vec![Part::Cluster],
             Scope::Anything => vec![Part::Anything],
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use norn_clients::check::OUTAGE;
 use norn_clients::workload::txn_plan;
-use norn_core::metadata::Departure;
+use norn_core::metadata::{Departure, Image};
 use norn_env::clock;
 use norn_env::sim::NetCtl;
 use norn_protocol::types::{NodeId, PartitionId};
@@ -63,6 +63,8 @@ pub(super) struct Sampler {
     only_down: Option<usize>,
     /// Since when no node but `only_down` has had trouble.
     calm_since: Duration,
+    /// The dead node that the cluster had to do without in the last sample.
+    replaced: Option<NodeId>,
     /// The first finding of each kind; `None` once it is reported.
     findings: BTreeMap<&'static str, Option<String>>,
 }
@@ -86,6 +88,7 @@ impl Sampler {
             outages: BTreeMap::new(),
             only_down: None,
             calm_since: Duration::ZERO,
+            replaced: None,
             findings: BTreeMap::new(),
             hosts,
         }
@@ -112,7 +115,16 @@ impl Sampler {
         let is_in_window = permits.changes || !repaired.is_empty() || !log.store_waits.partitions.is_empty();
         permits.changes |= self.is_slow();
 
+        let former = self.changes.image.clone();
         for change in self.changes.take(state) {
+            if let Change::Forced { part, kind, detail } = &change {
+                if let Some(down) =
+                    self.only_cause(state).filter(|down| self.is_independent(*part, *down, &former))
+                {
+                    let detail = format!("{detail}, although only broker-{down} is down, and was replaced");
+                    self.findings.entry(*kind).or_insert(Some(detail));
+                }
+            }
             if matches!(change, Change::TakenOver(_)) {
                 // The leaders may have read the store before the next look.
                 log.store_waits.spans.push(before..=now);
@@ -139,6 +151,26 @@ impl Sampler {
     /// Whether disks and network alone may make a node of a cluster seem slow or dead.
     fn is_slow(&self) -> bool {
         self.has_idle_partitions || self.causes.may_time_out(self.latency)
+    }
+
+    /// The dead node that the cluster does without, if nothing else permits a change.
+    fn only_cause(&self, state: &State) -> Option<NodeId> {
+        let down = self.replaced?;
+        let is_only = !self.is_slow() && self.causes.is_only_down(state, host_index(down));
+        is_only.then_some(down)
+    }
+
+    /// Whether the absence of a node is no reason for the part to change from its state in `former`.
+    fn is_independent(&self, part: Part, down: NodeId, former: &Image) -> bool {
+        match part {
+            Part::Node(host) => host != host_index(down),
+            Part::Partition(id) if !self.flips.has_struck(id) => {
+                let partition = former.topic(id.0).and_then(|topic| topic.partition(id.1));
+                partition
+                    .is_some_and(|partition| partition.leader.is_some() && !partition.isr.contains(&down))
+            }
+            _ => false,
+        }
     }
 
     fn add_change(
@@ -275,6 +307,7 @@ impl Sampler {
     /// Passes the troubles of nodes on to the metadata and the partitions.
     fn spread(&mut self, sample: &mut Sample, log: &FaultLog, permits: &Permits, now: Duration) {
         let overdue = self.overdue(sample, log, now);
+        self.replaced = overdue;
         // Without a controller, leaders lose their sessions.
         let is_controlled = !permits.changes || overdue.is_some() || self.has_controller(sample, log);
         let common = if is_controlled { Duration::ZERO } else { OUTAGE };
@@ -288,6 +321,13 @@ impl Sampler {
         sample.add(Part::Link(None, None), of_logs);
         let longest = sample.0.values().copied().max().unwrap_or_default();
         sample.add(Part::Anything, if permits.recovery { OUTAGE } else { longest });
+
+        let inner = sample
+            .0
+            .iter()
+            .filter(|(part, _)| !matches!(part, Part::Link(..) | Part::Source | Part::Anything));
+        let longest = inner.map(|(_, delay)| *delay).max().unwrap_or_default();
+        sample.add(Part::Cluster, if permits.recovery { OUTAGE } else { longest });
     }
 
     fn spread_nodes(&self, sample: &mut Sample, common: Duration, overdue: Option<NodeId>) {

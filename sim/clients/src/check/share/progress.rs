@@ -33,6 +33,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             }
             ShareEvent::Drained { end, from_latest, .. } => {
                 let (first, since) = beginning(log, ctx, &ledger, from_latest)?;
+                // A later reset replaces whatever a loss has left of the state.
+                if ctx.has_given_up(STATE_TOPIC, since) {
+                    return None;
+                }
                 let mut records = retained(log, ctx, &keys, tp);
                 records.retain(|offset, _| (first..end).contains(offset));
                 skipped(&ledger, &records, since)
@@ -79,7 +83,6 @@ fn retained(log: &Log<'_>, ctx: &CheckContext, keys: &Keys<'_>, tp: &TopicPartit
     // Each replica loses its own records, and expires them by its own clock.
     let has_lost = log.may_lose(ctx, tp, Duration::ZERO);
     if log.was_deleted(tp)
-        || ctx.has_given_up(STATE_TOPIC, Duration::ZERO)
         || (!ctx.single_broker && (has_lost || log.facts(&tp.topic).trim == Trim::Retention))
     {
         return Records::new();
