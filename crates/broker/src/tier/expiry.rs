@@ -9,7 +9,7 @@ use norn_core::{
 use norn_env::{clock, duty::Duty, select};
 use norn_protocol::types::Offset;
 use tokio::sync::Notify;
-use tracing::{info, warn};
+use tracing::info;
 
 use super::{
     error::TierError,
@@ -40,8 +40,6 @@ async fn run_total(led: &LedPartition) {
             let may_expire = is_owned(led) || !led.context.is_guarded();
             if now.has_deleted_tier(led.index) && is_owned(led) {
                 Box::pin(complete_deletion(led, now)).await;
-            } else if now.has_unmarked_loss(led.index) {
-                Box::pin(mark_as_recovered(led, now)).await;
             } else if now.topic.is_tiered() && may_expire && expire_at <= clock::now() {
                 Box::pin(expire(led, now)).await;
                 expire_at = clock::now() + led.context.manifest_interval();
@@ -196,15 +194,6 @@ async fn complete_deletion(led: &LedPartition, now: Snapshot) {
     drop(now);
     info!(log = %led.name, log_start = %start, "completing a deletion of records from before the topic was tiered");
     led.commit(&tier, TierChange::Start(start)).await;
-}
-
-/// Begins another generation of the tier, in which no leader takes the gap for a deletion. This needs no store.
-async fn mark_as_recovered(led: &LedPartition, now: Snapshot) {
-    let next = now.view.log.start;
-    let tier = now.tier;
-    drop(now);
-    led.commit(&tier, TierChange::Found { newest: tier, is_continued: true }).await;
-    warn!(log = %led.name, first = %tier.end, %next, "the only replica lacks records that were never uploaded");
 }
 
 /// Applies total retention as far as the metadata shows it. The next manifest, which a higher start causes, does the rest.

@@ -149,14 +149,7 @@ impl Snapshot {
         is_original && self.is_replicated(index) && self.tier.was_deleted_by(self.view.log.start)
     }
 
-    /// Whether a loss would pass for such a deletion at the end of the present move. The controller has not marked a tier that was
-    /// empty when the move began.
-    pub fn has_unmarked_loss(&self, index: PartitionIndex) -> bool {
-        let gets_others = self.topic.partition(index).is_some_and(|partition| partition.target().len() > 1);
-        gets_others && !self.is_replicated(index) && self.tier.was_deleted_by(self.view.log.start)
-    }
-
-    /// An only replica also starts after the segments whose files it has lost. The controller marks its tier before it gets others.
+    /// An only replica also starts after the segments whose files it has lost. The controller marks its tier when it gets others.
     fn is_replicated(&self, index: PartitionIndex) -> bool {
         self.topic.partition(index).is_some_and(|partition| partition.replication_factor() > 1)
     }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::error::ControllerError;
 use super::invariants::{assert_sound, Elections};
+use super::tiers;
 use crate::metadata::{put_record, Batch, Image, Record, State};
 
 /// The largest batch in bytes, without the outcome of its request. It stays below the bound of an entry of the metadata log.
@@ -85,8 +86,14 @@ impl<'a> Draft<'a> {
             assert_sound(self.image(), record);
             self.elections.note(self.state.image(), record);
         }
+
+        // Any change of a partition may end its move, so the tier's mark joins the batch here.
+        let mark = tiers::first_replication(self.image(), record);
         if let Err(error) = self.state.apply_record(record) {
             panic!("the controller decides only what its image allows: {error}");
+        }
+        if let Some(mark) = mark {
+            self.write_last(&mark);
         }
     }
 

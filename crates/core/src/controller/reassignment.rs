@@ -18,7 +18,6 @@ use super::nodes::NodeError;
 use super::placement::Placement;
 use super::reach;
 use super::replication::{min_insync_replicas, partition, record_of_change};
-use super::tiers;
 use super::topics::check_capacity;
 use crate::metadata::{FeatureLevel, Image, MoveWait, Partition, Record};
 
@@ -140,12 +139,7 @@ pub(super) fn records_of_move(
     let is_preferred = false;
     let next = present.moving_to(&target, |node| placement.place_replica(node, is_preferred));
     let (topic, index) = id;
-
-    let mut records = vec![record_of_change(topic, index, present, next, min_insync_replicas(image, topic))];
-    if present.replication_factor() == 1 && target.len() > 1 {
-        records.extend(tiers::first_replication(image, topic, index));
-    }
-    Ok(records)
+    Ok(vec![record_of_change(topic, index, present, next, min_insync_replicas(image, topic))])
 }
 
 /// Cancels the moves of these partitions.

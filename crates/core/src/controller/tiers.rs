@@ -269,11 +269,16 @@ pub(super) fn growth(image: &Image, topic: &Topic, total: i32) -> Vec<Record> {
     added.map(|index| Record::Tier { topic: topic.id, index, tier: Tier::default().outdated() }).collect()
 }
 
-/// The record that protects the tier of an only replica which is about to get others. That replica starts after the segments whose
-/// files it has lost, and so do its copies. The leader of several replicas would take such a start for a deletion.
-pub(super) fn first_replication(image: &Image, topic: TopicId, index: PartitionIndex) -> Option<Record> {
-    let tier = image.topic(topic)?.tier(index)?.with_possible_loss()?;
-    Some(Record::Tier { topic, index, tier })
+/// The record that protects the tier of an only replica, if `record` ends a move that gives it others. That replica starts after the
+/// segments whose files it has lost, and so do its copies. The leader of several replicas would take such a start for a deletion.
+pub(super) fn first_replication(image: &Image, record: &Record) -> Option<Record> {
+    let Record::PartitionReplicas { topic, index, partition: next } = record else { return None };
+    let topic = image.topic(*topic)?;
+    if topic.partition(*index)?.replication_factor() > 1 || next.replication_factor() == 1 {
+        return None;
+    }
+    let tier = topic.tier(*index)?.with_possible_loss()?;
+    Some(Record::Tier { topic: topic.id, index: *index, tier })
 }
 
 /// Checks the settings that a new or present topic is about to get.

@@ -31,7 +31,7 @@ impl Cluster {
         cluster
     }
 
-    fn move_to(&mut self, target: Option<&[i32]>) {
+    pub(super) fn move_to(&mut self, target: Option<&[i32]>) {
         self.item(reassign(1, target, true)).unwrap();
     }
 
@@ -49,7 +49,7 @@ impl Cluster {
         alter_isr(1, partition.leader_epoch.0, partition.partition_epoch.0, &isr)
     }
 
-    fn set_isr(&mut self, members: &[i32]) -> bool {
+    pub(super) fn set_isr(&mut self, members: &[i32]) -> bool {
         !matches!(self.ask(self.isr_request(members.iter().copied())), Response::Failed(_))
     }
 

@@ -2,7 +2,6 @@
 
 use norn_protocol::types::Offset;
 
-use super::reassignment::reassign;
 use super::*;
 use crate::metadata::{FeatureLevel, Tier, TIERED_SETTING};
 use crate::tier::{Claim, ObjectId, TierChange, TierCommit};
@@ -155,32 +154,31 @@ fn only_a_tier_that_was_not_recovered_takes_a_later_local_start_for_a_deletion()
     assert!(!second.outdated().was_deleted_by(Offset(31)));
 }
 
-/// The tier of an only replica after these moves have begun, one after the other.
-fn tier_after_moves(first: Tier, targets: &[&[i32]]) -> Tier {
+/// The tier after the only replica has committed its `first` manifest during a move, and has then asked for these ISRs.
+fn tier_after_move(first: Tier, target: &[i32], isrs: &[&[i32]]) -> Tier {
     let mut cluster = tiered();
     let features = FeatureLevel::TIERS_AND_MIRRORS.and_below();
     cluster.start(Request::RegisterBroker(Registration { features, ..registration(2, 2, &[]) }));
+    cluster.move_to(Some(target));
     commit(&mut cluster, 0, 0, TierChange::Manifest { base: None, written: first }).unwrap();
 
-    let may_change_factor = true;
-    for &target in targets {
-        cluster.item(reassign(1, Some(target), may_change_factor)).unwrap();
+    for isr in isrs {
+        assert!(cluster.set_isr(isr));
     }
+    assert!(cluster.partition(1, 0).reassignment.is_none());
     tier(&cluster)
 }
 
 #[test]
-fn a_gap_is_no_deletion_once_an_only_replica_is_to_get_a_second() {
+fn a_gap_is_no_deletion_once_an_only_replica_has_got_a_second() {
     let first = written(1, 0, 10);
-    let marked = tier_after_moves(first, &[&[1, 2]]);
+    let marked = tier_after_move(first, &[1, 2], &[&[1, 2]]);
     assert!(!marked.was_deleted_by(Offset(11)));
     assert_eq!(marked, Tier { generation: 1, ..first });
-    assert_eq!(tier_after_moves(first, &[&[2], &[1, 2]]), marked, "by a changed move");
-    assert_eq!(tier_after_moves(first, &[&[1, 2], &[1], &[2, 1]]), marked, "only once");
 }
 
 #[test]
 fn a_move_changes_no_tier_that_is_empty_or_keeps_an_only_replica() {
-    assert_eq!(tier_after_moves(written(1, 0, 0), &[&[1, 2]]), written(1, 0, 0));
-    assert_eq!(tier_after_moves(written(1, 0, 10), &[&[2]]), written(1, 0, 10));
+    assert_eq!(tier_after_move(written(1, 0, 0), &[1, 2], &[&[1, 2]]), written(1, 0, 0));
+    assert_eq!(tier_after_move(written(1, 0, 10), &[2], &[&[1, 2], &[2]]), written(1, 0, 10));
 }
