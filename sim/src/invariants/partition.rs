@@ -39,6 +39,8 @@ pub(super) struct PartitionCheck {
     unclean: Option<(LeaderEpoch, bool)>,
     /// The highest high watermark before the last unclean election. Former replicas keep it until they truncate.
     committed_before: Offset,
+    /// The epoch of each unclean election, and the offset from which its leader's log may differ from older ones.
+    forks: Vec<(LeaderEpoch, Offset)>,
 }
 
 /// One leader epoch: its leader has written the records from `start` to `end`.
@@ -144,14 +146,18 @@ impl PartitionCheck {
         };
         state.leads_in.filter(|own| *own >= epoch)?;
         let (committed, newest) = self.committed.unwrap_or((Offset::ZERO, None));
-        let has_all = state.last.end >= committed
+        // A replica that has missed an unclean election still counts the records of its own branch as committed.
+        let missed = self.forks.iter().filter(|(epoch, _)| state.last.epoch < *epoch);
+        let shared = missed.map(|(_, first)| *first).min().unwrap_or(Offset(i64::MAX));
+        let has_all = state.last.end.min(shared) >= committed
             && (state.last.epoch == LeaderEpoch::NONE || Some(state.last.epoch) >= newest);
-        let kept = self.replicas.get(&node).map_or(Offset::ZERO, |replica| replica.kept);
+        let kept = self.replicas.get(&node).map_or(Offset::ZERO, |replica| replica.kept.min(shared));
 
         // What the replica had on a sound disk must remain, whatever its log says now.
         let remaining = if self.may_lose || is_damaged() { kept.min(state.last.end) } else { kept };
         let first = if has_all { committed } else { remaining };
         self.unclean = Some((epoch, true));
+        self.forks.push((epoch, first));
         self.committed = Some((first.min(state.last.end), None));
         self.deleted = None;
         self.committed_before = self.committed_before.max(committed);

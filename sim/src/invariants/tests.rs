@@ -293,3 +293,25 @@ fn an_unclean_leader_declares_what_it_lacks_and_later_commits_count_again() {
     };
     assert_eq!([start(2, 5), start(3, 2)], [Some((Offset(5), false)), Some((Offset(0), true))]);
 }
+
+#[test]
+fn a_former_leader_that_is_elected_again_keeps_only_what_both_branches_share() {
+    let elect = |check: &mut PartitionCheck, node: i32, epoch: i32, log: ReplicaState| {
+        let next = assignment(epoch, &[1, 2, 3], &[node]);
+        let next = Partition { leader: Some(NodeId(node)), last_unclean_epoch: LeaderEpoch(epoch), ..next };
+        assert_eq!(failed(check.assign(Some(Arc::new(next)), &Image::default())), None);
+        let state = ReplicaState { leads_in: Some(LeaderEpoch(epoch)), ..log };
+        check.unclean_start(NodeId(node), &ReplicaObservation::State(state), || false)
+    };
+    let mut check = partition();
+    assert_eq!(show(&mut check, 3, follower(2, 2)), None);
+    assert_eq!(elect(&mut check, 3, 1, follower(2, 2)), Some((Offset(2), true)));
+
+    let begun = ReplicaState { leads_in: Some(LeaderEpoch(1)), ..follower(2, 2) };
+    let last = EpochEnd { epoch: LeaderEpoch(1), end: Offset(4) };
+    let written = ReplicaState { leads_in: begun.leads_in, last, ..follower(4, 4) };
+    for (node, state) in [(3, begun), (3, written), (1, follower(9, 5))] {
+        assert_eq!(show(&mut check, node, state), None);
+    }
+    assert_eq!(elect(&mut check, 1, 2, follower(9, 5)), Some((Offset(2), true)));
+}
