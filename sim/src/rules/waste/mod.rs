@@ -26,8 +26,6 @@ use crate::world::tier::times::Times;
 use crate::world::{observe, BrokerHost, Scope, TroubleLog};
 
 const WINDOW: Duration = Duration::from_secs(3);
-/// What a node sends to one peer without any load: heartbeats, pings, and the positions of replicas.
-const IDLE_BYTES_PER_S: u64 = 8 << 10;
 
 /// One measurement, with the most that is explained.
 struct Figure {

@@ -9,7 +9,7 @@ use norn_env::clock;
 use norn_env::sim::activity::Activity;
 use norn_env::sim::{world, DiskCtl, NetCtl};
 
-use super::{lease_intervals, Figure, IDLE_BYTES_PER_S, WINDOW};
+use super::{lease_intervals, Figure, WINDOW};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::world::BrokerHost;
@@ -23,9 +23,11 @@ const POLLS_PER_S: u64 = 200;
 const POLLS_PER_PEER_S: u64 = 300;
 /// The polls for retention, the cleaner and the tier, each of which may look at a replica about once a second.
 const POLLS_PER_REPLICA_S: u64 = 6;
+/// The bytes of heartbeats, pings, and a mirror's questions to its source.
+const BYTES_PER_PEER_S: u64 = 8 << 10;
 const BYTES_PER_REPLICA_S: u64 = 64;
-/// The requests that check and renew the lease. A sweep takes more, but not in each window.
-const STORE_REQUESTS_PER_INTERVAL: u64 = 8;
+/// The requests that check and renew the lease, and those of sweeps. The busiest node makes up to half as many.
+const STORE_REQUESTS_PER_INTERVAL: u64 = 16;
 
 /// Waits until each figure has kept its bound for one window, and reports the others.
 pub async fn check_rest(seed: u64, nodes: &[BrokerHost], fault_log: &FaultLog) -> Vec<Finding> {
@@ -93,7 +95,7 @@ fn totals(nodes: &[BrokerHost], fault_log: &FaultLog) -> Vec<Figure> {
         add("polls at rest", of_host(&activity.polls), polls_per_s * WINDOW.as_secs());
 
         let sent = activity.bytes_sent.range((host.key, 0)..=(host.key, u64::MAX));
-        let bytes_per_s = IDLE_BYTES_PER_S * peers + BYTES_PER_REPLICA_S * replicas;
+        let bytes_per_s = BYTES_PER_PEER_S * peers + BYTES_PER_REPLICA_S * replicas;
         add("bytes sent at rest", sent.map(|(_, bytes)| *bytes).sum(), bytes_per_s * WINDOW.as_secs());
 
         let requests_max = STORE_REQUESTS_PER_INTERVAL * lease_intervals(host);

@@ -5,21 +5,22 @@ use std::collections::BTreeMap;
 use norn_env::sim::activity::Activity;
 use norn_env::sim::{node, NetCtl};
 
-use super::{Figure, IDLE_BYTES_PER_S, WINDOW};
+use super::{Figure, WINDOW};
 
 /// A snapshot has a connection of its own, and a node may notice only late that a fault has broken one.
-const CLOSED_MAX: u64 = 2;
+const REPLACED_MAX: u64 = 2;
 /// Raft, calls, a snapshot and up to five lanes of replication each connect at their first use.
-const OPENED_MAX: u64 = 8 + CLOSED_MAX;
-/// A record reaches each node once, and once more if its replica moves.
-const COPIES_PER_NODE: u64 = 2;
+const OPENED_MAX: u64 = 8 + REPLACED_MAX;
+/// What a node sends to one peer without any load: heartbeats, pings, and the positions of replicas.
+const IDLE_BYTES_PER_S: u64 = 4 << 10;
 /// A fetch reads whole blocks, their index, and ahead.
-const STORE_READ_FACTOR: u64 = 8;
+const STORE_READ_FACTOR: u64 = 3;
 /// Manifests, leases and snapshots are read without a client.
-const STORE_BYTES_PER_S: u64 = 16 << 10;
+const STORE_BYTES_PER_S: u64 = 8 << 10;
 
-/// Counts by the keys of the node that connects and of its peer.
-type ByLink = BTreeMap<(u64, u64), u64>;
+/// The keys of the node that connects and of its peer.
+type Link = (u64, u64);
+type ByLink = BTreeMap<Link, u64>;
 
 /// The totals of one cluster since the world began.
 #[derive(Clone, Default)]
@@ -95,7 +96,7 @@ impl Calm {
                 kind: "bytes between nodes",
                 subject: subject.clone(),
                 value: self.between_nodes,
-                bound: COPIES_PER_NODE * nodes * received + served + idle,
+                bound: nodes * received + served + idle,
             },
             Figure {
                 kind: "bytes from the store",
@@ -106,17 +107,20 @@ impl Calm {
         ]
     }
 
-    /// The links that have closed and opened the most connections since the last trouble.
+    /// The links that have replaced and opened the most connections since the last trouble.
+    ///
+    /// An end alone is no waste: the connections of a node that has lost its power time out at its peers much later.
     pub fn connections(&self) -> Vec<Figure> {
-        let busiest = |kind: &'static str, before: &ByLink, now: &ByLink, bound: u64| {
-            let rises = now.iter().map(|(link, count)| (count - before.get(link).unwrap_or(&0), *link));
-            let (value, (src, dst)) = rises.max()?;
+        let rise = |before: &ByLink, now: &ByLink, link: Link| now[&link] - before.get(&link).unwrap_or(&0);
+        let opened = |link: Link| rise(&self.after_trouble.opened, &self.last.opened, link);
+        let closed = |link: Link| rise(&self.after_trouble.closed, &self.last.closed, link);
+        let busiest = |kind: &'static str, count: &dyn Fn(Link) -> u64, bound: u64| {
+            let (value, (src, dst)) = self.last.opened.keys().map(|link| (count(*link), *link)).max()?;
             let subject = format!("from {} to {}", node::name(src), node::name(dst));
             Some(Figure { kind, subject, value, bound })
         };
-        let closed = busiest("closed connections", &self.after_trouble.closed, &self.last.closed, CLOSED_MAX);
-        let opened = busiest("new connections", &self.after_trouble.opened, &self.last.opened, OPENED_MAX);
-        closed.into_iter().chain(opened).collect()
+        let replaced = busiest("replaced connections", &|link| opened(link).min(closed(link)), REPLACED_MAX);
+        replaced.into_iter().chain(busiest("new connections", &opened, OPENED_MAX)).collect()
     }
 }
 
