@@ -96,6 +96,7 @@ impl Simplification {
             step("the random choices of its seed", |tape| tape.reseeds.clear()),
             step("no duplicates", |tape| tape.manners.repeat_percent = 0),
             step("no lost responses", |tape| tape.manners.loss_percent = 0),
+            step("no fickle members", |tape| tape.manners.has_fickle_members = false),
             step("no rare branches", |tape| tape.world.buggify = false),
             step("the usual limits", |tape| tape.world.small_limits = false),
             step("a reliable network", |tape| tape.world.net.heal()),

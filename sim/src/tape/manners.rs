@@ -13,6 +13,8 @@ const IMPOLITE_WITH_EPOCHS: f64 = 0.7;
 const IMPOLITE: f64 = 0.35;
 /// The share of the worlds with consumer groups whose members stay.
 const STEADY_GROUPS: f64 = 0.2;
+/// The share of the worlds with groups that also have fickle members.
+const FICKLE_MEMBERS: f64 = 0.4;
 /// The share of the suitable worlds in which a transaction outlasts the faults.
 const LASTING: f64 = 0.4;
 /// The faults after which brokers may have lost or expired the state of a producer, a transaction or a group.
@@ -43,6 +45,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
         };
         tape.clients.add_client(rng, Role::Transactional(TxnRole::Write(producer)));
     }
+    tape.manners.has_fickle_members = rng.chance(FICKLE_MEMBERS);
 }
 
 impl Tape {

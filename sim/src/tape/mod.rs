@@ -374,6 +374,7 @@ impl Tape {
         self.faults.clear();
         self.manners.repeat_percent = 0;
         self.manners.loss_percent = 0;
+        self.manners.has_fickle_members = false;
         if let Some(mirror) = &mut self.mirror {
             mirror.faults.clear();
         }

@@ -19,9 +19,9 @@ use crate::check::{Event, GroupEvent, MemberStep, Span, TopicPartition};
 use crate::client::{topic_name, CallError, Connection, ANY_VERSION};
 
 /// The epochs of a member that joins, that leaves, and of a static one that will return.
-const JOINS: i32 = 0;
-const LEAVES: i32 = -1;
-const WILL_RETURN: i32 = -2;
+pub const JOINS: i32 = 0;
+pub const LEAVES: i32 = -1;
+pub const WILL_RETURN: i32 = -2;
 /// The share of a timeout within which a member is in time on any broker's clock.
 const IN_TIME: f64 = 0.99;
 

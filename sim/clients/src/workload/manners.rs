@@ -20,6 +20,8 @@ pub struct Manners {
     pub keeps_generations: bool,
     /// Whether the members of consumer groups stay and keep their subscriptions. No rebalance then hides a missed change of a topic.
     pub has_steady_groups: bool,
+    /// Whether a further group has members that take their steps in any order, and vanish after any of them.
+    pub has_fickle_members: bool,
     /// Whether only transactional clients repeat requests, and only the clients of consumer groups lose responses.
     pub is_by_role: bool,
     /// The time in the history at which duplicates and losses end.

@@ -11,6 +11,7 @@ mod consumer;
 mod contender;
 mod errors;
 pub mod failover;
+mod fickle;
 pub mod group_plan;
 mod heartbeats;
 mod idempotent;
@@ -56,6 +57,7 @@ pub use keyed::COMPACTED_TOPIC;
 pub use manners::Manners;
 use names::{FINAL_READER, SETUP};
 use norn_env::seeded::Stream;
+use norn_env::task;
 pub use phase::Phase;
 pub use plan::{ClientPlan, Plan, Role, TopicPlan, TrimPlan, IDLE_TOPIC};
 pub use setup::create_topics;
@@ -96,6 +98,11 @@ impl Workload {
         if let Some(habits) = manners.habits(&self.plan, &me.role) {
             cluster.take_habits(habits, Stream::traced(self.plan.seed, &format!("{stream}/manners")));
         }
+
+        let _fickle = (manners.has_fickle_members && fickle::run_beside(&self.plan, &me)).then(|| {
+            let rng = Stream::traced(self.plan.seed, &format!("{stream}/fickle"));
+            task::spawn("fickle members", fickle::run(self.clone(), rng, manners.until))
+        });
 
         let mut actor = Actor::new(cluster, self.plan, me, process, self.phase);
         actor.manners = manners;

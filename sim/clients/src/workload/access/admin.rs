@@ -3,7 +3,7 @@
 use norn_env::seeded::Stream;
 
 use super::realm::{Realm, CLUSTER_NAME, CONFIGURED_GUEST, GUEST_NAMES, STORED_GUESTS};
-use super::{changes, successor};
+use super::{changes, held, successor};
 use crate::check::{Acl, Operation, Resource, Rule, EVERYONE, WILDCARD};
 use crate::workload::access_plan::AccessRole;
 use crate::workload::{Actor, Role};
@@ -33,6 +33,10 @@ pub async fn run(actor: &mut Actor, realm: &Realm) {
         actor.cluster.worked();
         if due.is_empty() && actor.cluster.rng().chance(0.06) {
             successor::replace_credential(realm, &mut actor.cluster, &connection).await;
+            continue;
+        }
+        if due.is_empty() && actor.cluster.rng().chance(0.05) {
+            held::revoke_during_poll(realm, &mut actor.cluster).await;
             continue;
         }
 

@@ -4,6 +4,7 @@ mod admin;
 mod careless;
 mod changes;
 mod guest;
+mod held;
 mod questions;
 mod realm;
 mod successor;

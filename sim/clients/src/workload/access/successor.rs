@@ -13,7 +13,7 @@ use crate::client::sasl::{Exchange, Framing};
 use crate::client::{Access, BareConnection, Cluster, Connection};
 
 /// How long a broker may take to close the connections of a deleted user.
-const CLOSED_WITHIN: Duration = Duration::from_millis(200);
+pub const CLOSED_WITHIN: Duration = Duration::from_millis(200);
 /// After the handshake and the first message of SCRAM, the broker has looked the credential up.
 const STEPS_TO_LOOK_UP: usize = 2;
 
@@ -66,7 +66,7 @@ pub async fn replace_credential(realm: &Realm, cluster: &mut Cluster, admin: &Co
     Some(())
 }
 
-async fn set_password(
+pub async fn set_password(
     realm: &Realm,
     cluster: &mut Cluster,
     admin: &Connection,

@@ -8,9 +8,9 @@ use std::time::Duration;
 use kafka_protocol::messages::FetchRequest;
 use uuid::Uuid;
 
-use super::changes;
 use super::questions::unique_content;
 use super::realm::{Realm, THROTTLED_USER};
+use super::{changes, held};
 use crate::check::{AccessEvent, History, Quota, Rule, Span};
 use crate::client::sasl::{Framing, Mechanism};
 use crate::client::{
@@ -60,6 +60,10 @@ async fn round(actor: &mut Actor, realm: &Realm) -> Option<()> {
     // A broker has each rate that it acknowledges.
     let (leader, id) = actor.cluster.leader(TOPIC, 0).await;
     actor.cluster.forget(TOPIC);
+    if rng.chance(0.3) {
+        held::lift_during_pause(realm, &mut actor.cluster, &leader, id).await?;
+    }
+
     let bytes_per_s = rng.range(2_000..12_000);
     let changes_topics = rng.chance(0.25);
     let mut rates = vec![(Quota::Requests, rng.chance(0.25).then(|| rng.range(1..100)))];

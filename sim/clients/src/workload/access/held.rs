@@ -1,0 +1,121 @@
+//! Changes a rule while a broker holds a request under the former one. Each change goes through that broker, which therefore knows it
+//! when it acknowledges it. Each function returns `None` if a step fails.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kafka_protocol::messages::{FetchRequest, MetadataRequest};
+use norn_env::clock;
+use uuid::Uuid;
+
+use super::questions::{unique_content, LIMITS};
+use super::realm::{Realm, GUEST_TOPICS, STORED_GUESTS, THROTTLED_USER};
+use super::successor::{set_password, CLOSED_WITHIN};
+use super::{changes, throttled};
+use crate::check::{AccessEvent, Event, History, Quota, Route, Rule, Subject};
+use crate::client::sasl::{Framing, Mechanism};
+use crate::client::{
+    encode_batch, produce_request, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits, Fetcher,
+    ProduceAnswer, ACKS_ALL, NO_AUTO_CREATE,
+};
+use crate::workload::requests::TIMEOUT_MS;
+
+/// The time in which a request usually reaches its broker.
+const ARRIVES_WITHIN: Duration = Duration::from_millis(100);
+const POLL_MS: i32 = 4_000;
+/// A batch of this size pauses its connection for about five seconds, at about this rate in thousandths.
+const DEBT_BYTES: usize = 6_000;
+const LOW_RATE: u64 = 1_000_000;
+
+/// Deletes a guest whose Fetch waits. The guest must not learn of a record that is written afterwards.
+pub async fn revoke_during_poll(realm: &Realm, cluster: &mut Cluster) -> Option<()> {
+    let topic = *cluster.rng().pick(&GUEST_TOPICS);
+    let (user, mechanism) = *cluster.rng().pick(&STORED_GUESTS);
+    let _ = cluster.refresh(topic, NO_AUTO_CREATE).await;
+    let topic_id = cluster.topic(topic)?.id;
+    let broker = usize::try_from(cluster.leader_of(topic, 0)? - 1).ok()?;
+    let addr = *cluster.bootstrap().get(broker)?;
+    let admin = cluster.connect(addr).await.ok()?;
+    set_password(realm, cluster, &admin, user, Some(0)).await?;
+
+    let mut guest = cluster.logged_in_as(realm.login(user, mechanism, Framing::Requests(2)), History::new());
+    let connection = guest.connect(addr).await.ok()?;
+    let version = guest.version::<FetchRequest>(&connection, 4).ok()?;
+    let offset = produce(realm, cluster, &admin, (topic, topic_id), 0).await? + 1;
+    let want = BTreeMap::from([((topic.to_owned(), 0), FetchFrom { topic_id, offset, leader_epoch: -1 })]);
+    let request =
+        Fetcher::without_sessions(version).request(&want, FetchLimits { max_wait_ms: POLL_MS, ..LIMITS });
+    let poll = connection.send_at(version, &request).await.ok()?;
+    clock::sleep(ARRIVES_WITHIN).await;
+
+    set_password(realm, cluster, &admin, user, None).await?;
+    let session_end = Some(realm.history.now());
+    set_password(realm, cluster, &admin, user, Some(0)).await?;
+    clock::sleep(CLOSED_WITHIN).await;
+
+    let sent = realm.history.now();
+    let news = produce(realm, cluster, &admin, (topic, topic_id), 0).await?;
+    let (response, _) = poll.answer(guest.deadline()).await.ok()?;
+    if response.responses.first()?.partitions.first()?.high_watermark > news {
+        let client = cluster.client();
+        realm.record(AccessEvent::Served { client, broker, session_end, span: realm.history.since(sent) });
+    }
+    Some(())
+}
+
+/// Raises or removes the quota of a paused connection. Its next request may wait only until then.
+pub async fn lift_during_pause(
+    realm: &Realm,
+    cluster: &mut Cluster,
+    leader: &Connection,
+    topic_id: Uuid,
+) -> Option<()> {
+    let rule = Rule::Quota(Quota::Produce);
+    // A new rate has a new bucket, without savings.
+    let low = LOW_RATE + 1_000 * cluster.rng().below(100);
+    if !changes::make(realm, cluster, leader, rule.clone(), Some(low)).await {
+        return None;
+    }
+
+    let login = realm.login(THROTTLED_USER, Mechanism::Plain, Framing::Requests(2));
+    let mut debtor = cluster.logged_in_as(login, History::new());
+    let connection = debtor.connect(*cluster.bootstrap().get(leader.broker())?).await.ok()?;
+    produce(realm, &mut debtor, &connection, (throttled::TOPIC, topic_id), DEBT_BYTES).await?;
+
+    let sent = realm.history.now();
+    let request = MetadataRequest::default().with_topics(Some(vec![]));
+    let paused = connection.send_at(1, &request).await.ok()?;
+    clock::sleep(ARRIVES_WITHIN).await;
+    let lifted = cluster.rng().chance(0.5).then_some(low * 10);
+    if !changes::make(realm, cluster, leader, rule, lifted).await {
+        return None;
+    }
+
+    let allowed = realm.history.now() - sent;
+    paused.answer(debtor.deadline()).await.ok()?;
+    realm.history.record(Event::Late {
+        client: cluster.client(),
+        what: "a request whose quota was lifted".to_owned(),
+        allowed,
+        span: realm.history.since(sent),
+        bytes: 0,
+        route: Route::new(Some(leader.broker()), Subject::Metadata),
+    });
+    Some(())
+}
+
+/// Writes one record, and returns its offset.
+async fn produce(
+    realm: &Realm,
+    cluster: &mut Cluster,
+    leader: &Connection,
+    topic: (&str, Uuid),
+    padding: usize,
+) -> Option<i64> {
+    let record = BatchSpec::single(unique_content(cluster.client(), &realm.history));
+    let batch = encode_batch(&BatchSpec { padding, ..record });
+    let request = |version| produce_request(version, ACKS_ALL, TIMEOUT_MS, topic, vec![(0, batch)]);
+    let (response, _) = cluster.call(leader, 3, request).await.ok()?;
+    let answer = ProduceAnswer::all(&response).pop()?;
+    (answer.error == 0).then_some(answer.base_offset)
+}
