@@ -24,7 +24,7 @@ use super::timers::Timer;
 use super::topics::{is_same, Partition};
 
 /// Delay until a pass is repeated whose records could not be written.
-const RETRY: Duration = Duration::from_secs(10);
+pub(super) const RETRY: Duration = Duration::from_secs(10);
 
 /// The outcome of the append of one batch of tombstones.
 pub(super) struct BatchOutcome {

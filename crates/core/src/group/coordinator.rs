@@ -18,7 +18,7 @@ use super::event::{
     AppendToken, Event, HeartbeatRequest, JobId, JoinRequest, LeaveRequest, LeavingMember, Slot, SyncRequest,
 };
 use super::groups::{Group, Groups};
-use super::invariants::Before;
+use super::invariants::{assert_timely, Before};
 use super::offsets::Offsets;
 use super::records::Record;
 use super::shapes::TopicChanges;
@@ -61,6 +61,7 @@ impl Coordinator {
         handle(groups, event, ctx);
         if let Some(before) = before {
             before.assert_step(self, actions);
+            assert_timely(self, now);
         }
     }
 

@@ -3,6 +3,7 @@
 //! Clients hide a lost timer or reply by their retries, and never see a leaked entry. The state shows each at once.
 
 use std::ops::Bound;
+use std::time::{Duration, Instant};
 
 use super::action::Action;
 use super::append::FollowUp;
@@ -12,6 +13,7 @@ use super::groups::Group;
 use super::share::ShareEvent;
 use super::state::{ClassicGroup, Joining, State};
 use super::timers::{Timer, Timers};
+use super::{cleanup, staged};
 
 /// A coordinator with more groups or timers is not checked, since each check reads all of them.
 const GROUPS_MAX: usize = 32;
@@ -62,6 +64,39 @@ impl Before {
                 Group::Share(group) => group.assert_valid(timers, subscribers),
             }
         }
+    }
+}
+
+/// A deadline that is too late often lies beyond the end of a test.
+pub(super) fn assert_timely(coordinator: &Coordinator, now: Instant) {
+    for (at, timer) in coordinator.timers.iter() {
+        let wait = at.saturating_duration_since(now);
+        assert!(
+            wait_max(coordinator, timer).is_none_or(|limit| wait <= limit),
+            "a timer waits no longer than the state permits\n{timer:?} waits for {wait:?}"
+        );
+    }
+}
+
+/// `None` if the timer's length comes from a setting or a member that may have changed since.
+fn wait_max(coordinator: &Coordinator, timer: &Timer) -> Option<Duration> {
+    let Coordinator { config, groups, .. } = coordinator;
+    match timer {
+        Timer::Append(_) => Some(config.append_timeout),
+        Timer::Retention => Some(config.retention_check_interval),
+        Timer::Cleanup => Some(cleanup::RETRY),
+        Timer::Resume { .. } | Timer::Topics { .. } => Some(staged::RETRY),
+        Timer::Session { group, member } => {
+            let Group::Classic(group) = groups.get(group)? else { return None };
+            let member = group.members.get(member)?;
+            (!member.is_new && member.is_expired_by_silence()).then(|| member.session_timeout())
+        }
+        Timer::Join { group } => {
+            let Group::Classic(group) = groups.get(group)? else { return None };
+            let is_initial = matches!(group.state, State::PreparingRebalance(Joining { initial: Some(_) }));
+            is_initial.then_some(config.initial_rebalance_delay)
+        }
+        Timer::Sync { .. } | Timer::Consumer { .. } | Timer::Share { .. } => None,
     }
 }
 
@@ -170,6 +205,16 @@ mod tests {
         let mut group = ClassicGroup::new("g".into());
         group.pending_join.insert("m".into());
         assert_classic(&group, &Timers::default());
+    }
+
+    #[test]
+    #[should_panic(expected = "a timer waits no longer than the state permits")]
+    #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn a_late_timer_is_found() {
+        let now = Instant::now();
+        let mut coordinator = Coordinator::default();
+        coordinator.timers.set(Timer::Retention, now + 2 * coordinator.config.retention_check_interval);
+        assert_timely(&coordinator, now);
     }
 
     #[test]

@@ -90,6 +90,10 @@ impl Timers {
         self.is_set(&Timer::Session { group: group.clone(), member: member.clone() })
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &(Instant, Timer)> {
+        self.by_time.iter()
+    }
+
     pub(super) fn count(&self) -> usize {
         self.set_for.len()
     }

@@ -23,6 +23,8 @@ use crate::Millis;
 
 /// The most ids whose deadlines one step handles, since each may order an append.
 const DUE_AT_ONCE_MAX: usize = 256;
+/// Debug builds check the deadlines of up to this number of ids after each step.
+const CHECKED_IDS_MAX: usize = 32;
 
 /// Applies the partition's records from first to last, and becomes the coordinator.
 #[derive(Debug)]
@@ -74,6 +76,7 @@ impl Loader {
             }
             ids.entries.insert(id, entry);
         }
+        ids.assert_timely(&self.config, now);
         Coordinator { config: self.config, epoch: self.epoch, ids, appends: Appends::default() }
     }
 }
@@ -118,6 +121,7 @@ impl Coordinator {
                 }
             }
         }
+        ids.assert_timely(config, now);
     }
 
     /// The time of the next [`Event::DeadlineReached`].
@@ -238,6 +242,16 @@ impl Ids {
         }
         debug_assert!(!self.entries.get(&id).is_some_and(Entry::is_vacant), "a vacant id is forgotten");
         debug_assert!(self.deadlines.len() <= self.entries.len(), "an id has at most one deadline");
+    }
+
+    /// A late deadline shows only if the producer stays away, since its next request also advances the id.
+    fn assert_timely(&self, config: &TxnConfig, now: Instant) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        for entry in self.entries.values().take(CHECKED_IDS_MAX) {
+            assert!(entry.is_timely(config, now), "an id waits no longer than its state permits\n{entry:?}");
+        }
     }
 
     fn due(&self, now: Instant) -> Vec<Arc<str>> {

@@ -145,6 +145,19 @@ impl Entry {
         [due, self.completion_due, request_due].into_iter().flatten().min()
     }
 
+    /// Whether the id's next step is under way, or comes no later than its state permits.
+    pub fn is_timely(&self, config: &TxnConfig, now: Instant) -> bool {
+        let Some(txn) = self.state() else { return true };
+        let wait_max = if txn.state.is_prepared() {
+            Duration::ZERO
+        } else if txn.state.is_open() {
+            txn.timeout().max(ABORT_PAUSE)
+        } else {
+            config.id_expiration.max(EXPIRY_PAUSE)
+        };
+        !self.is_idle() || self.deadline().is_some_and(|at| at.saturating_duration_since(now) <= wait_max)
+    }
+
     /// Checks that an event has left nothing undone.
     pub fn assert_advanced(&self, now: Instant) {
         // A full queue rejects a request and does nothing else.
