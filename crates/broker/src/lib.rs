@@ -48,7 +48,7 @@ pub use levels::EXEMPT_TAG;
 pub use lifecycle::{start, start_with_loggers, Broker};
 pub use lost_majority::{CarriedOut, RecoveryError, Survivor};
 pub use observation::{
-    CoordinatorObservation, CoordinatorQueried, DerivedObservation, GroupObservation, Observation,
-    ProducersAwaited, PublishedPositions, ReplicaObservation, ShareObservation,
+    CoordinatorObservation, CoordinatorQueried, DerivedObservation, GroupObservation, LeaderDrained,
+    Observation, ProducersAwaited, PublishedPositions, ReplicaObservation, ShareObservation,
 };
 pub use partition::{ReplicaProgress, ShownReplica};

@@ -56,6 +56,13 @@ pub enum CoordinatorObservation {
     Idle,
 }
 
+/// Shows that a leader confirms a handover: its successors have all acknowledged records.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct LeaderDrained {
+    pub log: LogId,
+}
+
 /// Shows that the coordinator of this partition answers a query. Its core follows as a separate observed value.
 #[derive(Debug)]
 #[non_exhaustive]

@@ -2,7 +2,7 @@
 //!
 //! - `leader-acked`: a leader begins without an acknowledged record only if a fault explains that. No fault explains it after a
 //!   *handover*, which is a shutdown, a preferred election or the replacement of a leader without the store, unless the leader has
-//!   waited for its followers in vain.
+//!   waited for its followers in vain. A preferred election needs a drain, even if no record is at risk.
 //! - `isolated-leader`: a replaced leader without any link to another broker stops to acknowledge when its session is over.
 
 use std::collections::btree_map::Entry;
@@ -42,6 +42,10 @@ pub(super) struct LeaderAckCheck {
     assignment: Option<Arc<Partition>>,
     /// The epochs that began with a handover.
     planned: BTreeSet<LeaderEpoch>,
+    /// Whether a leader has confirmed a drain, or there was none to ask. An election may arrive late, so this lasts.
+    may_elect: bool,
+    /// The epoch that began with a preferred election before that.
+    undrained: Option<LeaderEpoch>,
     /// The last record that the leader of each epoch began with.
     inherited: BTreeMap<LeaderEpoch, EpochEnd>,
     /// The newest epoch in which each node has led, and its high watermark.
@@ -71,6 +75,7 @@ impl LeaderAckCheck {
     pub fn assign(&mut self, assignment: Option<Arc<Partition>>, image: &Image) {
         let former = std::mem::replace(&mut self.assignment, assignment.clone());
         let Some((former, next)) = former.zip(assignment) else { return };
+        self.may_elect |= former.leader.is_none();
         let (Some(leader), Some(successor)) = (former.leader, next.leader) else { return };
         let is_stopping = image.broker(leader).is_some_and(|broker| broker.shutting_down && !broker.fenced);
         // A leader that fails or resigns leaves the ISR.
@@ -79,7 +84,19 @@ impl LeaderAckCheck {
         let is_next = next.leader_epoch.0 == former.leader_epoch.0 + 1 && former.isr.contains(&successor);
         if is_next && successor != leader && (is_stopping || is_preferred || lacks_store) {
             self.planned.insert(next.leader_epoch);
+
+            let changes_only_leader = former.isr == next.isr
+                && former.replicas == next.replicas
+                && next.partition_epoch.0 == former.partition_epoch.0 + 1;
+            let is_leaving = is_stopping || lacks_store || !former.target().contains(&leader);
+            if changes_only_leader && !is_leaving && !self.may_elect {
+                self.undrained = Some(next.leader_epoch);
+            }
         }
+    }
+
+    pub fn note_drain(&mut self) {
+        self.may_elect = true;
     }
 
     pub fn observe(
@@ -108,7 +125,10 @@ impl LeaderAckCheck {
             }
         }
         self.uncommitted.retain(|ack| ack.epoch > epoch || ack.first >= state.high_watermark);
-        checked
+        checked?;
+        ensure(self.undrained != Some(epoch), "leader-acked", || {
+            format!("node {node} is elected as the preferred leader in epoch {epoch}, and no leader has confirmed a drain")
+        })
     }
 
     fn acknowledged(&mut self, process: Process, first: Offset, moment: &Moment<'_>) -> Checked {
@@ -217,6 +237,7 @@ mod tests {
         let fault_log = FaultLog { periods: fault.into_iter().map(period).collect(), ..FaultLog::default() };
         let mut check = LeaderAckCheck::default();
         check.assign(partition(1, 0, &[1, 2]), &Image::default());
+        check.note_drain();
         check.assign(partition(2, 1, isr), &Image::default());
         let ack = |offset| ReplicaObservation::AcknowledgedByLeader(Offset(offset));
         let steps = [(1, leads(0, 0), 0), (1, ack(4), 0), (2, leads(1, end), 1)];
@@ -239,6 +260,19 @@ mod tests {
         assert_eq!(failed(Some(kill.clone()), &[2], 4, Some(2)), None);
         assert_eq!(failed(Some(kill.clone()), &[1, 2], 4, None), lost);
         assert_eq!(failed(Some(kill), &[1, 2], 5, Some(2)), lost);
+    }
+
+    #[test]
+    fn a_preferred_election_needs_a_drain() {
+        for may_elect in [false, true] {
+            let mut check = LeaderAckCheck { may_elect, ..LeaderAckCheck::default() };
+            let former = partition(1, 0, &[1, 2]).unwrap();
+            let mut next = Arc::unwrap_or_clone(partition(2, 1, &[1, 2]).unwrap());
+            next.partition_epoch.0 = former.partition_epoch.0 + 1;
+            check.assign(Some(former), &Image::default());
+            check.assign(Some(Arc::new(next)), &Image::default());
+            assert_eq!(check.undrained.is_none(), may_elect);
+        }
     }
 
     #[test]

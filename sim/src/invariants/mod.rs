@@ -183,6 +183,9 @@ impl Cluster {
         }
         self.reloads.observe(host, value, is_damaged)?;
         self.durable.observe(host, value)?;
+        if let Some(drained) = value.downcast_ref::<norn_broker::LeaderDrained>() {
+            self.leader_acks.entry(drained.log.partition_id()).or_default().note_drain();
+        }
         if let Some(Observation::Derived(log, observation)) = value.downcast_ref() {
             let check = self.derived.entry(log.partition_id()).or_default();
             check.observe(observation).map_err(|finding| in_partition(log, finding))?;

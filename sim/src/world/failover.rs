@@ -15,6 +15,7 @@ use madsim::runtime::Handle;
 use norn_clients::workload::failover::{self, LongestGap, Stage};
 use norn_clients::workload::node_down::{self, Down};
 use norn_core::metadata::Topic;
+use norn_env::sim::probes::{self, FailRule};
 use norn_env::sim::{DiskCtl, NetCtl, Stream};
 use norn_env::{clock, task};
 use tokio::sync::watch;
@@ -32,6 +33,10 @@ const VOTERS_MIN: usize = 3;
 const WHOLE_FOR: Duration = Duration::from_millis(500);
 /// How long the other brokers may need to notice that a process has ended, apart from their disks and network.
 const NOTICED_WITHIN: Duration = Duration::from_millis(150);
+/// The probability that the last frame of a killed process arrives after the end of its other connections.
+const LATE_FRAME: f64 = 0.5;
+/// How much later the controller may then be sure of the end: it pauses, and dials once more.
+const LATE_FRAME_DELAY: Duration = Duration::from_millis(150);
 /// How many of the world's slowest responses a failover may take in addition: an election, and the request that is repeated.
 const RESPONSES: u32 = 2;
 /// How long a partition may be without an acknowledgement when a process ends. A client that is sent to the former
@@ -156,7 +161,11 @@ pub async fn check(
     let measured = async {
         let _ = stages.wait_for(|stage| *stage == Stage::Whole).await;
         clock::sleep(WHOLE_FOR).await;
-        let gap_max = loss.gap_max(brokers, lost, latency);
+        let mut gap_max = loss.gap_max(brokers, lost, latency);
+        if loss == Loss::Killed && rng.chance(LATE_FRAME) {
+            delay_last_frame(brokers);
+            gap_max += LATE_FRAME_DELAY;
+        }
         lost_at = Some(norn_env::sim::world().elapsed());
         if loss == Loss::LeftDark {
             fault_log.blackout.get_or_init(|| norn_env::sim::world().elapsed());
@@ -196,6 +205,20 @@ pub async fn check(
         _ => format!("{partition}: clients do not go on within {LASTS_MAX:?} {when}"),
     };
     vec![Finding::new("failover", detail)]
+}
+
+/// Lets the controller hear once more from the process that ends next.
+fn delay_last_frame(brokers: &[BrokerHost]) {
+    for controller in brokers.iter().filter(|host| host.is_controller()) {
+        probes::add_fail_rule(FailRule {
+            node: controller.key,
+            point: "last frame of a process is late".to_owned(),
+            probability: 1.0,
+            count: 1,
+            delay_max: Duration::ZERO,
+            until: clock::now() + GAP_MAX,
+        });
+    }
 }
 
 /// Whether the cluster has enough brokers and voters. The defaults of one that began with two brokers promise less.

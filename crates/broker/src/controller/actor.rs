@@ -198,7 +198,7 @@ impl ControllerActor {
                 Some(report) = self.reports.recv() => self.report(report),
                 Some(dialed) = self.dials.next(), if !self.dials.is_empty() => {
                     if let Some(event) = dialed {
-                        self.step(event);
+                        self.dialed(event);
                     }
                 }
                 _ = clock::idle_until(self.next_tick) => {
@@ -355,6 +355,16 @@ impl ControllerActor {
             Some(Event::Session { node, broker_epoch, event })
         };
         self.dials.push(dial.boxed());
+    }
+
+    /// Passes the outcome of a dial or a probe to the state machine.
+    fn dialed(&mut self, event: Event) {
+        if let Event::Session { node, broker_epoch, event: SessionEvent::DialRefused } = event {
+            if norn_env::fail_point!("last frame of a process is late").is_some() {
+                self.step(Event::Session { node, broker_epoch, event: SessionEvent::Heard });
+            }
+        }
+        self.step(event);
     }
 
     /// Asks whether this incarnation of a broker lives.

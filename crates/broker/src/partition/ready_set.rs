@@ -22,6 +22,10 @@ impl ReadySet {
         }
     }
 
+    pub fn contains(&self, slot: u32) -> bool {
+        self.slots.lock().contains(&slot)
+    }
+
     /// Returns the slots, and empties the set.
     pub fn take(&self) -> BTreeSet<u32> {
         std::mem::take(&mut *self.slots.lock())

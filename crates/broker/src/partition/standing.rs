@@ -175,6 +175,7 @@ impl Standing {
             norn_env::sometimes!("handover waits for followers");
             return self.drains.push(drain);
         }
+        norn_env::observe!(crate::LeaderDrained { log: self.log.clone() });
         // Whoever asked may have timed out just now.
         let _ = drain.reply.send(());
     }

@@ -82,7 +82,7 @@ impl Policy {
                 host.duration("log.cleaner.backoff.ms", 15_000) + cleaner_pass(host, step),
             ),
 
-            "metadata replication" | "unfencing" | "closing of logs" => (&[Metadata], none),
+            "metadata replication" | "unfencing" | "closing of logs" | "tier starts" => (&[Metadata], none),
             "opening of logs" | "logs that are being renamed" | "removals and reports" => (&[Metadata], step),
             "coordinator starts" | "coordinator loads and timers" => {
                 (&[Metadata, Replicas, ValidRecords], none)

@@ -22,6 +22,9 @@ use crate::world::BrokerHost;
 /// The tables of pending work that are empty most of the time, even in a busy broker.
 const RARE_TABLES: [&str; 3] = ["logs that are being renamed", "removals and reports", "snapshot tasks"];
 
+/// The jobs of each leader of a tiered partition. They begin at once, whatever the state of the store.
+const TIER_JOBS: [&str; 3] = ["local retention rounds", "tier copier rounds", "tier retention rounds"];
+
 /// What the nodes have shown. Nodes are named by their keys, since those of a mirror's source are among them.
 #[derive(Default)]
 struct Shown {
@@ -263,10 +266,13 @@ impl Surveyor {
                 lags.push(leader.work("leader starts").must_leave(0));
                 continue;
             }
-            if topic.is_internal()
-                && !running.contains(&(leader.host.index, Some(id), "coordinator loads and timers"))
-            {
+            let runs = |job: &'static str| running.contains(&(leader.host.index, Some(id), job));
+            if topic.is_internal() && !runs("coordinator loads and timers") {
                 lags.push(leader.work("coordinator starts").must_leave(0));
+            }
+            let has_store = running.contains(&(leader.host.index, None, "store checks"));
+            if topic.is_tiered() && has_store && !TIER_JOBS.into_iter().all(runs) {
+                lags.push(leader.work("tier starts").must_leave(0));
             }
             replication::look(survey, leader, &replicas, lags);
             self.tiers.look(survey, leader, lags);

@@ -1,6 +1,7 @@
-//! Shows the simulator a long poll that has expired although one of its partitions had news.
+//! Shows the simulator a long poll that a partition with news has not woken.
 //!
-//! A partition wakes its readers as it publishes, and a wake-up wins over the deadline. So no race leads to such an expiry.
+//! A partition wakes its readers as it publishes, so no race explains that. Each wait is inspected, since another partition usually
+//! ends it before the deadline.
 
 use norn_env::{
     clock::Duration,
@@ -16,13 +17,17 @@ use crate::partition::{awaits_partition, View};
 /// Bounds the cost for a session with thousands of idle partitions.
 const INSPECTED_MAX: usize = 64;
 
-/// Reports the partitions whose news the response lacks.
+/// Reports the partitions whose news are neither in the response nor announced.
 pub(super) fn report(subscriptions: &Subscriptions, collector: &Collector) {
+    let ready = subscriptions.ready();
     for (slot, subscription) in subscriptions.slots().iter().take(INSPECTED_MAX) {
         let Ok(partition) = &subscription.partition else { continue };
         let collected = collector.partitions.get(slot).map(|(_, read)| reported_state(read));
         let Some(known) = collected.or(subscription.reported) else { continue };
-        if known.error.is_none() && has_news(&partition.view(), known, subscription.request) {
+        if known.error.is_none()
+            && !ready.contains(*slot)
+            && has_news(&partition.view(), known, subscription.request)
+        {
             Work::new("answer a Fetch", awaits_partition(partition.id()))
                 .report(Kind::LostWakeup, Duration::ZERO);
         }

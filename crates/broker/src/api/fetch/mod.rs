@@ -304,12 +304,13 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
 
         let has_unresolved = active.session.lock().subscriptions.has_unresolved();
         let rules_changed = active.access.rules_changed(rules.as_ref());
-        if !wakeup.wait(has_unresolved, rules_changed, deadline).await {
-            rescue::inspect(|| {
-                if !wakeup.is_interrupted() {
-                    lost_wakeups::report(&active.session.lock().subscriptions, &collector);
-                }
-            });
+        let is_woken = wakeup.wait(has_unresolved, rules_changed, deadline).await;
+        rescue::inspect(|| {
+            if !wakeup.is_interrupted() {
+                lost_wakeups::report(&active.session.lock().subscriptions, &collector);
+            }
+        });
+        if !is_woken {
             break;
         }
 
