@@ -50,13 +50,11 @@ const EXEMPT: &[&str] = &[
 ];
 
 /// The gauges that only a timer returns to zero, by how long that takes. Idle time is not free, so only some runs wait for them.
+/// A gauge that only a rare fault raises does not belong here, since too few runs would judge it.
 const AFTER_SECONDS: &[&str] = &[
     "unanswered requests of the coordinator of __consumer_offsets",
-    "norn_log_directories_low_on_space",
     "norn_rejection_causes",
     "norn_tier_failing",
-    "norn_tls_reload_failing",
-    "_uncleanable_",
 ];
 const AFTER_A_MINUTE: &[&str] = &[
     "fetch sessions",
