@@ -85,10 +85,8 @@ impl Storage {
                 lags.push(replica.own_work("rolling of internal topics").must_leave(base.0));
             }
         }
-        if is_cleaned_eagerly(topic) && survey.image.has_level(FeatureLevel::EXACTLY_ONCE) {
-            let cleaned = progress.cleaned.max(progress.log.start);
-            let cleanable = closed_end(&progress.log, progress.last_stable);
-            lags.extend(replica.own_work("cleaning").must_approach(cleaned.0, cleanable.0));
+        if survey.image.has_level(FeatureLevel::EXACTLY_ONCE) {
+            lags.extend(due_cleaning(replica));
         }
     }
 }
@@ -100,12 +98,29 @@ fn has_file(replica: &Replica<'_>, base: Offset) -> bool {
     })
 }
 
-/// Whether the topic's settings leave the cleaner no choice.
-fn is_cleaned_eagerly(topic: &Topic) -> bool {
+/// The cleaning that the topic's own dirty ratio demands.
+fn due_cleaning(replica: &Replica<'_>) -> Option<Lag> {
+    let Replica { topic, progress, .. } = *replica;
     let setting = |name: &str| topic.configs.get(name).map(String::as_str);
-    setting("min.cleanable.dirty.ratio") == Some("0")
-        && setting("min.compaction.lag.ms").is_none()
-        && setting("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
+    let ratio: f64 = setting("min.cleanable.dirty.ratio")?.parse().ok()?;
+    if !setting("cleanup.policy")?.contains("compact") || setting("min.compaction.lag.ms").is_some() {
+        return None;
+    }
+
+    let log = &progress.log;
+    let cleaned = progress.cleaned.max(log.start);
+    let cleanable = closed_end(log, progress.last_stable);
+    let bytes_below = |end: Offset| -> u64 {
+        log.segments.iter().filter(|segment| segment.base() < end).map(|segment| segment.size()).sum()
+    };
+    if !is_dirtier_than(ratio, bytes_below(closed_end(log, cleaned)), bytes_below(cleanable)) {
+        return None;
+    }
+    replica.own_work("cleaning").must_approach(cleaned.0, cleanable.0)
+}
+
+fn is_dirtier_than(ratio: f64, clean_bytes: u64, total_bytes: u64) -> bool {
+    total_bytes.saturating_sub(clean_bytes) as f64 / total_bytes.max(1) as f64 > ratio
 }
 
 /// The base offset of the active segment, if that exceeds the rest of the log by `limit` bytes.
@@ -132,6 +147,14 @@ mod tests {
         assert!(limits.expires(&oldest, 60, 1_100));
         assert!(limits.expires(&oldest, 59, 1_101));
         assert!(!limits.expires(&Span { newest_ms: -1, ..oldest }, 59, 1_101));
+    }
+
+    #[test]
+    fn cleaning_is_due_only_above_the_dirty_ratio() {
+        assert!(is_dirtier_than(0.5, 49, 100));
+        assert!(!is_dirtier_than(0.5, 50, 100));
+        assert!(is_dirtier_than(0.0, 99, 100));
+        assert!(!is_dirtier_than(0.0, 10, 0));
     }
 
     #[test]
