@@ -29,6 +29,8 @@ const OWN_KINDS: [&str; 7] =
 const REPLICATED: f64 = 0.35;
 /// The share of replicated sources with faults that lose copied records on purpose.
 const DIVERGING: f64 = 0.65;
+/// The share of those losses that strike a topic without compaction, retention or tiers. Each of these can hide a missed divergence.
+const KEEPS_RECORDS: f64 = 0.7;
 
 /// A mirror and its source. Its times count from the start of the run, except those of faults.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -55,7 +57,7 @@ pub struct Mirror {
 pub enum Dialect {
     #[default]
     Norn,
-    /// Fetches have gaps, incomplete last batches, and Kafka's order of aborted transactions.
+    /// Fetches have incomplete last batches, and Kafka's order of aborted transactions.
     Kafka,
     /// As [`Dialect::Kafka`], in the versions of Kafka 2.8.
     OldKafka,
@@ -259,8 +261,15 @@ fn prepare_divergence(rng: &Stream, mirror: &mut Mirror, start_ms: u64) -> Timed
             .extend(settings(&[("broker.session.timeout.ms", "1500"), ("replica.lag.time.max.ms", "1000")]));
     }
 
-    let index = rng.below(mirror.topics.len() as u64) as usize;
-    let topic = &mut mirror.topics[index];
+    let keeps_records = rng.chance(KEEPS_RECORDS);
+    let mut candidates: Vec<_> =
+        mirror.topics.iter_mut().filter(|topic| !keeps_records || !topic.plan.is_compacted()).collect();
+    let index = rng.below(candidates.len() as u64) as usize;
+    let topic = candidates.swap_remove(index);
+    if keeps_records {
+        topic.plan.configs.remove("retention.bytes");
+        topic.local_configs.clear();
+    }
     topic.create_ms = 0;
     topic.promote_ms = None;
     let election = Fault::UncleanElection {

@@ -1,6 +1,5 @@
 //! Rewrites the responses of a source into those that Kafka could give for the same log. Pure.
 
-use bytes::Bytes;
 use kafka_protocol::messages::fetch_response::{AbortedTransaction, PartitionData};
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
 use norn_protocol::batch::Batch;
@@ -24,30 +23,23 @@ pub(super) fn lower_versions(response: &mut ApiVersionsResponse) {
     }
 }
 
-/// Leaves gaps for empty batches, and lists aborted transactions in the order of their markers. Only `percent` of the bytes after the
-/// first batch remain. So the last batch may be incomplete, and the list may have more transactions than the records need.
+/// Lists aborted transactions in the order of their markers. Only `percent` of the bytes after the first batch remain. So the last batch
+/// may be incomplete, and the list may have more transactions than the records need.
 pub(super) fn rewrite_records(data: &mut PartitionData, percent: usize) {
-    // Corrupt bytes pass unchanged, since a gap or a truncation could hide a wrong base offset.
-    let Ok(batches) = Batch::split_all(data.records.clone().unwrap_or_default()) else { return };
-    if batches.windows(2).any(|pair| pair[0].header.next_offset() != pair[1].header.base_offset) {
-        return;
-    }
-    let Some((last, earlier)) = batches.split_last() else { return };
+    let Some(records) = &mut data.records else { return };
+    let Ok(batches) = Batch::split_all(records.clone()) else { return };
     if let Some(aborted) = &mut data.aborted_transactions {
         aborted.sort_by_key(|transaction| marker_index(&batches, transaction));
     }
 
-    // Kafka's cleaner keeps a last empty batch too, so that consumers get past the gap.
-    let filled = earlier.iter().filter(|batch| !batch.header.is_empty());
-    let kept: Vec<&[u8]> = filled.chain([last]).map(|batch| &batch.bytes[..]).collect();
-    if kept.len() < batches.len() {
-        norn_env::sometimes!("the source of a mirror leaves a gap");
+    // A truncation could hide a corrupt base offset.
+    if batches.windows(2).any(|pair| pair[0].header.next_offset() != pair[1].header.base_offset) {
+        return;
     }
-
-    let first_len = kept[0].len();
-    let mut records = kept.concat();
-    records.truncate(first_len + (records.len() - first_len) * percent / 100);
-    data.records = Some(Bytes::from(records));
+    let Some(first) = batches.first() else { return };
+    let first_len = first.bytes.len();
+    let kept_len = first_len + (records.len() - first_len) * percent / 100;
+    records.truncate(kept_len);
 }
 
 /// The index of the batch that ends the transaction, or the number of batches if it ends later.
@@ -88,10 +80,10 @@ mod tests {
     }
 
     #[test]
-    fn empty_batches_become_gaps_and_the_first_batch_stays_whole() {
-        let batches = [empty(0, 3), abort(1, 3), empty(4, 6), empty(6, 9)];
-        assert_eq!(rewritten(&batches, 100), [abort(1, 3), empty(6, 9)].concat());
-        assert_eq!(rewritten(&batches, 50).len(), abort(1, 3).len() + empty(6, 9).len() / 2);
+    fn the_first_batch_stays_whole() {
+        let batches = [abort(1, 3), empty(4, 9)];
+        assert_eq!(rewritten(&batches, 100), batches.concat());
+        assert_eq!(rewritten(&batches, 50).len(), abort(1, 3).len() + empty(4, 9).len() / 2);
         assert_eq!(rewritten(&batches, 0), abort(1, 3));
     }
 

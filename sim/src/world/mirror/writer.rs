@@ -9,6 +9,7 @@ use norn_clients::workload::tools::Tools;
 use norn_clients::workload::TopicPlan;
 use norn_env::clock;
 use norn_env::sim::Stream;
+use norn_protocol::types::LeaderEpoch;
 
 use super::{has_come, results, Pair, MOVED_GROUP, POLL_INTERVAL, SHARE_GROUP, SOURCE_CLIENT, STAYING_GROUP};
 use crate::world::addresses;
@@ -81,7 +82,7 @@ pub(super) async fn run(pair: Pair) {
     clock::sleep(POLL_INTERVAL).await;
     writer.administer().await;
     // Only a log that stays empty shows whether the copy's start can reach its end.
-    if rng.chance(0.25) {
+    if rng.chance(0.25) && may_trim(&pair) {
         if let Some(partition) = writer.some_partition() {
             let kept = 0;
             writer.client.trim(partition, kept).await;
@@ -89,6 +90,13 @@ pub(super) async fn run(pair: Pair) {
     }
     writer.commit().await;
     pair.written.lock().has_ended = true;
+}
+
+/// After an unclean election, a trim would delete the records that show a missed divergence. Faults and retention still trim then.
+fn may_trim(pair: &Pair) -> bool {
+    pair.original().is_none_or(|original| {
+        original.partitions().all(|(_, partition)| partition.last_unclean_epoch == LeaderEpoch::NONE)
+    })
 }
 
 impl Writer {
@@ -143,6 +151,7 @@ impl Writer {
         let partition = self.some_partition()?;
         let Self { pair, rng, client, tools, .. } = self;
         match rng.below(if pair.shared.has_acls { 10 } else { 5 }) {
+            0 | 1 if !may_trim(pair) => {}
             0 | 1 => client.trim(partition, *rng.pick(&[0, 4, 15, 40])).await?,
             2 => {
                 let partitions = PARTITIONS_MAX.min(pair.original()?.partition_count() + 1);
