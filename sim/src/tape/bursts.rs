@@ -10,6 +10,8 @@ use norn_env::sim::Stream;
 use super::calm::{merged, total_ms};
 use super::Tape;
 
+/// How long all clients work at full pace once the cluster has started. The first producer goes on filling its logs.
+const OPENING_MS: u64 = 600;
 /// How long a burst lasts before and after each start or end of a fault.
 const BEFORE_MS: u64 = 300;
 const AFTER_MS: u64 = 600;
@@ -45,6 +47,7 @@ impl Tape {
         let bursts = self.bursts();
         let share = self.affordable_share(total_ms(&bursts));
         let chaos = self.world.phases.chaos();
+        let opened_ms = chaos.start.min(self.world.phases.start_ms + OPENING_MS);
         for client in &mut self.clients.clients {
             let pause_ms = match client.role {
                 // Members would lose their sessions.
@@ -54,7 +57,7 @@ impl Tape {
                 _ => PAUSE_MS,
             };
 
-            let mut calm_from = chaos.start;
+            let mut calm_from = if client.number == MAIN_PRODUCER { chaos.start } else { opened_ms };
             for part in bursts.iter().flat_map(parts) {
                 if client.number == MAIN_PRODUCER || rng.chance(share) {
                     client.idle_ms.extend(pauses(rng, calm_from..chaos.start + part.start, &pause_ms));
@@ -119,7 +122,8 @@ mod tests {
     fn the_first_producer_works_at_each_fault_and_no_client_pauses_for_long() {
         for tape in (0..100).map(Tape::draw) {
             let clients = &tape.clients.clients;
-            for timed in &tape.faults {
+            // The random requests are drawn after the bursts.
+            for timed in tape.faults.iter().filter(|timed| timed.fault.kind() != "requests") {
                 let at_ms = tape.world.phases.chaos().start + timed.at_ms;
                 assert!(!clients[0].idle_ms.iter().any(|pause| pause.contains(&at_ms)), "seed {}", tape.seed);
             }

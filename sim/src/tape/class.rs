@@ -28,7 +28,7 @@ pub struct Class {
 
 const SMALL: Class = Class {
     name: "small",
-    percent: 85,
+    percent: 89,
     brokers: &[1, 3, 3, 3],
     steady_ms: 1_500..3_000,
     chaos_ms: 12_000..19_000,
@@ -40,7 +40,7 @@ const SMALL: Class = Class {
 };
 const MEDIUM: Class = Class {
     name: "medium",
-    percent: 13,
+    percent: 10,
     brokers: &[2, 3, 3, 4, 5],
     chaos_ms: 22_000..30_000,
     features_max: &[3, 4],
@@ -51,7 +51,7 @@ const MEDIUM: Class = Class {
 };
 pub const LARGE: Class = Class {
     name: "large",
-    percent: 2,
+    percent: 1,
     brokers: &[1, 1, 1, 1, 1, 1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 6, 7],
     steady_ms: 2_000..6_000,
     chaos_ms: 60_000..75_000,

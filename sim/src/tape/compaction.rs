@@ -13,6 +13,8 @@ use crate::faults::Fault;
 const WITH_TOPIC: f64 = 0.8;
 /// The share of them in which some cleaners are busy elsewhere, so that replicas copy and repair what others have cleaned.
 const UNEVEN: f64 = 0.5;
+/// The share of the bit flips in such a world that are aimed at the compacted topic.
+const AIMED: f64 = 0.6;
 /// A key map for each data directory that 18 keys fill.
 const SMALLEST_MAP_BYTES: usize = 400;
 
@@ -36,12 +38,13 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
         tape.faults.push(Timed::new(0, fault));
     }
     for [file, batch, bit] in [(); 3].map(|()| [(); 3].map(|()| rng.u64())) {
+        let is_aimed = tape.clients.is_compacted(COMPACTED_TOPIC) && rng.chance(AIMED);
         let flip = Fault::BitFlip {
             broker: prompt,
             file,
             batch,
             bit,
-            log: None,
+            log: is_aimed.then(|| format!("{COMPACTED_TOPIC}-0")),
             in_epoch: false,
             in_frame: bit >> 62 == 0,
             within_ms: for_ms,

@@ -189,7 +189,7 @@ const ONLY_DELAYS: f64 = 0.25;
 /// The share of the other worlds whose faults leave no calm between them.
 const STORMY: f64 = 0.27;
 /// The choices for [`World::splits_one_in`]. Each piece of a write costs several events, so most worlds split few.
-const SPLITS_ONE_IN: [u64; 8] = [1, 4, 16, 16, 16, 16, 16, 16];
+const SPLITS_ONE_IN: [u64; 16] = [1, 4, 4, 16, 16, 16, 16, 16, 16, 16, 16, 16, 16, 16, 16, 16];
 /// The probability that a host has another kind of disk than the others.
 const OTHER_DISK: f64 = 0.15;
 /// The probability that the brokers of a larger cluster are in two racks.

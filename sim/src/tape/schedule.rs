@@ -193,7 +193,9 @@ pub(super) fn fault(
         "log-damage" => log_damage::draw(rng, broker, for_ms),
         "write-stall" => Fault::WriteStall { broker, dir: dir_from(0), for_ms: for_ms.min(8_000) },
         "file-damage" => {
-            let file = *rng.pick(FileKind::ALL);
+            // A start reads only some journal files and snapshots, so their damage is drawn more often.
+            let kinds = [FileKind::ALL, &[FileKind::Journal, FileKind::ProducerSnapshot][..]].concat();
+            let file = *rng.pick(&kinds);
             let is_lost = rng.chance(0.4);
             Fault::FileDamage { broker, file, is_lost, choice: rng.u64(), down_ms: for_ms.min(1_000) }
         }

@@ -54,6 +54,8 @@ const BRIEF_MS_MAX: u64 = 1_500;
 pub(super) const RECOVERS_MS: u64 = 1_500;
 /// A storm has one independent fault for this much of the chaos phase. Every second one waits for a probe.
 const STORM_EVERY_MS: u64 = 2_000;
+/// A storm's sequences and faults begin after this share of their drawn delays, so that they overlap.
+const STORM_DELAY_PERCENT: u64 = 65;
 
 /// How hard the faults of a seed are.
 #[derive(Clone, Copy, PartialEq)]
@@ -62,7 +64,7 @@ pub(super) enum Weather {
     Delays,
     /// The cluster is calm for most of the time, so that a slow recovery shows.
     Showers,
-    /// Sequences follow each other at once, beside independent faults, for two thirds of the time.
+    /// Sequences overlap each other and independent faults, for about half of the time.
     Storm,
 }
 
@@ -149,7 +151,7 @@ impl Step {
             ]),
         };
         let times = if !is_single && rng.chance(0.1) { rng.range(2..6) } else { 1 };
-        let next = *rng.pick(&[AtOnce, During, During, During, After, After]);
+        let next = *rng.pick(&[AtOnce, AtOnce, During, During, During, During, After, After]);
         Self { kind, target, times, outlasts: !subject.only_delays && rng.chance(0.35), next }
     }
 
@@ -196,16 +198,16 @@ impl Step {
         let lag_ms = setting("replica.lag.time.max.ms", 2_000);
         let timeout_ms = match self.kind {
             _ if self.times > 1 || self.target == Target::InTurn => return rng.range(50..700),
-            "fail-point" => rng.range(1_000..5_000),
+            "fail-point" => rng.range(500..3_000),
             // These faults excuse so little that they need not be brief.
             kind if kind.starts_with(store::PREFIX) || kind == "switch-tier" => rng.range(200..4_000),
             _ if !self.outlasts => return lasts_ms(rng) % BRIEF_MS_MAX + 20,
             // The timeout of a session in a group, a transaction or a lock.
             kind if kind.starts_with("client-") || kind.starts_with("link-") => rng.range(2_000..8_000),
             kind if kind.ends_with("-stall") => *rng.pick(&[setting("log.dir.stall.timeout.ms", 0), lag_ms]),
-            _ => *rng.pick(&[session_ms, session_ms, lag_ms, rng.range(3_000..8_000)]),
+            _ => *rng.pick(&[session_ms, session_ms, lag_ms, rng.range(3_000..6_000)]),
         };
-        (timeout_ms + rng.range(300..1_500)).min(tape.world.phases.chaos_ms / 2)
+        (timeout_ms + rng.range(300..1_000)).min(tape.world.phases.chaos_ms / 2)
     }
 
     /// Adds the faults of one strike that begins at `at_ms`, and returns its end.
@@ -320,18 +322,22 @@ pub(super) fn draw_from(rng: &Stream, tape: &mut Tape, weather: Weather, from_ms
 
     let first_ms = from_ms.min(end_ms / 2) + rng.below(2_000);
     let last_ms = if weather == Weather::Storm { end_ms.min(first_ms + end_ms * 2 / 3) } else { end_ms };
+    let percent = if weather == Weather::Storm { STORM_DELAY_PERCENT } else { 100 };
+    let hastened = |at_ms: u64| first_ms + (at_ms - first_ms) * percent / 100;
     let mut at_ms = first_ms;
     let mut ended_ms = first_ms;
     let mut busy_ms = 0;
     for (steps, subject) in sequences.iter().cycle() {
-        ended_ms = play(rng, tape, subject, steps, at_ms);
-        busy_ms += ended_ms - at_ms + RECOVERS_MS;
+        let began_ms = hastened(at_ms);
+        let took_ms = play(rng, tape, subject, steps, began_ms) - began_ms;
+        ended_ms = ended_ms.max(began_ms + took_ms);
+        busy_ms += took_ms + RECOVERS_MS;
         let pause_ms = match weather {
             Weather::Delays => rng.range(200..2_000),
             Weather::Showers => rng.range(200..2_000) + RECOVERS_MS,
             Weather::Storm => rng.range(100..700),
         };
-        at_ms = ended_ms + pause_ms;
+        at_ms += took_ms + pause_ms;
         if at_ms >= last_ms || (weather == Weather::Showers && 4 * busy_ms > end_ms) {
             break;
         }
@@ -342,7 +348,7 @@ pub(super) fn draw_from(rng: &Stream, tape: &mut Tape, weather: Weather, from_ms
         let step = Step { times: 1, outlasts: false, ..Step::draw(rng, tape, &subject) };
         let step =
             if count % 2 == 0 { Step { kind: "at-probe", target: Target::Node, ..step } } else { step };
-        play(rng, tape, &subject, &[step], rng.range(first_ms..last_ms));
+        play(rng, tape, &subject, &[step], hastened(rng.range(first_ms..last_ms)));
     }
     tape.faults.retain(|timed| timed.at_ms < end_ms);
     tape.faults.sort_by_key(|timed| timed.at_ms);

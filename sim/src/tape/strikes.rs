@@ -9,7 +9,9 @@ use super::sequence::{self, Weather, RECOVERS_MS};
 use super::subject::Subject;
 use super::{Tape, Timed};
 use crate::faults::effect::LATE_POINTS;
-use crate::faults::fail_points::{FailPoint, FAIL_POINTS, LATE_COMMIT, OF_MIRRORS, OF_TRANSACTIONS};
+use crate::faults::fail_points::{
+    FailPoint, FAIL_POINTS, LATE_COMMIT, NO_HIGH_WATERMARK, OF_MIRRORS, OF_TRANSACTIONS,
+};
 use crate::faults::{store, Fault};
 
 /// The probability that a seed enables a kind or a fail point that [`odds`] does not name, also a new one.
@@ -26,6 +28,10 @@ const HARMLESS: [&str; 4] = ["tls-file-damage", "tls-rotation", "tls-stall", "tl
 const SUBJECTS_TRIED: usize = 8;
 /// How long a fail point waits for the sequences to lead a broker to it.
 const ARMED_MS: Range<u64> = 3_000..9_000;
+/// How long a fail point is armed that brokers pass all the time. Its strikes follow each other, and leave no moment to be judged.
+const BUSY_ARMED_MS: u64 = 2_000;
+const BUSY_POINTS: [&str; 4] =
+    ["coordinator has a short timeout", "leader resigns", NO_HIGH_WATERMARK, LATE_COMMIT.name];
 
 /// The probability that a world which permits a kind or a fail point enables it. It is high where few worlds do, or few runs reach it.
 fn odds(name: &str, tape: &Tape) -> f64 {
@@ -35,10 +41,13 @@ fn odds(name: &str, tape: &Tape) -> f64 {
         "verification is late" | "switch-tier" => 0.25,
         "recreate" if tape.world.store.is_some() => 0.25,
         "disk-restore" | "snapshot is lost" | "mirror append is late" | "mirror round is late" => 0.2,
-        "file-damage" | "order to truncate is late" | "tier commit is late" => 0.12,
+        "file-damage" => 0.18,
+        "bad-start" if tape.world.brokers[0].dir_count() > 1 => 0.08,
+        "order to truncate is late" | "tier commit is late" => 0.12,
         "disk-replace" | "metadata-damage" | "lost-majority" | "peer-reset" | "disk-slow" => 0.07,
+        "log-damage" | "segment-loss" | "peer-misresolved" => 0.06,
         "blunder" | "accept-error" | "link-loss" | "AlterPartition is lost" | "marker is late" => 0.05,
-        "copies" | "peer-misresolved" | "peer-throttle" | "slow-resolver" => 0.04,
+        "client-pause" | "copies" | "peer-throttle" | "slow-resolver" => 0.04,
         // Each fail point has odds of its own. An unclean election is common, and costs its world a replica.
         "fail-point" | "unclean-election" => 0.0,
         _ if name.starts_with(store::PREFIX) => 0.14,
@@ -57,10 +66,12 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
     let opened_ms = strike_in_turn(tape, weather, &FIRST, 0);
     let burst_ms = sequence::draw_from(rng, tape, weather, opened_ms);
 
+    // A fault that begins in the first half of the sequences mostly ends with them.
+    let early_ms = burst_ms.start..(burst_ms.start + burst_ms.end).div_ceil(2);
     let placed = [&FIRST[..], &LAST[..], &OF_KEYS[..]].concat();
     for kind in Fault::KINDS.iter().copied().filter(|kind| sequence::is_step(kind)) {
         if !placed.contains(&kind) {
-            strike(tape, weather, kind, burst_ms.clone());
+            strike(tape, weather, kind, early_ms.clone());
         }
     }
     strike_in_turn(tape, weather, &OF_KEYS, 0);
@@ -109,6 +120,7 @@ fn arm_fail_points(tape: &mut Tape, weather: Weather, burst_ms: &Range<u64>) {
     for point in present.filter(|point| !only_delays || LATE_POINTS.contains(&point.name)) {
         let Some(rng) = enabled(point.name, tape) else { continue };
         let subject = Subject::draw(&rng, tape, only_delays);
+        let for_ms = if BUSY_POINTS.contains(&point.name) { BUSY_ARMED_MS } else { for_ms };
         for broker in 0..tape.world.brokers.len() {
             let fault = subject.fault(point.name, &rng, tape, broker, for_ms);
             tape.faults.push(Timed::new(burst_ms.start, fault));

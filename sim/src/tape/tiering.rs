@@ -26,12 +26,16 @@ const TIERED: f64 = 0.75;
 /// The probability that a topic becomes tiered only during the faults.
 const LATER: f64 = 0.15;
 /// The further probability for a topic that DeleteRecords trims.
-const TRIMMED_LATER: f64 = 0.2;
+const TRIMMED_LATER: f64 = 0.4;
+/// The probability that the operator switches the tiering of the trimmed topic off, if DeleteRecords trims it from the start.
+const SWITCHED_OFF: f64 = 0.6;
 /// The most partitions of a tiered topic.
 /// Each tiered partition has its own commits, so larger topics would make a seed expensive.
 const PARTITIONS_MAX: i32 = 4;
 /// How long after a fault a put may still arrive.
 const LATE_PUTS_MS: u64 = 6_000;
+/// About how long the operator takes to see that a switch has taken effect.
+const CONFIRMED_MS: u64 = 200;
 /// The probability that a world ends with an act.
 const ACT: f64 = 0.5;
 /// The faults of the whole store, each with the probability that a world has it.
@@ -185,21 +189,41 @@ pub(super) fn draw_mishaps(rng: &Stream, tape: &mut Tape, only_delays: bool) {
         tape.faults.push(Timed::new(rng.below(tape.world.phases.chaos_ms - CALM_MS), fault));
     }
     if !only_delays {
+        switch_off(rng, tape);
         trim_before_switches(rng, tape);
     }
     tape.faults.sort_by_key(|timed| timed.at_ms);
 }
 
+/// Whether DeleteRecords trims the trimmed topic. Only then do its clients expect to lose any of its records.
+fn deletes_records(tape: &Tape) -> bool {
+    tape.clients.topics.iter().any(|topic| topic.name == TRIMMED_TOPIC && topic.trim == TrimPlan::Records)
+}
+
+/// Switches the trimmed topic's tiering off, mostly for longer than the deletion of its objects is delayed.
+fn switch_off(rng: &Stream, tape: &mut Tape) {
+    if deletes_records(tape) && tape.clients.is_tiered(TRIMMED_TOPIC) && rng.chance(SWITCHED_OFF) {
+        let for_ms = DELETE_DELAY_MS_MAX + rng.below(2_000);
+        let switch = Fault::SwitchTier { topic: TRIMMED_TOPIC.to_owned(), mode: TierMode::Off, for_ms };
+        let chaos_ms = tape.world.phases.chaos_ms;
+        tape.faults.push(Timed::new(rng.range(chaos_ms / 6..chaos_ms / 3), switch));
+    }
+}
+
 /// Lets each switch of the trimmed topic's tiering meet a deletion, which a short stall of the leader's log keeps in progress.
 fn trim_before_switches(rng: &Stream, tape: &mut Tape) {
-    if !tape.clients.topics.iter().any(|topic| topic.name == TRIMMED_TOPIC && topic.trim == TrimPlan::Records)
-    {
+    if !deletes_records(tape) {
         return;
     }
 
-    let is_switch =
-        |timed: &&Timed| matches!(&timed.fault, Fault::SwitchTier { topic, .. } if topic == TRIMMED_TOPIC);
-    let switches_ms: Vec<_> = tape.faults.iter().filter(is_switch).map(|timed| timed.at_ms).collect();
+    let switched_on_ms = |timed: &Timed| match &timed.fault {
+        Fault::SwitchTier { topic, mode, for_ms } if topic == TRIMMED_TOPIC => {
+            let off_ms = if *mode == TierMode::Off { CONFIRMED_MS + for_ms } else { 0 };
+            Some(timed.at_ms + off_ms)
+        }
+        _ => None,
+    };
+    let switches_ms: Vec<_> = tape.faults.iter().filter_map(switched_on_ms).collect();
     for switch_ms in switches_ms {
         let at_ms = switch_ms.saturating_sub(100);
         let log = format!("{TRIMMED_TOPIC}-0");

@@ -28,6 +28,8 @@ const REQUEST_TIMEOUT_MS: u64 = 1_000;
 const PATIENT_TIMEOUT_MS: u64 = 2_000;
 /// The pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// Each producer pauses this much longer after an acknowledgement than the one before it. Six at full pace would cost a third of a seed.
+const PAUSE_STEP: Duration = Duration::from_millis(25);
 /// How long a client that finds nobody at the leader's address dials it again, before it asks once more who leads. librdkafka
 /// does so: whoever learns the former leader after a loss waits this long.
 const REFRESH_PAUSE: Duration = Duration::from_secs(1);
@@ -170,7 +172,7 @@ async fn produce(
     mut cluster: Cluster,
     bootstrap: Vec<SocketAddr>,
     partition: u32,
-    stage: watch::Receiver<Stage>,
+    mut stage: watch::Receiver<Stage>,
     longest: LongestGap,
 ) {
     // The first acknowledgement on a new topic must come in time too.
@@ -197,10 +199,14 @@ async fn produce(
         longest.raise(clock::now() - last_ack, partition);
         match produced {
             Ok(()) => {
-                last_ack = clock::now();
                 if lost_at.is_some_and(|lost_at| sent >= lost_at + GOES_ON_FOR) {
                     break;
                 }
+                // The producer's own pause is no part of a gap. The loss ends it, so that each producer meets the loss at once.
+                let was_lost = lost_at.is_some();
+                let loss = async { stage.wait_for(|stage| !was_lost && *stage == Stage::Lost).await.is_ok() };
+                let _ = clock::wait_until(clock::now() + PAUSE_STEP * partition, loss).await;
+                last_ack = clock::now();
             }
             Err(Failure::NobodyThere) if is_overtaken => cluster.forget(TOPIC),
             // After the first failure, the producer asks for the leader at once.

@@ -29,7 +29,7 @@ use super::injector::{FaultInjector, FaultLog, FaultPeriod};
 use super::Fault;
 use crate::report::Finding;
 use crate::tape::{Tape, Timed};
-use crate::world::{addresses, BrokerHost, Newest};
+use crate::world::{addresses, BrokerHost, Newest, Scope};
 
 /// The kinds of changes. Those of one row wait for each other.
 pub const KINDS: [&[&str]; 7] = [
@@ -48,6 +48,8 @@ pub const LEVEL_MAX: &str = "internal.feature.level.max";
 const ENDS_WITHIN: Duration = Duration::from_secs(120);
 /// How long a request may be under way after the faults.
 const LATE_BY: Duration = Duration::from_secs(5);
+/// The operator abandons no request that is answered within this time.
+const PROMPT_MAX: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Whether this kind of fault is a change.
@@ -78,6 +80,13 @@ struct Operator {
     desk: Option<requests::Desk>,
 }
 
+/// Whether nothing has held up a request for as long as one may be under way.
+fn has_been_calm(injector: &FaultInjector, tape: &Tape) -> bool {
+    let now = world().elapsed();
+    let delay = injector.fault_log().troubles.delay(&Scope::Anything, now.saturating_sub(LATE_BY)..=now);
+    delay.saturating_add(tape.world.latency_max()) < PROMPT_MAX
+}
+
 /// Makes the changes of the tape, whose times count from now. Returns when the cluster has completed them, or with those that it has not.
 pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<Finding> {
     let start = clock::now();
@@ -96,7 +105,10 @@ pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<F
         ["reassign", "balance", "throttle", "configure", "remove", "switch-tier"]
             .contains(&fault.fault.kind())
     });
-    clock::sleep_until(injector.end + LATE_BY * u32::from(may_be_late)).await;
+    clock::sleep_until(injector.end).await;
+    if may_be_late && !has_been_calm(&injector, &tape) {
+        clock::sleep(LATE_BY).await;
+    }
     let mut findings = vec![];
     while let Some((_, finding)) = rows.join_next().await {
         findings.extend(finding.ok().flatten());

@@ -23,16 +23,24 @@ struct Repair {
 
 impl Repair {
     /// Whether the flip is felt now. `is_held_up` says whether another fault may keep the valid copies away.
-    fn is_felt(&mut self, is_served: bool, is_held_up: bool, takes: Duration, now: Duration) -> bool {
+    fn is_felt(
+        &mut self,
+        served_at: Option<Duration>,
+        is_held_up: bool,
+        takes: Duration,
+        now: Duration,
+    ) -> bool {
         let is_under_way = now <= self.until;
         if is_held_up {
             self.count = 0;
         }
         if is_under_way && is_held_up {
             self.until = now + takes;
-        } else if !is_under_way && is_served && self.count < REPAIRS_MAX {
+        } else if !is_under_way && self.count < REPAIRS_MAX {
+            let Some(served_at) = served_at else { return false };
+            let began = if is_held_up { now } else { served_at };
             self.count += 1;
-            self.until = now + takes;
+            self.until = began + takes;
         }
         now <= self.until
     }
@@ -42,8 +50,8 @@ struct Flip {
     partition: Option<PartitionId>,
     /// How often the disk has served the flipped bit; `None` if the file is gone.
     reads: Option<u64>,
-    /// Whether the disk has served the bit since the last repair began.
-    is_served: bool,
+    /// When the disk last served the bit, if it has since the last repair began.
+    served_at: Option<Duration>,
     repair: Repair,
 }
 
@@ -64,7 +72,7 @@ impl Flips {
         for corrupted in &log.corrupted[self.0.len()..] {
             let topic = image.topic_by_name(&corrupted.topic);
             let partition = topic.map(|topic| (topic.id, PartitionIndex(corrupted.partition)));
-            self.0.push(Flip { partition, reads: Some(0), is_served: false, repair: Repair::default() });
+            self.0.push(Flip { partition, reads: Some(0), served_at: None, repair: Repair::default() });
         }
 
         let mut repaired = BTreeSet::new();
@@ -74,12 +82,16 @@ impl Flips {
         }
         for (flip, corrupted) in self.0.iter_mut().zip(&log.corrupted) {
             let reads = DiskCtl::current().flipped_reads(log.host_keys[corrupted.broker], &corrupted.path);
-            flip.is_served |= std::mem::replace(&mut flip.reads, reads) != reads;
+            if std::mem::replace(&mut flip.reads, reads) != reads {
+                flip.served_at = Some(now);
+            }
             let until = flip.repair.until;
-            if flip.repair.is_felt(flip.is_served, is_held_up, REPAIRED_WITHIN + 2 * latency, now) {
+            if flip.repair.is_felt(flip.served_at, is_held_up, REPAIRED_WITHIN + 2 * latency, now) {
                 repaired.extend(flip.partition);
             }
-            flip.is_served &= until == flip.repair.until;
+            if until != flip.repair.until {
+                flip.served_at = None;
+            }
         }
         repaired
     }
@@ -98,13 +110,25 @@ mod tests {
     fn felt_until(is_served: fn(u64) -> bool, is_held_up: fn(u64) -> bool) -> Option<u64> {
         let secs = Duration::from_secs;
         let mut repair = Repair::default();
-        (1..100).filter(|at| repair.is_felt(is_served(*at), is_held_up(*at), secs(5), secs(*at))).max()
+        (1..100)
+            .filter(|at| {
+                repair.is_felt(is_served(*at).then_some(secs(*at)), is_held_up(*at), secs(5), secs(*at))
+            })
+            .max()
     }
 
     #[test]
     fn a_flip_excuses_nothing_until_it_is_read() {
         assert_eq!(felt_until(|_| false, |_| true), None);
         assert_eq!(felt_until(|at| at == 10, |_| false), Some(15));
+    }
+
+    #[test]
+    fn a_read_during_a_repair_counts_from_its_own_time() {
+        let secs = Duration::from_secs;
+        let mut repair = Repair { until: secs(15), count: 1 };
+        assert!(repair.is_felt(Some(secs(12)), false, secs(5), secs(16)));
+        assert!(!repair.is_felt(None, false, secs(5), secs(18)));
     }
 
     #[test]
