@@ -190,6 +190,9 @@ impl SegmentRecovery<'_> {
         // A closed segment has surplus bytes if a journal that lost the record of a truncation has restored them.
         if !was_flushed || next.is_none() || size < len {
             self.truncate_and_sync_tail(&file, len, size, verified_from).await?;
+        } else {
+            // A repair removes the index before it writes, and a killed process may not have synced those batches.
+            file.sync_data().await?;
         }
         if is_index_longer {
             // The index has entries or a seal beyond the segment's end. They would be taken for those of the next batches

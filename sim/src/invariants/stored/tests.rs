@@ -110,6 +110,25 @@ fn a_repair_removes_the_index_durably() {
 }
 
 #[test]
+fn a_start_syncs_what_an_interrupted_repair_has_written() {
+    let found = breaches(|| async {
+        let (dir, _task, mut log) = open().await;
+        add_segment(&mut log).await;
+        dir.close_log(log).await.unwrap();
+        dir.close().await.unwrap();
+
+        let (dir, _task) = open_dir().await;
+        let valid = disk().read_file(FIRST_SEGMENT).await.unwrap().unwrap();
+        disk().remove("t-0/00000000000000000000.index").await.unwrap();
+        disk().sync_dir("t-0").await.unwrap();
+        let file = disk().open_file(FIRST_SEGMENT, Open::Write).await.unwrap();
+        file.write_at(0, vec![valid]).await.unwrap();
+        let _reopened = open_log(&dir).await;
+    });
+    assert_eq!(found, [""; 0]);
+}
+
+#[test]
 fn files_are_removed_only_once_the_rename_that_permits_it_is_durable() {
     let found = breaches(|| async {
         let (dir, _task, mut log) = open().await;
