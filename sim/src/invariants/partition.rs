@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use norn_broker::ReplicaObservation;
 use norn_core::metadata::{FeatureLevel, FlushMode, Image, Partition, PartitionEpoch};
-use norn_core::replica::ReplicaState;
+use norn_core::replica::{EpochEnd, ReplicaState};
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 
 use super::{ensure, Checked, Process};
@@ -41,6 +41,8 @@ pub(super) struct PartitionCheck {
     committed_before: Offset,
     /// The epoch of each unclean election, and the offset from which its leader's log may differ from older ones.
     forks: Vec<(LeaderEpoch, Offset)>,
+    /// The end of the log with which the leader of the last unclean election has begun.
+    inherited: Option<EpochEnd>,
 }
 
 /// One leader epoch: its leader has written the records from `start` to `end`.
@@ -147,8 +149,7 @@ impl PartitionCheck {
         state.leads_in.filter(|own| *own >= epoch)?;
         let (committed, newest) = self.committed.unwrap_or((Offset::ZERO, None));
         // A replica that has missed an unclean election still counts the records of its own branch as committed.
-        let missed = self.forks.iter().filter(|(epoch, _)| state.last.epoch < *epoch);
-        let shared = missed.map(|(_, first)| *first).min().unwrap_or(Offset(i64::MAX));
+        let shared = self.shared_end(state.last.epoch);
         let has_all = state.last.end.min(shared) >= committed
             && (state.last.epoch == LeaderEpoch::NONE || Some(state.last.epoch) >= newest);
         let kept = self.replicas.get(&node).map_or(Offset::ZERO, |replica| replica.kept.min(shared));
@@ -158,6 +159,7 @@ impl PartitionCheck {
         let first = if has_all { committed } else { remaining };
         self.unclean = Some((epoch, true));
         self.forks.push((epoch, first));
+        self.inherited = Some(state.last);
         self.committed = Some((first.min(state.last.end), None));
         self.deleted = None;
         self.committed_before = self.committed_before.max(committed);
@@ -165,6 +167,18 @@ impl PartitionCheck {
             replica.kept = replica.kept.min(first);
         }
         Some((first, !has_all))
+    }
+
+    /// The offset up to which a log that ends in epoch `last` is known to agree with the present branch.
+    fn shared_end(&self, last: LeaderEpoch) -> Offset {
+        match self.inherited {
+            // Of two logs that end in the same epoch, one is a prefix of the other.
+            Some(inherited) if inherited.epoch == last && last != LeaderEpoch::NONE => inherited.end,
+            _ => {
+                let missed = self.forks.iter().filter(|(epoch, _)| last < *epoch);
+                missed.map(|(_, first)| *first).min().unwrap_or(Offset(i64::MAX))
+            }
+        }
     }
 
     /// Forgets the acknowledged deletions, since an operator may have taken a replica's log start away.

@@ -314,4 +314,10 @@ fn a_former_leader_that_is_elected_again_keeps_only_what_both_branches_share() {
         assert_eq!(show(&mut check, node, state), None);
     }
     assert_eq!(elect(&mut check, 1, 2, follower(9, 5)), Some((Offset(2), true)));
+
+    // A leader that has written nothing has not missed its own election.
+    let mut check = partition();
+    assert_eq!(elect(&mut check, 3, 1, follower(2, 0)), Some((Offset(0), true)));
+    assert_eq!(show(&mut check, 3, begun), None);
+    assert_eq!(elect(&mut check, 3, 2, follower(2, 2)), Some((Offset(2), false)));
 }
