@@ -362,6 +362,7 @@ async fn inspect(
         );
     }
     if findings.is_empty() {
+        recovery::await_verdict(hosts, fault_log).await;
         findings.extend(tier::end_dead(tape, brokers, fault_log).await);
         findings.extend(slow_network::check(tape, brokers, addresses(brokers), &fault_log.troubles).await);
     }
@@ -372,6 +373,7 @@ async fn inspect(
     }
     if findings.is_empty() {
         findings.extend(slow_disks::check(tape, nodes, fault_log, &mut waits).await);
+        recovery::await_verdict(hosts, fault_log).await;
     }
     waits
 }

@@ -36,6 +36,8 @@ const OF_MACHINES: [&str; 6] = [
 /// The owners of tables that are not empty while clients are connected.
 const OF_CONNECTIONS: [&str; 4] =
     ["client connections", "fetch sessions", "share sessions", "pending logins"];
+/// The tables that must be empty at the moment of a recovery. A coordinator that gives up empties its own tables, and fills these.
+const OF_RESTARTS: [&str; 2] = ["coordinators to start again", "loads"];
 
 /// When the cluster was seen to have recovered. This may end an excuse, but is none.
 #[derive(Clone, Debug, Default)]
@@ -131,14 +133,7 @@ impl Watcher {
         self.looked_at = now;
 
         let since = self.flawed_since.take().unwrap_or(now);
-        let mut flaw =
-            self.flaw(&log.newest.image(), |topic, index| log.has_flipped(&topic.name, index.0))?;
-        if matches!(flaw, Flaw::Ill(..)) && has_bad_keys(log, now) {
-            return None;
-        }
-        if matches!(flaw, Flaw::Ill(..)) && may_lack_records(log) {
-            flaw = self.brokers.iter().filter(|host| host.is_member()).find_map(failure_of_machine)?;
-        }
+        let flaw = judged_flaw(&self.brokers, log, now)?;
         self.flawed_since = Some(since);
         let bound = REPORTED_FOR + grace;
         if now < since + bound {
@@ -186,6 +181,15 @@ impl Watcher {
         if !busy.is_empty() || self.brokers.iter().any(lags) {
             return Some(attempt);
         }
+
+        let restarts = Busy::now(|table| {
+            table.owner.contains("coordinator")
+                && OF_RESTARTS.contains(&table.name)
+                && self.brokers.iter().any(|broker| broker.key == table.node)
+        });
+        if !restarts.is_empty() {
+            return Some(attempt);
+        }
         log.aftermath.recoveries.push(attempt.began..=world().elapsed());
         None
     }
@@ -194,36 +198,64 @@ impl Watcher {
         let image = log.newest.image();
         let has_current_tiers =
             |topic: &Arc<Topic>| !topic.is_tiered() || topic.tiers().all(|(_, tier)| !tier.is_outdated);
-        let is_flawless = log.store_waits.partitions.is_empty() && self.flaw(&image, |_, _| false).is_none();
+        let is_flawless =
+            log.store_waits.partitions.is_empty() && flaw(&self.brokers, &image, |_, _| false).is_none();
         is_flawless && image.topics().all(has_current_tiers)
     }
+}
 
-    /// `None` if all members serve and are healthy, one is the controller, and all replicas are in sync but those that a move adds.
-    fn flaw(&self, image: &Image, is_exempt: impl Fn(&Topic, PartitionIndex) -> bool) -> Option<Flaw> {
-        let mut monitors = vec![];
-        for host in self.brokers.iter().filter(|host| host.is_member()) {
-            let stays =
-                image.is_alive(host.node()) && image.departure(host.node()) != Some(Departure::Stopping);
-            match host.monitor() {
-                Some(monitor) if stays => monitors.push((host.index, monitor)),
-                _ => return Some(Flaw::Absent(host.index)),
-            }
-        }
-        let controllers = monitors.iter().filter(|(_, monitor)| monitor.is_controller()).count();
-        if controllers != 1 {
-            return Some(Flaw::Controllers(controllers));
-        }
-
-        for topic in image.topics() {
-            for (index, partition) in topic.partitions() {
-                let lacks_replica = partition.original().iter().any(|node| !partition.isr.contains(node));
-                if (partition.leader.is_none() || lacks_replica) && !is_exempt(topic, index) {
-                    return Some(Flaw::Partition(topic.clone(), index));
-                }
-            }
-        }
-        monitors.iter().find_map(|(host, monitor)| Some(Flaw::Ill(*host, own_failure(monitor)?)))
+/// Waits until the cluster is whole, or `stable` has had the time to report its flaw. A flaw keeps the last windows open until their
+/// deadlines, so the end of the run, or an experiment that restarts the node, would hide it.
+pub(super) async fn await_verdict(hosts: &[BrokerHost], log: &FaultLog) {
+    let deadline = clock::now() + log.troubles.flaw_excused_max() + REPORTED_FOR + 2 * LOOK_INTERVAL;
+    // The window of such a node has no deadline.
+    let is_out = |host: &BrokerHost| host.is_member() && (!host.is_running() || host.met_failing_disk());
+    let is_undecided = || !hosts.iter().any(is_out) && judged_flaw(hosts, log, world().elapsed()).is_some();
+    while clock::now() < deadline && is_undecided() {
+        clock::sleep(LOOK_INTERVAL / 4).await;
     }
+}
+
+/// A flaw that no lasting damage explains.
+fn judged_flaw(brokers: &[BrokerHost], log: &FaultLog, now: Duration) -> Option<Flaw> {
+    let image = log.newest.image();
+    match flaw(brokers, &image, |topic, index| log.has_flipped(&topic.name, index.0))? {
+        Flaw::Ill(..) if has_bad_keys(log, now) => None,
+        Flaw::Ill(..) if may_lack_records(log) => {
+            brokers.iter().filter(|host| host.is_member()).find_map(failure_of_machine)
+        }
+        other => Some(other),
+    }
+}
+
+/// `None` if all members serve and are healthy, one is the controller, and all replicas are in sync but those that a move adds.
+fn flaw(
+    brokers: &[BrokerHost],
+    image: &Image,
+    is_exempt: impl Fn(&Topic, PartitionIndex) -> bool,
+) -> Option<Flaw> {
+    let mut monitors = vec![];
+    for host in brokers.iter().filter(|host| host.is_member()) {
+        let stays = image.is_alive(host.node()) && image.departure(host.node()) != Some(Departure::Stopping);
+        match host.monitor() {
+            Some(monitor) if stays => monitors.push((host.index, monitor)),
+            _ => return Some(Flaw::Absent(host.index)),
+        }
+    }
+    let controllers = monitors.iter().filter(|(_, monitor)| monitor.is_controller()).count();
+    if controllers != 1 {
+        return Some(Flaw::Controllers(controllers));
+    }
+
+    for topic in image.topics() {
+        for (index, partition) in topic.partitions() {
+            let lacks_replica = partition.original().iter().any(|node| !partition.isr.contains(node));
+            if (partition.leader.is_none() || lacks_replica) && !is_exempt(topic, index) {
+                return Some(Flaw::Partition(topic.clone(), index));
+            }
+        }
+    }
+    monitors.iter().find_map(|(host, monitor)| Some(Flaw::Ill(*host, own_failure(monitor)?)))
 }
 
 /// A failure that no loss of records explains.

@@ -77,6 +77,8 @@ struct State {
     /// The positions among [`FaultLog::periods`] of the faults that the injector is still applying.
     applying: BTreeSet<usize>,
     is_calm: bool,
+    /// How long the world alone may prolong a flaw of the cluster outside the windows.
+    grace: Duration,
     /// The number of samples of partitions during the faults.
     samples: u64,
     /// The number of these samples that were judged.
@@ -121,6 +123,13 @@ impl TroubleLog {
         // A mirror's source is sampled at other moments.
         let lag = if state.source.is_some() { INTERVAL } else { Duration::ZERO };
         state.known_until.saturating_sub(lag)
+    }
+
+    /// The longest time for which causes that have ended may still excuse a flaw of the cluster.
+    pub(super) fn flaw_excused_max(&self) -> Duration {
+        let state = self.0.lock();
+        let rough = state.windows.iter().filter(|window| window.effect.is_rough);
+        rough.map(|window| window.effect.outlasts + window.limit).max().unwrap_or_default() + state.grace
     }
 
     /// Whether a sampler fills this log, as in each world that runs a tape.

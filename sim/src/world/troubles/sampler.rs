@@ -418,10 +418,10 @@ impl Sampler {
     }
 
     /// Looks whether the cluster is whole outside the windows, and reports the new findings.
-    fn judge(&mut self, state: &State, log: &mut FaultLog, is_in_window: bool, now: Duration) {
+    fn judge(&mut self, state: &mut State, log: &mut FaultLog, is_in_window: bool, now: Duration) {
         // A slow world needs no fault to lose a replica, and has as long to recover as after one.
-        let grace = if self.is_slow() { self.causes.limit } else { 2 * self.latency };
-        if let Some((kind, detail)) = self.watcher.lasting_flaw(log, is_in_window, grace, now) {
+        state.grace = if self.is_slow() { self.causes.limit } else { 2 * self.latency };
+        if let Some((kind, detail)) = self.watcher.lasting_flaw(log, is_in_window, state.grace, now) {
             self.findings.entry(kind).or_insert(Some(detail));
         }
 
