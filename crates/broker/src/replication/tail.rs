@@ -35,7 +35,7 @@ impl TailMemory {
     /// Creates the shared budget. `scale` is that of the machine. TLS has to encrypt records in memory, so with it all batches
     /// are copied.
     pub fn new(scale: usize, has_tls: bool) -> TailMemory {
-        let bytes = norn_env::limit!("memory for the tails of leaders", BYTES_MAX * scale, 1..20_000);
+        let bytes = norn_env::limit!("memory for the tails of leaders", BYTES_MAX * scale, 1..4_000);
         let large = norn_env::limit!("batches that are copied for followers", SEND_FILE_BYTES_MIN, 70..500);
         TailMemory {
             budget: Budget::new("the memory for the tails of leaders", bytes as u64),
