@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use norn_protocol::batch::{self, BatchHeader};
 use norn_protocol::types::{ErrorCode, TopicId};
 
+use super::deletions::Deletions;
 use super::event::{Action, Event, Outcome, Request};
 use super::records::Record;
 use super::rules::{self, Decision};
@@ -73,6 +74,7 @@ impl Loader {
             has_lost_records: self.has_lost_records,
             appends: BTreeMap::new(),
             busy: BTreeSet::new(),
+            deletions: Deletions::default(),
             next_token: 0,
             sweep,
         }
@@ -88,13 +90,22 @@ pub struct Coordinator {
     appends: BTreeMap<AppendToken, PendingAppend>,
     /// The keys of the records in `appends`.
     busy: BTreeSet<ShareKey>,
+    deletions: Deletions,
     next_token: u64,
     sweep: Sweep,
 }
 
 impl Reload for Coordinator {
     fn compare_with_log(&self, log: &[Logged], _: Instant) -> Result<(), String> {
-        let Coordinator { table, busy, has_lost_records: _, appends: _, next_token: _, sweep: _ } = self;
+        let Coordinator {
+            table,
+            busy,
+            has_lost_records: _,
+            appends: _,
+            deletions: _,
+            next_token: _,
+            sweep: _,
+        } = self;
         let mut loader = Loader::default();
         replay(log, |header, record| loader.replay(header, record))?;
         table.compare(&loader.table)?;
@@ -222,12 +233,17 @@ impl Coordinator {
         }
     }
 
-    fn decide(&self, key: &ShareKey, request: Request, wall: Millis) -> Result<Decision, StateError> {
+    fn decide(&mut self, key: &ShareKey, request: Request, wall: Millis) -> Result<Decision, StateError> {
+        if let Request::Delete { fence } = &request {
+            self.deletions.add(key, *fence);
+        }
+
         let uses_state = matches!(request, Request::Read | Request::Summarize | Request::Write { .. });
         match self.table.get(key) {
             None if uses_state && self.has_lost_records => {
                 rules::decide(Some(&rules::substitute(wall)), request, wall)
             }
+            None if self.deletions.has_overtaken(key, &request) => Err(StateError::Stale),
             stored => rules::decide(stored, request, wall),
         }
     }

@@ -5,6 +5,7 @@
 //! writes only complete snapshots, so that compaction can keep the newest record of each key.
 
 mod coordinator;
+mod deletions;
 mod event;
 mod records;
 mod rules;

@@ -164,6 +164,31 @@ fn a_reset_fences_leaders_and_a_check_fences_late_resets() {
 }
 
 #[test]
+fn a_late_call_does_not_create_a_recently_deleted_state_again() {
+    let mut rig = Rig::new();
+    rig.ask(ensure(20)).unwrap();
+    rig.ask(Request::Delete { fence: fence(30) }).unwrap();
+    rig.ask(Request::Delete { fence: fence(10) }).unwrap();
+    for late in [ensure(20), Request::Initialize { fence: fence(20), start_offset: None }] {
+        assert_eq!(rig.ask(late), Err(StateError::Stale));
+    }
+    assert_eq!(rig.read(), None);
+
+    rig.ask(ensure(40)).unwrap();
+    assert!(rig.read().is_some());
+}
+
+#[test]
+fn only_the_latest_deletions_are_remembered() {
+    let mut deletions = deletions::Deletions::default();
+    for partition in 0..=2_000 {
+        deletions.add(&key(partition), fence(30));
+    }
+    assert!(!deletions.has_overtaken(&key(0), &ensure(20)));
+    assert!(deletions.has_overtaken(&key(1_000), &ensure(20)));
+}
+
+#[test]
 fn after_lost_records_no_leader_chooses_a_start_offset_again() {
     let mut rig = Rig::new();
     rig.ask(ensure(10)).unwrap();
