@@ -156,8 +156,7 @@ impl Clients {
             let codec = ProstCodec::<M, M::Response>::default();
             grpc.unary(request, PathAndQuery::from_static(M::PATH), codec).await
         };
-        // The handler may wait for further nodes.
-        let call = Work::new(M::PATH, Awaited::Anything).timeout_at(answered_by, call);
+        let call = Work::new(M::PATH, Awaited::Peer(node.0)).timeout_at(answered_by, call);
         let answered = task::wait(|| format!("node {node} to answer a call"), call);
         let answered = answered.on_nodes(|| vec![node.0]).await;
         match answered {

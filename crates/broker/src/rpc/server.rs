@@ -23,6 +23,7 @@ use tonic_prost::ProstCodec;
 use uuid::Uuid;
 
 use super::{
+    late::LateCalls,
     runtime::{Clock, ConnectionTasks},
     watched::{watch, PING_TIMEOUT},
     Method, Services, FROM, MESSAGE_BYTES_MAX, MISDIRECTED, TO_CLUSTER, TO_NODE,
@@ -63,10 +64,14 @@ pub(crate) async fn serve(
 
     let called = Notify::new();
     let has_served = AtomicBool::new(false);
-    let service = service_fn(|request: http::Request<Incoming>| {
+    let (late_calls, deliveries) = LateCalls::open();
+    let service = service_fn(|mut request: http::Request<Incoming>| {
         called.notify_one();
         if cfg!(debug_assertions) {
             has_served.store(true, Relaxed);
+        }
+        if norn_env::buggify!("a call arrives again after later ones", 0.2) {
+            request.extensions_mut().insert(late_calls.clone());
         }
         let answer = answer(request.map(Body::new), context.clone());
         async move { Ok::<_, Infallible>(answer.await) }
@@ -85,6 +90,7 @@ pub(crate) async fn serve(
     select! {
         served = http.serve_connection(watch(io, SILENCE_MAX), service) => served.map_err(io::Error::other),
         evicted = evicted => evicted,
+        () = deliveries => Ok(()),
     }
 }
 
@@ -136,6 +142,9 @@ impl<M: Method> UnaryService<M> for Unary {
     fn call(&mut self, request: Request<M>) -> Self::Future {
         let services = self.services.clone();
         let deadline = self.deadline;
+        if let Some(late_calls) = request.extensions().get::<LateCalls>() {
+            late_calls.add(services.clone(), request.get_ref().clone(), deadline);
+        }
         Box::pin(async move { services.answer(request.into_inner(), deadline).await.map(Response::new) })
     }
 }

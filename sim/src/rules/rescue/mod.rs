@@ -177,6 +177,7 @@ impl Rule {
             (Needs::Node, _) => return Some(vec![Scope::Node(own)]),
             (Needs::Store, _) => return Some(vec![Scope::Store(own)]),
             (Needs::Cluster, _) => return Some(vec![Scope::Cluster]),
+            (Needs::Anything, _) => return Some(vec![Scope::Anything, Scope::Source]),
             (Needs::Metadata, _) | (_, Awaited::Metadata) => vec![],
             (_, Awaited::Peer(node)) => vec![Scope::Peers(own, peer(node)?), to_controller(peer(node)?)],
             (_, Awaited::Partition { topic, index }) => vec![Scope::Replicas(partition_id(topic, index))],
@@ -191,7 +192,11 @@ impl Rule {
     }
 
     fn finding(&self, suspect: &Suspect, log: &FaultLog) -> Option<Finding> {
-        let scopes = self.scopes(suspect)?;
+        let mut scopes = self.scopes(suspect)?;
+        if let Needs::ReportedAndTopic(name) = suspect.terms.needs {
+            scopes.extend(topic_scopes(name, log));
+        }
+
         let from = *suspect.span.start();
         let to = *suspect.span.end();
         let causes_from = from.saturating_sub(suspect.terms.causes_within + self.latency);
@@ -222,6 +227,12 @@ impl Rule {
         );
         Some(Finding { at_ms: Some(to.as_millis() as u64), ..Finding::new("no-rescue", detail) })
     }
+}
+
+fn topic_scopes(name: &str, log: &FaultLog) -> Vec<Scope> {
+    let image = log.newest.image();
+    let Some(topic) = image.topic_by_name(name) else { return vec![Scope::Cluster] };
+    topic.partitions().map(|(index, _)| Scope::Replicas((topic.id, index))).collect()
 }
 
 fn partition_id(topic: [u8; 16], index: i32) -> PartitionId {

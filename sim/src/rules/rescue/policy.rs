@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use norn_core::share_state::SHARE_STATE_TOPIC;
 use norn_env::rescue::Kind;
 
 use super::corruption::Reader;
@@ -21,10 +22,13 @@ const ATTEMPTS_WITHIN: Duration = Duration::from_secs(8);
 pub(super) enum Needs {
     /// What the report names.
     Reported,
+    /// What the report names, and the replicas of this topic.
+    ReportedAndTopic(&'static str),
     Node,
     Metadata,
     Store,
     Cluster,
+    Anything,
 }
 
 /// How a site differs from the default.
@@ -91,15 +95,15 @@ const SITES: &[(&str, Clause)] = &[
     ("keep the quorum's leader", Clause::CausedWithin(2_000)),
     ("quorum/src/", Clause::Only(Needs::Metadata)),
     ("broker/src/controller/request.rs", Clause::Only(Needs::Metadata)),
-    // These calls wait neither for a client nor for the source of a mirror.
-    ("/norn.Broker/HighWatermarks", Clause::Only(Needs::Cluster)),
-    ("/norn.Broker/ReadProducers", Clause::Only(Needs::Cluster)),
-    ("/norn.Broker/ReadRecords", Clause::Only(Needs::Cluster)),
-    ("/norn.Broker/ShareState", Clause::Only(Needs::Cluster)),
+    // A call needs the called node and the metadata. The handlers of these calls also wait for further nodes, a store or a source.
+    ("/norn.Broker/ShareState", Clause::Only(Needs::ReportedAndTopic(SHARE_STATE_TOPIC))),
+    ("/norn.Broker/AwaitLeaders", Clause::Only(Needs::Cluster)),
+    ("/norn.Broker/DrainLeaders", Clause::Only(Needs::Cluster)),
+    ("/norn.Broker/ProbeStore", Clause::Only(Needs::Cluster)),
+    ("/norn.Broker/RestoreOffsets", Clause::Only(Needs::Cluster)),
     ("/norn.Broker/Transactions", Clause::Only(Needs::Cluster)),
-    ("/norn.Broker/Usage", Clause::Only(Needs::Cluster)),
-    ("/norn.Controller/Forward", Clause::Only(Needs::Cluster)),
-    ("/norn.Quorum/LogEnd", Clause::Only(Needs::Cluster)),
+    ("/norn.Quorum/ChangeMembers", Clause::Only(Needs::Cluster)),
+    ("/norn.Broker/Mirror", Clause::Only(Needs::Anything)),
     // Storage waits only for its own node.
     ("log/src/", Clause::Only(Needs::Node)),
     ("broker/src/data_dirs/", Clause::Only(Needs::Node)),
