@@ -9,7 +9,9 @@ use super::{Tape, Timed, World};
 use crate::faults::{effect, Fault};
 
 /// The calm after the last outage. The shortest exceeds the bounds of most background jobs.
-const FINAL_CALM_MS: Range<u64> = 10_000..20_000;
+const FINAL_CALM_MS: Range<u64> = 10_000..22_000;
+/// The calm after a storm.
+const STORM_CALM_MS: u64 = 11_500;
 /// How much calm a world should have for each millisecond of an outage.
 const CALM_PER_OUTAGE: u64 = 3;
 /// The budget for the final calm, summed over all hosts. Idle nodes still send heartbeats.
@@ -50,7 +52,7 @@ impl Tape {
         let calm_end_ms = match weather {
             Weather::Delays => 0,
             Weather::Showers => end_of_calm(&outages, HOSTS_CALM_MS / self.host_count()),
-            Weather::Storm => end_of_calm(&outages, FINAL_CALM_MS.start),
+            Weather::Storm => end_of_calm(&outages, STORM_CALM_MS),
         };
         let last_ms = self.faults.iter().map(|timed| timed.at_ms).max().unwrap_or_default();
         let phases = &mut self.world.phases;
@@ -103,7 +105,7 @@ mod tests {
         assert_eq!(end_of_calm(&[0..100, 900..1_000], 30_000), 11_000);
         assert_eq!(end_of_calm(&[0..3_000, 4_000..7_000], 30_000), 24_000);
         assert_eq!(end_of_calm(&[0..3_000, 4_000..7_000], 12_000), 19_000);
-        assert_eq!(end_of_calm(&[0..9_000, 10_000..15_000], 30_000), 35_000);
+        assert_eq!(end_of_calm(&[0..9_000, 10_000..15_000], 30_000), 37_000);
     }
 
     #[test]

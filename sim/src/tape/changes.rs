@@ -25,7 +25,7 @@ const DEAD: f64 = 0.35;
 /// The probability that a change is cancelled.
 const CANCELLED: f64 = 0.3;
 /// The mean time between two changes of nodes.
-const NODES_EVERY_MS: u64 = 4_000;
+const NODES_EVERY_MS: u64 = 2_500;
 /// The mean time between two reassignments.
 const MOVES_EVERY_MS: u64 = 4_000;
 /// The mean time between two throttles.

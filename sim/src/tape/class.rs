@@ -30,7 +30,7 @@ const SMALL: Class = Class {
     name: "small",
     percent: 89,
     brokers: &[1, 3, 3, 3],
-    steady_ms: 1_500..3_000,
+    steady_ms: 1_500..2_000,
     chaos_ms: 12_000..19_000,
     features_max: &[2, 2, 3],
     roles_kept: 0.3,

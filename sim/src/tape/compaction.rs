@@ -49,7 +49,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
             in_frame: bit >> 62 == 0,
             within_ms: for_ms,
         };
-        tape.faults.push(Timed::new(rng.range(for_ms / 4..for_ms * 3 / 4), flip));
+        tape.faults.push(Timed::new(rng.range(for_ms / 3..for_ms / 2), flip));
     }
 }
 

@@ -55,7 +55,7 @@ pub(super) const RECOVERS_MS: u64 = 1_500;
 /// A storm has one independent fault for this much of the chaos phase. Every second one waits for a probe.
 const STORM_EVERY_MS: u64 = 2_000;
 /// A storm's sequences and faults begin after this share of their drawn delays, so that they overlap.
-const STORM_DELAY_PERCENT: u64 = 65;
+const STORM_DELAY_PERCENT: u64 = 40;
 
 /// How hard the faults of a seed are.
 #[derive(Clone, Copy, PartialEq)]
@@ -64,7 +64,7 @@ pub(super) enum Weather {
     Delays,
     /// The cluster is calm for most of the time, so that a slow recovery shows.
     Showers,
-    /// Sequences overlap each other and independent faults, for about half of the time.
+    /// Sequences overlap each other and independent faults, for about a third of the time.
     Storm,
 }
 

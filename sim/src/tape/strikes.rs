@@ -30,29 +30,39 @@ const SUBJECTS_TRIED: usize = 8;
 const ARMED_MS: Range<u64> = 3_000..9_000;
 /// How long a fail point is armed that brokers pass all the time. Its strikes follow each other, and leave no moment to be judged.
 const BUSY_ARMED_MS: u64 = 2_000;
-const BUSY_POINTS: [&str; 4] =
-    ["coordinator has a short timeout", "leader resigns", NO_HIGH_WATERMARK, LATE_COMMIT.name];
+const BUSY_POINTS: [&str; 3] = ["coordinator has a short timeout", "leader resigns", NO_HIGH_WATERMARK];
+/// The longest stall timeout that the clients' burst at the start of a fault outlasts.
+const SHORT_STALL_TIMEOUT_MS: u64 = 1_000;
 
 /// The probability that a world which permits a kind or a fail point enables it. It is high where few worlds do, or few runs reach it.
 fn odds(name: &str, tape: &Tape) -> f64 {
     match name {
-        "tls-expiry" | "tls-rotation" => 0.7,
-        "tls-file-damage" | "tls-stall" | "tls-stranger" => 0.5,
-        "verification is late" | "switch-tier" => 0.25,
+        "tls-expiry" | "tls-rotation" | "tls-stall" => 0.7,
+        "tls-file-damage" | "tls-stranger" | "mirror append is late" | "mirror round is late" => 0.5,
+        "verification is late" | "tier commit is late" => 0.33,
+        "switch-tier" | "disk-restore" => 0.25,
         "recreate" if tape.world.store.is_some() => 0.25,
-        "disk-restore" | "snapshot is lost" | "mirror append is late" | "mirror round is late" => 0.2,
+        "disk-slow" if compares_disks_soon(tape) => 0.25,
+        "snapshot is lost" => 0.2,
         "file-damage" => 0.18,
         "bad-start" if tape.world.brokers[0].dir_count() > 1 => 0.08,
-        "order to truncate is late" | "tier commit is late" => 0.12,
-        "disk-replace" | "metadata-damage" | "lost-majority" | "peer-reset" | "disk-slow" => 0.07,
+        "order to truncate is late" | "peer-reset" => 0.12,
+        "disk-replace" | "metadata-damage" | "lost-majority" | "disk-slow" => 0.07,
         "log-damage" | "segment-loss" | "peer-misresolved" => 0.06,
         "blunder" | "accept-error" | "link-loss" | "AlterPartition is lost" | "marker is late" => 0.05,
-        "client-pause" | "copies" | "peer-throttle" | "slow-resolver" => 0.04,
+        "client-pause" | "copies" | "peer-throttle" | "slow-resolver" | "address-change" => 0.04,
         // Each fail point has odds of its own. An unclean election is common, and costs its world a replica.
         "fail-point" | "unclean-election" => 0.0,
         _ if name.starts_with(store::PREFIX) => 0.14,
         _ => ENABLED,
     }
+}
+
+/// Whether replicas can notice a slow disk during a short fault. They compare their disks over the time of the stall timeout.
+fn compares_disks_soon(tape: &Tape) -> bool {
+    let brokers = &tape.world.brokers;
+    let timeout_ms = brokers[0].config.get("log.dir.stall.timeout.ms").and_then(|ms| ms.parse::<u64>().ok());
+    brokers.len() > 2 && timeout_ms.is_some_and(|ms| ms <= SHORT_STALL_TIMEOUT_MS)
 }
 
 /// The random stream of a kind or a fail point, if the seed enables it. A new kind leaves the choice of the others as it is.

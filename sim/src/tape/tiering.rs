@@ -39,7 +39,7 @@ const CONFIRMED_MS: u64 = 200;
 /// The probability that a world ends with an act.
 const ACT: f64 = 0.5;
 /// The faults of the whole store, each with the probability that a world has it.
-const MISHAPS: [(&str, f64); 3] = [("store-full", 0.22), ("store-false-miss", 0.22), ("store-damage", 0.8)];
+const MISHAPS: [(&str, f64); 3] = [("store-full", 0.22), ("store-false-miss", 0.22), ("store-damage", 1.0)];
 /// The probability that a cluster is cloned, beside the copies that its sequences draw.
 const CLONED: f64 = 0.15;
 
@@ -301,7 +301,7 @@ fn broker_settings(rng: &Stream, chaos_ms: u64) -> BTreeMap<String, String> {
         ("remote.log.storage.timeout.ms", rng.range(1_000..3_000)),
         ("remote.log.copy.interval.ms", rng.range(600..3_000)),
         ("remote.log.manager.task.interval.ms", rng.range(600..1_500) + chaos_ms / 100),
-        ("remote.log.cache.bytes", *rng.pick(&[32 << 10, 48 << 10, 128 << 10, 16 << 20])),
+        ("remote.log.cache.bytes", *rng.pick(&[32 << 10, 32 << 10, 32 << 10, 48 << 10, 128 << 10, 16 << 20])),
         ("remote.log.copy.buffer.bytes", *rng.pick(&[16 << 10, 1 << 20])),
         ("internal.remote.log.object.bytes", 1 << rng.range(11..16)),
         ("internal.remote.log.chunk.bytes", 1 << rng.range(8..13)),

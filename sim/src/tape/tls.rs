@@ -10,7 +10,7 @@ use crate::faults::tls::{self, KeyHarm, Stranger};
 use crate::faults::Fault;
 
 /// The share of small worlds with TLS that begin without it.
-const SECURED_LATER: f64 = 0.38;
+const SECURED_LATER: f64 = 0.55;
 /// The most founders of a world that gets TLS later. More are not restarted twice in time.
 const FOUNDERS_MAX: usize = 5;
 /// How long a broker may need to read and decode its files.
