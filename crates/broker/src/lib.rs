@@ -49,6 +49,6 @@ pub use lifecycle::{start, start_with_loggers, Broker};
 pub use lost_majority::{CarriedOut, RecoveryError, Survivor};
 pub use observation::{
     CoordinatorObservation, CoordinatorQueried, DerivedObservation, GroupObservation, LeaderDrained,
-    Observation, ProducersAwaited, PublishedPositions, ReplicaObservation, ShareObservation,
+    Observation, ProducersAwaited, PublishedPositions, ReplicaObservation, ShareObservation, ShareStep,
 };
 pub use partition::{ReplicaProgress, ShownReplica};

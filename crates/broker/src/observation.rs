@@ -8,6 +8,8 @@ use norn_core::{
     producer::ProducerTable,
     reload::Logged,
     replica::{EpochEnd, ReplicaState},
+    share::Acks,
+    share_state::{Progress, ShareKey},
 };
 use norn_log::{epoch_cache::EpochCache, LogId};
 use norn_protocol::{
@@ -129,6 +131,14 @@ pub enum ShareObservation {
     Unloaded,
     /// The leader locks these offsets for a member.
     Acquired { first: Offset, last: Offset, delivery_count: i16 },
+}
+
+/// Shows what the task of a share-partition has stored, and what it confirms. No two running tasks have the same `task`.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum ShareStep {
+    Written { task: usize, progress: Progress },
+    Confirms { task: usize, key: ShareKey, acks: Acks },
 }
 
 /// What the task of a partition shows.

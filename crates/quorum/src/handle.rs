@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::{ProposeError, ReadError};
 use crate::members::Members;
+use crate::promise::ReadStep;
 
 /// A command in the driver's queue. Dropping it answers the caller with `Stopped`.
 #[derive(Debug)]
@@ -131,11 +132,16 @@ impl Quorum {
             mpsc::error::TrySendError::Closed(()) => ReadError::Stopped,
         })?;
         let (reply, answer) = oneshot::channel();
+        norn_env::observe!(ReadStep::Asked { deadline });
         permit.send(Read { deadline, reply });
         let answer = task::wait(|| "quorum: a read".to_owned(), clock::timeout_at(deadline, answer));
         let leader = || self.status.borrow().leader.map(|leader| leader as i32).into_iter().collect();
         match answer.on_nodes(leader).await {
-            Ok(Ok(outcome)) => outcome,
+            Ok(Ok(outcome)) => {
+                let index = outcome?;
+                norn_env::observe!(ReadStep::Answered { deadline, index });
+                Ok(index)
+            }
             Ok(Err(_)) => Err(ReadError::Stopped),
             Err(_) => Err(ReadError::DeadlineExceeded),
         }

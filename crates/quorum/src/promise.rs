@@ -1,8 +1,9 @@
-//! What a node says about its disk, and a replay of the disk to compare that with. Only the simulator uses them. Pure.
+//! What a node says about its disk and its reads, and a replay of the disk. Only the simulator uses them. Pure.
 
 use std::fmt;
 
 use bytes::Bytes;
+use norn_env::clock::Instant;
 use norn_log::wal::Cursor;
 use raft::eraftpb::SnapshotMetadata;
 
@@ -22,6 +23,14 @@ pub enum Promise {
     Persisted { index: u64, entry_term: Option<u64> },
     /// No write is under way, and the log ends at `index`.
     Idle { term: u64, vote: u64, commit: u64, index: u64, entry_term: Option<u64> },
+}
+
+/// The value of an `observe!` at each end of a linearizable read. The deadline tells which ends belong together.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum ReadStep {
+    Asked { deadline: Instant },
+    Answered { deadline: Instant, index: u64 },
 }
 
 /// A replay that follows the durable part of a metadata log.

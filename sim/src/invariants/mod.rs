@@ -15,6 +15,7 @@ mod quorum;
 mod reload;
 mod removals;
 mod restarts;
+mod shares;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,7 @@ use self::quorum::QuorumCheck;
 use self::reload::ReloadCheck;
 use self::removals::RemovalCheck;
 use self::restarts::{RestartCheck, DISK_FAULTS};
+use self::shares::ShareCheck;
 use self::stored::StoredCheck;
 use self::tier::TierCheck;
 use crate::faults::injector::FaultLog;
@@ -98,6 +100,7 @@ struct Cluster {
     reloads: ReloadCheck,
     derived: BTreeMap<PartitionId, DerivedCheck>,
     durable: DurableCheck,
+    shares: ShareCheck,
     stored: StoredCheck,
     quorum: QuorumCheck,
     restarts: RestartCheck,
@@ -183,6 +186,7 @@ impl Cluster {
         }
         self.reloads.observe(host, value, is_damaged)?;
         self.durable.observe(host, value)?;
+        self.shares.observe(value)?;
         if let Some(drained) = value.downcast_ref::<norn_broker::LeaderDrained>() {
             self.leader_acks.entry(drained.log.partition_id()).or_default().note_drain();
         }
@@ -199,6 +203,12 @@ impl Cluster {
     }
 
     fn observe(&mut self, host: &BrokerHost, index: usize, value: &dyn Any, fault_log: &Mutex<FaultLog>) {
+        if let Some(step) = value.downcast_ref::<norn_quorum::promise::ReadStep>() {
+            let checked = self.quorum.check_read(host.node(), *step);
+            if self.broker_count > 1 {
+                self.note(checked);
+            }
+        }
         if !value.is::<Observation>() && !value.is::<norn_quorum::Observation>() {
             return;
         }

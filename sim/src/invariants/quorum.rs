@@ -3,6 +3,7 @@
 //! - `raft-safety`: a term has one leader, and all nodes apply the same entry at an index. A controller knows all that earlier terms
 //!   have committed, and its decisions take effect in its own term only. One cluster is founded, by all voters, and a Raft id belongs
 //!   to one data directory.
+//!   A linearizable read returns all that any node knew to be committed when the read began.
 //! - `check-quorum`: a leader that the majority has replaced resigns soon, also if it hears nothing of that (KAFKA-15489).
 //! - `snapshot-installed`: a node is not sent the same snapshot again and again.
 
@@ -10,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
+use norn_env::clock::Instant;
 use norn_protocol::types::NodeId;
+use norn_quorum::promise::ReadStep;
 use norn_quorum::{Founders, Member, Members, Observation, Status};
 
 use super::{ensure, Checked, Process};
@@ -40,6 +43,8 @@ pub(super) struct QuorumCheck {
     proposed: BTreeMap<u64, BTreeSet<Option<u64>>>,
     /// How often a process has got the snapshot at an index.
     snapshots: BTreeMap<(Process, u64), u32>,
+    /// By node and deadline: the least index that a read may return. Of reads with the same deadline, the first counts.
+    reads: BTreeMap<(NodeId, Instant), u64>,
 }
 
 impl QuorumCheck {
@@ -91,6 +96,24 @@ impl QuorumCheck {
         ensure(applied >= committed, "raft-safety", || {
             format!("node {node} decides in term {term} on the metadata of entry {applied}, and {committed} was committed before")
         })
+    }
+
+    pub fn check_read(&mut self, node: NodeId, step: ReadStep) -> Checked {
+        match step {
+            ReadStep::Asked { deadline } => {
+                let applied = self.entries.keys().next_back();
+                let committed = self.committed.values().chain(applied).copied().max().unwrap_or_default();
+                self.reads.entry((node, deadline)).or_insert(committed);
+                Ok(())
+            }
+            ReadStep::Answered { deadline, index } => {
+                let committed = self.reads.get(&(node, deadline)).copied().unwrap_or_default();
+                ensure(index >= committed, "raft-safety", || {
+                    format!("a linearizable read on node {node} returns entry {index}, and {committed} was committed before it began")
+                })
+            }
+            _ => Ok(()),
+        }
     }
 
     fn check_leader(&mut self, process: Process, status: &Status, now: Duration) -> Checked {
@@ -168,4 +191,20 @@ impl QuorumCheck {
 
 fn hash(bytes: &[u8]) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_returns_what_was_applied_before_it_began() {
+        let deadline = norn_env::clock::now();
+        let mut check = QuorumCheck::default();
+        assert!(check.check_entry(NodeId(1), 5, 1, 0).is_ok());
+        assert!(check.check_read(NodeId(2), ReadStep::Asked { deadline }).is_ok());
+        assert!(check.check_entry(NodeId(1), 6, 1, 0).is_ok());
+        let may_return = |index| check.check_read(NodeId(2), ReadStep::Answered { deadline, index }).is_ok();
+        assert_eq!([4, 5, 6].map(may_return), [false, true, true]);
+    }
 }

@@ -166,7 +166,7 @@ impl Actor {
         if self.writes.begin(now) {
             self.store.write(*version, records.progress());
         }
-        self.confirmations.confirm(&self.writes, now);
+        self.confirmations.confirm(&self.led, &self.writes, now);
     }
 
     fn has_records(&self) -> bool {
@@ -206,7 +206,7 @@ impl Actor {
                     Ok(()) if acks.iter().next().is_none() => {
                         let _ = reply.send(Ok(()));
                     }
-                    Ok(()) => self.confirmations.add(self.writes.require(), reply),
+                    Ok(()) => self.confirmations.add(self.writes.require(), acks, reply),
                     Err(error) => {
                         let _ = reply.send(Err(error));
                     }

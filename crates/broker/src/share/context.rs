@@ -44,6 +44,11 @@ impl Led {
         RemoteLog { cache: &self.context.remote, partition: &self.partition, view }
     }
 
+    /// Tells the running tasks apart in observations. One may still finish while the next has begun, even in the same epoch.
+    pub fn task(&self) -> usize {
+        std::ptr::from_ref(self) as usize
+    }
+
     pub fn observe(&self, observation: ShareObservation) {
         let ShareKey { group, topic_id, partition } = &self.key;
         norn_env::observe!(Observation::Share(group.clone(), *topic_id, partition.0, observation));

@@ -20,7 +20,7 @@ use norn_protocol::{
 use tracing::{error, info, warn};
 
 use super::{context::Led, state::ShareStates};
-use crate::partition::View;
+use crate::{observation::ShareStep, partition::View};
 
 /// A call that takes longer is repeated, and health reports the share-partition until it succeeds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -174,7 +174,10 @@ async fn write(led: Arc<Led>, replaces: Version, progress: Progress) -> Stored {
     let states = ShareStates::new(led.context.controller.clone());
     let attempt = |deadline| states.write(&led.key, replaces, led.epoch, &progress, deadline);
     match until_answered(&led, attempt).await {
-        Ok(version) => return Stored::Written(version),
+        Ok(version) => {
+            norn_env::observe!(ShareStep::Written { task: led.task(), progress: progress.clone() });
+            return Stored::Written(version);
+        }
         Err(cause @ StateError::Invalid) => {
             error!(code = "share-state-invalid", "share-partition {} cannot be stored: {cause}", led.name())
         }
