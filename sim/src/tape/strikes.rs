@@ -12,7 +12,8 @@ use crate::faults::effect::LATE_POINTS;
 use crate::faults::fail_points::{
     FailPoint, FAIL_POINTS, LATE_COMMIT, NO_HIGH_WATERMARK, OF_MIRRORS, OF_TRANSACTIONS,
 };
-use crate::faults::{store, Fault};
+use crate::faults::{store, Fault, Strike};
+use crate::probes::KNOWN;
 
 /// The probability that a seed enables a kind or a fail point that [`odds`] does not name, also a new one.
 const ENABLED: f64 = 0.025;
@@ -31,6 +32,8 @@ const ARMED_MS: Range<u64> = 3_000..9_000;
 /// How long a fail point is armed that brokers pass all the time. Its strikes follow each other, and leave no moment to be judged.
 const BUSY_ARMED_MS: u64 = 2_000;
 const BUSY_POINTS: [&str; 3] = ["coordinator has a short timeout", "leader resigns", NO_HIGH_WATERMARK];
+/// How the names of the probes end that a write and its sync follow.
+const BEFORE_SYNC: [&str; 2] = ["before it is durable", "before its record"];
 /// The longest stall timeout that the clients' burst at the start of a fault outlasts.
 const SHORT_STALL_TIMEOUT_MS: u64 = 1_000;
 
@@ -54,6 +57,7 @@ fn odds(name: &str, tape: &Tape) -> f64 {
         // Each fail point has odds of its own. An unclean election is common, and costs its world a replica.
         "fail-point" | "unclean-election" => 0.0,
         _ if name.starts_with(store::PREFIX) => 0.14,
+        _ if BEFORE_SYNC.iter().any(|end| name.ends_with(*end)) => 0.05,
         _ => ENABLED,
     }
 }
@@ -87,6 +91,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
     strike_in_turn(tape, weather, &OF_KEYS, 0);
     strike_in_turn(tape, weather, &LAST, burst_ms.end + RECOVERS_MS);
     arm_fail_points(tape, weather, &burst_ms);
+    arm_sync_errors(tape, weather, burst_ms.start);
     tape.faults.sort_by_key(|timed| timed.at_ms);
 }
 
@@ -135,6 +140,23 @@ fn arm_fail_points(tape: &mut Tape, weather: Weather, burst_ms: &Range<u64>) {
             let fault = subject.fault(point.name, &rng, tape, broker, for_ms);
             tape.faults.push(Timed::new(burst_ms.start, fault));
         }
+    }
+}
+
+/// Lets the sync fail that follows an enabled probe. The next process then recovers a complete write that is not durable. A fault at
+/// a random time hardly ever leaves that in a file that is seldom written.
+fn arm_sync_errors(tape: &mut Tape, weather: Weather, at_ms: u64) {
+    if weather == Weather::Delays || tape.world.is_source() {
+        return;
+    }
+
+    for name in KNOWN.iter().filter(|name| BEFORE_SYNC.iter().any(|end| name.ends_with(*end))) {
+        let Some(rng) = enabled(name, tape) else { continue };
+        let probe = name.to_string();
+        let for_ms = rng.range(100..500);
+        let fault =
+            Fault::AtProbe { probe, within_ms: 6_000, after_us: 0, strike: Strike::SyncError, for_ms };
+        tape.faults.push(Timed::new(at_ms, fault));
     }
 }
 
