@@ -41,7 +41,13 @@ pub(super) enum Call {
         exclusions: Exclusions,
     },
     /// To the supervisor.
-    Report { mirror: Uuid, order: Option<Order> },
+    Report {
+        mirror: Uuid,
+        order: Option<Order>,
+        /// Random, and equal in all copies of a call with an order. Older builds neither send nor read it.
+        #[serde(default)]
+        call_id: Option<u64>,
+    },
     /// To the leader of these partitions.
     Copied(Vec<PartitionId>),
     /// To the coordinator of these groups.
@@ -73,10 +79,10 @@ impl Handler<MirrorCall> for Mirrors {
                 let probed = Box::pin(self.probe_here(&name, &options, &exclusions)).await;
                 encoded(&probed.map_err(|error| ProbeFailure(error.to_string())))
             }
-            Call::Report { mirror, order } => encoded(
+            Call::Report { mirror, order, call_id } => encoded(
                 &self
                     .mailboxes
-                    .ask(mirror, order)
+                    .ask(mirror, order, call_id)
                     .ok_or_else(|| Status::unavailable("not the supervisor"))?,
             ),
             Call::Defaults => encoded(&defaults::of_this_broker(self)),

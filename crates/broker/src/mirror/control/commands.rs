@@ -15,7 +15,10 @@ use norn_core::{
         status::{describe, forced_alone, Copies, Report},
     },
 };
-use norn_env::clock::{self, Instant};
+use norn_env::{
+    clock::{self, Instant},
+    rand,
+};
 use norn_protocol::{types::Offset, ErrorCode};
 use uuid::Uuid;
 
@@ -129,7 +132,8 @@ impl Mirrors {
 
     /// Asks the supervisor and the leaders. Without their answers the image still says much.
     async fn inquire(&self, image: &Image, mirror: &Mirror, order: Option<Order>) -> (Reply, Copies) {
-        let call = Call::Report { mirror: mirror.id, order };
+        let call_id = order.is_some().then(rand::u64);
+        let call = Call::Report { mirror: mirror.id, order, call_id };
         let asked = async {
             self.ask::<Reply>(image.mirror_supervisor()?, call, clock::now() + REPORT_TIMEOUT).await
         };

@@ -1,7 +1,7 @@
 //! Where a supervisor leaves its last report, and finds the promotion that an operator asks for. No command waits for a round.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
@@ -22,6 +22,8 @@ use super::{
 
 /// An order lapses unless it is repeated within this time, so that an interrupted command leaves nothing behind.
 const ORDER_LASTS: Duration = Duration::from_secs(3);
+/// The calls with orders that a mailbox remembers. A command makes far fewer while a copy of one is in the network.
+const CALL_IDS_MAX: usize = 1024;
 
 /// A request for a planned promotion.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -114,6 +116,22 @@ struct Mailbox {
     published: Option<Published>,
     pending: Option<Pending>,
     ordered: Arc<Notify>,
+    /// The ids of the latest calls with orders, oldest first.
+    call_ids: VecDeque<u64>,
+}
+
+impl Mailbox {
+    /// Returns false if the call has arrived before.
+    fn record_call(&mut self, id: u64) -> bool {
+        if self.call_ids.contains(&id) {
+            return false;
+        }
+        if self.call_ids.len() == CALL_IDS_MAX {
+            self.call_ids.pop_front();
+        }
+        self.call_ids.push_back(id);
+        true
+    }
 }
 
 /// The mailboxes of the mirrors that this broker supervises, by their ids.
@@ -150,7 +168,7 @@ impl Mailboxes {
     }
 
     /// `None` unless this broker supervises the mirror.
-    pub(super) fn ask(&self, mirror: Uuid, order: Option<Order>) -> Option<Reply> {
+    pub(super) fn ask(&self, mirror: Uuid, order: Option<Order>, call_id: Option<u64>) -> Option<Reply> {
         let mut all = self.all();
         let now = clock::now();
         let mailbox = all.get_mut(&mirror)?;
@@ -159,6 +177,11 @@ impl Mailboxes {
             None => Reply { coverage: Coverage::Pending, ..Reply::default() },
         };
         let Some(order) = order else { return Some(reply) };
+        // A late copy must neither place a refused order again, nor take the verdict that its command waits for.
+        // If the first answer was lost instead, the command asks again in a new call.
+        if call_id.is_some_and(|id| !mailbox.record_call(id)) {
+            return Some(Reply { verdict: Verdict::waiting(COMPARING), ..reply });
+        }
         mailbox.pending.take_if(|pending| pending.until <= now);
 
         let is_new_order = mailbox.pending.is_none();
@@ -232,7 +255,7 @@ mod tests {
         let mailboxes = Mailboxes::default();
         let mirror = Uuid::nil();
         let order = Order { topics: vec![], dry_run: false, accept: vec![] };
-        let is_done = || mailboxes.ask(mirror, Some(order.clone())).unwrap().verdict.waits.is_empty();
+        let is_done = || mailboxes.ask(mirror, Some(order.clone()), None).unwrap().verdict.waits.is_empty();
         let end_round = || {
             let published = Published {
                 report: Report::default(),
@@ -253,6 +276,31 @@ mod tests {
         assert_eq!(mailboxes.begin_round(mirror), Some(order.clone()));
         end_round();
         assert!(is_done());
+    }
+
+    #[test]
+    fn a_late_copy_of_a_call_neither_takes_a_refusal_nor_places_the_order_again() {
+        let mailboxes = Mailboxes::default();
+        let mirror = Uuid::nil();
+        let order = Order { topics: vec![], dry_run: false, accept: vec![] };
+        let ask = |id: u64| mailboxes.ask(mirror, Some(order.clone()), Some(id)).unwrap();
+        mailboxes.open(mirror);
+        assert!(ask(1).is_new_order);
+        {
+            let mut all = mailboxes.all();
+            let pending = all.get_mut(&mirror).unwrap().pending.as_mut().unwrap();
+            // The order must not lapse if this thread stalls.
+            pending.until += Duration::from_secs(3600);
+            pending.verdict.refusal = Some(AcceptError::NotCompared { mirror: "old".to_owned() });
+        }
+        assert!(ask(1).verdict.refusal.is_none());
+        assert!(ask(2).verdict.refusal.is_some());
+
+        for id in [1, 2] {
+            assert_eq!(ask(id).verdict.waits, [COMPARING]);
+            assert_eq!(mailboxes.begin_round(mirror), None);
+        }
+        assert!(ask(3).is_new_order);
     }
 
     #[test]
