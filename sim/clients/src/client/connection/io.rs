@@ -11,7 +11,7 @@ use norn_env::{clock, select};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{name, Outgoing, Reply, Waiting};
-use crate::check::{Event, Route};
+use crate::check::{Event, Route, Subject};
 use crate::client::identity::Identity;
 use crate::client::sasl::{Exchange, Login, Session};
 use crate::client::wire::next_frame;
@@ -112,7 +112,11 @@ fn note_if_late(reply: &Reply, bytes: u32, last_answered: Duration, who: &Identi
     let span = who.history.since(reply.sent.max(last_answered));
     if span.done - span.sent > allowed + LATE_BY {
         let what = name(reply.key, reply.version);
-        let route = Route::clone(&reply.route);
+        let mut route = Route::clone(&reply.route);
+        // Such a user may lack a grant, and a broker waits for the latest metadata before it denies a request.
+        if who.own_login.is_some() {
+            route.needs.push(Subject::Metadata);
+        }
         who.history.record(Event::Late { client: who.client, what, allowed, span, bytes, route });
     }
 }
