@@ -104,6 +104,13 @@ impl FaultInjector {
         self.wait_ms(for_ms.saturating_sub(valid_ms + reloaded_ms)).await;
         keys.renew(broker);
         self.wait_ms(reloaded_ms).await;
+
+        // A peer whose clock is behind still accepts the old certificate, and would close its connections long after the fault.
+        for peer in self.brokers.iter().filter(|peer| peer.key != key) {
+            if clock::wall_ms() + ClockCtl::current().error_ms(peer.key) < last_ms + 1_000 {
+                NetCtl::current().reset_connections(key, Some(peer.key));
+            }
+        }
     }
 
     /// Repairs a broker's files after some time. If they keep a process from starting, the operator repairs them at once.
