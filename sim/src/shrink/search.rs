@@ -120,14 +120,15 @@ impl Search {
         Ok(best)
     }
 
-    /// Looks for `count` faults that show the symptom in some schedule.
-    fn isolate(&self, tape: Tape, symptom: &Symptom, count: usize) -> Result<Tape> {
-        if tape.faults.len() <= count {
-            return Ok(tape);
+    /// Looks for `count` faults that show the symptom in some schedule. A larger guess that does is the start of the next ones.
+    fn isolate(&self, mut best: Tape, symptom: &Symptom, count: usize) -> Result<Tape> {
+        while best.faults.len() > count {
+            let guesses: Vec<_> = (0..GUESSES).map(|number| suspects::guess(&best, count, number)).collect();
+            let what = format!("{} faults", best.faults.len());
+            let Some((_, found)) = self.first_failing(&guesses, 0, symptom, &what)? else { break };
+            best = self.without_late_faults(found, symptom, u64::MAX)?;
         }
-        let guesses: Vec<_> = (0..GUESSES).map(|number| suspects::guess(&tape, count, number)).collect();
-        let found = self.first_failing(&guesses, 0, symptom, &format!("{} faults", tape.faults.len()))?;
-        Ok(found.map_or(tape, |(_, found)| found))
+        Ok(best)
     }
 
     /// Ends the faults as soon as the symptom allows.

@@ -1,24 +1,29 @@
 //! Guesses which few faults cause a failure.
 //!
 //! The removal of a fault changes the schedule from its time on, and most failures show in only some schedules. Delta debugging
-//! then needs luck at each of its many steps. A guess needs it once: it keeps a third of the faults, and has a schedule of its own.
+//! then needs luck at each of its many steps. A guess removes many faults at once, and has a schedule of its own.
 
 use norn_env::sim::Stream;
 
 use super::reduction::Part;
 use crate::tape::{Reseed, Tape};
 
+/// The number of first guesses that all aim at the final number of faults.
+const BOLD_GUESSES: u64 = 10;
 /// The time from the start of the faults to the first one of a guess that is moved forward.
 const LEAD_MS: u64 = 1_000;
 /// The time after the last fault of such a guess. It lets the brokers' timeouts notice that fault.
 const TAIL_MS: u64 = 6_000;
 
-/// The guess with this `number`. It keeps `count` faults of a tape whose last fault is needed.
+/// The guess with this `number`, for a tape with more than `count` faults whose last one is needed.
 pub fn guess(tape: &Tape, count: usize, number: u64) -> Tape {
     let rng = Stream::detached(number, "shrink/guess");
+    // A bold guess seldom keeps all of three or four faults that are needed together.
+    let is_bold = number < BOLD_GUESSES || number.is_multiple_of(3);
+    let count = if is_bold { count } else { count.max(tape.faults.len() * 2 / 3) };
     let mut guess = Part::Faults.keep(tape, &suspects(tape, count, number, &rng));
     // A short run is cheap, but its logs may be too short for the failure.
-    if number.is_multiple_of(2) {
+    if is_bold && number.is_multiple_of(2) {
         move_forward(&mut guess);
     }
     // The start stays the same, and with it the leaders that the faults strike.
@@ -35,11 +40,13 @@ fn suspects(tape: &Tape, count: usize, number: u64, rng: &Stream) -> Vec<usize> 
     if let Some((last, earlier)) = ranked.split_first_mut() {
         match number % 5 {
             // The last steps of a sequence.
-            0 | 1 => {}
+            0 => {}
             // Several chances for the same strike.
-            2 => earlier.sort_by_key(|index| kind(*index) != kind(*last)),
+            1 => earlier.sort_by_key(|index| kind(*index) != kind(*last)),
             // An early fault may have left damage that the last one exposes.
-            _ => earlier.sort_by_cached_key(|index| rng.below(100 * (3 + *last - *index) as u64)),
+            2 => earlier.sort_by_cached_key(|index| rng.below(100 * (3 + *last - *index) as u64)),
+            // Whole kinds, since in another schedule another of their strikes may meet the right node.
+            _ => earlier.sort_by_cached_key(|index| Stream::detached(number, kind(*index)).u64()),
         }
     }
     ranked.truncate(count);
@@ -74,11 +81,11 @@ mod tests {
     #[test]
     fn a_guess_is_a_valid_tape_with_the_last_fault_and_its_own_schedule() {
         for tape in tapes() {
-            for number in 0..10 {
+            for number in 0..30 {
                 let guess = guess(&tape, 2, number);
                 assert_eq!(guess.contradictions(), [""; 0]);
-                assert_eq!(guess.faults.len(), 2);
-                assert_eq!(guess.faults[1].fault, tape.faults.last().unwrap().fault);
+                assert!([2, tape.faults.len() * 2 / 3].contains(&guess.faults.len()));
+                assert_eq!(guess.faults.last().unwrap().fault, tape.faults.last().unwrap().fault);
                 assert_eq!(guess.reseeds.last().unwrap().salt, number);
             }
         }
