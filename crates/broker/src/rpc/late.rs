@@ -44,7 +44,7 @@ impl LateCalls {
             task::idle(|| "a late call".into(), clock::idle_until(arrives_at)).await;
             let _ = services.answer(request, deadline + delay).await;
         };
-        // A call for which there is no room is lost.
+        // A call for which there is no capacity is lost.
         let _ = self.0.try_send(call.boxed());
     }
 }
