@@ -281,6 +281,15 @@ pub async fn blocking<T: Send + 'static>(name: &'static str, f: impl FnOnce() ->
     }
 }
 
+/// Runs `f`, which polls many futures and bounds its own work. The runtime would otherwise let channels seem empty after some hundred
+/// polls, to force a yield.
+pub fn unbudgeted<T>(f: impl FnOnce() -> T) -> T {
+    let run = async { f() };
+    #[cfg(not(madsim))]
+    let run = tokio::task::unconstrained(run);
+    futures::FutureExt::now_or_never(run).expect("it contains no await")
+}
+
 /// Lets all ready tasks run first, so that the caller can handle their work in one batch. Otherwise a woken task runs next, and
 /// finds only the work of the task that woke it. Unlike `yield_now`, this makes no system call.
 pub async fn gather() {

@@ -244,6 +244,7 @@ async fn start_partitions(
         cleaners: cleaners.clone(),
         suspected: suspected.clone(),
         storage: config.storage.clone(),
+        workers: config.threads().workers,
         recovery_threads: config.threads().disk.recovery,
         lag_time_max: config.replication.lag_time_max,
         shutdown,

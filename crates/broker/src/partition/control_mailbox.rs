@@ -6,8 +6,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    task::{Context, Poll},
 };
 
+use futures::task::AtomicWaker;
 use norn_core::{
     metadata::{self, Tier, TopicConfig},
     repair::CORRUPT_MAX,
@@ -18,7 +20,7 @@ use norn_protocol::{
     types::{BrokerEpoch, LeaderEpoch, NodeId, Offset},
     ErrorCode,
 };
-use tokio::sync::{oneshot, Notify};
+use tokio::sync::oneshot;
 
 use super::{message::CoordinatorIncarnation, standing::StandingMessages};
 
@@ -98,7 +100,7 @@ impl ControlMessages {
 pub(crate) struct ControlMailbox {
     // Locked only to add one message or to take all, never across an await.
     messages: Mutex<ControlMessages>,
-    added: Notify,
+    added: AtomicWaker,
 }
 
 impl ControlMailbox {
@@ -108,7 +110,7 @@ impl ControlMailbox {
 
     pub(super) fn want_local_start(&self, epoch: LeaderEpoch, start: Offset) {
         self.messages().local_start = Some((epoch, start));
-        self.added.notify_one();
+        self.added.wake();
     }
 
     /// Passes an assignment and its tier. Both arrive together: a replica that is elected must not compare its log with the
@@ -118,12 +120,12 @@ impl ControlMailbox {
         messages.assignment = Some(partition);
         messages.tier = tier.map(Box::new);
         drop(messages);
-        self.added.notify_one();
+        self.added.wake();
     }
 
     pub(super) fn configure(&self, config: TopicConfig) {
         self.messages().config = Some(Box::new(config));
-        self.added.notify_one();
+        self.added.wake();
     }
 
     /// Announces a coordinator. If two coordinators wait for a reply, the older one gets none: its channel closes.
@@ -134,17 +136,17 @@ impl ControlMailbox {
             messages.announcement = Some(announcement);
         }
         drop(messages);
-        self.added.notify_one();
+        self.added.wake();
     }
 
     pub(super) fn stop(&self, reason: StopReason) {
         self.messages().stop = Some(reason);
-        self.added.notify_one();
+        self.added.wake();
     }
 
     pub(super) fn change_standing(&self, change: impl FnOnce(&mut StandingMessages)) {
         change(&mut self.messages().standing);
-        self.added.notify_one();
+        self.added.wake();
     }
 
     /// Reports the offset of corrupt records. If the task is far behind, readers report it again.
@@ -154,20 +156,20 @@ impl ControlMailbox {
             messages.corrupt.insert(offset);
         }
         drop(messages);
-        self.added.notify_one();
+        self.added.wake();
     }
 
     pub(super) fn want_cleaned(&self, offset: Offset) {
         let mut messages = self.messages();
         messages.wanted_cleaned = messages.wanted_cleaned.max(Some(offset));
         drop(messages);
-        self.added.notify_one();
+        self.added.wake();
     }
 
     /// A connection to another replica has opened, to the broker with this epoch, or closed.
     pub fn connection_changed(&self, node: NodeId, broker_epoch: Option<BrokerEpoch>) {
         self.messages().connections.insert(node, broker_epoch);
-        self.added.notify_one();
+        self.added.wake();
     }
 
     /// A connection from the broker of another replica has opened or closed.
@@ -182,14 +184,17 @@ impl ControlMailbox {
             messages.received.push((node, message));
         }
         drop(messages);
-        self.added.notify_one();
+        self.added.wake();
     }
 
-    /// Waits until there is a message, and takes all of them.
-    pub(super) async fn receive(&self) -> ControlMessages {
-        while self.messages().is_empty() {
-            self.added.notified().await;
+    /// Takes all messages, if there is one.
+    pub(super) fn poll_receive(&self, cx: &Context<'_>) -> Poll<ControlMessages> {
+        let mut messages = self.messages();
+        if messages.is_empty() {
+            // A sender needs the lock first, so it finds this waker.
+            self.added.register(cx.waker());
+            return Poll::Pending;
         }
-        std::mem::take(&mut *self.messages())
+        Poll::Ready(std::mem::take(&mut *messages))
     }
 }

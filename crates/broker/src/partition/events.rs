@@ -1,7 +1,12 @@
 //! Waits for the events of a partition that do not need its log, and routes each to the components that it concerns.
 
-use std::{future::Future, pin::pin};
+use std::{
+    future::{poll_fn, Future},
+    pin::pin,
+    task::{Context, Poll},
+};
 
+use futures::future::OptionFuture;
 use norn_core::replica::Event;
 use norn_env::{
     clock::{self, Instant},
@@ -42,13 +47,43 @@ pub(super) async fn serve_during<T>(
 
 /// Waits for one event that does not need the log, and handles it. Cancel-safe.
 pub(super) async fn serve_next(state: &mut PartitionState) {
+    let deadline = before_wait(state);
+    // A partition is seldom lent while acks are pending, so their description can be made in advance.
+    let report = (state.replica.waiting() > 0).then(|| report_pending_acks(&state.replica));
+    select! {
+        () = poll_fn(|cx| poll_event(state, cx)) => {}
+        _ = clock::idle_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() => tick(state),
+        // Only for the wait-for report: the other arms bring what pending acks wait for.
+        Some(()) = OptionFuture::from(report) => {}
+    }
+}
+
+/// Must be called when the partition has no further event. Returns the time of its next [`tick`].
+pub(super) fn before_wait(state: &mut PartitionState) -> Option<Instant> {
     show_pending(state);
     rescue::inspect(|| note_unpublished(state));
     let deadline = next_deadline(state);
     state.duty.due_at(deadline);
+    deadline
+}
+
+/// Handles one event that needs neither the log nor a timer, if one is ready.
+pub(super) fn poll_event(state: &mut PartitionState, cx: &mut Context<'_>) -> Poll<()> {
+    if let Poll::Ready(messages) = state.control.poll_receive(cx) {
+        handle_control(state, messages);
+        return Poll::Ready(());
+    }
+    if let Poll::Ready(synced) = state.log.poll_synced(cx) {
+        state.sync_ended(synced);
+        return Poll::Ready(());
+    }
+    pin!(next_answer(state)).poll(cx)
+}
+
+/// Waits for the answer to one of the partition's calls, and handles it. The components own the futures of their calls, so this one
+/// may be dropped after each poll.
+async fn next_answer(state: &mut PartitionState) {
     select! {
-        messages = state.control.receive() => handle_control(state, messages),
-        synced = state.log.next_synced(), if state.log.sync_count() > 0 => state.sync_ended(synced),
         answer = state.replication.next_answer(&state.context), if state.replication.request_count() > 0 => state.step(answer),
         () = state.leadership.resigned(&state.context), if state.leadership.is_resigning() => {
             state.publisher.invalidate_if(state.availability.is_stalled());
@@ -64,9 +99,7 @@ pub(super) async fn serve_next(state: &mut PartitionState) {
             }
         }
         end = state.repairs.search_ended(), if state.repairs.is_searching() => state.search_ended(end),
-        _ = clock::idle_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() => tick(state),
-        // Only for the wait-for report: the other arms bring what pending acks wait for.
-        () = report_pending_acks(&state.replica), if state.replica.waiting() > 0 => {}
+        else => std::future::pending().await,
     }
 }
 
@@ -101,7 +134,7 @@ fn next_deadline(state: &PartitionState) -> Option<Instant> {
     deadlines.into_iter().flatten().min()
 }
 
-fn tick(state: &mut PartitionState) {
+pub(super) fn tick(state: &mut PartitionState) {
     let now = clock::now();
     // Before the tick, so that the leader does not repeat messages that are only late.
     for (node, delay) in state.replication.delays(&state.context, now) {

@@ -24,11 +24,12 @@ use norn_protocol::{
     types::{LeaderEpoch, NodeId, Offset, PartitionId, PartitionIndex, ProducerId, TopicId},
     ErrorCode,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc::error::TrySendError, oneshot};
 use tracing::error;
 
 use super::{
     control_mailbox::{Announcement, ControlMailbox},
+    inbox::Inbox,
     message::{
         CleanerRequest, CoordinatorIncarnation, LeaderQuestion, LeaderRequest, Message, MirroredAppend,
         Origin, Produce, ReceivedAppend,
@@ -41,7 +42,6 @@ use super::{
     traffic::TrafficCounter,
     view::{PublishedView, View},
 };
-use crate::queue::{self, SendError};
 
 /// A partition whose log is open. If its task has ended, each message gets NOT_LEADER_OR_FOLLOWER.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub(crate) struct Partition {
     index: i32,
     dir: usize,
     pub(super) control: Arc<ControlMailbox>,
-    queue: mpsc::Sender<Message>,
+    queue: Arc<Inbox>,
     published: Arc<PublishedView>,
     read_errors: ReadErrors,
     last_corrupt: AtomicI64,
@@ -71,7 +71,7 @@ impl Partition {
         log: &LogId,
         dir: usize,
         control: Arc<ControlMailbox>,
-        queue: mpsc::Sender<Message>,
+        queue: Arc<Inbox>,
         published: Arc<PublishedView>,
     ) -> Self {
         let LogId { topic, topic_id, partition: index } = log.clone();
@@ -382,10 +382,17 @@ impl Partition {
     }
 
     async fn send(&self, message: Message, deadline: Instant) -> Result<(), ErrorCode> {
+        // Most queues have space, and then the message needs no timer.
+        let message = match self.queue.try_send(message) {
+            Ok(()) => return Ok(()),
+            Err(TrySendError::Closed(_)) => return Err(ErrorCode::NotLeaderOrFollower),
+            Err(TrySendError::Full(message)) => message,
+        };
         let name = || format!("the full queue of {}-{}", self.topic, self.index);
-        queue::send(&self.queue, message, deadline, name).await.map_err(|error| match error {
-            SendError::Closed => ErrorCode::NotLeaderOrFollower,
-            SendError::TimedOut => ErrorCode::RequestTimedOut,
-        })
+        match task::wait(name, clock::timeout_at(deadline, self.queue.send(message))).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(ErrorCode::NotLeaderOrFollower),
+            Err(_) => Err(ErrorCode::RequestTimedOut),
+        }
     }
 }

@@ -1,10 +1,13 @@
 //! What a partition's task knows of its log while an operation has it, and the work that waits for the log.
 
-use std::collections::VecDeque;
+use std::{
+    collections::VecDeque,
+    task::{ready, Context, Poll},
+};
 
-use futures::{stream::FuturesOrdered, StreamExt};
+use futures::FutureExt;
 use norn_core::replica::{EpochStart, OpenedLog};
-use norn_log::{LogConfig, LogSnapshot, PartitionLog, SyncError, SyncTicket};
+use norn_log::{LogConfig, LogSnapshot, PartitionLog, ReplicaNotes, SyncError, SyncTicket};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 use super::repair_search::{Repair, Rewrite};
@@ -45,6 +48,8 @@ pub(super) enum LogOrder {
     Replay,
     /// Closes the active segment, so that it can be rewritten.
     Roll,
+    /// Stores what the replica has learnt about compaction.
+    SaveNotes(ReplicaNotes),
 }
 
 /// The latest snapshot of a partition's log, and the work that waits for the log.
@@ -53,7 +58,7 @@ pub(super) struct LogState {
     snapshot: LogSnapshot,
     updates: LogUpdates,
     orders: VecDeque<LogOrder>,
-    syncs: FuturesOrdered<SyncTicket>,
+    syncs: VecDeque<SyncTicket>,
     /// The log end offset at the last submitted sync.
     sync_submitted: Offset,
 }
@@ -65,7 +70,7 @@ impl LogState {
             snapshot: log.snapshot(log.start()),
             updates: LogUpdates::default(),
             orders: VecDeque::new(),
-            syncs: FuturesOrdered::new(),
+            syncs: VecDeque::new(),
             sync_submitted: log.flushed_offset(),
         }
     }
@@ -144,12 +149,12 @@ impl LogState {
         self.syncs.len()
     }
 
-    /// Waits for the oldest group commit. Pending forever if there is none. Cancel-safe.
-    pub async fn next_synced(&mut self) -> Result<Offset, SyncError> {
-        match self.syncs.next().await {
-            Some(synced) => synced,
-            None => std::future::pending().await,
-        }
+    /// Polls the oldest group commit. Pending if there is none.
+    pub fn poll_synced(&mut self, cx: &mut Context<'_>) -> Poll<Result<Offset, SyncError>> {
+        let Some(oldest) = self.syncs.front_mut() else { return Poll::Pending };
+        let synced = ready!(oldest.poll_unpin(cx));
+        self.syncs.pop_front();
+        Poll::Ready(synced)
     }
 }
 

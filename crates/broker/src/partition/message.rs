@@ -23,7 +23,7 @@ pub(super) const QUEUE_LEN: usize = 1024;
 /// Requests for data, from clients and from coordinators.
 #[derive(Debug)]
 pub(super) enum Message {
-    // Boxed, since each queue allocates its messages in blocks of 32.
+    // Boxed, since an idle partition keeps a few places of its queue.
     Produce(Box<Produce>),
     /// Records of the leader for this follower.
     Append(Box<ReceivedAppend>),

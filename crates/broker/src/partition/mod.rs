@@ -1,14 +1,16 @@
 //! The partitions that have a replica on this broker.
 //!
-//! Each open partition has one task (`actor`), which alone owns its log, replica state and producer state. Other tasks read
-//! the [`View`] that it publishes, and send it messages through a [`Partition`]. The [`PartitionManager`] starts and ends
-//! these tasks as the metadata image demands, and lists their partitions in the [`PartitionTable`].
+//! Each open partition (`actor`) alone owns its log, replica state and producer state. A `shard` is the task that advances many of
+//! them. Other tasks read the [`View`] that a partition publishes, and send it messages through a [`Partition`]. The
+//! [`PartitionManager`] starts and stops partitions as the metadata image demands, and lists them in the [`PartitionTable`].
 //!
-//! Within the task, each layer knows only those below it:
+//! Each layer knows only those below it:
 //!
-//! | layer | task |
+//! | layer | job |
 //! | --- | --- |
-//! | `actor` | takes messages from the queue, and has the log |
+//! | `shard` | visits the partitions that have an event or a deadline |
+//! | `loan`, `stop` | run a rare operation in a task of its own |
+//! | `actor` | takes messages from the queue, and has the log or its `write` |
 //! | `operations` | change the log, one at a time |
 //! | `events` | routes all other events, also during an operation |
 //! | `state` | passes the results of one component to the next |
@@ -25,7 +27,9 @@ mod current_view;
 mod events;
 mod follower_reads;
 mod handle;
+mod inbox;
 mod leadership;
+mod loan;
 mod log_state;
 mod manager;
 mod message;
@@ -47,9 +51,11 @@ mod replication;
 mod rescues;
 mod service;
 mod settings;
+mod shard;
 mod stall;
 mod standing;
 mod state;
+mod stop;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -59,6 +65,7 @@ mod traffic;
 mod verifications;
 mod verify;
 mod view;
+mod write;
 
 pub(crate) use cleaner_inbox::CleanerInbox;
 pub(crate) use compaction::internal_active_bytes;

@@ -69,9 +69,10 @@ pub(super) fn reject(reply: oneshot::Sender<Result<Produced, ErrorCode>>, error:
 }
 
 /// Shows in the wait-for report what the pending acks wait for. Pending forever.
-pub(super) fn report_pending_acks(replica: &Replica) -> impl Future<Output = ()> + '_ {
-    let followers = || replica.awaited_followers().iter().map(|node| node.0).collect();
-    task::wait(|| replica.describe_pending(), std::future::pending()).on_nodes(followers)
+pub(super) fn report_pending_acks(replica: &Replica) -> impl Future<Output = ()> {
+    let description = replica.describe_pending();
+    let followers: Vec<_> = replica.awaited_followers().iter().map(|node| node.0).collect();
+    task::wait(move || description.clone(), std::future::pending()).on_nodes(move || followers.clone())
 }
 
 impl PendingAcks {

@@ -156,7 +156,6 @@ mod tests {
         dir::{DirConfig, JournalConfig, LogDir},
         LogConfig,
     };
-    use tokio::sync::mpsc;
     use uuid::Uuid;
 
     use super::*;
@@ -168,7 +167,7 @@ mod tests {
         let config = norn_core::metadata::TopicConfig::default();
         let rules = norn_core::record_rules::RecordRules::of(&config);
         let published = Arc::new(PublishedView::new(View::before_start(&log, rules)));
-        Arc::new(Partition::new(&id, 0, Arc::default(), mpsc::channel(1).0, published))
+        Arc::new(Partition::new(&id, 0, Arc::default(), Arc::default(), published))
     }
 
     #[test]

@@ -31,18 +31,22 @@ use tokio::sync::{mpsc, oneshot, watch};
 use uuid::Uuid;
 
 use super::{
-    actor::{self, Actor, ActorSetup, PartitionExit},
+    actor::{Actor, ActorSetup},
     appender::Write,
     context::PartitionContext,
-    control_mailbox::ControlMailbox,
+    control_mailbox::{ControlMailbox, StopReason},
     events::serve_during,
+    inbox::{Inbox, Messages},
     log_state::LogOrder,
-    message::{CoordinatorIncarnation, Message, Origin, Produce, Produced, QUEUE_LEN},
+    message::{CoordinatorIncarnation, Message, Origin, Produce, Produced},
     operations::{append::append, orders::execute_orders},
     producer_replay::forget_aborted,
     settings::{log_config, ReplicaLimits},
+    shard::Shards,
     state::{PartitionState, StateSetup},
+    stop::PartitionExit,
     view::{PublishedView, View},
+    write::LogWrite,
     Acks, Partition, PartitionService, PartitionTable,
 };
 use crate::{
@@ -133,7 +137,7 @@ fn batch() -> Batch {
 /// The senders of a partition's task.
 struct Senders {
     partition: Partition,
-    queue: mpsc::Sender<Message>,
+    queue: Arc<Inbox>,
     control: Arc<ControlMailbox>,
     published: Arc<PublishedView>,
     retention: watch::Sender<Duration>,
@@ -155,7 +159,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
 
     let rules = norn_core::record_rules::RecordRules::of(&norn_core::metadata::TopicConfig::default());
     let published = Arc::new(PublishedView::new(View::before_start(&log, rules)));
-    let (queue, receiver) = mpsc::channel(QUEUE_LEN);
+    let queue = Arc::new(Inbox::default());
     let retention = watch::Sender::new(Duration::MAX);
     let assignment =
         controller.image().topic(id.topic_id).unwrap().partition(PartitionIndex(0)).unwrap().clone();
@@ -190,7 +194,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
     let setup = ActorSetup {
         log,
         dir,
-        queue: receiver,
+        queue: Messages::of(queue.clone()),
         retention: retention.subscribe(),
         assignment,
         tier: None,
@@ -203,22 +207,22 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
 }
 
 /// Starts the task. Returns when the partition leads and its records are committed.
-async fn start(root: &std::path::Path, batches: usize) -> (Senders, task::Handle<PartitionExit>) {
+async fn start(root: &std::path::Path, batches: usize) -> (Senders, Shards) {
     let (setup, senders) = set_up(root, batches).await;
     let end = setup.log.end();
-    let task = task::spawn("partition", actor::run(Box::new(setup)));
+    let mut shards = Shards::spawn(1, &senders.retention);
+    shards.start(Box::new(setup));
     while senders.published.view().unavailable.is_some() || senders.published.view().high_watermark < end {
         clock::sleep(Duration::from_millis(1)).await;
     }
-    (senders, task)
+    (senders, shards)
 }
 
 impl Senders {
-    /// Drops the senders, which ends the task.
-    async fn close(self, task: task::Handle<PartitionExit>) {
-        let Senders { partition, queue, _dir, .. } = self;
-        drop((partition, queue));
-        clock::timeout_at(soon(), task).await.unwrap().unwrap();
+    async fn close(self, mut shards: Shards) {
+        self.control.stop(StopReason::Shutdown);
+        let (_, exit) = clock::timeout_at(soon(), shards.next_exit()).await.unwrap().unwrap();
+        assert!(matches!(exit, PartitionExit::Closed(_)), "{exit:?}");
     }
 }
 
@@ -233,7 +237,7 @@ fn produce(batch: Batch, origin: Origin, deadline: clock::Instant) -> (Produce, 
 fn appends_of_a_coordinator_are_rejected_after_a_newer_one_has_announced_itself() {
     norn_env::testing::run(|| async {
         let root = tempfile::tempdir().unwrap();
-        let (senders, task) = start(root.path(), 0).await;
+        let (senders, shards) = start(root.path(), 0).await;
         let epoch = senders.published.view().epoch;
         let announce = |incarnation| senders.partition.announce(epoch, incarnation);
         let append = |incarnation| {
@@ -257,7 +261,7 @@ fn appends_of_a_coordinator_are_rejected_after_a_newer_one_has_announced_itself(
         assert_eq!(append(first).await, Err(ErrorCode::NotLeaderOrFollower));
         assert_eq!(append(second).await, Ok(end));
         assert_eq!(announce(first).await.unwrap(), Err(ErrorCode::NotLeaderOrFollower));
-        senders.close(task).await;
+        senders.close(shards).await;
     });
 }
 
@@ -310,7 +314,7 @@ fn during_a_write_that_hangs_control_messages_and_deadlines_are_handled() {
 fn retention_is_enforced_while_the_queue_is_full() {
     norn_env::testing::run(|| async {
         let root = tempfile::tempdir().unwrap();
-        let (senders, task) = start(root.path(), 5).await;
+        let (senders, shards) = start(root.path(), 5).await;
         assert_eq!(senders.published.view().log_start, Offset(0));
         senders.retention.send_replace(Duration::MAX);
 
@@ -326,7 +330,7 @@ fn retention_is_enforced_while_the_queue_is_full() {
 
         let start = starts.swap_remove(1).await.unwrap().unwrap();
         assert!(start > Offset(0), "retention waited for the queue");
-        senders.close(task).await;
+        senders.close(shards).await;
     });
 }
 
@@ -334,7 +338,7 @@ fn retention_is_enforced_while_the_queue_is_full() {
 fn a_failed_log_frees_the_memory_of_written_records_without_a_sync() {
     norn_env::testing::run(|| async {
         let root = tempfile::tempdir().unwrap();
-        let (senders, task) = start(root.path(), 0).await;
+        let (senders, shards) = start(root.path(), 0).await;
         // A directory with the name of the log's next segment makes the second append fail.
         let disk = Disk::open(root.path()).unwrap();
         disk.create_dir_all("t-0/00000000000000000001.log").await.unwrap();
@@ -354,7 +358,7 @@ fn a_failed_log_frees_the_memory_of_written_records_without_a_sync() {
             assert!(clock::now() < deadline, "the records are still in memory");
             clock::sleep(Duration::from_millis(1)).await;
         }
-        senders.close(task).await;
+        senders.close(shards).await;
     });
 }
 
@@ -363,7 +367,7 @@ fn a_truncation_rolls_the_states_of_producers_back_to_the_remaining_records() {
     norn_env::testing::run(|| async {
         let root = tempfile::tempdir().unwrap();
         let (setup, _senders) = set_up(root.path(), 0).await;
-        let mut actor = Actor::new(setup);
+        let Actor { log: Some(mut log), mut state, .. } = Actor::new(setup) else { unreachable!() };
         let sequenced = |sequence| {
             let producer_id = ProducerId(7);
             let producer_epoch = ProducerEpoch(0);
@@ -379,14 +383,14 @@ fn a_truncation_rolls_the_states_of_producers_back_to_the_remaining_records() {
         // More batches than a state remembers are truncated, so only the log can tell which one is the last.
         let requests =
             (0..10).map(|sequence| produce(sequenced(sequence), Origin::Client, soon()).0).collect();
-        append(&mut actor.log, &mut actor.state, requests).await;
-        assert_eq!(actor.log.end(), Offset(10));
+        let write = LogWrite::Leader(append(&mut state, requests).unwrap());
+        log = write.begin(log, &mut state).await.finish(&mut state);
+        assert_eq!(log.end(), Offset(10));
         let truncation = LogOrder::Truncate { end: Offset(3), high_watermark: Offset::ZERO, lost: 0 };
-        actor.state.log.order(truncation);
-        execute_orders(&mut actor.log, &mut actor.state).await;
-        assert_eq!(actor.log.end(), Offset(3));
+        execute_orders(&mut log, &mut state, truncation).await;
+        assert_eq!(log.end(), Offset(3));
 
-        let verdict = |sequence| actor.state.producers.check(&sequenced(sequence).header, Offset(3));
+        let verdict = |sequence| state.producers.check(&sequenced(sequence).header, Offset(3));
         assert!(matches!(verdict(2), Verdict::Duplicate { first: Offset(2), .. }), "{:?}", verdict(2));
         assert_eq!(verdict(3), Verdict::New);
         assert_eq!(verdict(9), Verdict::Rejected(ErrorCode::OutOfOrderSequenceNumber));
@@ -404,11 +408,11 @@ fn a_truncation_to_a_log_start_within_a_batch_empties_the_log_there() {
         setup.log.append(&[(batch, Offset::ZERO)], LeaderEpoch(0), None).await.unwrap();
         setup.log.sync().await.unwrap();
         let start = setup.log.delete_before(Offset(1)).await.unwrap();
-        let mut actor = Actor::new(setup);
-        actor.state.log.order(LogOrder::Truncate { end: start, high_watermark: start, lost: 0 });
-        execute_orders(&mut actor.log, &mut actor.state).await;
-        assert!(!actor.state.availability.is_offline());
-        assert_eq!((actor.log.start(), actor.log.end()), (start, start));
+        let Actor { log: Some(mut log), mut state, .. } = Actor::new(setup) else { unreachable!() };
+        let truncation = LogOrder::Truncate { end: start, high_watermark: start, lost: 0 };
+        execute_orders(&mut log, &mut state, truncation).await;
+        assert!(!state.availability.is_offline());
+        assert_eq!((log.start(), log.end()), (start, start));
     });
 }
 

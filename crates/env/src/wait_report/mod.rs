@@ -7,6 +7,7 @@
 //! A task that is pending in neither a named wait nor a sleep counts as blocked: an await that nobody has thought about is the
 //! likeliest place of a hang. So each wait for work needs [`crate::task::idle`].
 
+mod members;
 mod registry;
 mod summary;
 mod wait;
@@ -15,6 +16,8 @@ use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use members::{MemberWait, Members, Question};
+pub use registry::members;
 pub(crate) use registry::{note_explained, Registered, Registry};
 pub use summary::{is_stuck, summarise};
 pub use wait::Wait;
@@ -61,13 +64,19 @@ pub struct TaskWait {
 /// The waits of all tasks in this process or simulated world. A task that waits for several things has an entry for each.
 pub async fn snapshot() -> Vec<TaskWait> {
     let mut questions = vec![];
+    let mut of_members = vec![];
     for task in Registry::current().tasks() {
         task.ask(&mut questions);
+        of_members.extend(task.ask_members().map(|answer| (task, answer)));
     }
 
     let deadline = clock::now() + DESCRIBED_WITHIN;
     // A wait drops its reference when it answers or ends.
-    while questions.iter().any(|(_, answer)| Arc::strong_count(answer) > 1) && clock::now() < deadline {
+    let is_pending = || {
+        questions.iter().any(|(_, answer)| Arc::strong_count(answer) > 1)
+            || of_members.iter().any(|(_, answer)| Arc::strong_count(answer) > 1)
+    };
+    while is_pending() && clock::now() < deadline {
         clock::sleep(POLL_INTERVAL).await;
     }
 
@@ -80,7 +89,7 @@ pub async fn snapshot() -> Vec<TaskWait> {
         }
         Some(TaskWait { waits_for, on_nodes: on_nodes.unwrap_or_default(), ..wait })
     });
-    answered.collect()
+    answered.chain(of_members.iter().flat_map(|(task, answer)| task.member_entries(answer))).collect()
 }
 
 /// The names of the tasks of a simulated node. Unlike [`snapshot`], this wakes none of them.

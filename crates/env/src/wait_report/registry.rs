@@ -9,8 +9,12 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use slab::Slab;
+use tokio::sync::mpsc;
 
-use super::{TaskWait, WaitKind};
+use super::{
+    members::{Members, MembersAnswer, Question},
+    TaskWait, WaitKind,
+};
 use crate::clock;
 use crate::sync::Mutex;
 
@@ -75,6 +79,16 @@ pub(super) struct Task {
     was_asked: AtomicBool,
     /// Only the task and a reader of the report take this lock, so it is hardly ever contended.
     waits: Mutex<Slab<PendingWait>>,
+    members: OnceLock<mpsc::Sender<Question>>,
+}
+
+/// Lets the calling task report its members. Only its first call counts.
+pub fn members() -> Members {
+    let (sender, members) = Members::channel();
+    if let Some(task) = CURRENT.with_borrow(Clone::clone) {
+        task.members.get_or_init(|| sender);
+    }
+    members
 }
 
 struct PendingWait {
@@ -90,6 +104,18 @@ impl Task {
     /// The task's name, if it runs on this node.
     pub(super) fn name_on(&self, node: &str) -> Option<String> {
         (self.node == node).then(|| self.name.to_string())
+    }
+
+    /// Asks what the task's members wait for, if it has any.
+    pub(super) fn ask_members(&self) -> Option<MembersAnswer> {
+        let members = self.members.get()?;
+        let answer = MembersAnswer::default();
+        members.try_send(Question(answer.clone())).ok()?;
+        Some(answer)
+    }
+
+    pub(super) fn member_entries(&self, answer: &MembersAnswer) -> Vec<TaskWait> {
+        answer.get().into_iter().flatten().map(|wait| wait.entry(&self.node, self.spawned_at)).collect()
     }
 
     /// Wakes each wait to describe itself, and adds it to `questions`.
@@ -138,8 +164,17 @@ impl Registered {
         let waits = Mutex::default();
         let is_explained = AtomicBool::new(false);
         let was_asked = AtomicBool::new(false);
-        let task =
-            Arc::new(Task { node, name, spawned_at, began, polled_ns, is_explained, was_asked, waits });
+        let task = Arc::new(Task {
+            node,
+            name,
+            spawned_at,
+            began,
+            polled_ns,
+            is_explained,
+            was_asked,
+            waits,
+            members: OnceLock::new(),
+        });
         let registry = Registry::current();
         let key = registry.0.lock().insert(task.clone());
         Self { registry, key, task }
@@ -185,6 +220,18 @@ impl WaitEntry {
         Some(Self { task, key, waker: identity(waker) })
     }
 
+    /// Moves the wait to the task that is being polled. The task that had its future before may have ended.
+    fn follow_future(&mut self) {
+        let Some(task) = CURRENT.with_borrow(Clone::clone) else { return };
+        if Arc::ptr_eq(&task, &self.task) {
+            return;
+        }
+        let mut wait = self.task.waits.lock().remove(self.key);
+        wait.since_ns = task.polled_ns.load(Relaxed);
+        self.key = task.waits.lock().insert(wait);
+        self.task = task;
+    }
+
     /// Stores the waker of a later poll, and returns the questions that have arrived since the last.
     pub(super) fn take_questions(&mut self, waker: &Waker) -> Vec<Answer> {
         if self.waker == identity(waker) && !self.task.was_asked.load(Relaxed) {
@@ -192,6 +239,7 @@ impl WaitEntry {
         }
 
         self.waker = identity(waker);
+        self.follow_future();
         let wait = &mut self.task.waits.lock()[self.key];
         wait.waker.clone_from(waker);
         std::mem::take(&mut wait.questions)

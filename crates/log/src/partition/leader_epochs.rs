@@ -138,7 +138,7 @@ impl LeaderEpochs {
         if is_recorded && !is_save_due {
             Ok(())
         } else {
-            self.save(files).await
+            Box::pin(self.save(files)).await
         }
     }
 

@@ -232,7 +232,7 @@ impl PartitionLog {
             let count = self.writer.count_fitting(rest, log_append_time, &self.limits());
             let (now, later) = rest.split_at(count);
             if now.is_empty() {
-                self.roll_segment().await?;
+                Box::pin(self.roll_segment()).await?;
             } else {
                 self.write(now, epoch, log_append_time, shown.as_deref_mut()).await?;
             }
@@ -399,11 +399,16 @@ impl PartitionLog {
 
     /// Starts `epoch` at `start`, as this replica becomes its leader. Durable with one of the next group commits,
     /// which the first record of the epoch waits for.
-    pub async fn assign_epoch(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError> {
+    pub fn start_epoch(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError> {
         self.begin_operation()?;
         self.epochs.assign(&self.files, epoch, start)?;
         self.in_operation = false;
         Ok(())
+    }
+
+    /// The same as [`PartitionLog::start_epoch`].
+    pub async fn assign_epoch(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError> {
+        self.start_epoch(epoch, start)
     }
 
     /// Whether a new snapshot is due.

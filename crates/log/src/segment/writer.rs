@@ -100,7 +100,7 @@ impl Writer {
         let file = self.segment.file();
         let position = self.segment.size();
         if sync_early {
-            file.write_and_begin_sync(position, bytes).await?;
+            Box::pin(file.write_and_begin_sync(position, bytes)).await?;
         } else {
             file.write_with_others(position, bytes).await?;
         }
@@ -111,7 +111,7 @@ impl Writer {
             self.first_ts = first.map(|header| self.segment.time_of_first(header.max_timestamp));
         }
         if entries >= self.index_entries_kept() + BLOCK_ENTRIES {
-            self.keep_index(false).await;
+            Box::pin(self.keep_index(false)).await;
         }
         Ok(())
     }

@@ -332,6 +332,10 @@ async fn await_appends(topics: Vec<TopicAppends>, deadline: Instant, metrics: &M
         for PartitionAppend { index, partition, append } in topic.partitions {
             let result = match append {
                 Append::Rejected(rejection) => Err(rejection),
+                // The partitions of a request are acknowledged together, so most need no timer.
+                Append::Enqueued(mut outcome) if !outcome.is_empty() => {
+                    outcome.try_recv().unwrap_or(Err(ErrorCode::NotLeaderOrFollower)).map_err(Rejection::from)
+                }
                 Append::Enqueued(outcome) => {
                     let name = || match &topic.topic {
                         TopicRef::Name(name) => format!("the acknowledgement of {name}-{index}"),

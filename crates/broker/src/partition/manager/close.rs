@@ -12,8 +12,8 @@ use norn_protocol::types::PartitionId;
 
 use super::{assigned_to, OpenOutcome, PartitionManager};
 use crate::partition::{
-    actor::{CloseError, PartitionExit},
     control_mailbox::StopReason,
+    stop::{CloseError, PartitionExit},
 };
 
 /// How long the shutdown waits after the last partition that has closed. The next start recovers the others.
@@ -67,7 +67,7 @@ impl PartitionManager {
         let names: Vec<String> = logs.values().take(NAMES_MAX).map(|(log, _)| log.to_string()).collect();
         format!(
             "{} partitions did not close ({}), and {} logs of deleted topics were not renamed, within {CLOSE_TIMEOUT:?}",
-            self.tasks.len(),
+            self.shards.running(),
             names.join(", "),
             self.opening.len() + self.deletions.renaming_count(),
         )
@@ -81,21 +81,19 @@ impl PartitionManager {
         report: &mut CloseReport,
     ) -> bool {
         let mut deadline = clock::now() + CLOSE_TIMEOUT;
-        while !(self.tasks.is_empty() && self.opening.is_empty() && self.deletions.renaming_count() == 0) {
+        while !(self.shards.running() == 0 && self.opening.is_empty() && self.deletions.renaming_count() == 0)
+        {
             select! {
                 Some(renamed) = self.deletions.next_renamed(), if self.deletions.renaming_count() > 0 => self.log_renamed(renamed),
                 Some(opened) = self.opening.next(), if !self.opening.is_empty() => self.delete_opened(opened),
-                Some((name, exit)) = self.tasks.join_next(), if !self.tasks.is_empty() => match exit {
-                    Ok((id, exit)) => {
-                        if matches!(exit, PartitionExit::Closed(Ok(()))) {
-                            deadline = clock::now() + CLOSE_TIMEOUT;
-                        }
-                        if let Some((log, dir)) = logs.remove(&id) {
-                            self.task_closed(log, dir, exit, report);
-                        }
+                Some((id, exit)) = self.shards.next_exit() => {
+                    if matches!(exit, PartitionExit::Closed(Ok(()))) {
+                        deadline = clock::now() + CLOSE_TIMEOUT;
                     }
-                    Err(_) => report.failed.push(format!("{name} was stopped")),
-                },
+                    if let Some((log, dir)) = logs.remove(&id) {
+                        self.task_closed(log, dir, exit, report);
+                    }
+                }
                 () = clock::sleep_until(deadline) => return false,
             }
         }

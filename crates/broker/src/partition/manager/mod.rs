@@ -1,6 +1,6 @@
 //! The partition manager: the task that makes this broker's partitions match the metadata image.
 //!
-//! - It owns the tasks of all partitions, and publishes the [`PartitionTable`] in which requests find them.
+//! - It owns the shards with all partitions, and publishes the [`PartitionTable`] in which requests find them.
 //! - Nobody sends to it. It watches the metadata image, and waits for its own futures: logs that are being opened, renamed or
 //!   removed. At most 16 logs of a data directory are opened at once, and each other future belongs to a log of the image or of the
 //!   disk.
@@ -43,7 +43,7 @@ use norn_env::{
     disk::Disk,
     duty::Duty,
     select,
-    task::{self, Shutdown, Tasks},
+    task::{self, Shutdown},
 };
 use norn_log::{dir::LogDir, LogId};
 use norn_protocol::types::{NodeId, PartitionId, TopicId};
@@ -55,7 +55,8 @@ use tokio::sync::watch;
 use tracing::error;
 
 use super::{
-    actor::PartitionExit, ready_set::ReadySet, view::PublishedView, CleanerInbox, Partition, PartitionTable,
+    ready_set::ReadySet, shard::Shards, stop::PartitionExit, view::PublishedView, CleanerInbox, Partition,
+    PartitionTable,
 };
 use crate::{
     config::Storage, controller::Controller, data_dirs::DirStalls, effective_config::EffectiveConfig,
@@ -82,6 +83,8 @@ pub(crate) struct ManagerSetup {
     /// Notified when a leader begins to hold a producer back, since its marker may be lost.
     pub suspected: Arc<tokio::sync::Notify>,
     pub storage: Storage,
+    /// `num.network.threads`, which is also the number of shards.
+    pub workers: usize,
     /// `num.recovery.threads.per.data.dir`.
     pub recovery_threads: usize,
     /// `replica.lag.time.max.ms`.
@@ -124,7 +127,7 @@ pub(crate) struct PartitionManager {
     /// Logs that are being opened. A shutdown drops them, except for those of deleted topics.
     opening: FuturesUnordered<LogOpening>,
     open: BTreeMap<PartitionId, OpenPartition>,
-    tasks: Tasks<(PartitionId, PartitionExit)>,
+    shards: Shards,
     /// Open partitions that are neither leader nor follower yet, by their slots in `started`.
     starting: BTreeMap<u32, PartitionId>,
     next_slot: u32,
@@ -148,11 +151,13 @@ impl PartitionManager {
     ) -> (Self, watch::Receiver<Arc<PartitionTable>>) {
         let (table, receiver) = TablePublisher::new();
         let producer_ttl = setup.effective_config.producer_id_expiration(&setup.controller.image());
+        let retention = watch::Sender::new(producer_ttl);
         let manager = PartitionManager {
             names: NameReservations::new(setup.dirs.len()),
             to_open: OpenQueue::new(setup.dirs.len(), setup.recovery_threads),
             deletions: Deletions::new(&setup.dirs),
             disk_space: DiskSpace::new(&setup),
+            shards: Shards::spawn(setup.workers, &retention),
             setup,
             image: Arc::default(),
             table,
@@ -161,13 +166,12 @@ impl PartitionManager {
             missing_logs: BTreeSet::new(),
             opening: FuturesUnordered::new(),
             open: BTreeMap::new(),
-            tasks: Tasks::new(),
             starting: BTreeMap::new(),
             next_slot: 0,
             started: Arc::default(),
             offline: OfflinePartitions::default(),
             background: FuturesUnordered::new(),
-            retention: watch::Sender::new(producer_ttl),
+            retention,
         };
         (manager, receiver)
     }
@@ -225,10 +229,7 @@ impl PartitionManager {
                 }
                 Some(()) = self.background.next(), if !self.background.is_empty() => {}
                 Some(renamed) = self.deletions.next_renamed(), if self.deletions.renaming_count() > 0 => self.log_renamed(renamed),
-                Some((name, exit)) = self.tasks.join_next(), if !self.tasks.is_empty() => match exit {
-                    Ok((id, exit)) => self.task_ended(id, exit),
-                    Err(_) => error!(code = "partition-task-aborted", "{name} was stopped"),
-                },
+                Some((id, exit)) = self.shards.next_exit() => self.task_ended(id, exit),
                 _ = self.started.changed(), if !self.starting.is_empty() => self.publish_started(),
                 // Each partition checks its files first.
                 Some(()) = failed_write_backs.next() => self.trigger_retention(),

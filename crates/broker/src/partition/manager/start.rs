@@ -1,4 +1,4 @@
-//! Starts a partition: opens its log, spawns its task, and adds it to the partition table once it is leader or follower.
+//! Starts a partition: opens its log, gives it to a shard, and adds it to the partition table once it is leader or follower.
 
 use std::sync::Arc;
 
@@ -8,7 +8,6 @@ use norn_core::{
 };
 use norn_log::{LogError, LogId};
 use norn_protocol::types::PartitionId;
-use tokio::sync::mpsc;
 use tracing::error;
 
 use super::{
@@ -20,10 +19,10 @@ use super::{
     tier_of, OpenPartition, PartitionManager,
 };
 use crate::partition::{
-    actor::{self, ActorSetup},
+    actor::ActorSetup,
     context::PartitionContext,
     control_mailbox::ControlMailbox,
-    message::QUEUE_LEN,
+    inbox::{Inbox, Messages},
     settings::ReplicaLimits,
     state::StateSetup,
     view::{PublishedView, View},
@@ -147,9 +146,10 @@ impl PartitionManager {
         norn_env::observe!(view.positions(&log));
         let published = Arc::new(PublishedView::new(view));
         self.watch_start(id, &published);
-        let (sender, queue) = mpsc::channel(QUEUE_LEN);
+        let inbox = Arc::new(Inbox::default());
+        let queue = Messages::of(inbox.clone());
         let control = Arc::new(ControlMailbox::default());
-        let partition = Arc::new(Partition::new(&log, dir, control.clone(), sender, published.clone()));
+        let partition = Arc::new(Partition::new(&log, dir, control.clone(), inbox, published.clone()));
         let context = PartitionContext {
             id: log.clone(),
             node: self.setup.node,
@@ -190,7 +190,7 @@ impl PartitionManager {
             is_incomplete: opened.is_incomplete,
             state,
         });
-        self.tasks.spawn(format!("partition {log}"), async move { (id, actor::run(setup).await) });
+        self.shards.start(setup);
         self.names.reserve(&log, dir);
 
         let open = OpenPartition {

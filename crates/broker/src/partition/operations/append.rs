@@ -1,38 +1,42 @@
 //! A leader's append of Produce requests: check each, assign its offsets, write all with one operation, then wait for
 //! acknowledgement.
 
+use std::sync::Arc;
+
 use norn_core::replica::Event;
-use norn_env::clock::{self, Duration};
-use norn_log::PartitionLog;
+use norn_env::{
+    budget::Permit,
+    clock::{self, Duration},
+};
+use norn_log::{LogError, PartitionLog, WrittenBatch};
 use norn_protocol::{
     batch::Batch,
     types::{LeaderEpoch, Offset},
 };
 
 use super::mirror::answer_unwritten;
-use crate::partition::{appender::Write, events::serve_during, message::Produce, state::PartitionState};
+use crate::partition::{appender::Write, message::Produce, state::PartitionState};
 use crate::DerivedObservation;
 
-/// Appends the batches of `requests` in their order. Each request is rejected, or waits for its acknowledgement.
-pub(in crate::partition) async fn append(
-    log: &mut PartitionLog,
+/// Prepares the write of the batches of `requests`, in their order. Each request is rejected, or waits for its acknowledgement.
+pub(in crate::partition) fn append(
     state: &mut PartitionState,
     requests: Vec<Produce>,
-) {
+) -> Option<LeaderWrite> {
     let epoch = match state.leader_epoch() {
         Ok(epoch) => epoch,
         Err(error) => {
             for request in requests {
                 state.appender.reject(&state.producers, request, error);
             }
-            return;
+            return None;
         }
     };
     if state.context.is_mirrored() {
         for request in requests {
             answer_unwritten(state, request);
         }
-        return;
+        return None;
     }
 
     // A shutdown sends its handover only to the partitions that lead when it begins.
@@ -44,46 +48,61 @@ pub(in crate::partition) async fn append(
     for request in requests {
         state.assign_offsets(request, &mut write);
     }
-    write_and_await(log, state, epoch, write).await;
+    LeaderWrite::prepare(state, epoch, write, None)
 }
 
-/// Writes batches that have their offsets. Their requests then wait for acknowledgement.
-pub(super) async fn write_and_await(
-    log: &mut PartitionLog,
-    state: &mut PartitionState,
+/// A write of batches that have their offsets. Their requests then wait for acknowledgement.
+pub(in crate::partition) struct LeaderWrite {
     epoch: LeaderEpoch,
     write: Write,
-) {
-    let Write { batches, log_append_time, .. } = write;
-    if !batches.is_empty() {
+    /// The written batches, if a follower waits for them.
+    for_followers: Option<Vec<WrittenBatch>>,
+    /// Covers the memory of a mirror's records.
+    _permit: Option<Arc<Permit>>,
+}
+
+impl LeaderWrite {
+    /// Returns `None` if there is nothing to write. Duplicates then wait for the acknowledgement of their originals.
+    pub(super) fn prepare(
+        state: &mut PartitionState,
+        epoch: LeaderEpoch,
+        write: Write,
+        permit: Option<Arc<Permit>>,
+    ) -> Option<Self> {
+        if write.batches.is_empty() {
+            state.await_acks();
+            return None;
+        }
         state.context.observe_derived(|| {
             let after = state.replica.state().last;
-            let batches = batches.clone();
-            DerivedObservation::Appends { epoch, after, batches, log_append_time }
+            let batches = write.batches.clone();
+            DerivedObservation::Appends { epoch, after, batches, log_append_time: write.log_append_time }
         });
-        let mut for_followers = state.replica.unsent().map(|_| Vec::with_capacity(batches.len()));
-        let writing = async {
-            let written = log.append_showing(&batches, epoch, log_append_time, for_followers.as_mut()).await;
-            if norn_env::buggify!("a write is slow to be told of") {
-                clock::idle_for(Duration::from_millis(20)).await;
-            }
-            written
-        };
+        let for_followers = state.replica.unsent().map(|_| Vec::with_capacity(write.batches.len()));
         state.step(Event::WriteStarted);
-
-        let written = serve_during(state, writing).await;
-        state.replication.keep(&state.context, &for_followers.unwrap_or_default());
-        match written {
-            Some(Ok(())) => appended(log, state, &batches),
-            Some(Err(cause)) => return state.log_failed(&cause),
-            None => return,
-        }
+        Some(LeaderWrite { epoch, write, for_followers, _permit: permit })
     }
-    state.await_acks();
+
+    pub async fn run(&mut self, log: &mut PartitionLog) -> Result<(), LogError> {
+        let Write { batches, log_append_time, .. } = &self.write;
+        let written =
+            log.append_showing(batches, self.epoch, *log_append_time, self.for_followers.as_mut()).await;
+        if norn_env::buggify!("a write is slow to be told of") {
+            clock::idle_for(Duration::from_millis(20)).await;
+        }
+        written
+    }
+
+    /// Must be called once the log has the batches.
+    pub fn finish(self, log: &PartitionLog, state: &mut PartitionState) {
+        state.replication.keep(&state.context, &self.for_followers.unwrap_or_default());
+        appended(log, state, &self.write.batches);
+        state.await_acks();
+    }
 }
 
 /// Appends the batches whose transactions are verified, and rejects those whose verification has failed.
-pub(in crate::partition) async fn append_verified(log: &mut PartitionLog, state: &mut PartitionState) {
+pub(in crate::partition) fn append_verified(state: &mut PartitionState) -> Option<LeaderWrite> {
     let mut requests = vec![];
     for (request, error) in state.verifications.release(&state.context) {
         match error {
@@ -91,7 +110,7 @@ pub(in crate::partition) async fn append_verified(log: &mut PartitionLog, state:
             None => requests.push(request),
         }
     }
-    append(log, state, requests).await;
+    append(state, requests)
 }
 
 /// Updates metrics and state after a successful write.

@@ -122,18 +122,8 @@ pub(super) fn report_cleaned(log: &PartitionLog, state: &mut PartitionState) {
     }
 }
 
-/// Stores what the replica has learnt about compaction, if a restart must not lose it.
-pub(super) async fn save_if_due(log: &mut PartitionLog, state: &mut PartitionState) -> Result<(), LogError> {
-    let cleaned = state.replica.cleaned();
-    if cleaned.must_replace(&stored_cleaned(log)) {
-        Box::pin(save(log, state, cleaned)).await
-    } else {
-        Ok(())
-    }
-}
-
-async fn save(log: &mut PartitionLog, state: &mut PartitionState, cleaned: Cleaned) -> Result<(), LogError> {
+/// What a replica has learnt about compaction, if the log lacks it and a restart must not lose it.
+pub(super) fn unsaved_notes(log: &PartitionLog, cleaned: Cleaned) -> Option<ReplicaNotes> {
     let Cleaned { sparse_end, everywhere, unclean_epoch: copied_in, .. } = cleaned;
-    let notes = ReplicaNotes { sparse_end, everywhere, copied_in };
-    serve_during(state, log.save_replica_notes(notes)).await.unwrap_or(Ok(()))
+    cleaned.must_replace(&stored_cleaned(log)).then_some(ReplicaNotes { sparse_end, everywhere, copied_in })
 }

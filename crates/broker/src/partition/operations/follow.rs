@@ -3,10 +3,13 @@
 use std::io;
 
 use norn_core::{
-    replica::{Body, Event},
+    replica::{Body, Cleaned, Event},
     Millis,
 };
-use norn_env::clock::{self, Duration};
+use norn_env::{
+    budget::Permit,
+    clock::{self, Duration},
+};
 use norn_log::{LogError, PartitionLog};
 use norn_protocol::{
     batch::{Batch, BatchHeader, EndMarker},
@@ -14,30 +17,33 @@ use norn_protocol::{
 };
 use tracing::{trace, warn};
 
-use super::{
-    compact::save_if_due,
-    tier::{lacks_producers, seed_producers},
-};
-use crate::partition::{events::serve_during, message::ReceivedAppend, state::PartitionState};
+use super::compact::unsaved_notes;
+use crate::partition::{message::ReceivedAppend, state::PartitionState};
 
-/// Appends the leader's records, if they continue this log.
-pub(in crate::partition) async fn append_received(
-    log: &mut PartitionLog,
+/// A write of the leader's batches.
+pub(in crate::partition) struct FollowerWrite {
+    batches: Vec<(Batch, Offset)>,
+    /// What the leader has said about compaction. It must be durable before the records.
+    cleaned: Cleaned,
+    producer_ttl: Duration,
+    /// These cover the memory of the batches.
+    _permits: (Option<Permit>, Vec<Permit>),
+}
+
+/// Prepares the write of the leader's records, if they continue this log.
+pub(in crate::partition) fn append_received(
     state: &mut PartitionState,
     received: ReceivedAppend,
+    permits: Vec<Permit>,
     producer_ttl: Duration,
-) {
-    if lacks_producers(log, state) && !Box::pin(seed_producers(log, state, &received)).await {
-        return;
-    }
-
-    let ReceivedAppend { from, message, batches, permit: _permit } = received;
+) -> Option<FollowerWrite> {
+    let ReceivedAppend { from, message, batches, permit } = received;
     trace!(log = %state.context.id, %from, ?message, "records of the leader");
     if matches!(&message.body, Body::Append(append) if !append.has_valid_epochs(message.id.leader_epoch)) {
         warn!(log = %state.context.id, "rejected records with a corrupt leader epoch: restart node {from}, which then repairs them");
     }
     if !state.accepts_append(from, message) {
-        return;
+        return None;
     }
     if !state.context.free_space.admits_brokers() {
         // The remaining space is for the metadata log and for work that frees space. The partition goes on with its other
@@ -45,10 +51,8 @@ pub(in crate::partition) async fn append_received(
         let operation = "leave space for metadata beside";
         let path = state.context.id.to_string();
         let full = LogError::Io { operation, path, source: io::ErrorKind::StorageFull.into() };
-        return state.log_failed(&full);
-    }
-    if let Err(cause) = save_if_due(log, state).await {
-        return state.log_failed(&cause);
+        state.log_failed(&full);
+        return None;
     }
 
     let with_offset = |batch: Batch| {
@@ -56,28 +60,41 @@ pub(in crate::partition) async fn append_received(
         (batch, at)
     };
     let batches: Vec<(Batch, Offset)> = batches.into_iter().map(with_offset).collect();
-    let written = serve_during(state, write_received(log, &batches)).await;
-    match written {
-        Some(Ok(())) => {
-            let now = Millis(clock::wall_ms());
-            let bytes = batches.iter().map(|(batch, _)| batch.bytes.len() as u64).sum();
-            state.context.free_space.appended(bytes);
-            for (batch, _) in &batches {
-                match EndMarker::of_batch(&batch.header, &batch.bytes) {
-                    Some(marker) => state.producers.record_marker(&batch.header, &marker, now),
-                    None => state.producers.visit(&batch.header, now),
-                }
-            }
-            if batches.iter().any(|(batch, _)| may_have_expired(state, &batch.header, now, producer_ttl)) {
-                // This replica may lead before its next check, and would then have nobody to ask.
-                state.expiry.ask(&state.context, &state.replica);
-            }
-            state.appender.continue_at(log.end());
-            state.log_changed(log);
-            state.step(Event::Appended { end: log.end() });
+    Some(FollowerWrite {
+        batches,
+        cleaned: state.replica.cleaned(),
+        producer_ttl,
+        _permits: (permit, permits),
+    })
+}
+
+impl FollowerWrite {
+    pub async fn run(&self, log: &mut PartitionLog) -> Result<(), LogError> {
+        if let Some(notes) = unsaved_notes(log, self.cleaned) {
+            Box::pin(log.save_replica_notes(notes)).await?;
         }
-        Some(Err(cause)) => state.log_failed(&cause),
-        None => {}
+        write_received(log, &self.batches).await
+    }
+
+    /// Must be called once the log has the batches.
+    pub fn finish(self, log: &PartitionLog, state: &mut PartitionState) {
+        let FollowerWrite { batches, producer_ttl, .. } = self;
+        let now = Millis(clock::wall_ms());
+        let bytes = batches.iter().map(|(batch, _)| batch.bytes.len() as u64).sum();
+        state.context.free_space.appended(bytes);
+        for (batch, _) in &batches {
+            match EndMarker::of_batch(&batch.header, &batch.bytes) {
+                Some(marker) => state.producers.record_marker(&batch.header, &marker, now),
+                None => state.producers.visit(&batch.header, now),
+            }
+        }
+        if batches.iter().any(|(batch, _)| may_have_expired(state, &batch.header, now, producer_ttl)) {
+            // This replica may lead before its next check, and would then have nobody to ask.
+            state.expiry.ask(&state.context, &state.replica);
+        }
+        state.appender.continue_at(log.end());
+        state.log_changed(log);
+        state.step(Event::Appended { end: log.end() });
     }
 }
 
@@ -89,11 +106,11 @@ fn may_have_expired(state: &PartitionState, batch: &BatchHeader, now: Millis, tt
         && state.replica.followed().is_some_and(|leader| batch.base_offset < leader.high_watermark)
 }
 
-/// Writes batches of the leader at the end of a follower's log.
+/// Writes batches of the leader at the end of a follower's log. The rare steps are boxed, so that the future of each write is small.
 async fn write_received(log: &mut PartitionLog, batches: &[(Batch, Offset)]) -> Result<(), LogError> {
     if log.epochs().last().is_some_and(|last| last.start >= log.end()) {
         // This replica led without a record, in an epoch that may be above that of the records that follow.
-        log.truncate_to(log.end()).await?;
+        Box::pin(log.truncate_to(log.end())).await?;
     }
 
     let start = log.start();
@@ -104,11 +121,13 @@ async fn write_received(log: &mut PartitionLog, batches: &[(Batch, Offset)]) -> 
         if start < end {
             return Err(LogError::OutOfRange { offset: first, start, end });
         }
-        log.restart(first).await?;
+        Box::pin(log.restart(first)).await?;
     }
     for run in batches.chunk_by(|(one, _), (next, _)| one.header.leader_epoch == next.header.leader_epoch) {
         log.append(run, run[0].0.header.leader_epoch, None).await?;
     }
-    log.delete_before(start).await?;
+    if first < end {
+        Box::pin(log.delete_before(start)).await?;
+    }
     Ok(())
 }

@@ -5,7 +5,7 @@ use norn_env::clock;
 use norn_log::PartitionLog;
 use norn_protocol::{types::Offset, ErrorCode};
 
-use super::{append::write_and_await, retention::delete_records};
+use super::{append::LeaderWrite, retention::delete_records};
 use crate::partition::{
     appender::Write,
     message::{MirroredAppend, Origin, Produce},
@@ -14,22 +14,22 @@ use crate::partition::{
 };
 
 /// Appends a run at its own offsets, and answers as for `acks=all`. The source has applied the rules for sizes, keys and timestamps.
-pub(in crate::partition) async fn append_mirrored(
-    log: &mut PartitionLog,
+pub(in crate::partition) fn append_mirrored(
     state: &mut PartitionState,
     request: MirroredAppend,
-) {
+) -> Option<LeaderWrite> {
     if let Some(handover) = state.standing.shutdown() {
         if state.leader_epoch().is_ok() {
             state.step(Event::HandOver(handover));
         }
     }
     if let Err(error) = admit(state, &request) {
-        return reject(request.reply, error);
+        reject(request.reply, error);
+        return None;
     }
     norn_env::sometimes!("mirror appends records");
 
-    let MirroredAppend { epoch, run, permit: _permit, deadline, reply } = request;
+    let MirroredAppend { epoch, run, permit, deadline, reply } = request;
     let mut write = Write::new(&state.context.config, clock::wall_ms(), 1);
     write.log_append_time = None;
     for batch in run.batches() {
@@ -40,7 +40,7 @@ pub(in crate::partition) async fn append_mirrored(
     let last = state.appender.next_offset().plus(-1);
     let response = PendingResponse { reply, log_append_time: None, is_duplicate: false };
     state.acks.add_writing(WritingRequest { acks: Acks::All, first, last, deadline, response });
-    write_and_await(log, state, epoch, write).await;
+    LeaderWrite::prepare(state, epoch, write, Some(permit))
 }
 
 fn admit(state: &PartitionState, request: &MirroredAppend) -> Result<(), ErrorCode> {

@@ -1,11 +1,12 @@
-//! The operations on a partition's log. They have no state of their own, and the task runs one at a time.
+//! The operations on a partition's log, of which one runs at a time.
 //!
-//! Each awaits the log through `events::serve_during`, so that other events are handled meanwhile, and then informs
-//! the components of the result.
+//! An append is prepared, written and finished within the shard. Each other operation has a task. It awaits the log through
+//! `events::serve_during`, so that other events are handled meanwhile, and then informs the components of the result.
 
 pub(super) mod append;
 pub(super) mod compact;
 pub(super) mod follow;
+pub(super) mod kind;
 pub(super) mod mirror;
 pub(super) mod orders;
 pub(super) mod producers;

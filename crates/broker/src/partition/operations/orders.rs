@@ -4,7 +4,7 @@ use norn_core::replica::Event;
 use norn_log::{LogError, PartitionLog};
 
 use super::{
-    compact::{report_cleaned, roll, save_if_due},
+    compact::{report_cleaned, roll, unsaved_notes},
     repair::{finish_replay, repair, rewrite},
     tier::{complete_producers, discard},
     truncate::{restart, truncate},
@@ -15,8 +15,12 @@ use crate::partition::{
     state::PartitionState,
 };
 
-/// Must be called after each operation. Applies the changes that arose meanwhile, and submits written records to a group commit.
-pub(in crate::partition) async fn update_log(log: &mut PartitionLog, state: &mut PartitionState) {
+/// Must be called after each event. Applies the changes that need no wait, and submits written records to a group commit. If it returns
+/// an order, the caller executes that and calls again.
+pub(in crate::partition) fn update_log(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+) -> Option<LogOrder> {
     if let Some(partition) = state.leadership.take_deferred() {
         state.assign(partition);
     }
@@ -34,46 +38,60 @@ pub(in crate::partition) async fn update_log(log: &mut PartitionLog, state: &mut
     if state.availability.is_offline() {
         log.discard_unsynced();
         state.producer_query.cancel();
-        return;
+        return None;
     }
     if let Some((epoch, start)) = epoch {
-        match log.assign_epoch(epoch, start).await {
-            Ok(()) => state.log_changed(log),
-            Err(cause) => return state.log_failed(&cause),
+        if let Err(cause) = log.start_epoch(epoch, start) {
+            state.log_failed(&cause);
+            return None;
         }
+        state.log_changed(log);
         state.show_derived(log);
     }
-    execute_orders(log, state).await;
-    if !state.availability.is_offline() {
-        report_cleaned(log, state);
-        if let Err(cause) = save_if_due(log, state).await {
-            return state.log_failed(&cause);
-        }
-        // The replica may have given orders meanwhile.
-        execute_orders(log, state).await;
+    if let Some(order) = next_order(log, state) {
+        return Some(order);
     }
+
     complete_producers(log, state);
     if state.replica.needs_syncs() && state.log.submit_sync(log) {
         state.availability.sync_began();
         state.step(Event::FlushStarted);
     }
+    None
 }
 
-/// Executes the orders of the replica core. They may lead to further ones.
-pub(in crate::partition) async fn execute_orders(log: &mut PartitionLog, state: &mut PartitionState) {
-    while !state.availability.is_offline() {
-        let local_start = |start| LogOrder::DeleteRecords { start };
-        let order = state
-            .log
-            .next_order()
-            .or_else(|| state.tiering.next_local_start(&state.replica).map(local_start));
-        let Some(order) = order else { return };
-        let changes_producers = !matches!(order, LogOrder::DeleteRecords { .. } | LogOrder::Roll);
+fn next_order(log: &PartitionLog, state: &mut PartitionState) -> Option<LogOrder> {
+    if let Some(order) = state.log.next_order() {
+        return Some(order);
+    }
+    if let Some(start) = state.tiering.next_local_start(&state.replica) {
+        return Some(LogOrder::DeleteRecords { start });
+    }
+    report_cleaned(log, state);
+    let save = unsaved_notes(log, state.replica.cleaned()).map(LogOrder::SaveNotes);
+    // The report may have led to an order.
+    save.or_else(|| state.log.next_order())
+}
+
+/// Executes this order, and then those that wait. A deferred assignment must not come between them.
+pub(in crate::partition) async fn execute_orders(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    first: LogOrder,
+) {
+    let mut next = Some(first);
+    while let Some(order) = next {
+        let changes_producers =
+            !matches!(order, LogOrder::DeleteRecords { .. } | LogOrder::Roll | LogOrder::SaveNotes(_));
         match Box::pin(execute(log, state, order)).await {
             Ok(()) if changes_producers => state.show_derived(log),
             Ok(()) => {}
             Err(cause) => state.log_failed(&cause),
         }
+        if state.availability.is_offline() {
+            return;
+        }
+        next = state.log.next_order();
     }
 }
 
@@ -91,6 +109,9 @@ async fn execute(
         LogOrder::Rewrite(found) => rewrite(log, state, *found).await,
         LogOrder::Replay => finish_replay(log, state).await,
         LogOrder::Roll => roll(log, state).await,
+        LogOrder::SaveNotes(notes) => {
+            serve_during(state, log.save_replica_notes(notes)).await.unwrap_or(Ok(()))
+        }
         LogOrder::DeleteRecords { start } if state.tiering.is_on() => discard(log, state, start).await,
         LogOrder::DeleteRecords { start } => {
             let Some(deleted) = serve_during(state, log.delete_before(start)).await else { return Ok(()) };

@@ -55,7 +55,7 @@ pub(super) fn renew_snapshot(log: &mut PartitionLog, state: &PartitionState) {
 }
 
 /// Whether the log has begun anew, and does not know the producers before its start.
-pub(super) fn lacks_producers(log: &PartitionLog, state: &PartitionState) -> bool {
+pub(in crate::partition) fn lacks_producers(log: &PartitionLog, state: &PartitionState) -> bool {
     state.tiering.is_on() && log.start() == log.end() && state.producers.end() < log.end()
 }
 
@@ -122,7 +122,7 @@ fn request_snapshot(log: &mut PartitionLog, state: &PartitionState) {
 
 /// Gets the producers before the log start from the leader, before its Append is written or acknowledged. Returns false if the
 /// Append has to be dropped.
-pub(super) async fn seed_producers(
+pub(in crate::partition) async fn seed_producers(
     log: &mut PartitionLog,
     state: &mut PartitionState,
     received: &ReceivedAppend,

@@ -1,0 +1,172 @@
+//! The bounded queue of a partition's requests for data. Unlike a channel it takes almost no memory while it is empty, and its
+//! receiver can leave a message that does not belong to the next write.
+
+use std::{collections::VecDeque, sync::Arc, task::Context};
+
+use futures::task::AtomicWaker;
+use norn_env::sync::Mutex;
+use tokio::sync::{mpsc::error::TrySendError, Notify};
+
+use super::message::{Message, QUEUE_LEN};
+
+/// An empty queue keeps its memory up to this capacity, which the requests of one producer fit into.
+const KEPT_CAPACITY: usize = 8;
+
+/// The sending side of a partition's queue.
+#[derive(Debug, Default)]
+pub(super) struct Inbox {
+    state: Mutex<State>,
+    added: AtomicWaker,
+    /// Wakes one waiting sender for each place that becomes free, and all when the queue closes.
+    freed: Notify,
+    closing: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    messages: VecDeque<Message>,
+    /// Whether the queue was full since it was last empty. Otherwise no sender waits.
+    was_full: bool,
+    is_closed: bool,
+}
+
+impl Inbox {
+    pub fn try_send(&self, message: Message) -> Result<(), TrySendError<Message>> {
+        let mut state = self.state.lock();
+        if state.is_closed {
+            return Err(TrySendError::Closed(message));
+        }
+        if state.messages.len() >= QUEUE_LEN {
+            state.was_full = true;
+            return Err(TrySendError::Full(message));
+        }
+        state.messages.push_back(message);
+        drop(state);
+        self.added.wake();
+        Ok(())
+    }
+
+    /// Waits while the queue is full. Returns false if it is closed.
+    pub async fn send(&self, mut message: Message) -> bool {
+        loop {
+            let freed = self.freed.notified();
+            match self.try_send(message) {
+                Ok(()) => return true,
+                Err(TrySendError::Closed(_)) => return false,
+                Err(TrySendError::Full(returned)) => message = returned,
+            }
+            freed.await;
+        }
+    }
+
+    /// Returns once the partition has stopped.
+    pub async fn closed(&self) {
+        let closing = self.closing.notified();
+        if !self.state.lock().is_closed {
+            closing.await;
+        }
+    }
+}
+
+/// The receiving side. Dropping it closes the queue.
+pub(super) struct Messages(Arc<Inbox>);
+
+impl Messages {
+    pub fn of(inbox: Arc<Inbox>) -> Self {
+        Self(inbox)
+    }
+
+    /// Takes the oldest message. Without one, the next sender wakes the caller.
+    pub fn take(&self, cx: &Context<'_>) -> Option<Message> {
+        self.take_if(|_| true).or_else(|| {
+            self.0.added.register(cx.waker());
+            self.take_if(|_| true)
+        })
+    }
+
+    /// Takes the oldest message if `accepts` says so.
+    pub fn take_if(&self, accepts: impl FnOnce(&mut Message) -> bool) -> Option<Message> {
+        let mut state = self.0.state.lock();
+        if !accepts(state.messages.front_mut()?) {
+            return None;
+        }
+        let message = state.messages.pop_front();
+        if state.messages.is_empty() {
+            state.messages.shrink_to(KEPT_CAPACITY);
+            if std::mem::take(&mut state.was_full) {
+                self.0.freed.notify_waiters();
+            }
+        } else if state.was_full {
+            self.0.freed.notify_one();
+        }
+        message
+    }
+
+    /// Drops all messages, which closes their reply channels, and refuses further ones.
+    pub fn close(&self) {
+        let closed = State { is_closed: true, ..State::default() };
+        let _dropped = std::mem::replace(&mut *self.0.state.lock(), closed);
+        self.0.freed.notify_waiters();
+        self.0.closing.notify_waiters();
+    }
+}
+
+impl Drop for Messages {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use norn_protocol::types::Offset;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    fn numbered(number: usize) -> Message {
+        Message::DeleteRecords { before: Offset(number as i64), reply: oneshot::channel().0 }
+    }
+
+    fn full() -> (Arc<Inbox>, Messages) {
+        let inbox = Arc::new(Inbox::default());
+        for number in 0..QUEUE_LEN {
+            inbox.try_send(numbered(number)).unwrap();
+        }
+        (inbox.clone(), Messages::of(inbox))
+    }
+
+    #[test]
+    fn waiting_senders_get_the_free_places_in_their_order() {
+        let (inbox, messages) = full();
+        let mut senders = [0, 1].map(|more| inbox.send(numbered(QUEUE_LEN + more)).boxed());
+        assert!(senders.iter_mut().all(|sender| sender.now_or_never().is_none()));
+        assert!(messages.take_if(|_| false).is_none());
+
+        for number in 0..QUEUE_LEN + 2 {
+            let Some(Message::DeleteRecords { before, .. }) = messages.take_if(|_| true) else {
+                panic!("message {number} is missing");
+            };
+            assert_eq!(before, Offset(number as i64));
+            if let Some(sender) = senders.get_mut(number) {
+                assert_eq!(sender.now_or_never(), Some(true));
+            }
+        }
+        assert!(inbox.state.lock().messages.capacity() <= KEPT_CAPACITY);
+    }
+
+    #[test]
+    fn the_end_of_the_receiver_ends_all_waits() {
+        let (inbox, messages) = full();
+        let mut sent = inbox.send(numbered(0)).boxed();
+        let mut closed = inbox.closed().boxed();
+        assert_eq!((&mut sent).now_or_never(), None);
+        assert_eq!((&mut closed).now_or_never(), None);
+
+        drop(messages);
+        assert_eq!(sent.now_or_never(), Some(false));
+        assert_eq!(closed.now_or_never(), Some(()));
+        assert_eq!(inbox.closed().now_or_never(), Some(()));
+    }
+}

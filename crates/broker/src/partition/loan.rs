@@ -1,0 +1,58 @@
+//! Runs a rare operation on a log. The shard lends the whole partition to a task for it, so that it delays no other partition.
+
+use super::{
+    actor::Actor,
+    events::serve_during,
+    operations::{
+        compact::serve_cleaner,
+        kind::Operation,
+        mirror::follow_source_start,
+        orders::execute_orders,
+        retention::{delete_records, enforce_retention},
+        tier::seed_producers,
+    },
+    stop::{stop, PartitionExit},
+};
+
+/// Runs this operation and those that follow from it. Returns the partition, unless it has stopped.
+pub(super) async fn run(mut actor: Box<Actor>, first: Operation) -> Result<Box<Actor>, PartitionExit> {
+    let mut next = Some(first);
+    while let Some(operation) = next {
+        actor = run_one(actor, operation).await?;
+        // Whoever the operation has answered expects its result in the view, and the shard's next visit may come later.
+        next = actor.settle();
+    }
+    Ok(actor)
+}
+
+/// The futures are boxed, so that a loan takes only the memory of its own operation.
+async fn run_one(mut actor: Box<Actor>, operation: Operation) -> Result<Box<Actor>, PartitionExit> {
+    let Actor { log, state, .. } = &mut *actor;
+    match (operation, log.as_deref_mut()) {
+        (Operation::Stop(reason), _) => return Err(Box::pin(stop(actor, reason)).await),
+        (_, None) => unreachable!("only a stop interrupts a write"),
+        (Operation::Order(order), Some(log)) => Box::pin(execute_orders(log, state, order)).await,
+        (Operation::Retention { producer_ttl }, Some(log)) => {
+            Box::pin(enforce_retention(log, state, producer_ttl)).await;
+        }
+        (Operation::ProducerSnapshot, Some(log)) => {
+            let stored = log.store_producer_snapshot(state.producer_snapshot());
+            if let Some(Err(cause)) = Box::pin(serve_during(state, stored)).await {
+                state.log_failed(&cause);
+            }
+        }
+        (Operation::Seed(received), Some(log)) => {
+            if Box::pin(seed_producers(log, state, &received)).await {
+                actor.write_received(*received, vec![]);
+            }
+        }
+        (Operation::Cleaner(request), Some(log)) => Box::pin(serve_cleaner(log, state, *request)).await,
+        (Operation::DeleteRecords { before, reply }, Some(log)) => {
+            Box::pin(delete_records(log, state, before, reply)).await;
+        }
+        (Operation::SourceStart { start, reply }, Some(log)) => {
+            Box::pin(follow_source_start(log, state, start, reply)).await;
+        }
+    }
+    Ok(actor)
+}

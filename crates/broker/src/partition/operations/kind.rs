@@ -1,0 +1,33 @@
+//! The operations that are too rare or too slow to run within a shard.
+
+use norn_env::clock::Duration;
+use norn_protocol::types::Offset;
+
+use crate::partition::{
+    control_mailbox::StopReason,
+    log_state::LogOrder,
+    message::{CleanerRequest, ReceivedAppend},
+    pending_acks::DeletionReply,
+};
+
+/// What a partition needs a task for.
+pub(in crate::partition) enum Operation {
+    Order(LogOrder),
+    Retention {
+        producer_ttl: Duration,
+    },
+    /// Stores the producers' states beside the log, so that a recovery reads only later batches.
+    ProducerSnapshot,
+    /// Gets the producers that the log lacks before it can take these records.
+    Seed(Box<ReceivedAppend>),
+    Cleaner(Box<CleanerRequest>),
+    DeleteRecords {
+        before: Offset,
+        reply: DeletionReply,
+    },
+    SourceStart {
+        start: Offset,
+        reply: DeletionReply,
+    },
+    Stop(StopReason),
+}

@@ -1,0 +1,189 @@
+//! The task of one shard.
+//!
+//! - It owns its partitions, and the tasks to which it has lent some of them for an operation.
+//! - The manager sends it new partitions, and gets their exits. All other messages go to a partition's mailbox or queue, which
+//!   wakes its slot.
+//! - It ends when the manager drops it.
+
+use std::{
+    sync::Arc,
+    task::{Context, Wake},
+};
+
+use futures::FutureExt;
+use norn_env::{
+    clock::{self, Duration, Instant},
+    select,
+    task::{self, Tasks},
+    wait_report::{self, MemberWait, Members},
+};
+use slab::Slab;
+use tokio::sync::{mpsc, watch};
+
+use super::{
+    deadlines::Deadlines,
+    ready::{ReadyQueue, SlotWaker},
+    Exit,
+};
+use crate::partition::{
+    actor::{Actor, ActorSetup, Next},
+    loan,
+    operations::kind::Operation,
+};
+
+/// The visits of one round, after which all other tasks and the sockets get their turn. They take about two milliseconds.
+const VISITS_PER_ROUND: usize = 256;
+
+struct Slot {
+    /// `None` while the partition is lent.
+    actor: Option<Box<Actor>>,
+    waker: Arc<SlotWaker>,
+    /// The slot's entry in [`Deadlines`].
+    deadline: Option<Instant>,
+    /// Whether a deadline has passed since the last visit.
+    is_due: bool,
+    visited_at: Instant,
+}
+
+/// The end of a loan: the slot, and its partition unless that has stopped.
+type Returned = (usize, Result<Box<Actor>, Exit>);
+
+pub(super) struct Shard {
+    slots: Slab<Slot>,
+    ready: Arc<ReadyQueue>,
+    deadlines: Deadlines,
+    loans: Tasks<Returned>,
+    starts: mpsc::Receiver<Box<ActorSetup>>,
+    exits: mpsc::Sender<Exit>,
+    retention: watch::Receiver<Duration>,
+}
+
+impl Shard {
+    pub fn new(
+        starts: mpsc::Receiver<Box<ActorSetup>>,
+        exits: mpsc::Sender<Exit>,
+        retention: watch::Receiver<Duration>,
+    ) -> Self {
+        Shard {
+            slots: Slab::new(),
+            ready: Arc::default(),
+            deadlines: Deadlines::default(),
+            loans: Tasks::new(),
+            starts,
+            exits,
+            retention,
+        }
+    }
+
+    pub async fn run(mut self) {
+        let mut members = wait_report::members();
+        loop {
+            task::idle(|| "work for its partitions".into(), self.wait(&mut members)).await;
+            let visits = task::unbudgeted(|| self.round());
+            if visits == VISITS_PER_ROUND {
+                task::idle(|| "the other tasks that are ready".into(), tokio::task::yield_now()).await;
+            }
+        }
+    }
+
+    /// Waits until a partition may have something to do.
+    async fn wait(&mut self, members: &mut Members) {
+        select! {
+            question = members.asked() => question.answer(self.waits()),
+            Ok(()) = self.retention.changed() => {
+                for (_, slot) in &self.slots {
+                    slot.waker.wake_by_ref();
+                }
+            }
+            Some(setup) = self.starts.recv() => self.add(*setup),
+            Some((_, Ok(returned))) = self.loans.join_next(), if !self.loans.is_empty() => self.take_back(returned),
+            () = self.ready.wait() => {}
+            () = self.deadlines.wait() => {}
+        }
+    }
+
+    /// Visits the partitions that have something to do. Their writes become one job of the disk, their syncs one group commit, and
+    /// their messages one write to each peer. Returns the number of visits.
+    fn round(&mut self) -> usize {
+        while let Ok(setup) = self.starts.try_recv() {
+            self.add(*setup);
+        }
+        while let Some(Some((_, Ok(returned)))) = self.loans.join_next().now_or_never() {
+            self.take_back(returned);
+        }
+        let now = clock::now();
+        while let Some(index) = self.deadlines.pop_due(now) {
+            let slot = &mut self.slots[index];
+            slot.deadline = None;
+            slot.is_due = true;
+            slot.waker.wake_by_ref();
+        }
+
+        let mut visits = 0;
+        while visits < VISITS_PER_ROUND {
+            let Some(index) = self.ready.pop() else { break };
+            self.visit(index, now);
+            visits += 1;
+        }
+        visits
+    }
+
+    fn visit(&mut self, index: usize, now: Instant) {
+        // A waker can outlive its partition.
+        let Some(slot) = self.slots.get_mut(index) else { return };
+        let waker = slot.waker.rearm();
+        let Some(mut actor) = slot.actor.take() else { return };
+        slot.visited_at = now;
+        let former = slot.deadline.take();
+        let is_due = std::mem::take(&mut slot.is_due);
+        match actor.advance(&mut Context::from_waker(&waker), is_due) {
+            Next::Wait(deadline) => {
+                slot.actor = Some(actor);
+                slot.deadline = deadline;
+                self.deadlines.replace(index, former, deadline);
+            }
+            Next::Lend(operation) => {
+                self.deadlines.replace(index, former, None);
+                self.lend(index, actor, operation);
+            }
+        }
+    }
+
+    fn add(&mut self, setup: ActorSetup) {
+        let actor = Some(Box::new(Actor::new(setup)));
+        let entry = self.slots.vacant_entry();
+        let waker = SlotWaker::new(entry.key(), self.ready.clone());
+        waker.wake_by_ref();
+        entry.insert(Slot { actor, waker, deadline: None, is_due: false, visited_at: clock::now() });
+    }
+
+    fn lend(&mut self, index: usize, actor: Box<Actor>, operation: Operation) {
+        let id = actor.state.context.id.partition_id();
+        self.loans.spawn(actor.name(), async move {
+            let returned = loan::run(actor, operation).await;
+            (index, returned.map_err(|exit| (id, exit)))
+        });
+    }
+
+    fn take_back(&mut self, returned: Returned) {
+        match returned {
+            (index, Ok(actor)) => {
+                let slot = &mut self.slots[index];
+                slot.actor = Some(actor);
+                slot.waker.wake_by_ref();
+            }
+            (index, Err(exit)) => {
+                self.slots.remove(index);
+                // The manager may have given up on its partitions.
+                let _ = self.exits.try_send(exit);
+            }
+        }
+    }
+
+    /// What each partition waits for. A lent one is in the report through its task.
+    fn waits(&self) -> Vec<MemberWait> {
+        let waits =
+            self.slots.iter().filter_map(|(_, slot)| Some(slot.actor.as_ref()?.wait(slot.visited_at)));
+        waits.collect()
+    }
+}
