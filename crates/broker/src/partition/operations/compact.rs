@@ -124,6 +124,14 @@ pub(super) fn report_cleaned(log: &PartitionLog, state: &mut PartitionState) {
 
 /// What a replica has learnt about compaction, if the log lacks it and a restart must not lose it.
 pub(super) fn unsaved_notes(log: &PartitionLog, cleaned: Cleaned) -> Option<ReplicaNotes> {
+    cleaned.must_replace(&stored_cleaned(log)).then(|| notes_of(cleaned))
+}
+
+fn notes_of(cleaned: Cleaned) -> ReplicaNotes {
     let Cleaned { sparse_end, everywhere, unclean_epoch: copied_in, .. } = cleaned;
-    cleaned.must_replace(&stored_cleaned(log)).then_some(ReplicaNotes { sparse_end, everywhere, copied_in })
+    ReplicaNotes { sparse_end, everywhere, copied_in }
+}
+
+async fn save(log: &mut PartitionLog, state: &mut PartitionState, cleaned: Cleaned) -> Result<(), LogError> {
+    serve_during(state, log.save_replica_notes(notes_of(cleaned))).await.unwrap_or(Ok(()))
 }
