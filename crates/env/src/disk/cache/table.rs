@@ -155,8 +155,9 @@ impl<D: Clone> Table<D> {
         if slot.is_written_back || !(has_space || slot.is_unnamed || slot.list() == Some(List::Dirty)) {
             return false;
         }
-        // Dirty files are in the order of their last changes.
-        if let Some((list, key)) = slot.place.take() {
+        // Dirty files are in the order of their last changes, except for those that are still far from a write-back.
+        let is_old = |(_, key): &mut (List, u64)| self.counter - *key > self.limit as u64 / 8;
+        if let Some((list, key)) = slot.place.take_if(is_old) {
             self.lists[list as usize].remove(&key);
         }
         self.change(id, |slot| slot.writers += 1);
