@@ -447,6 +447,9 @@ impl PartitionCount {
     }
 
     pub(crate) fn set(&mut self, leads: bool, offline: bool) {
+        if leads == self.leads && offline == self.offline {
+            return;
+        }
         self.metrics.leaders.inc_by(i64::from(leads) - i64::from(self.leads));
         self.metrics.offline.inc_by(i64::from(offline) - i64::from(self.offline));
         self.leads = leads;

@@ -124,6 +124,9 @@ impl Availability {
 
     /// Logs when the disk stops or resumes responding, and returns whether it did. The replica decides whether to resign.
     pub fn check_stall(&mut self, log: &LogId) -> bool {
+        if self.stalls.is_idle() {
+            return false;
+        }
         match self.stalls.check(clock::now()) {
             Some(Stall::Began) => {
                 norn_env::sometimes!("partition stalled by its disk");

@@ -17,7 +17,8 @@ use crate::{
 pub(super) struct PartitionContext {
     pub id: LogId,
     pub node: NodeId,
-    pub config: TopicConfig,
+    /// The partitions of a topic share their settings.
+    pub config: Arc<TopicConfig>,
     pub limits: ReplicaLimits,
     /// Whether the topic was mirrored when the log was opened. No topic becomes mirrored later, so other topics need not check
     /// the image.

@@ -6,16 +6,15 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, Waker},
 };
 
-use futures::task::AtomicWaker;
 use norn_core::{
     metadata::{self, Tier, TopicConfig},
     repair::CORRUPT_MAX,
     replica::Message as ReplicaMessage,
 };
-use norn_env::sync::{Mutex, MutexGuard};
+use norn_env::sync::Mutex;
 use norn_protocol::{
     types::{BrokerEpoch, LeaderEpoch, NodeId, Offset},
     ErrorCode,
@@ -56,7 +55,7 @@ pub(super) struct ControlMessages {
     pub tier: Option<Box<Tier>>,
     /// The offset below which the leader of this epoch need not keep tiered records.
     pub local_start: Option<(LeaderEpoch, Offset)>,
-    pub config: Option<Box<TopicConfig>>,
+    pub config: Option<Arc<TopicConfig>>,
     pub announcement: Option<Announcement>,
     pub stop: Option<StopReason>,
     /// Offsets of corrupt records in the log.
@@ -70,106 +69,88 @@ pub(super) struct ControlMessages {
     pub standing: StandingMessages,
 }
 
-impl ControlMessages {
-    fn is_empty(&self) -> bool {
-        let ControlMessages {
-            assignment,
-            tier: _,
-            local_start,
-            config,
-            announcement,
-            stop,
-            corrupt,
-            wanted_cleaned,
-            connections,
-            received,
-            standing,
-        } = self;
-        let is_changed = assignment.is_some() || config.is_some() || announcement.is_some() || stop.is_some();
-        !is_changed
-            && corrupt.is_empty()
-            && wanted_cleaned.is_none()
-            && local_start.is_none()
-            && connections.is_empty()
-            && received.is_empty()
-            && standing.is_empty()
-    }
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct ControlMailbox {
     // Locked only to add one message or to take all, never across an await.
-    messages: Mutex<ControlMessages>,
-    added: AtomicWaker,
+    content: Mutex<Content>,
+}
+
+#[derive(Debug, Default)]
+struct Content {
+    messages: ControlMessages,
+    has_messages: bool,
+    /// The waker of the last poll that found no message. It seldom changes, so it stays after its use.
+    waker: Option<Waker>,
 }
 
 impl ControlMailbox {
-    fn messages(&self) -> MutexGuard<'_, ControlMessages> {
-        self.messages.lock()
+    fn add(&self, change: impl FnOnce(&mut ControlMessages)) {
+        let mut content = self.content.lock();
+        change(&mut content.messages);
+        if content.has_messages {
+            return;
+        }
+        content.has_messages = true;
+        if let Some(waker) = &content.waker {
+            waker.wake_by_ref();
+        }
     }
 
     pub(super) fn want_local_start(&self, epoch: LeaderEpoch, start: Offset) {
-        self.messages().local_start = Some((epoch, start));
-        self.added.wake();
+        self.add(|messages| messages.local_start = Some((epoch, start)));
     }
 
     /// Passes an assignment and its tier. Both arrive together: a replica that is elected must not compare its log with the
     /// tier of a later leader.
     pub(super) fn assign(&self, partition: Arc<metadata::Partition>, tier: Option<Tier>) {
-        let mut messages = self.messages();
-        messages.assignment = Some(partition);
-        messages.tier = tier.map(Box::new);
-        drop(messages);
-        self.added.wake();
+        self.add(|messages| {
+            messages.assignment = Some(partition);
+            messages.tier = tier.map(Box::new);
+        });
     }
 
-    pub(super) fn configure(&self, config: TopicConfig) {
-        self.messages().config = Some(Box::new(config));
-        self.added.wake();
+    pub(super) fn configure(&self, config: Arc<TopicConfig>) {
+        self.add(|messages| messages.config = Some(config));
     }
 
     /// Announces a coordinator. If two coordinators wait for a reply, the older one gets none: its channel closes.
     pub(super) fn announce(&self, announcement: Announcement) {
-        let mut messages = self.messages();
-        let newest = messages.announcement.as_ref().map(|other| other.incarnation);
-        if newest <= Some(announcement.incarnation) {
-            messages.announcement = Some(announcement);
-        }
-        drop(messages);
-        self.added.wake();
+        self.add(|messages| {
+            let newest = messages.announcement.as_ref().map(|other| other.incarnation);
+            if newest <= Some(announcement.incarnation) {
+                messages.announcement = Some(announcement);
+            }
+        });
     }
 
     pub(super) fn stop(&self, reason: StopReason) {
-        self.messages().stop = Some(reason);
-        self.added.wake();
+        self.add(|messages| messages.stop = Some(reason));
     }
 
     pub(super) fn change_standing(&self, change: impl FnOnce(&mut StandingMessages)) {
-        change(&mut self.messages().standing);
-        self.added.wake();
+        self.add(|messages| change(&mut messages.standing));
     }
 
     /// Reports the offset of corrupt records. If the task is far behind, readers report it again.
     pub(super) fn report_corrupt(&self, offset: Offset) {
-        let mut messages = self.messages();
-        if messages.corrupt.len() < CORRUPT_MAX {
-            messages.corrupt.insert(offset);
-        }
-        drop(messages);
-        self.added.wake();
+        self.add(|messages| {
+            if messages.corrupt.len() < CORRUPT_MAX {
+                messages.corrupt.insert(offset);
+            }
+        });
     }
 
     pub(super) fn want_cleaned(&self, offset: Offset) {
-        let mut messages = self.messages();
-        messages.wanted_cleaned = messages.wanted_cleaned.max(Some(offset));
-        drop(messages);
-        self.added.wake();
+        self.add(|messages| {
+            messages.wanted_cleaned = messages.wanted_cleaned.max(Some(offset));
+        });
     }
 
     /// A connection to another replica has opened, to the broker with this epoch, or closed.
     pub fn connection_changed(&self, node: NodeId, broker_epoch: Option<BrokerEpoch>) {
-        self.messages().connections.insert(node, broker_epoch);
-        self.added.wake();
+        self.add(|messages| {
+            messages.connections.insert(node, broker_epoch);
+        });
     }
 
     /// A connection from the broker of another replica has opened or closed.
@@ -179,22 +160,22 @@ impl ControlMailbox {
 
     /// Passes a message of another replica. Drops it if the task is far behind: replicas send again what is lost.
     pub fn receive_from(&self, node: NodeId, message: ReplicaMessage) {
-        let mut messages = self.messages();
-        if messages.received.len() < RECEIVED_MAX {
-            messages.received.push((node, message));
-        }
-        drop(messages);
-        self.added.wake();
+        self.add(|messages| {
+            if messages.received.len() < RECEIVED_MAX {
+                messages.received.push((node, message));
+            }
+        });
     }
 
     /// Takes all messages, if there is one.
     pub(super) fn poll_receive(&self, cx: &Context<'_>) -> Poll<ControlMessages> {
-        let mut messages = self.messages();
-        if messages.is_empty() {
-            // A sender needs the lock first, so it finds this waker.
-            self.added.register(cx.waker());
-            return Poll::Pending;
+        let mut content = self.content.lock();
+        if std::mem::take(&mut content.has_messages) {
+            return Poll::Ready(std::mem::take(&mut content.messages));
         }
-        Poll::Ready(std::mem::take(&mut *messages))
+        if content.waker.as_ref().is_none_or(|known| !known.will_wake(cx.waker())) {
+            content.waker = Some(cx.waker().clone());
+        }
+        Poll::Pending
     }
 }

@@ -151,7 +151,7 @@ fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
         messages;
     // Settings come first: a smaller ISR may be too small for a new `min.insync.replicas`.
     if let Some(config) = config {
-        state.context.config = *config;
+        state.context.config = config;
         state.log.configure(log_config(&state.context.config));
         state.publisher.invalidate();
         state.step(Event::Configured(replica_settings(&state.context.config, state.context.limits)));

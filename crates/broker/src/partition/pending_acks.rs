@@ -3,7 +3,10 @@
 //! Each request has two phases. First the log writes its records; if that fails, the request is rejected. Then the replica
 //! decides when its records are acknowledged, and knows the request by a [`Slot`].
 
-use std::{collections::BTreeMap, future::Future};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    future::Future,
+};
 
 use norn_core::replica::{Acks, Event, Replica, Slot};
 use norn_env::{
@@ -17,6 +20,9 @@ use tracing::debug;
 use super::{context::PartitionContext, message::Produced};
 use crate::ReplicaObservation;
 
+/// An empty phase keeps the memory for this number of requests. More would add up over very many idle partitions.
+const IDLE_CAPACITY: usize = 4;
+
 /// A request whose records are in the current write, or a duplicate, whose original records are in the log. It does not
 /// contain the records.
 pub(super) struct WritingRequest {
@@ -25,6 +31,12 @@ pub(super) struct WritingRequest {
     pub last: Offset,
     pub deadline: Instant,
     pub response: PendingResponse,
+}
+
+struct WrittenRequest {
+    slot: Slot,
+    acks: Acks,
+    response: PendingResponse,
 }
 
 pub(super) struct PendingResponse {
@@ -56,7 +68,8 @@ pub(super) type DeletionReply = oneshot::Sender<Result<Offset, ErrorCode>>;
 #[derive(Default)]
 pub(super) struct PendingAcks {
     writing: Vec<WritingRequest>,
-    written: BTreeMap<Slot, (Acks, PendingResponse)>,
+    /// The slots rise, and nearly all requests are answered in this order.
+    written: VecDeque<WrittenRequest>,
     /// DeleteRecords requests, which wait until all replicas in sync have deleted the records.
     deleting: BTreeMap<Slot, DeletionReply>,
     next_slot: u64,
@@ -95,13 +108,14 @@ impl PendingAcks {
 
     /// Moves all requests to the second phase. Passes an event for each to `await_ack`, which informs the replica.
     pub fn write_ended(&mut self, mut await_ack: impl FnMut(Event)) {
-        for request in std::mem::take(&mut self.writing) {
+        for request in self.writing.drain(..) {
             let WritingRequest { acks, first, last, deadline, response } = request;
             let slot = Slot(self.next_slot);
             self.next_slot += 1;
-            self.written.insert(slot, (acks, response));
+            self.written.push_back(WrittenRequest { slot, acks, response });
             await_ack(Event::Await { slot, acks, first, last, deadline });
         }
+        self.writing.shrink_to(IDLE_CAPACITY);
     }
 
     /// Adds a DeleteRecords request to the second phase.
@@ -126,11 +140,7 @@ impl PendingAcks {
             }
             // The sender may have timed out.
             let _ = reply.send(result);
-        } else if let Some((acks, response)) = self.written.remove(&slot) {
-            if self.written.is_empty() {
-                // An emptied tree keeps a node, which adds up over very many idle partitions.
-                self.written = BTreeMap::new();
-            }
+        } else if let Some(WrittenRequest { acks, response, .. }) = self.take_written(slot) {
             if let (Acks::All, Ok(first)) = (acks, result) {
                 context.observe(|| ReplicaObservation::Acknowledged(first));
             } else if let (Acks::Leader, Ok(first)) = (acks, result) {
@@ -139,6 +149,15 @@ impl PendingAcks {
             debug!(log = %context.id, ?result, "produce answered");
             response.send(result, log_start);
         }
+    }
+
+    fn take_written(&mut self, slot: Slot) -> Option<WrittenRequest> {
+        let at = self.written.binary_search_by_key(&slot, |request| request.slot).ok()?;
+        let request = self.written.remove(at);
+        if self.written.is_empty() {
+            self.written.shrink_to(IDLE_CAPACITY);
+        }
+        request
     }
 
     /// The number of requests in both phases.

@@ -28,8 +28,8 @@ pub(super) struct Replication {
     routes: Routes,
     tail: Tail,
     paces: Paces,
-    /// The answers to AlterPartition requests, each with the request's number.
-    altering: FuturesUnordered<BoxFuture<'static, (u64, AlterOutcome)>>,
+    /// The answers to AlterPartition requests, each with the request's number. Even an empty set would take memory.
+    altering: Option<FuturesUnordered<BoxFuture<'static, (u64, AlterOutcome)>>>,
     reads: ReadState,
 }
 
@@ -116,7 +116,10 @@ impl Replication {
         if !context.controller.image().are_joiners_active(&isr) {
             // A broker that shuts down has all records, of thousands of partitions. Each would wait for it until the
             // controller has answered them all.
-            return self.altering.push(std::future::ready((number, AlterOutcome::Rejected)).boxed());
+            return self
+                .altering
+                .get_or_insert_default()
+                .push(std::future::ready((number, AlterOutcome::Rejected)).boxed());
         }
         context.observe(|| ReplicaObservation::IsrRequested {
             request: number,
@@ -134,17 +137,17 @@ impl Replication {
             }
             (number, controller.alter_isr(change).await)
         };
-        self.altering.push(altered.boxed());
+        self.altering.get_or_insert_default().push(altered.boxed());
     }
 
     /// The AlterPartition requests without an answer.
     pub fn request_count(&self) -> usize {
-        self.altering.len()
+        self.altering.as_ref().map_or(0, |answers| answers.len())
     }
 
     /// Waits for the answer to an AlterPartition request. Pending forever if there is none. Cancel-safe.
     pub async fn next_answer(&mut self, context: &PartitionContext) -> Event {
-        let Some((request, outcome)) = self.altering.next().await else {
+        let Some((request, outcome)) = self.altering.get_or_insert_default().next().await else {
             return std::future::pending().await;
         };
         if outcome == AlterOutcome::Rejected {

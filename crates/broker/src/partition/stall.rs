@@ -78,6 +78,11 @@ impl StallDetector {
         self.stalled.is_some()
     }
 
+    /// Whether a check would find nothing, at any time.
+    pub fn is_idle(&self) -> bool {
+        !self.is_stalled() && self.oldest().is_none()
+    }
+
     /// Returns what changed since the last call.
     pub fn check(&mut self, now: Instant) -> Option<Stall> {
         let oldest = self.oldest();

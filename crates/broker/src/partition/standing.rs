@@ -50,10 +50,6 @@ pub(super) struct StandingMessages {
 }
 
 impl StandingMessages {
-    pub fn is_empty(&self) -> bool {
-        self.drains.is_empty() && self.isolation.is_none() && !self.has_link_changed
-    }
-
     pub fn add_drain(&mut self, drain: Drain) {
         add_bounded(&mut self.drains, drain);
     }
@@ -129,6 +125,11 @@ impl Standing {
 
     /// Reports the followers that do not advance, except those that a throttle holds back.
     pub fn watch_followers(&mut self, replica: &Replica, is_held: impl Fn(NodeId, Instant) -> bool) {
+        let watches_any = self.stuck.next_deadline().is_some() || self.stuck.nodes().next().is_some();
+        if !watches_any && replica.followers_behind().next().is_none() {
+            return;
+        }
+
         let now = clock::now();
         if self.stuck.update(replica.followers_behind().filter(|(node, _)| !is_held(*node, now)), now) {
             norn_env::sometimes!("follower is stuck, or advances again");

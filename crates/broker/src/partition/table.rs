@@ -92,6 +92,11 @@ impl PartitionTable {
         })
     }
 
+    /// As [`Self::get`], for a caller that does not keep the partition.
+    pub fn find(&self, id: PartitionId) -> Option<&Partition> {
+        self.by_id.get(&id).map(Arc::as_ref)
+    }
+
     /// The name of a topic that has open partitions here.
     pub fn name_of(&self, id: TopicId) -> Option<Arc<str>> {
         self.of_topic(id).next().map(|partition| partition.topic().clone())

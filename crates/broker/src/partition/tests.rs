@@ -149,7 +149,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
     let (dir, _dir) = LogDir::open(Disk::open(root).unwrap(), DirConfig::default()).await.unwrap();
     let id = LogId { topic: "t".into(), partition: 0, topic_id: TopicId(Uuid::from_u128(1)) };
     let controller = controller(&dir, id.topic_id).await;
-    let config = config();
+    let config = Arc::new(config());
     let (mut log, _) = dir.open_log(id.clone(), log_config(&config), &mut |_| {}).await.unwrap();
     for _ in 0..batches {
         let at = log.end();

@@ -220,7 +220,7 @@ impl View {
 /// The cell that contains a partition's latest [`View`]. Only the partition's task writes it.
 #[derive(Debug)]
 pub(crate) struct PublishedView {
-    // Locked only to clone or replace the `Arc`, never across an await.
+    // Locked only to clone the `Arc` or to replace the view, never across an await.
     view: RwLock<Arc<View>>,
     /// Whether the task has published a view, which replaces [`View::before_start`].
     has_started: AtomicBool,
@@ -254,7 +254,10 @@ impl PublishedView {
         let has_changed = {
             let mut current = self.view.write();
             let has_changed = view.wake_key() != current.wake_key();
-            *current = Arc::new(view);
+            match Arc::get_mut(&mut current) {
+                Some(unshared) => *unshared = view,
+                None => *current = Arc::new(view),
+            }
             // The manager waits for the first view, even if that equals the one before the start.
             !self.has_started.swap(true, Ordering::AcqRel) || has_changed
         };

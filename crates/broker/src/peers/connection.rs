@@ -22,6 +22,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const RATE_MIN: u64 = 16 << 10;
 /// The most bytes that the kernels and proxies between two nodes are assumed to hold.
 const BUFFERED_BYTES_MAX: u64 = 8 << 20;
+/// Up to this length, a copy of bytes costs less than a buffer of their own in a write.
+const GATHERED_BYTES_MAX: usize = 512;
 
 /// What a connection is for, which its first bytes say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +67,8 @@ pub(crate) struct FrameSource {
 pub(crate) struct FrameSink {
     half: WriteHalf,
     queue: VecDeque<Bytes>,
+    /// The short parts of frames that follow the queue.
+    gathered: BytesMut,
     /// The bytes of all frames so far.
     pushed: u64,
 }
@@ -88,7 +92,7 @@ impl Piece {
 /// Splits a connection for frames.
 pub(super) fn frames(reader: ReadHalf, writer: WriteHalf) -> (FrameSource, FrameSink) {
     let source = FrameSource { half: reader, frames: FrameReader::new(FRAME_BYTES_MAX), first: None };
-    (source, FrameSink { half: writer, queue: VecDeque::new(), pushed: 0 })
+    (source, FrameSink { half: writer, queue: VecDeque::new(), gathered: BytesMut::new(), pushed: 0 })
 }
 
 /// Opens a connection for this purpose.
@@ -190,23 +194,38 @@ impl FrameSink {
     /// Adds a frame, which [`FrameSink::flush`] sends.
     pub fn push(&mut self, frame: Bytes) {
         self.begin_frame(frame.len());
-        self.queue.push_back(frame);
+        self.add(frame);
+    }
+
+    fn add(&mut self, bytes: Bytes) {
+        if bytes.len() <= GATHERED_BYTES_MAX {
+            self.gathered.extend_from_slice(&bytes);
+        } else {
+            self.queue_gathered();
+            self.queue.push_back(bytes);
+        }
+    }
+
+    fn queue_gathered(&mut self) {
+        if !self.gathered.is_empty() {
+            self.queue.push_back(std::mem::take(&mut self.gathered).freeze());
+        }
     }
 
     fn begin_frame(&mut self, len: usize) {
         let len = u32::try_from(len).expect("a frame is bounded");
-        self.queue.push_back(Bytes::copy_from_slice(&len.to_be_bytes()));
+        self.gathered.extend_from_slice(&len.to_be_bytes());
         self.pushed += u64::from(len);
     }
 
-    /// Adds a frame of `head` and `pieces`, without copying them. A piece in a file is sent at once, after the bytes queued before it.
+    /// Adds a frame of `head` and `pieces`, without copying long ones. A piece in a file is sent at once, after the bytes queued before it.
     /// The connection has to end after an error, or if the future is dropped.
     pub async fn push_pieces(&mut self, head: Bytes, pieces: Vec<Piece>) -> io::Result<()> {
         self.begin_frame(head.len() + pieces.iter().map(Piece::len).sum::<usize>());
-        self.queue.push_back(head);
+        self.add(head);
         for piece in pieces {
             match piece {
-                Piece::Bytes(bytes) => self.queue.push_back(bytes),
+                Piece::Bytes(bytes) => self.add(bytes),
                 Piece::Cached(range) => {
                     self.flush().await?;
                     let own_time = Duration::from_secs(range.len() as u64 / RATE_MIN);
@@ -221,7 +240,7 @@ impl FrameSink {
 
     /// Whether all frames are sent.
     pub fn is_flushed(&self) -> bool {
-        self.queue.is_empty()
+        self.queue.is_empty() && self.gathered.is_empty()
     }
 
     /// How long bytes that are sent may still be on their way over the slowest link. The sender does not see their progress: even the
@@ -232,6 +251,7 @@ impl FrameSink {
 
     /// Sends all frames, however long it takes. An error if the peer accepts nothing for too long. Dropping the future loses nothing.
     pub async fn flush(&mut self) -> io::Result<()> {
+        self.queue_gathered();
         let unsent = |queue: &VecDeque<Bytes>| (queue.len(), queue.front().map(Bytes::len));
         loop {
             let before = unsent(&self.queue);

@@ -109,7 +109,7 @@ impl Receiver {
 
     /// Passes a message to its partition. Returns an Open whose partition is not open.
     fn pass(&self, from: NodeId, received: Received, table: &PartitionTable) -> Option<Received> {
-        let Ok(partition) = table.get(received.partition) else {
+        let Some(partition) = table.find(received.partition) else {
             return matches!(received.message.body, Body::Open { .. }).then_some(received);
         };
         let Received { message, batches, .. } = received;

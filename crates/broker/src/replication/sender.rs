@@ -73,8 +73,8 @@ fn pass(
     table: &PartitionTable,
     acknowledgements: &[Acknowledgements],
 ) -> Option<Received> {
-    match table.get(received.partition) {
-        Ok(partition) => {
+    match table.find(received.partition) {
+        Some(partition) => {
             if let Body::Ack { flushed, .. } = &received.message.body {
                 if let Some(of_dir) = acknowledgements.get(partition.dir()) {
                     of_dir.add(received.partition, *flushed);
@@ -83,7 +83,7 @@ fn pass(
             partition.receive_from(node, received.message);
             None
         }
-        Err(_) => matches!(received.message.body, Body::Ready { .. }).then_some(received),
+        None => matches!(received.message.body, Body::Ready { .. }).then_some(received),
     }
 }
 
@@ -256,8 +256,9 @@ async fn push(
 ) {
     let context = throttler.context;
     let partition = outgoing.partition;
-    let mut waiting = VecDeque::from([outgoing]);
-    while let Some(outgoing) = waiting.pop_front() {
+    let mut first = Some(outgoing);
+    let mut waiting: VecDeque<ToReplica> = VecDeque::new();
+    while let Some(outgoing) = first.take().or_else(|| waiting.pop_front()) {
         let Some(applicable) = throttler.limits(&outgoing) else {
             backlogs.remove(partition);
             return;

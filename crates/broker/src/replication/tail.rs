@@ -22,6 +22,8 @@ const BYTES_MAX: usize = 32 << 20;
 const SEND_FILE_BYTES_MIN: usize = 64 << 10;
 /// Small batches are copied together until they have this length. A part of a long Append ends between two copies.
 const COPY_BYTES: usize = 256 << 10;
+/// An empty tail keeps the places for this number of chunks.
+const IDLE_CAPACITY: usize = 4;
 
 /// What the tails of all partitions share.
 #[derive(Clone, Debug)]
@@ -153,8 +155,7 @@ impl Tail {
             self.0.pop_front();
         }
         if self.0.is_empty() {
-            // An idle partition keeps no memory.
-            self.0 = VecDeque::new();
+            self.0.shrink_to(IDLE_CAPACITY);
         }
     }
 }
@@ -166,7 +167,8 @@ pub(super) fn next_pieces(
     prev: EpochEnd,
     bytes_max: u64,
 ) -> Option<(Vec<Piece>, EpochEnd)> {
-    let mut pieces = vec![];
+    // Most Appends have one piece.
+    let mut pieces = Vec::with_capacity(1);
     let mut last = prev;
     let mut len = 0;
     for chunk in &chunks[chunks.partition_point(|chunk| chunk.start < prev.end)..] {

@@ -1,6 +1,5 @@
 //! The leader's role: replicates to followers, advances the high watermark, maintains the ISR, and answers pending requests.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
@@ -9,9 +8,10 @@ use norn_protocol::ErrorCode;
 use super::departure::Departure;
 use super::disk_times::LongestDiskTimes;
 use super::epochs::{EpochEnd, EpochStart};
+use super::followers::Followers;
 use super::isr::IsrRequests;
 use super::log::Log;
-use super::membership::{is_spared, propose_isr, Proposal};
+use super::membership::{is_spared, keeps_full_isr, propose_isr, Proposal};
 use super::message::{Acks, Action, AlterOutcome, Slot};
 use super::peer::{Body, Message};
 use super::pending::PendingAcks;
@@ -27,7 +27,7 @@ pub(super) struct Leader {
     /// The log end when the epoch began.
     pub epoch_start: Offset,
     /// All other replicas.
-    followers: BTreeMap<NodeId, Progress>,
+    followers: Followers,
     isr_requests: IsrRequests,
     /// Requests with `acks=1`, which wait for this log to be durable.
     until_durable: PendingAcks,
@@ -62,7 +62,7 @@ impl Leader {
         let mut leader = Leader {
             lead: Lead { epoch, partition_epoch: partition.partition_epoch },
             epoch_start: start,
-            followers: BTreeMap::new(),
+            followers: Followers::default(),
             isr_requests: IsrRequests::default(),
             until_durable: PendingAcks::default(),
             until_committed: PendingAcks::default(),
@@ -122,11 +122,11 @@ impl Leader {
     }
 
     pub fn flushed_offsets(&self) -> impl Iterator<Item = (NodeId, Option<Offset>)> + Clone + '_ {
-        self.followers.iter().map(|(node, follower)| (*node, follower.flushed))
+        self.followers.values().map(|follower| (follower.node, follower.flushed))
     }
 
     pub fn cleaned_offsets(&self) -> impl Iterator<Item = (NodeId, Option<Offset>)> + '_ {
-        self.followers.iter().map(|(node, follower)| (*node, follower.cleaned))
+        self.followers.values().map(|follower| (follower.node, follower.cleaned))
     }
 
     pub fn successors<'a>(&'a self, shared: &'a Shared) -> Successors<'a> {
@@ -175,12 +175,12 @@ impl Leader {
 
         // The same leader epoch: the controller found no successor, so the leader may resign again.
         self.has_resigned = false;
-        self.followers.retain(|node, _| partition.replicas.contains(node));
+        self.followers.retain(|node| partition.replicas.contains(node));
         for follower in self.followers.values_mut() {
             follower.follow_image(self.lead, now, actions);
         }
         for node in partition.replicas.iter().copied().filter(|node| *node != shared.node) {
-            let follower = self.followers.entry(node).or_insert_with(|| {
+            let follower = self.followers.get_or_insert_with(node, || {
                 let broker_epoch = shared.connections.get(&node).copied();
                 let mut follower = Progress::new(node, broker_epoch, shared.log.end, now);
                 follower.follow_image(self.lead, now, actions);
@@ -373,8 +373,9 @@ impl Leader {
         shared.disk.others = times.longest_without(shared.node);
 
         let delay = self.successors(shared).high_watermark_delay();
-        for (node, follower) in &mut self.followers {
-            follower.replicate(self.lead, &shared.log, times.longest_without(*node), delay, now, actions);
+        for follower in self.followers.values_mut() {
+            let others = times.longest_without(follower.node);
+            follower.replicate(self.lead, &shared.log, others, delay, now, actions);
         }
     }
 
@@ -396,7 +397,8 @@ impl Leader {
         let is_member =
             |node| shared.partition.as_ref().is_some_and(|partition| partition.isr.contains(node));
         let mut least = end;
-        for (node, follower) in &self.followers {
+        for follower in self.followers.values() {
+            let node = &follower.node;
             if is_member(node)
                 || self.isr_requests.is_pausing(*node, now)
                 || is_spared(*node, &self.followers, shared, now)
@@ -427,15 +429,15 @@ impl Leader {
         }
 
         self.until_committed.answer_below(shared.log.high_watermark, actions);
-        if shared.has_min_isr() {
+        if !shared.has_min_isr() {
+            // The high watermark cannot advance, so pending acks fail at once instead of at their deadline.
+            self.until_committed.fail_all(ErrorCode::NotEnoughReplicasAfterAppend, actions);
+        } else if !self.until_deleted.is_empty() {
             // Each replica that may be elected next has deleted the records too.
             let members = self.isr_requests.maximal_isr(shared);
             let log_starts = members.filter_map(|node| Some(self.followers.get(&node)?.log_start));
             let least = log_starts.fold(shared.log.start, Ord::min);
             self.until_deleted.answer_below(least, actions);
-        } else {
-            // The high watermark cannot advance, so pending acks fail at once instead of at their deadline.
-            self.until_committed.fail_all(ErrorCode::NotEnoughReplicasAfterAppend, actions);
         }
     }
 
@@ -446,6 +448,11 @@ impl Leader {
         }
 
         let Some(partition) = &shared.partition else { return };
+        let has_other_cause = self.departure == Departure::Draining || self.isr_requests.is_unknown();
+        if !has_other_cause && keeps_full_isr(&self.successors(shared), partition, now) {
+            return;
+        }
+
         let Proposal { mut isr, added } =
             propose_isr(&self.successors(shared), partition, self.epoch_start, now);
         let is_changed = !added.is_empty() || isr.len() < partition.isr.len();

@@ -1,10 +1,11 @@
 //! Decides which replicas belong in the ISR, from the leader's knowledge of their progress and their disks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use norn_protocol::types::{BrokerEpoch, NodeId, Offset};
 
+use super::followers::Followers;
 use super::progress::Progress;
 use super::shared::Shared;
 use super::successors::Successors;
@@ -28,11 +29,7 @@ pub(super) fn propose_isr(
     now: Instant,
 ) -> Proposal {
     let Successors { shared, followers, isr_requests, .. } = *successors;
-    let leaves = |follower: &Progress| {
-        lags(follower, shared, now)
-            || is_spared(follower.node, followers, shared, now)
-            || successors.excludes(follower.node)
-    };
+    let leaves = |follower: &Progress| has_to_leave(follower, successors, now);
 
     // A member that has to leave must not wait for a replica that the controller does not admit.
     let is_shrinking = partition.isr.iter().any(|member| followers.get(member).is_some_and(&leaves));
@@ -60,16 +57,26 @@ pub(super) fn propose_isr(
     Proposal { isr, added }
 }
 
+/// Whether all replicas are in the ISR and stay there. This is the usual case, which needs no proposal.
+pub(super) fn keeps_full_isr(successors: &Successors<'_>, partition: &Partition, now: Instant) -> bool {
+    let stays = |follower: &Progress| {
+        partition.isr.contains(&follower.node) && !has_to_leave(follower, successors, now)
+    };
+    partition.isr.len() == partition.replicas.len() && successors.followers.values().all(stays)
+}
+
+fn has_to_leave(follower: &Progress, successors: &Successors<'_>, now: Instant) -> bool {
+    let Successors { shared, followers, .. } = *successors;
+    lags(follower, shared, now)
+        || is_spared(follower.node, followers, shared, now)
+        || successors.excludes(follower.node)
+}
+
 /// Whether a replica belongs outside the ISR because of its slow disk: enough others are in it. The replica still gets all records.
 ///
 /// A member leaves only on a recent verdict, and only for replicas that have shown to be there. Otherwise, of disks that stalled
 /// together, the one whose verdict ends last would have to leave.
-pub(super) fn is_spared(
-    node: NodeId,
-    followers: &BTreeMap<NodeId, Progress>,
-    shared: &Shared,
-    now: Instant,
-) -> bool {
+pub(super) fn is_spared(node: NodeId, followers: &Followers, shared: &Shared, now: Instant) -> bool {
     let slow_until = |node: NodeId| match followers.get(&node) {
         Some(follower) => follower.slow_until,
         None => shared.disk.slow_until,

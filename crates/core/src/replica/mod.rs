@@ -12,6 +12,7 @@ mod disk_speed;
 mod disk_times;
 mod epochs;
 mod follower;
+mod followers;
 #[cfg(test)]
 pub(crate) mod histories;
 mod invariants;

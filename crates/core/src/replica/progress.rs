@@ -323,7 +323,7 @@ impl Progress {
             cleaned: log.cleaned.for_followers(),
         };
         let has_records = next.end < log.end;
-        let due = bounds_due.take().map_or(now + delay, |due| due.min(now + delay));
+        let former_due = bounds_due.take();
         let is_window_full = has_records && unacknowledged.len() >= APPENDS_MAX;
         let is_up_to_date = !has_records && *bounds == Some(current);
         if is_window_full || is_up_to_date {
@@ -333,6 +333,8 @@ impl Progress {
         let has_other_bounds =
             bounds.is_none_or(|sent| sent.log_start != current.log_start || sent.cleaned != current.cleaned);
         let has_other_news = has_records || has_other_bounds;
+        let latest = now + delay;
+        let due = former_due.map_or(latest, |due| due.min(latest));
         if !has_other_news && now < due {
             *bounds_due = Some(due);
             return;
@@ -434,9 +436,8 @@ impl Progress {
 
     /// When the follower begins to count as lagging, unless it catches up before. `None` if it is connected and caught up.
     pub fn lags_at(&self, log_end: Offset, lag_time_max: Duration) -> Option<Instant> {
-        let lags_at = self.caught_up_at.map_or(self.target.0, |at| at + lag_time_max);
         let is_behind = self.broker_epoch.is_none() || self.flushed < Some(log_end);
-        is_behind.then_some(lags_at)
+        is_behind.then(|| self.caught_up_at.map_or(self.target.0, |at| at + lag_time_max))
     }
 }
 

@@ -442,8 +442,9 @@ impl Replica {
         self.shared.handovers.expire(now);
         let is_free = matches!(self.role, Role::Follower(_)) && !self.is_writing();
         if is_free {
-            let partition = self.shared.partition.clone();
-            if let Some(partition) = partition.filter(|known| known.leader == Some(self.shared.node)) {
+            let partition = self.shared.partition.as_ref();
+            if let Some(partition) = partition.filter(|known| known.leader == Some(self.shared.node)).cloned()
+            {
                 let leader = Leader::start(&mut self.shared, &partition, now, actions);
                 self.role = Role::Leader(Box::new(leader));
             }

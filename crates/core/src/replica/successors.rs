@@ -6,11 +6,12 @@
 //!
 //! A leader without a controller cannot know whether it still leads. A *rival* is a replica that the controller may have elected.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use norn_protocol::types::{NodeId, Offset};
 
+use super::followers::Followers;
 use super::isr::IsrRequests;
 use super::progress::Progress;
 use super::shared::Shared;
@@ -78,7 +79,7 @@ pub enum Service {
 /// A leader's knowledge of the other replicas.
 pub(super) struct Successors<'a> {
     pub shared: &'a Shared,
-    pub followers: &'a BTreeMap<NodeId, Progress>,
+    pub followers: &'a Followers,
     pub isr_requests: &'a IsrRequests,
     /// The end of the records that this leader or an earlier one may have acknowledged for `acks=1`.
     pub acknowledged: Offset,

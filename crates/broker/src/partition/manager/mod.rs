@@ -102,7 +102,7 @@ struct OpenPartition {
     assignment: Arc<metadata::Partition>,
     tier: Option<Box<Tier>>,
     /// The settings that were last sent to the task.
-    config: TopicConfig,
+    config: Arc<TopicConfig>,
     /// Whether the task was ordered to stop because its topic is deleted or its replica has left. It gets no further state of the
     /// partition: if the replica is added again, a leader must not count on this log.
     is_deleted: bool,
@@ -114,7 +114,7 @@ pub(crate) struct PartitionManager {
     image: Arc<Image>,
     table: TablePublisher,
     /// The effective settings of topics, kept until a layer of them changes.
-    configs: BTreeMap<TopicId, TopicConfig>,
+    configs: BTreeMap<TopicId, Arc<TopicConfig>>,
     /// The logs on disk, each with its data directory.
     logs_on_disk: BTreeMap<LogId, usize>,
     /// The logs that the start did not find, until they are created.

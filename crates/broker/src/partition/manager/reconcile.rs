@@ -227,8 +227,8 @@ impl PartitionManager {
     }
 
     /// The effective settings of a topic on this broker.
-    pub(super) fn config_of(&mut self, topic: &Topic) -> TopicConfig {
-        let resolve = || self.setup.effective_config.topic_config(&self.image, topic);
+    pub(super) fn config_of(&mut self, topic: &Topic) -> Arc<TopicConfig> {
+        let resolve = || Arc::new(self.setup.effective_config.topic_config(&self.image, topic));
         self.configs.entry(topic.id).or_insert_with(resolve).clone()
     }
 

@@ -45,7 +45,7 @@ impl PartitionManager {
         }
     }
 
-    fn begin_open(&mut self, log: LogId, config: TopicConfig) {
+    fn begin_open(&mut self, log: LogId, config: Arc<TopicConfig>) {
         let existing = self.logs_on_disk.get(&log).copied();
         let dirs = existing.map_or_else(|| self.dirs_for_new_log(&log), |dir| vec![dir]);
         let Some(first) = dirs.first() else {
@@ -70,7 +70,7 @@ impl PartitionManager {
         };
         let is_replicated = assigned(&self.image, id).is_some_and(|partition| partition.replicas.len() > 1);
         let replica = ReplicaToOpen::new(&self.setup, origin, is_replicated);
-        self.opening.push(LogOpening::new(dirs, replica, log, config));
+        self.opening.push(LogOpening::new(dirs, replica, log, Arc::unwrap_or_clone(config)));
     }
 
     /// Starts the task of a partition whose log is open. If opening failed, the partition is offline.
@@ -139,7 +139,7 @@ impl PartitionManager {
         dir: usize,
         opened: OpenedLog,
         assignment: Arc<metadata::Partition>,
-        config: TopicConfig,
+        config: Arc<TopicConfig>,
     ) {
         let id = log.partition_id();
         let view = View::before_start(&opened.log, RecordRules::of(&config));
