@@ -18,6 +18,7 @@ use futures::future::{BoxFuture, FutureExt, Shared};
 use norn_env::disk::File;
 use norn_env::sync::Mutex;
 use norn_protocol::types::Offset;
+use tokio::sync::oneshot;
 
 use crate::epoch_changes::EpochChange;
 
@@ -78,13 +79,23 @@ impl SyncError {
     pub fn new(reason: impl Into<Arc<str>>) -> SyncError {
         SyncError { reason: reason.into() }
     }
+
+    /// The error of a ticket whose group commit never came.
+    pub(crate) fn ended() -> SyncError {
+        SyncError::new("the data directory is closed")
+    }
 }
 
 /// Resolves when what it was issued for is durable, or has failed. Dropping the ticket withdraws nothing.
 ///
 /// The mutex is never locked. It makes the ticket `Sync`, so that a log with tickets can be borrowed across an await.
 #[must_use = "nothing is known to be durable before the ticket resolves"]
-pub struct Ticket<T>(Mutex<BoxFuture<'static, Result<T, SyncError>>>);
+pub struct Ticket<T>(Mutex<Outcome<T>>);
+
+enum Outcome<T> {
+    Reply(oneshot::Receiver<Result<T, SyncError>>),
+    Future(BoxFuture<'static, Result<T, SyncError>>),
+}
 
 /// Resolves with the flushed offset that a [`SyncRequest`] gives.
 pub type SyncTicket = Ticket<Offset>;
@@ -96,7 +107,13 @@ pub type EpochTicket = Ticket<bool>;
 
 impl<T> Ticket<T> {
     pub fn new(outcome: impl Future<Output = Result<T, SyncError>> + Send + 'static) -> Ticket<T> {
-        Ticket(Mutex::new(outcome.boxed()))
+        Ticket(Mutex::new(Outcome::Future(outcome.boxed())))
+    }
+
+    /// A ticket, and the sender that resolves it. Dropping the sender fails the ticket.
+    pub(crate) fn channel() -> (oneshot::Sender<Result<T, SyncError>>, Ticket<T>) {
+        let (reply, answer) = oneshot::channel();
+        (reply, Ticket(Mutex::new(Outcome::Reply(answer))))
     }
 }
 
@@ -104,7 +121,12 @@ impl<T> Future for Ticket<T> {
     type Output = Result<T, SyncError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.0.get_mut().as_mut().poll(cx)
+        match self.0.get_mut() {
+            Outcome::Reply(answer) => {
+                answer.poll_unpin(cx).map(|sent| sent.unwrap_or_else(|_| Err(SyncError::ended())))
+            }
+            Outcome::Future(outcome) => outcome.as_mut().poll(cx),
+        }
     }
 }
 

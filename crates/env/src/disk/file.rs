@@ -29,6 +29,15 @@ impl File {
         File(Kind::Closed(self.path().into()))
     }
 
+    /// Whether both handles stem from the same opening of a file, and are not [closed](File::closed).
+    pub fn is_clone_of(&self, other: &File) -> bool {
+        match (&self.0, &other.0) {
+            (Kind::Kept(one), Kind::Kept(other)) => Arc::ptr_eq(one, other),
+            (Kind::Cached(one), Kind::Cached(other)) => Arc::ptr_eq(one, other),
+            _ => false,
+        }
+    }
+
     /// Reads `len` bytes at `pos`; fewer only at the end of the file. Fails after a failed sync, see
     /// [`File::sync_data`].
     pub async fn read_at(&self, pos: u64, len: usize) -> io::Result<Bytes> {

@@ -101,7 +101,7 @@ pub(super) fn read_ring_file(bytes: &Bytes, found: &mut Vec<(u64, JournalFrame)>
 mod tests {
     use super::*;
     use crate::dir::clean_shutdown::CleanShutdown;
-    use crate::dir::journal::entry::encode_group_commit;
+    use crate::dir::journal::entry::tests::encode_group_commit;
     use crate::dir::log_state::tests::flushed;
     use norn_protocol::types::Offset;
 

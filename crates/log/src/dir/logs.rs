@@ -1,11 +1,11 @@
 //! Opens, closes, renames and removes the logs of a data directory.
 
 use super::error::DirError;
-use super::group_commit::queue::{self, Submission};
+use super::group_commit::queue::Submission;
 use super::log_state::{LogState, RecoveryPoint};
 use super::LogDir;
 use crate::config::LogConfig;
-use crate::durability::LogKey;
+use crate::durability::{LogKey, SyncError};
 use crate::error::LogError;
 use crate::log_id::{LogId, RenameReason};
 use crate::partition::{self, LastShutdown, OpenLog, PartitionLog, Recovered, Visitor};
@@ -145,7 +145,7 @@ impl LogDir {
         let (reply, answer) = oneshot::channel();
         self.queue.push(log, Submission::Describe(reply));
         let answer = task::wait(|| "group commit: the state of a log".to_owned(), answer).await;
-        answer.map_err(|_| LogError::from(queue::ended()))
+        answer.map_err(|_| LogError::from(SyncError::ended()))
     }
 
     /// Waits until few enough other logs are being closed.

@@ -12,6 +12,7 @@ mod group_commit;
 mod health;
 mod inspect;
 mod journal;
+mod key_map;
 mod listing;
 mod log_state;
 mod logs;
@@ -42,7 +43,7 @@ pub use migration::{
 
 use self::clean_shutdown::CleanShutdown;
 use self::files::Files;
-use self::group_commit::queue::{self, Queue, Submission, Submit};
+use self::group_commit::queue::{Queue, Submission, Submit};
 use self::group_commit::GroupCommitTask;
 use self::health::HealthSender;
 use self::log_state::LogStates;
@@ -304,7 +305,7 @@ impl LogDir {
         self.queue.push(log, Submission::Delete(reply));
         task::wait(|| "group commits: a log's removal".to_owned(), answer)
             .await
-            .unwrap_or_else(|_| Err(queue::ended()))
+            .unwrap_or_else(|_| Err(SyncError::ended()))
     }
 
     /// Makes all submitted writes durable, writes the clean-shutdown marker and frees the lock. The caller has closed

@@ -25,6 +25,7 @@ impl DirtyRanges {
             Some(last) if last.segment == segment => last,
             _ => {
                 let empty = DirtyRange { segment, file: file.clone(), position, len: 0, bytes: Vec::new() };
+                self.ranges.reserve_exact(1);
                 self.ranges.push(empty);
                 self.ranges.last_mut().expect("just pushed")
             }
@@ -33,10 +34,12 @@ impl DirtyRanges {
 
         let has_bytes = range.len == 0 || !range.bytes.is_empty();
         range.len += len;
-        if keep_bytes && has_bytes && range.len <= JOURNAL_BYTES_MAX {
-            range.bytes.extend(bytes);
-        } else {
+        if !keep_bytes || !has_bytes || range.len > JOURNAL_BYTES_MAX {
             range.bytes = Vec::new();
+        } else if range.bytes.is_empty() {
+            range.bytes = bytes;
+        } else {
+            range.bytes.extend(bytes);
         }
     }
 

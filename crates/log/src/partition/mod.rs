@@ -249,8 +249,7 @@ impl PartitionLog {
         time: Option<i64>,
         shown: Option<&mut Vec<WrittenBatch>>,
     ) -> Result<(), LogError> {
-        let segment = self.writer.segment().clone();
-        let position = segment.size();
+        let position = self.writer.segment().size();
         let mut headers = Vec::with_capacity(batches.len());
         let mut bytes = Vec::with_capacity(batches.len() * 2);
         let mut end = self.end;
@@ -269,18 +268,19 @@ impl PartitionLog {
 
         self.assert_may_write(epoch);
         let keep_bytes = self.config.flush == FlushMode::Sync;
-        let len = bytes.iter().map(|piece| piece.len() as u64).sum();
+        let len: u64 = bytes.iter().map(|piece| piece.len() as u64).sum();
         let sync_early = keep_bytes && self.files.group_commit.claim_early_sync(len);
         let written = self.writer.append(&headers, bytes.clone(), sync_early).await;
+        let segment = self.writer.segment();
         written.map_err(|e| self.files.failed("write", segment.file().path(), e))?;
 
         if let Some(shown) = shown {
             shown.extend(written::of_write(segment.file(), position, &headers, &bytes));
         }
-        let at = FilePosition { segment: segment.base(), byte: segment.size() };
+        let at = FilePosition { segment: segment.base(), byte: position + len };
         self.recent.push(end, at);
         self.end = end;
-        self.snapshots.count_appended(at.byte - position);
+        self.snapshots.count_appended(len);
         norn_env::observe!({
             let bytes = bytes.concat();
             let flush = self.config.flush;
@@ -481,14 +481,8 @@ impl PartitionLog {
 
     /// Begins an operation that changes files. The operation ends by clearing `in_operation`.
     fn begin_operation(&mut self) -> Result<(), LogError> {
-        let mut failed = false;
-        self.background_syncs.retain_mut(|ticket| match ticket.now_or_never() {
-            Some(outcome) => {
-                failed |= outcome.is_err();
-                false
-            }
-            None => true,
-        });
+        // A ticket that fails sets the fault.
+        self.background_syncs.retain_mut(|ticket| ticket.now_or_never().is_none());
         if self.in_operation {
             self.files.fault.set("an operation on the log was dropped before its end");
         }

@@ -13,6 +13,8 @@ pub(super) struct TruncationHistory {
     begun: Arc<AtomicUsize>,
     /// The ends that truncations gave the log, in order of time. Shared with its tickets.
     ends: Arc<Mutex<Vec<Offset>>>,
+    /// The length of `ends`, so that issuing a ticket takes no lock.
+    ended: usize,
 }
 
 impl TruncationHistory {
@@ -21,7 +23,8 @@ impl TruncationHistory {
         self.begun.fetch_add(1, Relaxed);
     }
 
-    pub fn ended_at(&self, end: Offset) {
+    pub fn ended_at(&mut self, end: Offset) {
+        self.ended += 1;
         self.ends.lock().push(end);
     }
 
@@ -38,7 +41,7 @@ impl TruncationHistory {
     /// A function for a ticket that is issued now. It lowers the ticket's flushed offset to the ends of all later truncations.
     pub fn ticket_limit(&self) -> impl FnOnce(Offset) -> Offset {
         let ends = self.ends.clone();
-        let known = self.ends.lock().len();
+        let known = self.ended;
         move |flushed| ends.lock().iter().skip(known).fold(flushed, |flushed, end| flushed.min(*end))
     }
 }

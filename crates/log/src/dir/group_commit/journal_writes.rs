@@ -2,16 +2,15 @@
 
 use super::cost;
 use super::log_commit::{truncated_to, LogCommit};
+use super::log_table::KnownLog;
 use super::planner::{Action, Planner, COPY_TIMEOUT};
+use super::queue::HighWatermark;
 use super::unrecorded::{record_bytes, Record};
-use crate::dir::journal::entry::{encode_group_commit, Change, Entry};
+use crate::dir::journal::entry::{Change, GroupCommitEncoder};
 use crate::dir::journal::ring::{PlannedWrite, SegmentKey};
 use crate::dir::log_state;
-use crate::durability::{LogKey, SyncError};
+use crate::durability::{FileChange, LogKey, SyncError};
 use norn_env::clock::Instant;
-use norn_env::disk::File;
-use norn_protocol::types::Offset;
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -24,8 +23,8 @@ const NOTE_BYTES_MAX: usize = 320;
 /// The journal's write in flight.
 pub(super) struct JournalWrite {
     write: PlannedWrite,
-    entries: Vec<Entry>,
-    files: BTreeMap<SegmentKey, File>,
+    /// The segments with a `Truncating` entry. Replayed without its `Truncated`, that would also truncate later writes.
+    truncating: Vec<SegmentKey>,
     /// The logs that wait for the write. Empty if it only records flushed offsets.
     logs: Vec<LogKey>,
     synced: bool,
@@ -33,10 +32,10 @@ pub(super) struct JournalWrite {
 
 impl Planner {
     /// Marks the segments whose ranges are worth copying into the journal.
-    pub(super) fn choose_copies(&self, ready: &mut BTreeMap<LogKey, LogCommit>) {
-        let dirty: Vec<_> = ready.values().flat_map(|commit| &commit.files).map(|file| file.dirty).collect();
+    pub(super) fn choose_copies(&self, ready: &mut [LogCommit]) {
+        let dirty: Vec<_> = ready.iter().flat_map(|commit| &commit.files).map(|file| file.dirty).collect();
         let copies = cost::copies(&dirty, self.awaiting_journal.len(), self.ring.copied_bytes_max());
-        let files = ready.values_mut().flat_map(|commit| &mut commit.files);
+        let files = ready.iter_mut().flat_map(|commit| &mut commit.files);
         for (file, is_copied) in files.zip(copies) {
             file.is_copied = is_copied;
         }
@@ -44,65 +43,66 @@ impl Planner {
 
     /// Begins the journal's write for this group commit, unless one is in flight or nothing needs it. Each log that needs the write
     /// waits for it. Only the segments that it copies keep their mark.
-    pub(super) fn begin_copy(
-        &mut self,
-        ready: &mut BTreeMap<LogKey, LogCommit>,
-        now: Instant,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn begin_copy(&mut self, ready: &mut [LogCommit], now: Instant, actions: &mut Vec<Action>) {
         if self.journal.is_some() {
-            return ready.values_mut().for_each(LogCommit::sync_in_place);
+            return ready.iter_mut().for_each(LogCommit::sync_in_place);
         }
-        let (entries, mut logs) = self.copied_entries(ready);
-        if logs.is_empty() {
+        if !ready.iter().any(LogCommit::needs_journal) {
             return;
         }
 
+        let bytes: u64 = ready.iter().map(|commit| commit.bytes).sum();
+        let mut frame = GroupCommitEncoder::new(ready.len(), bytes as usize);
         // These entries come before the group commit's own, since the last flushed offset of a log counts.
-        let (mut recorded, mut all) = self.to_record();
-        all.extend(entries);
-        let mut write = self.ring.plan(encode_group_commit(&all), &self.logs);
+        let mut recorded = self.add_unrecorded(&mut frame);
+        let mut added = self.add_commits(ready, &mut frame);
+        let mut write = self.ring.plan(frame.finish(), || self.logs.states());
         if write.is_none() {
             self.background.needs_next_file = true;
             // Try again with only the entries that the journal must record, which need less space.
-            ready.values_mut().for_each(LogCommit::sync_in_place);
-            recorded.clear();
-            (all, logs) = self.copied_entries(ready);
-            if !logs.is_empty() {
-                write = self.ring.plan(encode_group_commit(&all), &self.logs);
+            ready.iter_mut().for_each(LogCommit::sync_in_place);
+            let mut frame = GroupCommitEncoder::new(0, 0);
+            recorded = 0;
+            added = self.add_commits(ready, &mut frame);
+            if !added.is_empty() {
+                write = self.ring.plan(frame.finish(), || self.logs.states());
             }
         }
         let Some(write) = write else { return };
 
-        self.unrecorded.sync_begun(&recorded);
-        self.change_epochs(&all);
-        let mut files = BTreeMap::new();
-        for log in &logs {
-            if let Some(commit) = ready.get_mut(log) {
-                commit.pending_io += 1;
-                commit.records_flushed = commit.is_all_copied();
-                let copied = commit.files.iter().filter(|file| file.is_copied);
-                files.extend(copied.map(|dirty| ((commit.log.clone(), dirty.segment), dirty.file.clone())));
+        self.unrecorded.sync_begun(recorded);
+        let mut truncating = Vec::new();
+        let mut logs = Vec::with_capacity(added.len());
+        for at in added {
+            let commit = &mut ready[at];
+            commit.pending_io += 1;
+            commit.records_flushed = commit.is_all_copied();
+            self.change_epochs(commit);
+            for change in commit.file_changes() {
+                match change {
+                    FileChange::Truncating { segment, .. } if commit.records_changes() => {
+                        truncating.push((commit.log.clone(), *segment))
+                    }
+                    _ => {}
+                }
             }
+            logs.push(commit.key);
         }
-        self.begin_write(JournalWrite { write, entries: all, files, logs, synced: true }, now, actions);
+        self.begin_write(JournalWrite { write, truncating, logs, synced: true }, now, actions);
     }
 
-    /// The entries of the next frame, and the logs that they belong to.
-    fn copied_entries(&self, ready: &BTreeMap<LogKey, LogCommit>) -> (Vec<Entry>, Vec<LogKey>) {
-        let mut entries = Vec::new();
-        let mut logs = Vec::new();
+    /// Adds the entries of logs to the next frame. Returns the positions of these logs in `ready`.
+    fn add_commits(&self, ready: &[LogCommit], frame: &mut GroupCommitEncoder) -> Vec<usize> {
+        let mut added = Vec::with_capacity(ready.len());
         // Further file changes wait for the next frame.
-        let entries_max = (self.config.file_bytes as usize / 8 / NOTE_BYTES_MAX).max(1);
-        for (log, commit) in ready {
-            if commit.has_copies()
-                || ((commit.must_record || commit.has_epochs()) && entries.len() < entries_max)
-            {
-                commit.add_entries(&mut entries);
-                logs.push(*log);
+        let entries_max = frame.entries() + (self.config.file_bytes as usize / 8 / NOTE_BYTES_MAX).max(1);
+        for (at, commit) in ready.iter().enumerate() {
+            if commit.has_copies() || (commit.needs_journal() && frame.entries() < entries_max) {
+                commit.add_entries(frame);
+                added.push(at);
             }
         }
-        (entries, logs)
+        added
     }
 
     fn begin_write(&mut self, mut journal: JournalWrite, now: Instant, actions: &mut Vec<Action>) {
@@ -127,48 +127,49 @@ impl Planner {
             return;
         }
 
-        let (recorded, entries) = self.to_record();
-        if entries.is_empty() {
-            return self.unrecorded.sync_begun(&recorded);
+        let mut frame = GroupCommitEncoder::new(0, 0);
+        let recorded = self.add_unrecorded(&mut frame);
+        if recorded == 0 {
+            return self.unrecorded.sync_begun(recorded);
         }
 
-        let pieces = encode_group_commit(&entries);
+        let pieces = frame.finish();
         let unsynced = match record {
             Record::Write => self.ring.plan_unsynced(pieces.clone()),
             Record::Sync => None,
         };
         let synced = unsynced.is_none();
-        let Some(write) = unsynced.or_else(|| self.ring.plan(pieces, &self.logs)) else {
+        let Some(write) = unsynced.or_else(|| self.ring.plan(pieces, || self.logs.states())) else {
             self.background.needs_next_file = true;
             self.is_full = true;
             return;
         };
         if synced {
-            self.unrecorded.sync_begun(&recorded);
+            self.unrecorded.sync_begun(recorded);
         } else {
             self.unrecorded.write_begun();
         }
 
-        let files = BTreeMap::new();
+        let truncating = Vec::new();
         let logs = Vec::new();
-        self.begin_write(JournalWrite { write, entries, files, logs, synced }, now, actions);
+        self.begin_write(JournalWrite { write, truncating, logs, synced }, now, actions);
     }
 
     pub(super) fn remove_log(&mut self, name: &Arc<str>) {
-        if let Some(log) = self.logs.remove(name) {
+        if let Some((index, log)) = self.logs.remove(name) {
+            self.unrecorded.remove(index);
             self.epochs_bytes -= log_state::epochs_bytes(name, &log);
         }
     }
 
     /// Takes over the epoch changes of the next frame: later checkpoints of the journal must repeat them.
-    fn change_epochs(&mut self, entries: &[Entry]) {
-        for Entry { log: name, change } in entries {
-            if let Change::Epochs(change) = change {
-                let log = self.logs.entry(name.clone()).or_default();
-                self.epochs_bytes -= log_state::epochs_bytes(name, log);
-                log.epochs.add(*change);
-                self.epochs_bytes += log_state::epochs_bytes(name, log);
-            }
+    fn change_epochs(&mut self, commit: &LogCommit) {
+        for change in commit.epoch_changes() {
+            let index = self.logs.find_or_add(commit.key, &commit.log);
+            let log = &mut self.logs[index].state;
+            self.epochs_bytes -= log_state::epochs_bytes(&commit.log, log);
+            log.epochs.add(*change);
+            self.epochs_bytes += log_state::epochs_bytes(&commit.log, log);
         }
     }
 
@@ -185,35 +186,40 @@ impl Planner {
     }
 
     /// Takes over the latest high watermarks of logs.
-    pub(super) fn set_high_watermarks(&mut self, newest: BTreeMap<Arc<str>, Offset>, now: Instant) {
+    pub(super) fn set_high_watermarks(&mut self, newest: Vec<HighWatermark>, now: Instant) {
         self.has_pending_high_watermarks = false;
         self.unrecorded.is_expecting = false;
-        for (name, to) in newest {
-            if let Some(log) = self.logs.get_mut(&name) {
-                log.raise_high_watermark(to);
-                self.unrecorded.add(&name, 0, now);
+        for HighWatermark { log, name, to } in newest {
+            if let Some(index) = self.logs.find(log, &name) {
+                self.logs[index].state.raise_high_watermark(to);
+                self.unrecorded.add(index, 0, now);
             }
         }
     }
 
-    fn to_record(&self) -> (Vec<Arc<str>>, Vec<Entry>) {
-        let space = RECORDS_BYTES_MAX.min(self.config.file_bytes as usize / 8);
-        let recorded = self.unrecorded.next_logs(space);
-        let entries = |name: &Arc<str>| {
-            let log = self.logs.get(name)?;
-            let high_watermarks = log.unflushed_high_watermark().into_iter().chain([log.high_watermark()]);
-            let changes =
-                [Change::Flushed(log.flushed)].into_iter().chain(high_watermarks.map(Change::HighWatermark));
-            let name = name.clone();
-            Some(changes.map(move |change| Entry { log: name.clone(), change }))
-        };
-        let entries = recorded.iter().filter_map(entries).flatten().collect();
-        (recorded, entries)
+    /// Adds the offsets of as many unrecorded logs as fit to the next frame. Returns the number of these logs.
+    fn add_unrecorded(&self, frame: &mut GroupCommitEncoder) -> usize {
+        let mut space = RECORDS_BYTES_MAX.min(self.config.file_bytes as usize / 8);
+        let mut count = 0;
+        for index in self.unrecorded.next_logs() {
+            let KnownLog { name, state, .. } = &self.logs[index];
+            let Some(left) = space.checked_sub(record_bytes(name)) else { break };
+            space = left;
+            count += 1;
+
+            frame.put(name, &Change::Flushed(state.flushed));
+            if let Some(unflushed) = state.unflushed_high_watermark() {
+                frame.put(name, &Change::HighWatermark(unflushed));
+            }
+            frame.put(name, &Change::HighWatermark(state.high_watermark()));
+        }
+        count
     }
 
     /// Whether the log is truncated below a high watermark that the journal may have. A start would take that for a loss.
     pub(super) fn revokes_unflushed(&self, commit: &LogCommit) -> bool {
-        let recorded = self.logs.get(&commit.log).and_then(|log| log.unflushed_high_watermark());
+        let recorded =
+            self.logs.state(commit.key, &commit.log).and_then(|log| log.unflushed_high_watermark());
         commit.file_changes().filter_map(truncated_to).any(|to| Some(to.end) < recorded)
     }
 
@@ -221,17 +227,18 @@ impl Planner {
     /// quarter of a journal file.
     fn repeat_unflushed(&mut self, now: Instant) {
         let mut space = self.config.file_bytes as usize / 4;
-        for (name, _) in self.logs.iter().filter(|(_, log)| log.unflushed_high_watermark().is_some()) {
-            let Some(left) = space.checked_sub(record_bytes(name)) else { return };
+        for (index, log) in self.logs.iter().filter(|(_, log)| log.state.unflushed_high_watermark().is_some())
+        {
+            let Some(left) = space.checked_sub(record_bytes(&log.name)) else { return };
             space = left;
-            self.unrecorded.add(name, 0, now);
+            self.unrecorded.add(index, 0, now);
         }
     }
 
     /// The journal's write has completed.
     pub(super) fn journal_written(&mut self, result: io::Result<()>, now: Instant) -> Result<(), SyncError> {
         let journal = self.journal.take().expect("a write to the journal that ended had begun");
-        let JournalWrite { write, entries, files, logs, synced } = journal;
+        let JournalWrite { write, truncating, logs, synced } = journal;
         self.copies_wait_until = None;
         if let Err(error) = result {
             let reason = format!("the journal {} cannot be written: {error}", write.file.path());
@@ -248,7 +255,17 @@ impl Planner {
         } else {
             norn_env::sometimes!("group-commit-through-journal");
         }
-        self.ring.written(&write, &entries, &files);
+        self.ring.written(&write);
+        for key in truncating {
+            self.ring.make_live(key);
+        }
+        for log in &logs {
+            let commit = &self.commits[log];
+            for dirty in commit.files.iter().filter(|dirty| dirty.is_copied) {
+                self.ring.copied(*log, &commit.log, dirty.segment, &dirty.file);
+            }
+        }
+
         self.is_full = false;
         for log in logs {
             self.io_done(log, now);

@@ -1,35 +1,14 @@
-//! One log's part in a group commit: its operations, and the tickets that wait for them. Pure.
+//! One log's part in a group commit: its submissions, and the tickets that wait for them. Pure.
 
 use super::cost::DirtyBytes;
 use super::queue::Submission;
-use crate::dir::journal::entry::{Change, Entry};
+use crate::dir::journal::entry::{Change, GroupCommitEncoder};
 use crate::dir::log_state::{LogState, RecoveryPoint};
-use crate::durability::{DirtyRange, FileChange, SyncError};
+use crate::durability::{DirtyRange, FileChange, LogKey, SyncError, SyncRequest};
 use crate::epoch_changes::EpochChange;
 use norn_env::disk::File;
 use norn_protocol::types::Offset;
 use std::sync::Arc;
-use tokio::sync::oneshot;
-
-/// A ticket to resolve, in the log's order.
-#[derive(Debug)]
-enum Reply {
-    Sync(oneshot::Sender<Result<Offset, SyncError>>, Offset),
-    FileChange(oneshot::Sender<Result<(), SyncError>>),
-    Epochs(oneshot::Sender<Result<bool, SyncError>>),
-    Describe(oneshot::Sender<LogState>),
-}
-
-/// An operation of the log, in the order in which the journal must record it.
-#[derive(Debug)]
-enum Operation {
-    Range(DirtyRange),
-    /// The log's flushed offset once the ranges before are durable.
-    Flushed(RecoveryPoint),
-    FileChange(FileChange),
-    Epochs(EpochChange),
-    Delete,
-}
 
 /// A segment with dirty ranges.
 #[derive(Debug)]
@@ -44,10 +23,11 @@ pub(super) struct DirtyFile {
 /// Everything that a log had submitted when the group commit began.
 #[derive(Debug)]
 pub(super) struct LogCommit {
+    pub key: LogKey,
     pub log: Arc<str>,
-    operations: Vec<Operation>,
+    /// The journal records these in their order, and their tickets resolve in it.
+    submissions: Vec<Submission>,
     pub files: Vec<DirtyFile>,
-    replies: Vec<Reply>,
     /// Writes and syncs that have not completed.
     pub pending_io: usize,
     /// An I/O operation has failed, and with it all tickets.
@@ -66,12 +46,12 @@ pub(super) struct LogCommit {
 }
 
 impl LogCommit {
-    pub fn new(log: Arc<str>, submissions: Vec<Submission>) -> LogCommit {
+    pub fn new(key: LogKey, log: Arc<str>, submissions: Vec<Submission>) -> LogCommit {
         let mut commit = LogCommit {
+            key,
             log,
-            operations: Vec::new(),
-            files: Vec::new(),
-            replies: Vec::new(),
+            submissions: Vec::new(),
+            files: Vec::with_capacity(1),
             pending_io: 0,
             failed: false,
             opened: false,
@@ -80,46 +60,23 @@ impl LogCommit {
             must_record: false,
             records_flushed: false,
         };
-        for submission in submissions {
+        for submission in &submissions {
             match submission {
-                Submission::Sync(request, reply) => {
-                    let reached = request.ranges.last().map(|last| RecoveryPoint {
-                        segment: last.segment,
-                        position: last.position + last.len,
-                        end: request.end,
-                    });
-                    for range in request.ranges {
+                Submission::Sync(request, _) => {
+                    for range in &request.ranges {
                         commit.add_range(range);
                     }
-                    if let Some(point) = reached {
-                        commit.operations.push(Operation::Flushed(point));
-                    }
-                    commit.replies.push(Reply::Sync(reply, request.end));
                 }
-                Submission::FileChange(change, reply) => {
-                    commit.operations.push(Operation::FileChange(change));
-                    commit.replies.push(Reply::FileChange(reply));
-                }
-                Submission::Opened(flushed) => {
-                    commit.opened = true;
-                    commit.operations.push(Operation::Flushed(flushed));
-                }
-                Submission::Epochs(change, reply) => {
-                    commit.operations.push(Operation::Epochs(change));
-                    commit.replies.push(Reply::Epochs(reply));
-                }
-                Submission::Describe(reply) => commit.replies.push(Reply::Describe(reply)),
-                Submission::Delete(reply) => {
-                    commit.deletes = true;
-                    commit.operations.push(Operation::Delete);
-                    commit.replies.push(Reply::FileChange(reply));
-                }
+                Submission::Opened(_) => commit.opened = true,
+                Submission::Delete(_) => commit.deletes = true,
+                Submission::FileChange(..) | Submission::Epochs(..) | Submission::Describe(_) => {}
             }
         }
+        commit.submissions = submissions;
         commit
     }
 
-    fn add_range(&mut self, range: DirtyRange) {
+    fn add_range(&mut self, range: &DirtyRange) {
         let copyable = range.bytes.iter().map(|piece| piece.len() as u64).sum::<u64>() == range.len;
         match self.files.iter_mut().rfind(|file| file.segment == range.segment) {
             Some(DirtyFile { dirty, .. }) => {
@@ -133,7 +90,6 @@ impl LogCommit {
             }
         }
         self.bytes += range.len;
-        self.operations.push(Operation::Range(range));
     }
 
     /// Whether the journal gets any of the ranges.
@@ -153,63 +109,87 @@ impl LogCommit {
         }
     }
 
+    /// Whether the log changes its files, or is removed.
+    pub fn changes_files(&self) -> bool {
+        self.deletes || self.file_changes().next().is_some()
+    }
+
     /// The changes of the log's files.
     pub fn file_changes(&self) -> impl Iterator<Item = &FileChange> {
-        self.operations.iter().filter_map(|operation| match operation {
-            Operation::FileChange(change) => Some(change),
+        self.submissions.iter().filter_map(|submission| match submission {
+            Submission::FileChange(change, _) => Some(change),
             _ => None,
         })
     }
 
     /// The log's recovery point after this group commit, given the one before.
     pub fn flushed_after(&self, flushed: Option<RecoveryPoint>) -> Option<RecoveryPoint> {
-        self.operations.iter().fold(flushed, |flushed, operation| match operation {
-            Operation::Flushed(reached) => Some(*reached),
-            Operation::FileChange(change) => match truncated_to(change) {
+        self.submissions.iter().fold(flushed, |flushed, submission| match submission {
+            Submission::Sync(request, _) => reached_by(request).or(flushed),
+            Submission::Opened(point) => Some(*point),
+            Submission::FileChange(change, _) => match truncated_to(change) {
                 Some(end) => flushed.map(|flushed| flushed.min(end)),
                 None => flushed,
             },
-            Operation::Delete => None,
-            Operation::Range(_) | Operation::Epochs(_) => flushed,
+            Submission::Delete(_) => None,
+            Submission::Epochs(..) | Submission::Describe(_) => flushed,
         })
     }
 
     /// The journal's entries for this log: the ranges of the copied files; the file changes, if the journal must
     /// record them or they revoke a part of these ranges; and the flushed offset, if all ranges are copied.
-    pub fn add_entries(&self, entries: &mut Vec<Entry>) {
+    pub fn add_entries(&self, frame: &mut GroupCommitEncoder) {
+        let log = &self.log;
         let all_copied = self.is_all_copied();
-        let must_record = self.must_record || self.has_copies();
+        let must_record = self.records_changes();
         let copied = |segment| self.files.iter().any(|file| file.segment == segment && file.is_copied);
-        let mut push = |change| entries.push(Entry { log: self.log.clone(), change });
-        for operation in &self.operations {
-            match operation {
-                Operation::Range(DirtyRange { segment, position, bytes, .. }) if copied(*segment) => {
-                    push(Change::Range { segment: *segment, position: *position, bytes: bytes.clone() });
+        for submission in &self.submissions {
+            match submission {
+                Submission::Sync(request, _) => {
+                    for range in request.ranges.iter().filter(|range| copied(range.segment)) {
+                        frame.put_range(log, range.segment, range.position, &range.bytes);
+                    }
+                    match reached_by(request) {
+                        Some(point) if all_copied => frame.put(log, &Change::Flushed(point)),
+                        _ => {}
+                    }
                 }
-                Operation::Flushed(flushed) if all_copied => push(Change::Flushed(*flushed)),
-                Operation::FileChange(change) if must_record => push(Change::File(*change)),
-                Operation::Epochs(change) => push(Change::Epochs(*change)),
-                Operation::Delete if must_record => push(Change::LogDeleted),
+                Submission::Opened(point) if all_copied => frame.put(log, &Change::Flushed(*point)),
+                Submission::FileChange(change, _) if must_record => frame.put(log, &Change::File(*change)),
+                Submission::Epochs(change, _) => frame.put(log, &Change::Epochs(*change)),
+                Submission::Delete(_) if must_record => frame.put(log, &Change::LogDeleted),
                 _ => {}
             }
         }
     }
 
-    /// Whether the log has changed its epochs, which only the journal records.
-    pub fn has_epochs(&self) -> bool {
-        self.epoch_changes() > 0
+    /// Whether the log's entries include its file changes and its removal.
+    pub fn records_changes(&self) -> bool {
+        self.must_record || self.has_copies()
     }
 
-    /// The number of changes of the log's epochs.
-    pub fn epoch_changes(&self) -> usize {
-        self.operations.iter().filter(|operation| matches!(operation, Operation::Epochs(_))).count()
+    /// Whether the log has entries for the journal.
+    pub fn needs_journal(&self) -> bool {
+        self.records_changes() || self.has_epochs()
+    }
+
+    /// Whether the log has changed its epochs, which only the journal records.
+    pub fn has_epochs(&self) -> bool {
+        self.epoch_changes().next().is_some()
+    }
+
+    /// The changes of the log's epochs.
+    pub fn epoch_changes(&self) -> impl Iterator<Item = &EpochChange> {
+        self.submissions.iter().filter_map(|submission| match submission {
+            Submission::Epochs(change, _) => Some(change),
+            _ => None,
+        })
     }
 
     /// The journal does not record the changes of the log's epochs: the log must write their checkpoint file.
     pub fn decline_epochs(&mut self) {
-        self.operations.retain(|operation| !matches!(operation, Operation::Epochs(_)));
-        for reply in self.replies.extract_if(.., |reply| matches!(reply, Reply::Epochs(_))) {
-            if let Reply::Epochs(reply) = reply {
+        for declined in self.submissions.extract_if(.., |item| matches!(item, Submission::Epochs(..))) {
+            if let Submission::Epochs(_, reply) = declined {
                 // A caller that dropped its ticket does not care.
                 let _ = reply.send(Ok(false));
             }
@@ -218,13 +198,14 @@ impl LogCommit {
 
     /// Everything is durable: resolves all tickets, in order. `state` is the log's state now.
     pub fn resolve(self, state: Option<&LogState>) {
-        for reply in self.replies {
+        for submission in self.submissions {
             // A caller that dropped its ticket does not care.
-            let _ = match reply {
-                Reply::Sync(reply, end) => reply.send(Ok(end)).is_ok(),
-                Reply::FileChange(reply) => reply.send(Ok(())).is_ok(),
-                Reply::Epochs(reply) => reply.send(Ok(true)).is_ok(),
-                Reply::Describe(reply) => reply.send(state.cloned().unwrap_or_default()).is_ok(),
+            let _ = match submission {
+                Submission::Sync(request, reply) => reply.send(Ok(request.end)).is_ok(),
+                Submission::FileChange(_, reply) | Submission::Delete(reply) => reply.send(Ok(())).is_ok(),
+                Submission::Epochs(_, reply) => reply.send(Ok(true)).is_ok(),
+                Submission::Describe(reply) => reply.send(state.cloned().unwrap_or_default()).is_ok(),
+                Submission::Opened(_) => true,
             };
         }
     }
@@ -232,16 +213,24 @@ impl LogCommit {
     /// A write or sync has failed: fails all tickets.
     pub fn fail(&mut self, error: &SyncError) {
         self.failed = true;
-        for reply in self.replies.drain(..) {
-            let _ = match reply {
-                Reply::Sync(reply, _) => reply.send(Err(error.clone())).is_ok(),
-                Reply::FileChange(reply) => reply.send(Err(error.clone())).is_ok(),
-                Reply::Epochs(reply) => reply.send(Err(error.clone())).is_ok(),
-                // The closed channel tells the caller.
-                Reply::Describe(_) => true,
+        for submission in self.submissions.drain(..) {
+            let _ = match submission {
+                Submission::Sync(_, reply) => reply.send(Err(error.clone())).is_ok(),
+                Submission::FileChange(_, reply) | Submission::Delete(reply) => {
+                    reply.send(Err(error.clone())).is_ok()
+                }
+                Submission::Epochs(_, reply) => reply.send(Err(error.clone())).is_ok(),
+                // The closed channel tells a caller that waits for the state.
+                Submission::Describe(_) | Submission::Opened(_) => true,
             };
         }
     }
+}
+
+/// The log's recovery point once the request's ranges are durable, if it has any.
+fn reached_by(request: &SyncRequest) -> Option<RecoveryPoint> {
+    let last = request.ranges.last()?;
+    Some(RecoveryPoint { segment: last.segment, position: last.position + last.len, end: request.end })
 }
 
 /// The highest recovery point that can remain after a file change. A log creates segments only at its end, so it had no records

@@ -17,6 +17,7 @@ mod cost;
 mod io;
 mod journal_writes;
 mod log_commit;
+mod log_table;
 #[cfg(test)]
 mod model;
 mod planner;

@@ -7,11 +7,13 @@
 use super::background::{Background, BackgroundDone};
 use super::journal_writes::JournalWrite;
 use super::log_commit::{truncated_to, LogCommit};
-use super::queue::Submission;
+use super::log_table::LogTable;
+use super::queue::{HighWatermark, Submission};
 use super::ring_growth::RingGrowth;
 use super::unrecorded::Unrecorded;
 use crate::dir::clean_shutdown::CleanShutdown;
 use crate::dir::journal::ring::{BackgroundTask, Ring, SegmentKey};
+use crate::dir::key_map::{in_order, KeyMap, KeySet};
 use crate::dir::log_state::{self, LogStates};
 use crate::dir::JournalConfig;
 use crate::durability::{FileChange, LogKey, SyncError};
@@ -47,8 +49,7 @@ pub(super) struct Synced {
 pub(super) enum Event {
     /// Submissions of logs that the planner [accepts](Planner::accepts), with their directory names.
     Submitted(Vec<(LogKey, Arc<str>, Vec<Submission>)>),
-    /// The latest high watermarks, by directory name.
-    HighWatermarks(BTreeMap<Arc<str>, Offset>),
+    HighWatermarks(Vec<HighWatermark>),
     Synced(Synced),
     /// The journal's write has completed, with its sync if it had one.
     JournalWritten(io::Result<()>),
@@ -82,20 +83,22 @@ pub(super) struct Planner {
     pub(super) dir: String,
     pub(super) config: JournalConfig,
     pub(super) ring: Ring,
-    pub(super) logs: LogStates,
+    pub(super) logs: LogTable,
     /// Bytes of the epochs in `logs`, for which a checkpoint of the journal must have space.
     pub(super) epochs_bytes: usize,
     /// Logs that end at their flushed offset once all syncs are done: those that were opened, and those that a clean
     /// shutdown closed.
     recovered: BTreeSet<Arc<str>>,
     pub(super) unrecorded: Unrecorded,
-    commits: BTreeMap<LogKey, LogCommit>,
+    /// The logs in `commits`, `pending` and `awaiting_journal`.
+    busy: KeySet,
+    pub(super) commits: KeyMap<LogCommit>,
     /// The logs that the next group commit waits for.
-    group: BTreeSet<LogKey>,
+    group: KeySet,
     /// Logs for the next group commit: newly submitted, or without space in the journal for their entries.
-    pending: BTreeMap<LogKey, LogCommit>,
+    pending: Vec<LogCommit>,
     /// Logs whose ranges are to be copied once the journal's write in flight has ended. No event examines them before.
-    pub(super) awaiting_journal: BTreeMap<LogKey, LogCommit>,
+    pub(super) awaiting_journal: Vec<LogCommit>,
     /// Failed logs by directory name: opening the files again does not undo the failure.
     failed: BTreeMap<Arc<str>, SyncError>,
     syncs_in_flight: usize,
@@ -126,13 +129,14 @@ impl Planner {
             config,
             ring,
             epochs_bytes: logs.iter().map(|(name, log)| log_state::epochs_bytes(name, log)).sum(),
-            logs,
+            logs: LogTable::new(logs),
             recovered,
             unrecorded: Unrecorded::default(),
-            commits: BTreeMap::new(),
-            group: BTreeSet::new(),
-            pending: BTreeMap::new(),
-            awaiting_journal: BTreeMap::new(),
+            busy: KeySet::default(),
+            commits: KeyMap::default(),
+            group: KeySet::default(),
+            pending: Vec::new(),
+            awaiting_journal: Vec::new(),
             failed: BTreeMap::new(),
             syncs_in_flight: 0,
             waiting_syncs: VecDeque::new(),
@@ -185,7 +189,7 @@ impl Planner {
 
     /// Whether the log takes part in no group commit, so that more of it may be submitted.
     pub fn accepts(&self, log: LogKey) -> bool {
-        [&self.commits, &self.pending, &self.awaiting_journal].iter().all(|logs| !logs.contains_key(&log))
+        !self.busy.contains(&log)
     }
 
     /// Whether logs wait for a group commit.
@@ -220,10 +224,9 @@ impl Planner {
         self.ring.dirty()
     }
 
-    /// Fails all tickets, since the directory is offline.
+    /// Fails all tickets, since the directory is offline. No event may follow.
     pub fn fail_all(&mut self, error: &SyncError) {
-        let waiting = [&mut self.commits, &mut self.pending, &mut self.awaiting_journal].map(std::mem::take);
-        for (_, mut commit) in waiting.into_iter().flatten() {
+        for commit in in_order(&mut self.commits).chain(&mut self.pending).chain(&mut self.awaiting_journal) {
             commit.fail(error);
         }
     }
@@ -231,17 +234,18 @@ impl Planner {
     /// The clean-shutdown marker, once everything is synced.
     pub fn into_marker(self, is_unopenable: impl Fn(&str) -> bool) -> CleanShutdown {
         let is_closed = |log: &Arc<str>| self.recovered.contains(log) && !is_unopenable(log);
-        let (closed, unopened) = self.logs.into_iter().partition(|(log, _)| is_closed(log));
+        let (closed, unopened) = self.logs.states().into_iter().partition(|(log, _)| is_closed(log));
         CleanShutdown { next_sequence: self.ring.next_sequence(), closed, unopened }
     }
 
     fn submitted(&mut self, taken: Vec<(LogKey, Arc<str>, Vec<Submission>)>) {
         for (log, name, submissions) in taken {
-            let mut commit = LogCommit::new(name, submissions);
+            let mut commit = LogCommit::new(log, name, submissions);
             match self.failed.get(&commit.log) {
                 Some(error) if !commit.deletes => commit.fail(error),
                 _ => {
-                    self.pending.insert(log, commit);
+                    self.busy.insert(log);
+                    self.pending.push(commit);
                 }
             }
         }
@@ -249,20 +253,22 @@ impl Planner {
 
     /// Begins a group commit with all pending logs.
     fn begin_group(&mut self, now: Instant, actions: &mut Vec<Action>) -> Result<(), SyncError> {
-        let mut ready = std::mem::take(&mut self.pending);
-        if ready.is_empty() {
+        if self.pending.is_empty() {
             return Ok(());
         }
+        let mut ready = std::mem::take(&mut self.pending);
+        ready.sort_by_key(|commit| commit.key);
         self.decline_epochs(&mut ready);
-        for commit in ready.values_mut() {
+        for commit in ready.iter_mut().filter(|commit| commit.changes_files()) {
             commit.must_record |= self.must_record_changes(commit);
             self.truncate_state(commit);
         }
         self.choose_copies(&mut ready);
         if self.copies_wait_until.is_some_and(|until| now < until) {
             // Waiting for the journal costs less than syncing these files in place now.
-            self.awaiting_journal.extend(ready.extract_if(.., |_, commit| commit.has_copies()));
+            self.awaiting_journal.extend(ready.extract_if(.., |commit| commit.has_copies()));
             if ready.is_empty() {
+                self.pending = ready;
                 return Ok(());
             }
         }
@@ -271,9 +277,10 @@ impl Planner {
         self.begin_copy(&mut ready, now, actions);
         let mut has_space = Ok(());
         let mut copied = 0;
-        for (log, mut commit) in ready {
+        for mut commit in ready.drain(..) {
+            let log = commit.key;
             if (commit.must_record || commit.has_epochs()) && commit.pending_io == 0 {
-                let postponed = self.postpone(log, commit);
+                let postponed = self.postpone(commit);
                 if has_space.is_ok() {
                     has_space = postponed;
                 }
@@ -288,14 +295,17 @@ impl Planner {
                     self.waiting_syncs.push_back(WaitingSync { log, key, file: dirty.file.clone() });
                 }
             }
-            match commit.pending_io {
-                0 => self.finish(commit, now),
-                _ => {
-                    self.group.insert(log);
-                    self.commits.insert(log, commit);
-                }
+            if commit.pending_io == 0 {
+                self.busy.remove(&log);
+                self.finish(commit, now);
+            } else {
+                self.group.insert(log);
+                self.commits.insert(log, commit);
             }
         }
+        // The list keeps its capacity for the next group commit.
+        ready.append(&mut self.pending);
+        self.pending = ready;
 
         let syncs = self.waiting_syncs.len();
         tracing::debug!(dir = self.dir, logs, copied, syncs, "group commit begun");
@@ -308,13 +318,15 @@ impl Planner {
 
     /// Declines changes of epochs that the journal has no space for. It repeats all that it has accepted at the beginning
     /// of each of its files, until the log has saved them.
-    fn decline_epochs(&self, ready: &mut BTreeMap<LogKey, LogCommit>) {
+    fn decline_epochs(&self, ready: &mut [LogCommit]) {
         let has_no_journal = !self.has_journal() && self.background.growth.has_failed();
         let mut bytes = self.epochs_bytes;
-        for commit in ready.values_mut().filter(|commit| commit.has_epochs()) {
+        for commit in ready.iter_mut().filter(|commit| commit.has_epochs()) {
             // A start would apply earlier changes in the journal to a file with later ones.
-            let has_earlier = self.logs.get(&commit.log).is_some_and(|log| !log.epochs.is_empty());
-            let with_commit = bytes + log_state::changed_epochs_bytes(&commit.log, commit.epoch_changes());
+            let has_earlier =
+                self.logs.state(commit.key, &commit.log).is_some_and(|log| !log.epochs.is_empty());
+            let with_commit =
+                bytes + log_state::changed_epochs_bytes(&commit.log, commit.epoch_changes().count());
             let has_space = with_commit <= self.config.file_bytes as usize / EPOCHS_SHARE;
             if has_no_journal || !(has_earlier || has_space) {
                 commit.decline_epochs()
@@ -331,7 +343,7 @@ impl Planner {
 
     /// Whether a replay would undo the log's file changes if the journal did not record them.
     fn must_record_changes(&self, commit: &LogCommit) -> bool {
-        let flushed = self.logs.get(&commit.log).map(|log| log.flushed);
+        let flushed = self.logs.state(commit.key, &commit.log).map(|log| log.flushed);
         let key = |segment| (commit.log.clone(), segment);
         let must = |change: &FileChange| match change {
             FileChange::Created { segment } => {
@@ -354,19 +366,18 @@ impl Planner {
     fn truncate_state(&mut self, commit: &LogCommit) {
         if commit.deletes {
             self.remove_log(&commit.log);
-            self.unrecorded.remove(&commit.log);
         }
-        if let Some(log) = self.logs.get_mut(&commit.log) {
+        if let Some(index) = self.logs.find(commit.key, &commit.log) {
             for to in commit.file_changes().filter_map(truncated_to) {
-                log.truncate(to);
+                self.logs[index].state.truncate(to);
             }
         }
     }
 
     /// Moves the log to the next group commit, since the journal must record its entries and is full. Fails if no space can be
     /// freed.
-    fn postpone(&mut self, log: LogKey, commit: LogCommit) -> Result<(), SyncError> {
-        self.pending.insert(log, commit);
+    fn postpone(&mut self, commit: LogCommit) -> Result<(), SyncError> {
+        self.pending.push(commit);
         if self.journal.is_some() || self.background.has_work(&self.ring) {
             return Ok(());
         }
@@ -422,12 +433,13 @@ impl Planner {
 
         // A log remains in its group commit until its last I/O completes, so that its removal does not overtake that.
         let of_log = |commit: &LogCommit| commit.log == *name && !commit.deletes;
-        for (log, commit) in self.commits.iter_mut().filter(|(_, commit)| of_log(commit)) {
-            self.group.remove(log);
+        for commit in in_order(&mut self.commits).filter(|commit| of_log(commit)) {
+            self.group.remove(&commit.key);
             commit.fail(&error);
         }
         self.pending.append(&mut self.awaiting_journal);
-        for (_, mut commit) in self.pending.extract_if(.., |_, commit| of_log(commit)) {
+        for mut commit in self.pending.extract_if(.., |commit| of_log(commit)) {
+            self.busy.remove(&commit.key);
             commit.fail(&error);
         }
         self.ring.sync_failed(key);
@@ -439,6 +451,7 @@ impl Planner {
         commit.pending_io -= 1;
         if commit.pending_io == 0 {
             self.group.remove(&log);
+            self.busy.remove(&log);
             if let Some(commit) = self.commits.remove(&log).filter(|commit| !commit.failed) {
                 self.finish(commit, now);
             }
@@ -446,23 +459,28 @@ impl Planner {
     }
 
     fn finish(&mut self, commit: LogCommit, now: Instant) {
-        let name = commit.log.clone();
-        let before = self.logs.get(&name).map(|log| log.flushed);
+        let name = &commit.log;
+        let before = self.logs.state(commit.key, name).map(|log| log.flushed);
         let after = commit.flushed_after(before);
         tracing::debug!(log = %name, flushed = ?after.map(|flushed| flushed.end), journal = commit.records_flushed, "group commit done");
-        match after {
-            Some(flushed) if commit.opened => self.logs.entry(name.clone()).or_default().opened(flushed),
-            Some(flushed) => self.logs.entry(name.clone()).or_default().flushed = flushed,
-            None => self.remove_log(&name),
-        };
-        if !commit.records_flushed && after != before {
-            self.unrecorded.add(&name, commit.bytes, now);
+        if let Some(flushed) = after {
+            let index = self.logs.find_or_add(commit.key, name);
+            if commit.opened {
+                self.logs[index].state.opened(flushed);
+            } else {
+                self.logs[index].state.flushed = flushed;
+            }
+            if !commit.records_flushed && after != before {
+                self.unrecorded.add(index, commit.bytes, now);
+            }
+        } else {
+            self.remove_log(name);
         }
         for change in commit.file_changes() {
             match change {
                 FileChange::Deleted { segment } => self.ring.forget_segment(&(name.clone(), *segment)),
                 // The later segments are removed. The log awaits this ticket before it writes to new ones.
-                FileChange::Truncated { segment, .. } => self.ring.forget_from(&name, Offset(segment.0 + 1)),
+                FileChange::Truncated { segment, .. } => self.ring.forget_from(name, Offset(segment.0 + 1)),
                 FileChange::Created { .. } | FileChange::Truncating { .. } => {}
             }
         }
@@ -470,11 +488,12 @@ impl Planner {
             self.recovered.insert(name.clone());
         }
         if commit.deletes {
-            self.recovered.remove(&name);
-            self.ring.forget_log(&name);
-            self.failed.remove(&name);
-            self.background.forget_log(&name);
+            self.recovered.remove(name);
+            self.ring.forget_log(name);
+            self.failed.remove(name);
+            self.background.forget_log(name);
         }
-        commit.resolve(self.logs.get(&name));
+        let state = self.logs.state(commit.key, name);
+        commit.resolve(state);
     }
 }

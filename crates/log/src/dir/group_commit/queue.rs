@@ -6,6 +6,7 @@
 
 use super::cost::FEW_FILES_BYTES_MAX;
 use super::sync_times::SyncTimes;
+use crate::dir::key_map::KeyMap;
 use crate::dir::log_state::{LogState, RecoveryPoint};
 use crate::durability::{
     EpochTicket, FileChange, FileChangeTicket, GroupCommit, LogKey, SyncError, SyncRequest, SyncTicket,
@@ -14,6 +15,7 @@ use crate::epoch_changes::EpochChange;
 use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::Offset;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
 use tokio::sync::{oneshot, Notify};
 
@@ -32,11 +34,29 @@ pub(in crate::dir) enum Submission {
     Describe(oneshot::Sender<LogState>),
 }
 
+/// A high watermark that the journal has not recorded. It remains pending when its log is closed.
+#[derive(Debug)]
+pub(in crate::dir) struct HighWatermark {
+    pub log: LogKey,
+    pub name: Arc<str>,
+    pub to: Offset,
+}
+
+/// A registered log.
+#[derive(Debug)]
+struct Registered {
+    /// The name of the log's directory.
+    name: Arc<str>,
+    submissions: Vec<Submission>,
+    /// Where the log last added to the pending high watermarks. They may have been taken since.
+    high_watermark_at: usize,
+}
+
 #[derive(Debug, Default)]
 struct State {
-    waiting: BTreeMap<LogKey, Vec<Submission>>,
-    /// Directory names of the registered logs.
-    names: BTreeMap<LogKey, Arc<str>>,
+    logs: KeyMap<Registered>,
+    /// The logs that have submissions.
+    waiting: Vec<LogKey>,
     keys: BTreeMap<Arc<str>, LogKey>,
     /// Directory names of the logs that had a recorded state at startup, and were not registered since.
     unopened: BTreeSet<Arc<str>>,
@@ -45,9 +65,7 @@ struct State {
     /// Directory names of logs that failed to open.
     unopenable: BTreeSet<Arc<str>>,
     /// The latest high watermarks that the journal has not recorded.
-    high_watermarks: BTreeMap<Arc<str>, Offset>,
-    /// Logs should save their epochs to their files, since those in the journal use too much of it.
-    should_save_epochs: bool,
+    high_watermarks: Vec<HighWatermark>,
     /// A submission is pending that should be committed at once. Changes of epochs alone wait for others.
     urgent: bool,
     next_key: u64,
@@ -60,14 +78,28 @@ struct State {
 
 impl State {
     /// Lowers a pending high watermark, so that it is not recorded after the truncation that revokes it.
-    fn overtake_high_watermark(&mut self, name: &Arc<str>, item: &Submission) {
+    fn overtake_high_watermark(&mut self, log: LogKey, item: &Submission) {
         let end = match item {
             Submission::FileChange(FileChange::Truncating { end, .. }, _) => *end,
             Submission::Opened(point) => point.end,
             Submission::Delete(_) => Offset::ZERO,
             _ => return,
         };
-        self.high_watermarks.entry(name.clone()).and_modify(|to| *to = end.min(*to));
+        let Some(Registered { name, .. }) = self.logs.get(&log) else { return };
+        for pending in self.high_watermarks.iter_mut().filter(|pending| pending.name == *name) {
+            pending.to = pending.to.min(end);
+        }
+    }
+
+    /// Forgets a log with its submissions, and returns its name.
+    fn remove(&mut self, key: LogKey) -> Option<Arc<str>> {
+        let log = self.logs.remove(&key)?;
+        self.keys.remove(&log.name);
+        self.open.remove(&key);
+        if !log.submissions.is_empty() {
+            self.waiting.retain(|waiting| *waiting != key);
+        }
+        Some(log.name)
     }
 }
 
@@ -76,6 +108,8 @@ impl State {
 pub(in crate::dir) struct Queue {
     state: Mutex<State>,
     added: Notify,
+    /// Logs should save their epochs to their files, since those in the journal use too much of it. Each append reads this.
+    should_save_epochs: AtomicBool,
     /// The durations of syncs. The group commit task measures them, and the directory reports them.
     pub sync_times: SyncTimes,
 }
@@ -96,11 +130,14 @@ impl Queue {
     /// order.
     pub fn register(&self, name: Arc<str>) -> (LogKey, bool) {
         let mut state = self.state();
-        let State { names, keys, unopened, next_key, .. } = &mut *state;
+        let State { logs, keys, unopened, next_key, .. } = &mut *state;
         let first = unopened.remove(&name);
         let key = *keys.entry(name.clone()).or_insert_with(|| {
             *next_key += 1;
-            names.insert(LogKey(*next_key), name);
+            logs.insert(
+                LogKey(*next_key),
+                Registered { name, submissions: Vec::new(), high_watermark_at: 0 },
+            );
             LogKey(*next_key)
         });
         (key, first)
@@ -108,24 +145,20 @@ impl Queue {
 
     /// Forgets a log that was closed or removed, and has no pending submissions.
     pub fn unregister(&self, key: LogKey) {
-        let mut state = self.state();
-        state.open.remove(&key);
-        if let Some(name) = state.names.remove(&key) {
-            state.keys.remove(&name);
-        }
+        self.state().remove(key);
     }
 
     /// As [`Queue::unregister`], for a log that failed to open: its end is unknown.
     pub fn unregister_unopenable(&self, key: LogKey) {
-        let name = self.state().names.get(&key).cloned();
-        self.unregister(key);
-        self.state().unopenable.extend(name);
+        let mut state = self.state();
+        let name = state.remove(key);
+        state.unopenable.extend(name);
     }
 
     /// Directory names of the logs that are open.
     pub fn open_logs(&self) -> Vec<Arc<str>> {
         let state = self.state();
-        state.open.iter().filter_map(|key| state.names.get(key)).cloned().collect()
+        state.open.iter().filter_map(|key| state.logs.get(key)).map(|log| log.name.clone()).collect()
     }
 
     /// Whether any log is open.
@@ -141,10 +174,8 @@ impl Queue {
     /// As [`Queue::unregister`], for a log that was not opened: its next registration still counts as the first.
     pub fn unregister_unopened(&self, key: LogKey) {
         let mut state = self.state();
-        if let Some(name) = state.names.remove(&key) {
-            state.keys.remove(&name);
-            state.unopened.insert(name);
-        }
+        let name = state.remove(key);
+        state.unopened.extend(name);
     }
 
     /// Adds a submission. After the group commits have ended it is dropped, which fails its ticket.
@@ -154,17 +185,21 @@ impl Queue {
             if state.closed {
                 return;
             }
-            if let Some(name) = state.names.get(&log).cloned() {
-                state.overtake_high_watermark(&name, &item);
-                if matches!(item, Submission::Opened(_)) {
-                    state.open.insert(log);
-                    state.unopenable.remove(&name);
-                }
+            state.overtake_high_watermark(log, &item);
+            let State { logs, waiting, open, unopenable, urgent, .. } = &mut *state;
+            let Some(Registered { name, submissions, .. }) = logs.get_mut(&log) else { return };
+            if matches!(item, Submission::Opened(_)) {
+                open.insert(log);
+                unopenable.remove(&**name);
             }
 
-            let first = state.waiting.is_empty();
-            state.urgent |= !matches!(item, Submission::Epochs(..));
-            state.waiting.entry(log).or_default().push(item);
+            let first = waiting.is_empty();
+            *urgent |= !matches!(item, Submission::Epochs(..));
+            if submissions.is_empty() {
+                waiting.push(log);
+                submissions.reserve_exact(1);
+            }
+            submissions.push(item);
             if !state.urgent && !first {
                 return;
             }
@@ -187,19 +222,22 @@ impl Queue {
     /// after all earlier submissions, and does not fail with them.
     pub fn take(&self, accepts: impl Fn(LogKey) -> bool) -> Vec<(LogKey, Arc<str>, Vec<Submission>)> {
         let mut state = self.state();
-        let State { waiting, names, .. } = &mut *state;
-        let ready: Vec<LogKey> = waiting.keys().copied().filter(|log| accepts(*log)).collect();
+        let State { waiting, logs, .. } = &mut *state;
+        let mut ready: Vec<LogKey> = waiting.extract_if(.., |log| accepts(*log)).collect();
+        ready.sort_unstable();
         let mut taken = Vec::with_capacity(ready.len());
         for log in ready {
-            if let (Some(mut items), Some(name)) = (waiting.remove(&log), names.get(&log)) {
-                let removal = items.iter().position(|item| matches!(item, Submission::Delete(_)));
-                let rest = items.split_off(removal.map_or(items.len(), |at| at.max(1)));
-                if !rest.is_empty() {
-                    waiting.insert(log, rest);
-                    self.added.notify_one();
-                }
-                taken.push((log, name.clone(), items));
+            let Registered { name, submissions, .. } =
+                logs.get_mut(&log).expect("a waiting log is registered");
+            let mut items = std::mem::take(submissions);
+            if let Some(removal) = items.iter().position(|item| matches!(item, Submission::Delete(_))) {
+                *submissions = items.split_off(removal.max(1));
             }
+            if !submissions.is_empty() {
+                waiting.push(log);
+                self.added.notify_one();
+            }
+            taken.push((log, name.clone(), items));
         }
         state.urgent &= !state.waiting.is_empty();
         // If its write failed, the log submits nothing: then another log's group commit frees the claim.
@@ -211,9 +249,16 @@ impl Queue {
     /// the first pending one.
     pub fn set_high_watermark(&self, log: LogKey, to: Offset) {
         let mut state = self.state();
-        let Some(name) = state.names.get(&log).cloned() else { return };
-        let first = state.high_watermarks.is_empty();
-        state.high_watermarks.insert(name, to);
+        let State { logs, high_watermarks, .. } = &mut *state;
+        let Some(registered) = logs.get_mut(&log) else { return };
+        let first = high_watermarks.is_empty();
+        match high_watermarks.get_mut(registered.high_watermark_at) {
+            Some(pending) if pending.log == log => pending.to = to,
+            _ => {
+                registered.high_watermark_at = high_watermarks.len();
+                high_watermarks.push(HighWatermark { log, name: registered.name.clone(), to });
+            }
+        }
         drop(state);
         if first {
             self.added.notify_one();
@@ -225,14 +270,14 @@ impl Queue {
         !self.state().high_watermarks.is_empty()
     }
 
-    /// Takes the pending high watermarks, by directory name.
-    pub fn take_high_watermarks(&self) -> BTreeMap<Arc<str>, Offset> {
+    /// Takes the pending high watermarks.
+    pub fn take_high_watermarks(&self) -> Vec<HighWatermark> {
         std::mem::take(&mut self.state().high_watermarks)
     }
 
     /// Set by the group commits' task; see [`GroupCommit::should_save_epochs`].
     pub fn set_should_save_epochs(&self, crowded: bool) {
-        self.state().should_save_epochs = crowded;
+        self.should_save_epochs.store(crowded, Relaxed);
     }
 
     /// Set by the group commits' task: whether logs wait for a group commit that has begun.
@@ -243,9 +288,12 @@ impl Queue {
     /// See [`GroupCommit::claim_early_sync`]. A log that writes alone saves the round trip to the group commits'
     /// task. Where several logs write, gathering them saves more.
     fn claim_early_sync(&self, bytes: u64) -> bool {
-        let mut state = self.state();
         let is_copied = bytes <= FEW_FILES_BYTES_MAX;
-        let free = !is_copied && !state.busy && !state.early && !state.closed && state.waiting.is_empty();
+        if is_copied {
+            return false;
+        }
+        let mut state = self.state();
+        let free = !state.busy && !state.early && !state.closed && state.waiting.is_empty();
         state.early |= free;
         free
     }
@@ -262,40 +310,33 @@ impl Queue {
 
     /// Closes the queue. Pending submissions are dropped, which fails their tickets.
     pub fn close(&self) {
-        let waiting = {
-            let mut state = self.state();
-            state.closed = true;
-            std::mem::take(&mut state.waiting)
-        };
-        drop(waiting);
+        self.state().closed = true;
+        while !self.is_empty() {
+            drop(self.take(|_| true));
+        }
     }
 }
 
 /// The queue as logs see it.
 pub(in crate::dir) struct Submit(pub Arc<Queue>);
 
-/// The error of a ticket whose group commit never came.
-pub(in crate::dir) fn ended() -> SyncError {
-    SyncError::new("the data directory is closed")
-}
-
 impl GroupCommit for Submit {
     fn submit(&self, request: SyncRequest) -> SyncTicket {
-        let (reply, answer) = oneshot::channel();
+        let (reply, ticket) = SyncTicket::channel();
         self.0.push(request.log, Submission::Sync(request, reply));
-        SyncTicket::new(async { answer.await.unwrap_or_else(|_| Err(ended())) })
+        ticket
     }
 
     fn change_file(&self, log: LogKey, change: FileChange) -> FileChangeTicket {
-        let (reply, answer) = oneshot::channel();
+        let (reply, ticket) = FileChangeTicket::channel();
         self.0.push(log, Submission::FileChange(change, reply));
-        FileChangeTicket::new(async { answer.await.unwrap_or_else(|_| Err(ended())) })
+        ticket
     }
 
     fn change_epochs(&self, log: LogKey, change: EpochChange) -> EpochTicket {
-        let (reply, answer) = oneshot::channel();
+        let (reply, ticket) = EpochTicket::channel();
         self.0.push(log, Submission::Epochs(change, reply));
-        EpochTicket::new(async { answer.await.unwrap_or_else(|_| Err(ended())) })
+        ticket
     }
 
     fn commit_now(&self) {
@@ -303,7 +344,7 @@ impl GroupCommit for Submit {
     }
 
     fn should_save_epochs(&self) -> bool {
-        self.0.state().should_save_epochs
+        self.0.should_save_epochs.load(Relaxed)
     }
 
     fn set_high_watermark(&self, log: LogKey, to: Offset) {
@@ -340,6 +381,21 @@ mod tests {
         }
         assert_eq!(sizes, [2, 1, 2, 1]);
         assert!(queue.is_empty());
+    }
+
+    #[test]
+    fn a_log_has_one_pending_high_watermark_which_its_next_opening_lowers() {
+        let queue = Queue::default();
+        let [one, other] = ["a-0", "b-0"].map(|name| queue.register(name.into()).0);
+        for (log, to) in [(one, 1), (other, 2), (one, 3), (other, 4)] {
+            queue.set_high_watermark(log, Offset(to));
+        }
+        queue.unregister(one);
+        queue.push(queue.register("a-0".into()).0, opened());
+
+        let taken: Vec<_> =
+            queue.take_high_watermarks().iter().map(|taken| (taken.log, taken.to.0)).collect();
+        assert_eq!(taken, [(one, 0), (other, 4)]);
     }
 
     #[test]

@@ -3,7 +3,6 @@
 use super::background::BackgroundDone;
 use super::planner::{Action, Event, Planner, Synced};
 use super::queue::{Queue, Submission, Submit};
-use crate::dir::journal::entry::{Change, Entry};
 use crate::dir::journal::ring::Ring;
 use crate::dir::log_state::LogStates;
 use crate::dir::JournalConfig;
@@ -80,8 +79,8 @@ impl Driven {
 
     /// Nothing is recorded or in flight for the log's name.
     fn assert_forgotten(&self) {
-        assert_eq!(self.planner.logs.get(&self.name), None);
-        assert!(self.planner.unrecorded.next_logs(1_000).is_empty());
+        assert_eq!(self.planner.logs.states().get(&self.name), None);
+        assert_eq!(self.planner.unrecorded.next_logs().count(), 0);
         assert!(!self.planner.has_failed());
         assert!(self.planner.is_idle());
     }
@@ -144,15 +143,13 @@ fn a_background_sync_that_fails_after_its_log_was_removed_fails_no_log() {
 fn a_truncation_releases_the_files_of_the_segments_that_it_removes() {
     run(|| async {
         let mut driven = Driven::new().await;
+        let (log, _) = driven.queue.register(driven.name.clone());
         for segment in [0, 10, 11].map(Offset) {
-            let change = Change::Range { segment, position: 0, bytes: vec![] };
-            let entries = [Entry { log: driven.name.clone(), change }];
-            let files = [((driven.name.clone(), segment), driven.file.clone())];
-            let write = driven.planner.ring.plan(vec!["range".into()], &LogStates::new()).unwrap();
-            driven.planner.ring.written(&write, &entries, &files.into());
+            let write = driven.planner.ring.plan(vec!["range".into()], LogStates::new).unwrap();
+            driven.planner.ring.written(&write);
+            driven.planner.ring.copied(log, &driven.name, segment, &driven.file);
         }
 
-        let (log, _) = driven.queue.register(driven.name.clone());
         let change = FileChange::Truncated { segment: Offset(10), len: 0, end: Offset(10) };
         let ticket = Submit(driven.queue.clone()).change_file(log, change);
         driven.step(Event::Tick);

@@ -5,10 +5,9 @@
 //! synced write that a power loss leaves too. So a start after a kill scans the last few milliseconds, one after a
 //! power loss the last half second. All records before that are known to have been durable.
 
+use super::log_table::LogIndex;
 use norn_env::clock::{Duration, Instant};
-use std::collections::BTreeSet;
-use std::ops::Bound;
-use std::sync::Arc;
+use std::collections::VecDeque;
 
 /// A new flushed offset is written after this time: at most fifty writes per second, to the page cache.
 const WRITE_AFTER: Duration = Duration::from_millis(20);
@@ -37,21 +36,27 @@ pub(super) enum Record {
 #[derive(Debug, Default)]
 pub(super) struct Unrecorded {
     /// Logs whose offsets have moved since a synced frame recorded them.
-    logs: BTreeSet<Arc<str>>,
-    /// Bytes that were synced in place since then.
+    logs: VecDeque<LogIndex>,
+    /// Whether `logs` has the log with this index.
+    is_listed: Vec<bool>,
+    /// Bytes that were synced in place since the last synced frame.
     bytes: u64,
     write_at: Option<Instant>,
     sync_at: Option<Instant>,
-    /// The last log in the last synced frame. The next frame begins after it, so that every log is recorded in time.
-    last: Option<Arc<str>>,
     /// High watermarks are pending elsewhere, and are added when the next record is due.
     pub is_expecting: bool,
 }
 
 impl Unrecorded {
     /// A log's flushed offset or high watermark has moved; `bytes` were synced in place for it.
-    pub fn add(&mut self, log: &Arc<str>, bytes: u64, now: Instant) {
-        self.logs.insert(log.clone());
+    pub fn add(&mut self, log: LogIndex, bytes: u64, now: Instant) {
+        if self.is_listed.len() <= log.0 {
+            self.is_listed.resize(log.0 + 1, false);
+        }
+        if !self.is_listed[log.0] {
+            self.is_listed[log.0] = true;
+            self.logs.push_back(log);
+        }
         self.bytes += bytes;
         self.schedule(now);
     }
@@ -68,16 +73,21 @@ impl Unrecorded {
         self.sync_at.get_or_insert(now + SYNC_AFTER);
     }
 
-    /// Removes a log that a synced frame has recorded, or that was removed.
-    pub fn remove(&mut self, log: &Arc<str>) {
-        self.logs.remove(log);
+    /// Forgets a log that was removed.
+    pub fn remove(&mut self, log: LogIndex) {
+        if self.is_listed.get(log.0) == Some(&true) {
+            self.is_listed[log.0] = false;
+            self.logs.retain(|listed| *listed != log);
+        }
         self.unschedule_if_empty();
     }
 
     /// Clears the schedule if no log is unrecorded.
     fn unschedule_if_empty(&mut self) {
         if self.logs.is_empty() && !self.is_expecting {
-            *self = Unrecorded { last: self.last.take(), ..Unrecorded::default() };
+            self.bytes = 0;
+            self.write_at = None;
+            self.sync_at = None;
         }
     }
 
@@ -96,22 +106,9 @@ impl Unrecorded {
         self.write_at.into_iter().chain(self.sync_at).min()
     }
 
-    /// The logs that the next frame records, in at most `bytes_max`. Those that have waited longest come first.
-    pub fn next_logs(&self, bytes_max: usize) -> Vec<Arc<str>> {
-        let behind = match &self.last {
-            Some(last) => (Bound::Excluded(last.clone()), Bound::Unbounded),
-            None => (Bound::Unbounded, Bound::Unbounded),
-        };
-        let before = self.last.iter().flat_map(|last| self.logs.range(..=last.clone()));
-        let mut space = bytes_max;
-        let fits = |log: &&Arc<str>| match space.checked_sub(record_bytes(log)) {
-            Some(left) => {
-                space = left;
-                true
-            }
-            None => false,
-        };
-        self.logs.range(behind).chain(before).take_while(fits).cloned().collect()
+    /// The logs to record, beginning with the one that has waited longest.
+    pub fn next_logs(&self) -> impl Iterator<Item = LogIndex> + '_ {
+        self.logs.iter().copied()
     }
 
     /// A write without a sync has begun that records as many logs as fit.
@@ -119,12 +116,11 @@ impl Unrecorded {
         self.write_at = None;
     }
 
-    /// A write with a sync has begun that records these logs.
-    pub fn sync_begun(&mut self, logs: &[Arc<str>]) {
-        self.last = logs.last().cloned().or(self.last.take());
+    /// A write with a sync has begun that records the first `count` of [`Unrecorded::next_logs`].
+    pub fn sync_begun(&mut self, count: usize) {
         self.bytes = 0;
-        for log in logs {
-            self.remove(log);
+        for log in self.logs.drain(..count) {
+            self.is_listed[log.0] = false;
         }
         self.unschedule_if_empty();
     }
@@ -134,20 +130,17 @@ impl Unrecorded {
 mod tests {
     use super::*;
     use norn_env::clock;
-
-    fn name(n: usize) -> Arc<str> {
-        format!("t-{n:03}").into()
-    }
+    use std::collections::BTreeSet;
 
     #[test]
     fn frequent_group_commits_do_not_cancel_the_record_of_high_watermarks() {
         let mut unrecorded = Unrecorded::default();
         let start = clock::now();
         unrecorded.expect(start);
-        unrecorded.sync_begun(&[]);
+        unrecorded.sync_begun(0);
         assert_eq!(unrecorded.due(start + WRITE_AFTER), Some(Record::Write));
         unrecorded.is_expecting = false;
-        unrecorded.sync_begun(&[]);
+        unrecorded.sync_begun(0);
         assert_eq!(unrecorded.next_deadline(), None);
     }
 
@@ -156,7 +149,7 @@ mod tests {
         let start = clock::now();
         let mut unrecorded = Unrecorded::default();
         assert_eq!((unrecorded.due(start), unrecorded.next_deadline()), (None, None));
-        unrecorded.add(&name(1), 100, start);
+        unrecorded.add(LogIndex(1), 100, start);
         assert_eq!((unrecorded.due(start), unrecorded.next_deadline()), (None, Some(start + WRITE_AFTER)));
         assert_eq!(unrecorded.due(start + WRITE_AFTER), Some(Record::Write));
         unrecorded.write_begun();
@@ -165,7 +158,7 @@ mod tests {
             (None, Some(start + SYNC_AFTER))
         );
         assert_eq!(unrecorded.due(start + SYNC_AFTER), Some(Record::Sync));
-        unrecorded.sync_begun(&[name(1)]);
+        unrecorded.sync_begun(1);
         assert_eq!((unrecorded.due(start + 2 * SYNC_AFTER), unrecorded.next_deadline()), (None, None));
     }
 
@@ -174,7 +167,7 @@ mod tests {
         let start = clock::now();
         let mut unrecorded = Unrecorded::default();
         for n in 0..SYNC_AFTER.as_millis() as u32 {
-            unrecorded.add(&name(1), 1, start + n * Duration::from_millis(1));
+            unrecorded.add(LogIndex(1), 1, start + n * Duration::from_millis(1));
         }
         assert_eq!(unrecorded.next_deadline(), Some(start + WRITE_AFTER));
         assert_eq!(unrecorded.due(start + SYNC_AFTER), Some(Record::Sync));
@@ -184,12 +177,12 @@ mod tests {
     fn many_synced_bytes_cause_a_synced_record_at_once() {
         let start = clock::now();
         let mut unrecorded = Unrecorded::default();
-        unrecorded.add(&name(1), SYNC_BYTES - 1, start);
+        unrecorded.add(LogIndex(1), SYNC_BYTES - 1, start);
         assert_eq!(unrecorded.due(start), None);
-        unrecorded.add(&name(1), 1, start);
+        unrecorded.add(LogIndex(1), 1, start);
         assert_eq!(unrecorded.due(start), Some(Record::Sync));
-        unrecorded.sync_begun(&[name(1)]);
-        unrecorded.add(&name(1), 1, start);
+        unrecorded.sync_begun(1);
+        unrecorded.add(LogIndex(1), 1, start);
         assert_eq!(unrecorded.due(start), None);
     }
 
@@ -198,17 +191,17 @@ mod tests {
         let now = clock::now();
         let mut unrecorded = Unrecorded::default();
         for n in 0..100 {
-            unrecorded.add(&name(n), 1, now);
+            unrecorded.add(LogIndex(n), 1, now);
         }
 
         let mut recorded = BTreeSet::new();
         for _ in 0..15 {
-            let next = unrecorded.next_logs(10 * record_bytes(&name(0)));
+            let next: Vec<_> = unrecorded.next_logs().take(10).collect();
             assert_eq!(next.len(), 10);
-            unrecorded.sync_begun(&next);
+            unrecorded.sync_begun(next.len());
             recorded.extend(next);
             for n in 0..50 {
-                unrecorded.add(&name(n), 1, now);
+                unrecorded.add(LogIndex(n), 1, now);
             }
         }
         assert_eq!(recorded.len(), 100);

@@ -1,7 +1,7 @@
 //! The content of the journal's frames, and its encoding.
 //!
 //! The first frame of a ring file is a checkpoint. Each other frame is a group commit: a list of entries, then the
-//! bytes of its ranges in the same order. So the ranges are written without being copied.
+//! bytes of its ranges in the same order. So long ranges are written without being copied.
 
 use crate::dir::log_state::{
     self, get_epoch, get_name, get_recovery_point, put_epoch, put_name, put_recovery_point, LogStates,
@@ -68,15 +68,42 @@ pub(in crate::dir) enum Change {
     LogDeleted,
 }
 
-/// The payload of a group commit: the encoded list, then the bytes of each range, not copied.
-pub(in crate::dir) fn encode_group_commit(entries: &[Entry]) -> Vec<Bytes> {
-    let mut list = BytesMut::new();
-    list.put_u8(GROUP_COMMIT);
-    list.put_u32_le(entries.len() as u32);
-    let mut pieces = vec![Bytes::new()];
-    for Entry { log, change } in entries {
+/// Pieces of ranges up to this length are joined. Copying one costs less than its own step in the CRC and in the write.
+const SHORT_BYTES_MAX: usize = 2 << 10;
+/// The usual bytes of a log's entries.
+const LOG_BYTES: usize = 128;
+
+/// Encodes the payload of a group commit: the list of entries, then the bytes of each range.
+pub(in crate::dir) struct GroupCommitEncoder {
+    list: BytesMut,
+    entries: usize,
+    /// The first piece stands for the list.
+    pieces: Vec<Bytes>,
+    /// The short pieces that follow `pieces`.
+    joined: BytesMut,
+}
+
+impl GroupCommitEncoder {
+    /// Begins a payload for about this number of logs and bytes of ranges.
+    pub fn new(logs: usize, range_bytes: usize) -> GroupCommitEncoder {
+        let mut list = BytesMut::with_capacity((logs + 1) * LOG_BYTES);
+        list.put_u8(GROUP_COMMIT);
+        list.put_u32_le(0);
+        let joined = BytesMut::with_capacity(range_bytes.min(logs * SHORT_BYTES_MAX));
+        GroupCommitEncoder { list, entries: 0, pieces: vec![Bytes::new()], joined }
+    }
+
+    /// The number of entries so far.
+    pub fn entries(&self) -> usize {
+        self.entries
+    }
+
+    /// Adds an entry of the log with this directory name.
+    pub fn put(&mut self, log: &str, change: &Change) {
         let kind = match change {
-            Change::Range { .. } => RANGE,
+            Change::Range { segment, position, bytes } => {
+                return self.put_range(log, *segment, *position, bytes)
+            }
             Change::Flushed(_) => FLUSHED,
             Change::File(FileChange::Created { .. }) => CREATED,
             Change::File(FileChange::Truncating { .. }) => TRUNCATING,
@@ -88,35 +115,61 @@ pub(in crate::dir) fn encode_group_commit(entries: &[Entry]) -> Vec<Bytes> {
             Change::Epochs(EpochChange::Truncated { .. }) => EPOCHS_TRUNCATED,
             Change::Epochs(EpochChange::Saved) => EPOCHS_SAVED,
         };
-        list.put_u8(kind);
-        put_name(&mut list, log);
+        let list = self.begin_entry(kind, log);
         match change {
-            Change::Range { segment, position, bytes } => {
-                list.put_i64_le(segment.0);
-                list.put_u64_le(*position);
-                list.put_u32_le(bytes.iter().map(|piece| piece.len() as u32).sum());
-                pieces.extend(bytes.iter().cloned());
-            }
-            Change::Flushed(point) => put_recovery_point(&mut list, point),
+            Change::Flushed(point) => put_recovery_point(list, point),
             Change::File(FileChange::Created { segment } | FileChange::Deleted { segment }) => {
                 list.put_i64_le(segment.0)
             }
             Change::File(
                 FileChange::Truncating { segment, len, end } | FileChange::Truncated { segment, len, end },
-            ) => {
-                put_recovery_point(&mut list, &RecoveryPoint { segment: *segment, position: *len, end: *end })
-            }
+            ) => put_recovery_point(list, &RecoveryPoint { segment: *segment, position: *len, end: *end }),
             Change::HighWatermark(offset) | Change::Epochs(EpochChange::Truncated { end: offset }) => {
                 list.put_i64_le(offset.0)
             }
             Change::Epochs(EpochChange::Started { epoch, start }) => {
-                put_epoch(&mut list, &EpochStart { epoch: *epoch, start: *start })
+                put_epoch(list, &EpochStart { epoch: *epoch, start: *start })
             }
-            Change::LogDeleted | Change::Epochs(EpochChange::Saved) => {}
+            Change::Range { .. } | Change::LogDeleted | Change::Epochs(EpochChange::Saved) => {}
         }
     }
-    pieces[0] = list.freeze();
-    pieces
+
+    /// Adds a [`Change::Range`] whose bytes the caller keeps.
+    pub fn put_range(&mut self, log: &str, segment: Offset, position: u64, bytes: &[Bytes]) {
+        let list = self.begin_entry(RANGE, log);
+        list.put_i64_le(segment.0);
+        list.put_u64_le(position);
+        list.put_u32_le(bytes.iter().map(|piece| piece.len() as u32).sum());
+        for piece in bytes {
+            if piece.len() <= SHORT_BYTES_MAX {
+                self.joined.extend_from_slice(piece);
+            } else {
+                self.end_joined();
+                self.pieces.push(piece.clone());
+            }
+        }
+    }
+
+    fn begin_entry(&mut self, kind: u8, log: &str) -> &mut BytesMut {
+        self.entries += 1;
+        self.list.put_u8(kind);
+        put_name(&mut self.list, log);
+        &mut self.list
+    }
+
+    fn end_joined(&mut self) {
+        if !self.joined.is_empty() {
+            self.pieces.push(self.joined.split().freeze());
+        }
+    }
+
+    /// The pieces of the payload.
+    pub fn finish(mut self) -> Vec<Bytes> {
+        self.end_joined();
+        self.list[1..5].copy_from_slice(&(self.entries as u32).to_le_bytes());
+        self.pieces[0] = self.list.freeze();
+        self.pieces
+    }
 }
 
 /// The payload of a checkpoint.
@@ -208,6 +261,14 @@ pub(in crate::dir) mod tests {
     use norn_protocol::types::LeaderEpoch;
     use proptest::prelude::*;
 
+    pub fn encode_group_commit(entries: &[Entry]) -> Vec<Bytes> {
+        let mut frame = GroupCommitEncoder::new(0, 0);
+        for Entry { log, change } in entries {
+            frame.put(log, change);
+        }
+        frame.finish()
+    }
+
     pub fn entry() -> impl Strategy<Value = Entry> {
         let change = (0..11u8, 0..3i64, 0..60u64, prop::collection::vec(any::<u8>(), 1..30), 0..90i64)
             .prop_map(|(kind, segment, position, bytes, end)| {
@@ -247,14 +308,15 @@ pub(in crate::dir) mod tests {
 
     #[test]
     fn a_range_in_several_pieces_reads_back_as_one() {
-        let bytes = vec![Bytes::from_static(b"ab"), Bytes::from_static(b"c")];
+        let bytes = [2, 3, SHORT_BYTES_MAX + 1, 4].map(|len| Bytes::from(vec![len as u8; len])).to_vec();
+        let whole = bytes.concat();
         let entry =
             Entry { log: "t-0".into(), change: Change::Range { segment: Offset(0), position: 4, bytes } };
         let Some(Ok(JournalFrame::GroupCommit(read))) = decode(encode_group_commit(&[entry]).concat().into())
         else {
             panic!("a group commit decodes as one");
         };
-        let bytes = vec![Bytes::from_static(b"abc")];
+        let bytes = vec![Bytes::from(whole)];
         assert_eq!(read[0].change, Change::Range { segment: Offset(0), position: 4, bytes });
     }
 }

@@ -7,10 +7,11 @@
 //!
 //! A checkpoint has the states of all logs. The files grow with it.
 
-use super::entry::{self, Change, Entry};
+use super::entry;
 use super::JournalConfig;
+use crate::dir::key_map::KeyMap;
 use crate::dir::log_state::LogStates;
-use crate::durability::FileChange;
+use crate::durability::LogKey;
 use crate::frames;
 use bytes::Bytes;
 use norn_env::disk::File;
@@ -65,8 +66,10 @@ pub(in crate::dir) struct Ring {
     unsynced_tail: bool,
     /// The oldest frame that a start would replay.
     live_from: u64,
-    /// The latest frame with an entry about the segment's bytes.
+    /// A frame in the latest file with an entry about the segment's bytes. A replay begins with a whole file.
     live: BTreeMap<SegmentKey, u64>,
+    /// Segments that are dirty in the active file, so that their further ranges change nothing. Some may be missing.
+    known_dirty: KeyMap<(Offset, File)>,
     /// Segments whose sync failed. The ring files with their ranges are never used again.
     unsyncable: BTreeSet<SegmentKey>,
 }
@@ -122,6 +125,7 @@ impl Ring {
             unsynced_tail: false,
             live_from: next_sequence,
             live: BTreeMap::new(),
+            known_dirty: KeyMap::default(),
             unsyncable: BTreeSet::new(),
         }
     }
@@ -153,7 +157,7 @@ impl Ring {
     }
 
     /// Plans the write of a group commit with this payload; `None` if the journal has no space for it now.
-    pub fn plan(&mut self, pieces: Vec<Bytes>, logs: &LogStates) -> Option<PlannedWrite> {
+    pub fn plan(&mut self, pieces: Vec<Bytes>, logs: impl FnOnce() -> LogStates) -> Option<PlannedWrite> {
         match self.plan_here(&pieces) {
             Some(write) => Some(write),
             None => self.plan_rotation(Some(pieces), logs),
@@ -192,7 +196,11 @@ impl Ring {
     }
 
     /// Plans the write that begins the next file: a checkpoint, and the group commit after it.
-    pub fn plan_rotation(&mut self, commit: Option<Vec<Bytes>>, logs: &LogStates) -> Option<PlannedWrite> {
+    pub fn plan_rotation(
+        &mut self,
+        commit: Option<Vec<Bytes>>,
+        logs: impl FnOnce() -> LogStates,
+    ) -> Option<PlannedWrite> {
         let index = self.next_index();
         let next = &self.files[index];
         if !next.dirty.is_empty() || self.is_preparing {
@@ -206,7 +214,7 @@ impl Ring {
         let others =
             self.files.iter().enumerate().filter(|(other, file)| *other != index && !file.dirty.is_empty());
         let live_from = others.map(|(_, file)| file.first_sequence).min().unwrap_or(sequence);
-        let checkpoint = [entry::encode_checkpoint(live_from, logs)];
+        let checkpoint = [entry::encode_checkpoint(live_from, &logs())];
         self.wanted_len = self.config.file_bytes_for(checkpoint[0].len());
 
         let mut buffers = vec![frames::header(sequence, &checkpoint)];
@@ -231,8 +239,8 @@ impl Ring {
         })
     }
 
-    /// Records that a write is durable, with the entries of its group commit and the segments of their ranges.
-    pub fn written(&mut self, write: &PlannedWrite, entries: &[Entry], files: &BTreeMap<SegmentKey, File>) {
+    /// Records that a write is durable. Calls of [`Ring::copied`] and [`Ring::make_live`] for its entries follow.
+    pub fn written(&mut self, write: &PlannedWrite) {
         if let Some((first_sequence, live_from)) = write.checkpoint {
             self.active = Some(write.index);
             self.is_rotating = false;
@@ -240,6 +248,7 @@ impl Ring {
             assert!(file.dirty.is_empty(), "a ring file is used again with ranges that are nowhere else");
             file.first_sequence = first_sequence;
             file.position = 0;
+            self.known_dirty.clear();
             self.live_from = live_from;
             self.live.retain(|_, sequence| *sequence >= live_from);
         }
@@ -248,31 +257,37 @@ impl Ring {
         active.position += write.len;
         self.next_sequence = write.sequence + 1;
         self.unsynced_tail = false;
-        for Entry { log, change } in entries {
-            let key = |segment: &Offset| (log.clone(), *segment);
-            match change {
-                Change::Range { segment, .. } => {
-                    let key = key(segment);
-                    self.live.insert(key.clone(), write.sequence);
-                    active.dirty.insert(key.clone(), files[&key].clone());
-                }
-                // Replayed without its `Truncated`, this would also truncate later writes.
-                Change::File(FileChange::Truncating { segment, .. }) => {
-                    self.live.insert(key(segment), write.sequence);
-                }
-                Change::File(_)
-                | Change::Flushed(_)
-                | Change::HighWatermark(_)
-                | Change::Epochs(_)
-                | Change::LogDeleted => {}
-            }
+    }
+
+    /// Records that the last write has a range of this segment.
+    pub fn copied(&mut self, log: LogKey, name: &Arc<str>, segment: Offset, file: &File) {
+        if self.known_dirty.get(&log).is_some_and(|(base, known)| *base == segment && known.is_clone_of(file))
+        {
+            return;
         }
+        self.make_live((name.clone(), segment));
+        let active = self.active.expect("a ring that was written has an active file");
+        let former = self.files[active].dirty.insert((name.clone(), segment), file.clone());
+        if former.is_some_and(|former| !former.is_clone_of(file)) {
+            self.known_dirty.clear();
+        }
+        self.known_dirty.insert(log, (segment, file.clone()));
+    }
+
+    /// Records that a replay of the last write would change this segment.
+    pub fn make_live(&mut self, key: SegmentKey) {
+        self.live.insert(key, self.next_sequence - 1);
     }
 
     /// Records that a segment was synced. `before` is the next sequence at the time when the sync began.
     pub fn synced(&mut self, key: &SegmentKey, before: u64) {
-        for file in self.files.iter_mut().filter(|file| file.first_sequence < before) {
-            file.dirty.remove(key);
+        for (index, file) in
+            self.files.iter_mut().enumerate().filter(|(_, file)| file.first_sequence < before)
+        {
+            let was_dirty = file.dirty.remove(key).is_some();
+            if was_dirty && self.active == Some(index) {
+                self.known_dirty.clear();
+            }
         }
     }
 
@@ -283,6 +298,7 @@ impl Ring {
 
     /// Drops the ranges of a deleted segment, whose disk space is free once nobody has its file open.
     pub fn forget_segment(&mut self, key: &SegmentKey) {
+        self.known_dirty.clear();
         self.unsyncable.remove(key);
         for file in &mut self.files {
             file.dirty.remove(key);
@@ -296,6 +312,7 @@ impl Ring {
 
     /// Drops the ranges of a log's segments from the base offset `first` on, whose files are removed.
     pub fn forget_from(&mut self, log: &Arc<str>, first: Offset) {
+        self.known_dirty.clear();
         self.unsyncable.retain(|(name, segment)| name != log || *segment < first);
         for file in &mut self.files {
             file.dirty.extract_if(segments_of(log, first), |_, _| true).for_each(drop);
@@ -348,151 +365,4 @@ impl Ring {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::dir::inspect::read_ring_file;
-    use crate::dir::journal::entry::encode_group_commit;
-    use crate::dir::journal::replay_plan::plan;
-    use crate::dir::log_state::tests::flushed;
-    use crate::dir::log_state::RecoveryPoint;
-    use norn_env::disk::{Disk, Open};
-    use proptest::prelude::*;
-
-    /// The ring's files by path: as the operating system shows them, and as they were last synced.
-    #[derive(Default)]
-    struct Files {
-        cached: BTreeMap<String, Vec<u8>>,
-        durable: BTreeMap<String, Vec<u8>>,
-    }
-
-    fn put(files: &mut BTreeMap<String, Vec<u8>>, write: &PlannedWrite, part: usize) {
-        let bytes = write.buffers.concat();
-        let file = files.entry(write.file.path().to_owned()).or_default();
-        let at = write.position as usize;
-        file.resize(file.len().max(at + bytes.len()), 0);
-        file[at..at + part.min(bytes.len())].copy_from_slice(&bytes[..part.min(bytes.len())]);
-    }
-
-    /// The flushed offset of the log that a start would find. A crash never looks like corruption.
-    fn found(files: &BTreeMap<String, Vec<u8>>) -> i64 {
-        let mut frames = Vec::new();
-        for bytes in files.values() {
-            let bytes = Bytes::copy_from_slice(bytes);
-            let scan = frames::scan(&bytes, 0, None);
-            assert!(!matches!(scan.tail, frames::Tail::Corrupt { .. }), "{:?}", scan.tail);
-            read_ring_file(&bytes, &mut frames);
-        }
-        frames.sort_by_key(|(sequence, _)| *sequence);
-        plan(frames).logs.get("t-0").map_or(0, |log| log.flushed.end.0)
-    }
-
-    fn recovery_point(end: i64) -> RecoveryPoint {
-        flushed(end).flushed
-    }
-
-    #[test]
-    fn a_background_sync_frees_all_sealed_files_but_not_the_active_one() {
-        norn_env::testing::run(|| async {
-            let root = tempfile::tempdir().unwrap();
-            let file = Disk::open(root.path()).unwrap().open_file("any", Open::Create).await.unwrap();
-            let config = JournalConfig { files: 4, file_bytes: 1 << 20 };
-            let mut ring = Ring::new(config, vec![Some(file.clone()); 4], 0, 1);
-            let key: SegmentKey = ("t-0".into(), Offset(0));
-            for position in 0..3 {
-                let change = Change::Range { segment: key.1, position, bytes: vec![] };
-                let write = ring.plan_rotation(None, &LogStates::new()).unwrap();
-                ring.written(
-                    &write,
-                    &[Entry { log: key.0.clone(), change }],
-                    &[(key.clone(), file.clone())].into(),
-                );
-            }
-            assert!(ring.background_task(false, |_| true).is_none(), "its sync has begun");
-
-            let Some(BackgroundTask::Sync { before, .. }) = ring.background_task(false, |_| false) else {
-                panic!("no sync is due")
-            };
-            ring.synced(&key, before);
-            assert_eq!(ring.files.iter().map(|file| file.dirty.len()).collect::<Vec<_>>(), [0, 0, 1, 0]);
-        });
-    }
-
-    async fn drive(steps: Vec<(bool, usize, prop::sample::Index)>) {
-        let root = tempfile::tempdir().unwrap();
-        let disk = Disk::open(root.path()).unwrap();
-        let mut open = Vec::new();
-        for n in 0..2 {
-            open.push(Some(disk.open_file(&format!("{n}"), Open::Create).await.unwrap()));
-        }
-
-        let config = JournalConfig { files: 2, file_bytes: 1000 };
-        let mut ring = Ring::new(config, open, 0, 4);
-        let mut files = Files::default();
-        let mut flushed_offset = 0;
-        for (end, (synced, others, truncate_at)) in (1..).zip(steps) {
-            // Entries of other logs make the frames of different lengths.
-            let other =
-                |n| Entry { log: format!("other-{n}").into(), change: Change::Flushed(recovery_point(1)) };
-            let mut entries: Vec<Entry> = (0..others).map(other).collect();
-            entries.push(Entry { log: "t-0".into(), change: Change::Flushed(recovery_point(end)) });
-            let pieces = encode_group_commit(&entries);
-            let logs = [("t-0".into(), flushed(flushed_offset))].into();
-            let unsynced = if synced { None } else { ring.plan_unsynced(pieces.clone()) };
-            let synced = unsynced.is_none();
-            let write = unsynced.or_else(|| ring.plan(pieces, &logs)).expect("nothing is dirty");
-            let part = truncate_at.index(write.buffers.concat().len() + 1);
-
-            // The power goes while it is written, with or without what was not synced before.
-            for base in [&files.durable, &files.cached] {
-                let mut left = base.clone();
-                put(&mut left, &write, part);
-                assert!(found(&left) >= flushed_offset, "{} of {flushed_offset}", found(&left));
-            }
-            put(&mut files.cached, &write, usize::MAX);
-            assert_eq!(found(&files.cached), end, "a kill leaves what was written last");
-            if synced {
-                put(&mut files.durable, &write, usize::MAX);
-                files.durable.insert(write.file.path().to_owned(), files.cached[write.file.path()].clone());
-                ring.written(&write, &[], &BTreeMap::new());
-                flushed_offset = end;
-            }
-        }
-    }
-
-    #[test]
-    fn a_segment_whose_sync_failed_is_forgotten_with_its_log() {
-        norn_env::testing::run(|| async {
-            let root = tempfile::tempdir().unwrap();
-            let disk = Disk::open(root.path()).unwrap();
-            let file = disk.open_file("0", Open::Create).await.unwrap();
-            let config = JournalConfig { files: 2, file_bytes: 1000 };
-            let mut ring = Ring::new(config, vec![Some(file.clone()), None], 0, 1);
-            let log: Arc<str> = "t-0".into();
-            let key = (log.clone(), Offset(0));
-            let copy = |ring: &mut Ring| {
-                let change =
-                    Change::Range { segment: Offset(0), position: 0, bytes: vec![Bytes::from_static(b"r")] };
-                let entries = [Entry { log: log.clone(), change }];
-                let write = ring.plan(encode_group_commit(&entries), &LogStates::new()).unwrap();
-                ring.written(&write, &entries, &[(key.clone(), file.clone())].into());
-            };
-            copy(&mut ring);
-            ring.sync_failed(key.clone());
-            assert!(ring.dirty().is_empty(), "it is not tried again");
-            ring.forget_log(&log);
-            copy(&mut ring);
-            assert!(ring.dirty().contains_key(&key), "it is another log's");
-        });
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
-
-        #[test]
-        fn no_recorded_flushed_offset_is_lost_by_a_kill_or_a_power_loss(
-            steps in prop::collection::vec((any::<bool>(), 0..5usize, any::<prop::sample::Index>()), 1..60),
-        ) {
-            norn_env::testing::run(move || drive(steps));
-        }
-    }
-}
+mod tests;

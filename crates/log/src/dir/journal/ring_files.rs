@@ -62,12 +62,12 @@ pub(in crate::dir) async fn open_ring(
             ring.prepared(index, file, len);
         }
     }
-    if let Some(write) = ring.plan_rotation(None, logs) {
+    if let Some(write) = ring.plan_rotation(None, || logs.clone()) {
         let path = write.file.path().to_owned();
         let written = write.file.write_at(write.position, write.buffers.clone()).await;
         written.map_err(files.error("writing", &path))?;
         write.file.sync_data().await.map_err(files.error("syncing", &path))?;
-        ring.written(&write, &[], &Default::default());
+        ring.written(&write);
     }
     if !ring.is_used() && logs.values().any(LogState::is_needed) {
         let error = std::io::Error::other(
