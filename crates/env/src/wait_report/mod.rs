@@ -113,16 +113,21 @@ mod tests {
     use crate::testing::run;
 
     /// The waits of the task with this name, once it has named `count` of them. Other tests of the process have tasks too.
-    async fn waits_of(name: &str, count: usize) -> Vec<(Option<String>, bool)> {
+    async fn entries_of(name: &str, count: usize) -> Vec<TaskWait> {
         for _ in 0..100 {
             clock::sleep(Duration::from_millis(5)).await;
-            let all = snapshot().await.into_iter().filter(|wait| wait.task == name);
-            let waits: Vec<_> = all.map(|wait| (wait.waits_for, wait.kind == WaitKind::Idle)).collect();
-            if waits.len() == count && waits.iter().all(|(what, _)| what.is_some()) {
+            let waits: Vec<_> = snapshot().await.into_iter().filter(|wait| wait.task == name).collect();
+            if waits.len() == count && waits.iter().all(|wait| wait.waits_for.is_some()) {
                 return waits;
             }
         }
         panic!("{name} never has {count} waits");
+    }
+
+    /// The description of each of these waits, and whether it is idle.
+    async fn waits_of(name: &str, count: usize) -> Vec<(Option<String>, bool)> {
+        let waits = entries_of(name, count).await.into_iter();
+        waits.map(|wait| (wait.waits_for, wait.kind == WaitKind::Idle)).collect()
     }
 
     #[test]
@@ -151,6 +156,50 @@ mod tests {
                 wait(|| "the second".into(), pending::<()>()).await;
             });
             while waits_of("with waits in turn", 1).await[0].0.as_deref() == Some("the first") {}
+        });
+    }
+
+    #[test]
+    fn members_are_reported_like_tasks_until_their_task_ends() {
+        run(|| async {
+            let task = spawn("with members", async {
+                let mut members = members();
+                let since = clock::now();
+                loop {
+                    let question = members.asked().await;
+                    question.answer(vec![
+                        MemberWait::named("busy member".into(), "an ack".into(), since).on_nodes(vec![3]),
+                        MemberWait::idle("idle member".into(), "work".into(), since),
+                    ]);
+                }
+            });
+            assert_eq!(waits_of("idle member", 1).await, [(Some("work".to_owned()), true)]);
+            let busy = entries_of("busy member", 1).await.remove(0);
+            assert_eq!((busy.kind, busy.on_nodes), (WaitKind::Named, vec![3]));
+            assert!(busy.age > Duration::ZERO);
+            drop(task);
+            waits_of("busy member", 0).await;
+        });
+    }
+
+    #[test]
+    fn waits_keep_their_age_when_their_futures_move_to_another_task() {
+        const AGE: Duration = Duration::from_millis(100);
+        run(|| async {
+            let first = spawn("passes its waits on", async {
+                let mut alone = Box::pin(wait(|| "a write".into(), pending::<()>()));
+                // The waker of a future in a set stays the same when the set moves.
+                let mut set = FuturesUnordered::new();
+                set.push(wait(|| "a call".into(), pending::<()>()));
+                crate::select! { () = &mut alone => {}, _ = set.next() => {}, () = clock::idle_for(AGE) => {} }
+                (alone, set)
+            });
+            let (alone, mut set) = first.await.unwrap();
+            let _second = spawn("takes waits over", async move {
+                futures::future::join(alone, set.next()).await;
+            });
+            let waits = entries_of("takes waits over", 2).await;
+            assert!(waits.iter().all(|wait| wait.age >= AGE), "{waits:?}");
         });
     }
 

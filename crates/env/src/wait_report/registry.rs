@@ -75,8 +75,8 @@ pub(super) struct Task {
     polled_ns: AtomicU64,
     /// Whether the latest poll was [`explained`]. Without a named wait, the task then sleeps.
     is_explained: AtomicBool,
-    /// Whether a reader has ever asked this task. Until then its waits have no questions to look for.
-    was_asked: AtomicBool,
+    /// Whether a reader has ever asked this task, or it has ended. Until then its waits need not look at their entries.
+    has_news: AtomicBool,
     /// Only the task and a reader of the report take this lock, so it is hardly ever contended.
     waits: Mutex<Slab<PendingWait>>,
     members: OnceLock<mpsc::Sender<Question>>,
@@ -94,13 +94,17 @@ pub fn members() -> Members {
 struct PendingWait {
     at: &'static Location<'static>,
     kind: WaitKind,
-    /// The `polled_ns` of the poll in which the wait began.
-    since_ns: u64,
+    /// The start of the poll in which the wait began.
+    since: Instant,
     waker: Waker,
     questions: Vec<Answer>,
 }
 
 impl Task {
+    fn polled_at(&self) -> Instant {
+        self.began + Duration::from_nanos(self.polled_ns.load(Relaxed))
+    }
+
     /// The task's name, if it runs on this node.
     pub(super) fn name_on(&self, node: &str) -> Option<String> {
         (self.node == node).then(|| self.name.to_string())
@@ -120,8 +124,8 @@ impl Task {
 
     /// Wakes each wait to describe itself, and adds it to `questions`.
     pub(super) fn ask(&self, questions: &mut Vec<(TaskWait, Answer)>) {
-        let lived = clock::now().saturating_duration_since(self.began);
-        let entry = |waits_at, kind, since_ns| TaskWait {
+        let now = clock::now();
+        let entry = |waits_at, kind, since| TaskWait {
             node: self.node.clone(),
             task: self.name.to_string(),
             spawned_at: self.spawned_at,
@@ -129,22 +133,22 @@ impl Task {
             waits_for: None,
             on_nodes: vec![],
             kind,
-            age: lived.saturating_sub(Duration::from_nanos(since_ns)),
+            age: now.saturating_duration_since(since),
         };
         // The wakeups below make this visible to the task.
-        self.was_asked.store(true, Relaxed);
+        self.has_news.store(true, Relaxed);
         let mut wakers = vec![];
         for (_, wait) in self.waits.lock().iter_mut() {
             // A task that never runs must not collect the questions of readers that have left.
             wait.questions.retain(|answer| Arc::strong_count(answer) > 1);
             let answer = Answer::default();
             wait.questions.push(answer.clone());
-            questions.push((entry(Some(wait.at), wait.kind, wait.since_ns), answer));
+            questions.push((entry(Some(wait.at), wait.kind, wait.since), answer));
             wakers.push(wait.waker.clone());
         }
         if wakers.is_empty() {
             let kind = if self.is_explained.load(Relaxed) { WaitKind::Idle } else { WaitKind::Unnamed };
-            questions.push((entry(None, kind, self.polled_ns.load(Relaxed)), Answer::default()));
+            questions.push((entry(None, kind, self.polled_at()), Answer::default()));
         }
         wakers.into_iter().for_each(Waker::wake);
     }
@@ -163,7 +167,7 @@ impl Registered {
         let polled_ns = AtomicU64::new(0);
         let waits = Mutex::default();
         let is_explained = AtomicBool::new(false);
-        let was_asked = AtomicBool::new(false);
+        let has_news = AtomicBool::new(false);
         let task = Arc::new(Task {
             node,
             name,
@@ -171,7 +175,7 @@ impl Registered {
             began,
             polled_ns,
             is_explained,
-            was_asked,
+            has_news,
             waits,
             members: OnceLock::new(),
         });
@@ -194,6 +198,12 @@ impl Registered {
 impl Drop for Registered {
     fn drop(&mut self) {
         self.registry.0.lock().remove(self.key);
+
+        // The remaining waits are in futures that the task has passed on. They move at their next poll, and a set of futures polls
+        // only the woken ones.
+        self.task.has_news.store(true, Relaxed);
+        let wakers: Vec<_> = self.task.waits.lock().iter().map(|(_, wait)| wait.waker.clone()).collect();
+        wakers.into_iter().for_each(Waker::wake);
     }
 }
 
@@ -214,8 +224,7 @@ impl WaitEntry {
     /// Adds a wait to the task that is being polled; `None` outside of a supervised task.
     pub(super) fn new(at: &'static Location<'static>, kind: WaitKind, waker: &Waker) -> Option<Self> {
         let task = CURRENT.with_borrow(Clone::clone)?;
-        let since_ns = task.polled_ns.load(Relaxed);
-        let wait = PendingWait { at, kind, since_ns, waker: waker.clone(), questions: vec![] };
+        let wait = PendingWait { at, kind, since: task.polled_at(), waker: waker.clone(), questions: vec![] };
         let key = task.waits.lock().insert(wait);
         Some(Self { task, key, waker: identity(waker) })
     }
@@ -226,15 +235,14 @@ impl WaitEntry {
         if Arc::ptr_eq(&task, &self.task) {
             return;
         }
-        let mut wait = self.task.waits.lock().remove(self.key);
-        wait.since_ns = task.polled_ns.load(Relaxed);
+        let wait = self.task.waits.lock().remove(self.key);
         self.key = task.waits.lock().insert(wait);
         self.task = task;
     }
 
     /// Stores the waker of a later poll, and returns the questions that have arrived since the last.
     pub(super) fn take_questions(&mut self, waker: &Waker) -> Vec<Answer> {
-        if self.waker == identity(waker) && !self.task.was_asked.load(Relaxed) {
+        if self.waker == identity(waker) && !self.task.has_news.load(Relaxed) {
             return vec![];
         }
 
