@@ -17,7 +17,7 @@ use futures::{future::BoxFuture, FutureExt};
 use norn_core::{metadata, replica::Event};
 use norn_env::{
     budget::Permit,
-    clock::{Duration, Instant},
+    clock::{self, Duration, Instant},
     wait_report::MemberWait,
 };
 use norn_log::{dir::LogDir, PartitionLog};
@@ -25,7 +25,7 @@ use norn_protocol::{types::Offset, ErrorCode};
 use tokio::sync::watch;
 
 use super::{
-    events::{before_wait, poll_event, tick},
+    events::{before_wait, next_deadline, poll_event, tick},
     inbox::Messages,
     message::{Message, Produce, ReceivedAppend},
     operations::{
@@ -79,7 +79,7 @@ pub(super) enum Next {
 }
 
 pub(super) struct Actor {
-    /// `None` while `write` has it.
+    /// `None` while `write` has it, and after a stop has dropped that write.
     pub log: Option<Box<PartitionLog>>,
     write: Option<BoxFuture<'static, Written>>,
     pub dir: LogDir,
@@ -88,6 +88,10 @@ pub(super) struct Actor {
     pub state: PartitionState,
     /// Whether the log and the view have yet to follow the first assignment.
     is_new: bool,
+    /// Whether a deadline has passed since the last tick.
+    is_due: bool,
+    /// The time of the latest event. A reader of the wait-for report causes visits without one.
+    waits_since: Instant,
 }
 
 impl Actor {
@@ -119,7 +123,17 @@ impl Actor {
         state.add_corrupt(corrupt);
         state.hide_producers(hidden);
         state.show_derived(&log);
-        Actor { log: Some(Box::new(log)), write: None, dir, queue, retention, state, is_new: true }
+        Actor {
+            log: Some(Box::new(log)),
+            write: None,
+            dir,
+            queue,
+            retention,
+            state,
+            is_new: true,
+            is_due: false,
+            waits_since: clock::now(),
+        }
     }
 
     /// The partition's name in the wait-for report.
@@ -127,8 +141,9 @@ impl Actor {
         format!("partition {}", self.state.context.id)
     }
 
-    /// What the partition has waited for since its last visit.
-    pub fn wait(&self, since: Instant) -> MemberWait {
+    /// What the partition has waited for since its last event.
+    pub fn wait(&self) -> MemberWait {
+        let since = self.waits_since;
         let replica = &self.state.replica;
         if replica.waiting() > 0 {
             let followers = replica.awaited_followers().iter().map(|node| node.0).collect();
@@ -140,13 +155,19 @@ impl Actor {
         }
     }
 
-    /// Handles the events that are ready. `is_due` says that the deadline of the last visit has passed.
-    pub fn advance(&mut self, cx: &mut Context<'_>, mut is_due: bool) -> Next {
+    /// Makes a tick precede the next message of the queue, if a deadline has passed.
+    pub fn check_deadline(&mut self, now: Instant) {
+        self.is_due = next_deadline(&self.state).is_some_and(|deadline| deadline <= now);
+    }
+
+    /// Handles the events that are ready.
+    pub fn advance(&mut self, cx: &mut Context<'_>, now: Instant) -> Next {
         for _ in 0..EVENTS_PER_VISIT {
-            let Poll::Ready(needed) = self.poll_next(cx, &mut is_due) else {
+            let Poll::Ready(needed) = self.poll_next(cx, now) else {
                 return Next::Wait(before_wait(&mut self.state));
             };
-            if let Some(operation) = needed.or_else(|| self.settle()) {
+            self.waits_since = now;
+            if let Some(operation) = needed.or_else(|| self.after_event()) {
                 return Next::Lend(operation);
             }
         }
@@ -155,17 +176,18 @@ impl Actor {
     }
 
     /// Handles one event, or returns the operation for it.
-    fn poll_next(&mut self, cx: &mut Context<'_>, is_due: &mut bool) -> Poll<Option<Operation>> {
+    fn poll_next(&mut self, cx: &mut Context<'_>, now: Instant) -> Poll<Option<Operation>> {
         let is_new = std::mem::take(&mut self.is_new);
         if is_new || self.poll_write(cx) || poll_event(&mut self.state, cx).is_ready() {
             return Poll::Ready(None);
         }
-        if std::mem::take(is_due) {
+        if std::mem::take(&mut self.is_due) {
             tick(&mut self.state);
             return Poll::Ready(None);
         }
 
         let needed = ready!(self.use_log(cx));
+        self.waits_since = now;
         if self.write.is_none() || self.poll_write(cx) {
             return Poll::Ready(needed);
         }
@@ -174,7 +196,7 @@ impl Actor {
     }
 
     /// Lets the log and the view follow an event. Returns the operation that has to run before the next event.
-    pub fn settle(&mut self) -> Option<Operation> {
+    pub fn after_event(&mut self) -> Option<Operation> {
         let state = &mut self.state;
         let is_overdue = state.availability.is_stop_overdue();
         if let (Some(log), false) = (&mut self.log, is_overdue) {
@@ -188,7 +210,11 @@ impl Actor {
         state.publish();
 
         let reason = state.availability.stop_reason(state.leadership.is_resigning())?;
-        (self.write.is_none() || is_overdue).then_some(Operation::Stop(reason))
+        if is_overdue {
+            // Nothing polls the write from now on, so it must not keep what other logs wait for.
+            self.write = None;
+        }
+        self.write.is_none().then_some(Operation::Stop(reason))
     }
 
     /// Returns whether a write has ended.

@@ -24,7 +24,7 @@ use super::{
 };
 
 /// Waits for an operation on the log, and handles other events meanwhile. Returns `None` if the operation exceeds the
-/// deadline of a stopping task: the operation is dropped then, which takes the log offline.
+/// deadline of a stopping partition: the operation is dropped then, which takes the log offline.
 pub(super) async fn serve_during<T>(
     state: &mut PartitionState,
     operation: impl Future<Output = T>,
@@ -123,7 +123,7 @@ fn show_pending(state: &PartitionState) {
     });
 }
 
-fn next_deadline(state: &PartitionState) -> Option<Instant> {
+pub(super) fn next_deadline(state: &PartitionState) -> Option<Instant> {
     let deadlines = [
         state.acks.next_deadline(),
         state.replica.next_deadline(),

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc, task::Context};
 
 use futures::task::AtomicWaker;
 use norn_env::sync::Mutex;
-use tokio::sync::{mpsc::error::TrySendError, Notify};
+use tokio::sync::{mpsc::error::TrySendError, Notify, Semaphore, SemaphorePermit, TryAcquireError};
 
 use super::message::{Message, QUEUE_LEN};
 
@@ -13,56 +13,58 @@ use super::message::{Message, QUEUE_LEN};
 const KEPT_CAPACITY: usize = 8;
 
 /// The sending side of a partition's queue.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Inbox {
-    state: Mutex<State>,
+    messages: Mutex<VecDeque<Message>>,
     added: AtomicWaker,
-    /// Wakes one waiting sender for each place that becomes free, and all when the queue closes.
-    freed: Notify,
+    /// The free places, which waiting senders get before any later one. It is closed with the queue.
+    places: Semaphore,
     closing: Notify,
 }
 
-#[derive(Debug, Default)]
-struct State {
-    messages: VecDeque<Message>,
-    /// Whether the queue was full since it was last empty. Otherwise no sender waits.
-    was_full: bool,
-    is_closed: bool,
+impl Default for Inbox {
+    fn default() -> Self {
+        Inbox {
+            messages: Mutex::default(),
+            added: AtomicWaker::new(),
+            places: Semaphore::new(QUEUE_LEN),
+            closing: Notify::new(),
+        }
+    }
 }
 
 impl Inbox {
     pub fn try_send(&self, message: Message) -> Result<(), TrySendError<Message>> {
-        let mut state = self.state.lock();
-        if state.is_closed {
-            return Err(TrySendError::Closed(message));
+        match self.places.try_acquire() {
+            Ok(place) => self.push(place, message),
+            Err(TryAcquireError::NoPermits) => Err(TrySendError::Full(message)),
+            Err(TryAcquireError::Closed) => Err(TrySendError::Closed(message)),
         }
-        if state.messages.len() >= QUEUE_LEN {
-            state.was_full = true;
-            return Err(TrySendError::Full(message));
-        }
-        state.messages.push_back(message);
-        drop(state);
-        self.added.wake();
-        Ok(())
     }
 
     /// Waits while the queue is full. Returns false if it is closed.
-    pub async fn send(&self, mut message: Message) -> bool {
-        loop {
-            let freed = self.freed.notified();
-            match self.try_send(message) {
-                Ok(()) => return true,
-                Err(TrySendError::Closed(_)) => return false,
-                Err(TrySendError::Full(returned)) => message = returned,
-            }
-            freed.await;
+    pub async fn send(&self, message: Message) -> bool {
+        let Ok(place) = self.places.acquire().await else { return false };
+        self.push(place, message).is_ok()
+    }
+
+    fn push(&self, place: SemaphorePermit<'_>, message: Message) -> Result<(), TrySendError<Message>> {
+        place.forget();
+        let mut messages = self.messages.lock();
+        // The queue may have closed since the sender got its place. Nobody would drop the message then.
+        if self.places.is_closed() {
+            return Err(TrySendError::Closed(message));
         }
+        messages.push_back(message);
+        drop(messages);
+        self.added.wake();
+        Ok(())
     }
 
     /// Returns once the partition has stopped.
     pub async fn closed(&self) {
         let closing = self.closing.notified();
-        if !self.state.lock().is_closed {
+        if !self.places.is_closed() {
             closing.await;
         }
     }
@@ -86,27 +88,23 @@ impl Messages {
 
     /// Takes the oldest message if `accepts` says so.
     pub fn take_if(&self, accepts: impl FnOnce(&mut Message) -> bool) -> Option<Message> {
-        let mut state = self.0.state.lock();
-        if !accepts(state.messages.front_mut()?) {
+        let mut messages = self.0.messages.lock();
+        if !accepts(messages.front_mut()?) {
             return None;
         }
-        let message = state.messages.pop_front();
-        if state.messages.is_empty() {
-            state.messages.shrink_to(KEPT_CAPACITY);
-            if std::mem::take(&mut state.was_full) {
-                self.0.freed.notify_waiters();
-            }
-        } else if state.was_full {
-            self.0.freed.notify_one();
+        let message = messages.pop_front();
+        if messages.is_empty() {
+            messages.shrink_to(KEPT_CAPACITY);
         }
+        drop(messages);
+        self.0.places.add_permits(1);
         message
     }
 
     /// Drops all messages, which closes their reply channels, and refuses further ones.
     pub fn close(&self) {
-        let closed = State { is_closed: true, ..State::default() };
-        let _dropped = std::mem::replace(&mut *self.0.state.lock(), closed);
-        self.0.freed.notify_waiters();
+        self.0.places.close();
+        let _dropped = std::mem::take(&mut *self.0.messages.lock());
         self.0.closing.notify_waiters();
     }
 }
@@ -150,10 +148,11 @@ mod tests {
             };
             assert_eq!(before, Offset(number as i64));
             if let Some(sender) = senders.get_mut(number) {
+                assert!(inbox.try_send(numbered(0)).is_err(), "a later sender has taken the place");
                 assert_eq!(sender.now_or_never(), Some(true));
             }
         }
-        assert!(inbox.state.lock().messages.capacity() <= KEPT_CAPACITY);
+        assert!(inbox.messages.lock().capacity() <= KEPT_CAPACITY);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Runs a rare operation on a log. The shard lends the whole partition to a task for it, so that it delays no other partition.
 
+use norn_env::clock;
+
 use super::{
     actor::Actor,
     events::serve_during,
@@ -20,8 +22,10 @@ pub(super) async fn run(mut actor: Box<Actor>, first: Operation) -> Result<Box<A
     while let Some(operation) = next {
         actor = run_one(actor, operation).await?;
         // Whoever the operation has answered expects its result in the view, and the shard's next visit may come later.
-        next = actor.settle();
+        next = actor.after_event();
     }
+    // The shard keeps no deadline of a lent partition, and the next message may begin another loan.
+    actor.check_deadline(clock::now());
     Ok(actor)
 }
 

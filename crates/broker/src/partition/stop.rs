@@ -71,7 +71,7 @@ async fn close(actor: &mut Actor, is_late: bool) -> Result<(), CloseError> {
     if state.availability.is_offline() {
         return Err(CloseError::Offline);
     }
-    // A write that hangs still has the log.
+    // A write that hung was dropped with the log.
     let mut log = log.take().ok_or_else(unresponsive)?;
     let failed = |cause: &dyn std::fmt::Display| CloseError::Failed(cause.to_string());
     while state.log.sync_count() > 0 {

@@ -11,7 +11,7 @@ use norn_env::{clock::Duration, task::Tasks};
 use norn_protocol::types::PartitionId;
 use tokio::sync::{mpsc, watch};
 
-use self::task::Shard;
+pub(super) use self::task::Shard;
 use super::{actor::ActorSetup, stop::PartitionExit};
 
 /// The capacity of the channels between the manager and the shards. They have at most one message for each partition, and

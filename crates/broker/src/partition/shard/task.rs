@@ -34,21 +34,23 @@ use crate::partition::{
 /// The visits of one round, after which all other tasks and the sockets get their turn. They take about two milliseconds.
 const VISITS_PER_ROUND: usize = 256;
 
+/// A round with large batches, or with a search for corrupt records, ends after this time.
+const ROUND_TIME_MAX: Duration = Duration::from_millis(10);
+/// The visits between two readings of the clock.
+const VISITS_PER_READING: usize = 8;
+
 struct Slot {
     /// `None` while the partition is lent.
     actor: Option<Box<Actor>>,
     waker: Arc<SlotWaker>,
     /// The slot's entry in [`Deadlines`].
     deadline: Option<Instant>,
-    /// Whether a deadline has passed since the last visit.
-    is_due: bool,
-    visited_at: Instant,
 }
 
 /// The end of a loan: the slot, and its partition unless that has stopped.
 type Returned = (usize, Result<Box<Actor>, Exit>);
 
-pub(super) struct Shard {
+pub(in crate::partition) struct Shard {
     slots: Slab<Slot>,
     ready: Arc<ReadyQueue>,
     deadlines: Deadlines,
@@ -79,8 +81,8 @@ impl Shard {
         let mut members = wait_report::members();
         loop {
             task::idle(|| "work for its partitions".into(), self.wait(&mut members)).await;
-            let visits = task::unbudgeted(|| self.round());
-            if visits == VISITS_PER_ROUND {
+            let is_full = task::unbudgeted(|| self.round());
+            if is_full {
                 task::idle(|| "the other tasks that are ready".into(), tokio::task::yield_now()).await;
             }
         }
@@ -103,8 +105,8 @@ impl Shard {
     }
 
     /// Visits the partitions that have something to do. Their writes become one job of the disk, their syncs one group commit, and
-    /// their messages one write to each peer. Returns the number of visits.
-    fn round(&mut self) -> usize {
+    /// their messages one write to each peer. Returns whether the round has reached a limit.
+    fn round(&mut self) -> bool {
         while let Ok(setup) = self.starts.try_recv() {
             self.add(*setup);
         }
@@ -115,17 +117,20 @@ impl Shard {
         while let Some(index) = self.deadlines.pop_due(now) {
             let slot = &mut self.slots[index];
             slot.deadline = None;
-            slot.is_due = true;
+            slot.actor.as_mut().expect("a lent partition has no deadline").check_deadline(now);
             slot.waker.wake_by_ref();
         }
 
-        let mut visits = 0;
-        while visits < VISITS_PER_ROUND {
-            let Some(index) = self.ready.pop() else { break };
-            self.visit(index, now);
-            visits += 1;
+        for _ in 0..VISITS_PER_ROUND / VISITS_PER_READING {
+            for _ in 0..VISITS_PER_READING {
+                let Some(index) = self.ready.pop() else { return false };
+                self.visit(index, now);
+            }
+            if clock::now() - now >= ROUND_TIME_MAX {
+                break;
+            }
         }
-        visits
+        true
     }
 
     fn visit(&mut self, index: usize, now: Instant) {
@@ -133,10 +138,8 @@ impl Shard {
         let Some(slot) = self.slots.get_mut(index) else { return };
         let waker = slot.waker.rearm();
         let Some(mut actor) = slot.actor.take() else { return };
-        slot.visited_at = now;
         let former = slot.deadline.take();
-        let is_due = std::mem::take(&mut slot.is_due);
-        match actor.advance(&mut Context::from_waker(&waker), is_due) {
+        match actor.advance(&mut Context::from_waker(&waker), now) {
             Next::Wait(deadline) => {
                 slot.actor = Some(actor);
                 slot.deadline = deadline;
@@ -154,7 +157,7 @@ impl Shard {
         let entry = self.slots.vacant_entry();
         let waker = SlotWaker::new(entry.key(), self.ready.clone());
         waker.wake_by_ref();
-        entry.insert(Slot { actor, waker, deadline: None, is_due: false, visited_at: clock::now() });
+        entry.insert(Slot { actor, waker, deadline: None });
     }
 
     fn lend(&mut self, index: usize, actor: Box<Actor>, operation: Operation) {
@@ -182,8 +185,7 @@ impl Shard {
 
     /// What each partition waits for. A lent one is in the report through its task.
     fn waits(&self) -> Vec<MemberWait> {
-        let waits =
-            self.slots.iter().filter_map(|(_, slot)| Some(slot.actor.as_ref()?.wait(slot.visited_at)));
+        let waits = self.slots.iter().filter_map(|(_, slot)| Some(slot.actor.as_ref()?.wait()));
         waits.collect()
     }
 }

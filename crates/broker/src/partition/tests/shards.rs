@@ -1,0 +1,90 @@
+//! Tests that the partitions of a shard do not delay each other, and lose nothing by a loan.
+
+use std::task::{Context, Waker};
+
+use futures::{stream::FuturesUnordered, StreamExt};
+use norn_core::replica::Event;
+
+use super::*;
+use crate::partition::{loan, message::QUEUE_LEN, operations::kind::Operation, shard::Shard};
+
+#[test]
+fn a_partition_with_a_full_queue_lets_another_of_its_shard_answer_first() {
+    norn_env::testing::run(|| async {
+        let roots = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let (busy_setup, busy) = set_up(roots[0].path(), 0).await;
+        let (quiet_setup, quiet) = set_up(roots[1].path(), 0).await;
+        let ask = |senders: &Senders, name: &'static str| {
+            let (reply, answer) = oneshot::channel();
+            senders.queue.try_send(Message::DescribeProducers { after: None, reply }).unwrap();
+            answer.map(move |states| (name, states.is_ok()))
+        };
+        for _ in 1..QUEUE_LEN {
+            drop(ask(&busy, "busy"));
+        }
+
+        // After its first poll, the set returns the answers in the order in which they are sent.
+        let mut answers: FuturesUnordered<_> =
+            [ask(&busy, "busy"), ask(&quiet, "quiet")].into_iter().collect();
+        assert_eq!(task::unbudgeted(|| answers.next().now_or_never()), None);
+
+        let (starts, started) = mpsc::channel(2);
+        for setup in [busy_setup, quiet_setup] {
+            assert!(starts.try_send(Box::new(setup)).is_ok());
+        }
+        let shard = Shard::new(started, mpsc::channel(2).0, busy.retention.subscribe());
+        let _shard = task::spawn("shard", shard.run());
+        let order = clock::timeout_at(soon(), answers.collect::<Vec<_>>()).await.unwrap();
+        assert_eq!(order, [("quiet", true), ("busy", true)]);
+    });
+}
+
+#[test]
+fn a_partition_appends_while_another_of_its_shard_is_lent() {
+    norn_env::testing::run(|| async {
+        let roots = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let (other, mut shards) = start(roots[0].path(), 0).await;
+        let (setup, lent) = set_up(roots[1].path(), 0).await;
+
+        // The loan for the stop lasts until one of these permits is free.
+        let next_permit = || task::unbudgeted(|| setup.dir.permit_close().now_or_never());
+        let permits: Vec<_> = std::iter::from_fn(next_permit).collect();
+        shards.start(Box::new(setup));
+        lent.control.stop(StopReason::Shutdown);
+        clock::timeout_at(soon(), lent.queue.closed()).await.unwrap();
+
+        let (request, answer) = produce(batch(), Origin::Client, soon());
+        other.queue.try_send(Message::Produce(Box::new(request))).unwrap();
+        let produced = clock::timeout_at(soon(), answer).await.unwrap().unwrap();
+        assert_eq!(produced.unwrap().base_offset, Offset(0));
+        assert!(shards.next_exit().now_or_never().is_none(), "the loan has ended early");
+
+        drop(permits);
+        let (_, exit) = clock::timeout_at(soon(), shards.next_exit()).await.unwrap().unwrap();
+        assert!(matches!(exit, PartitionExit::Closed(Ok(()))), "{exit:?}");
+        other.close(shards).await;
+    });
+}
+
+#[test]
+fn a_deadline_that_has_passed_is_handled_between_two_loans() {
+    norn_env::testing::run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let (setup, senders) = set_up(root.path(), 0).await;
+        let mut actor = Box::new(Actor::new(setup));
+        let (request, mut answer) = produce(batch(), Origin::Client, clock::now());
+        let mut write = Write::new(&actor.state.context.config, 0, 1);
+        actor.state.assign_offsets(request, &mut write);
+        actor.state.step(Event::WriteStarted);
+
+        // Without a mirror this operation ends at once, so its task handles no deadline.
+        let first = Operation::SourceStart { start: Offset(0), reply: oneshot::channel().0 };
+        let second = Message::SourceStart { start: Offset(0), reply: oneshot::channel().0 };
+        senders.queue.try_send(second).unwrap();
+        let mut actor = loan::run(actor, first).await.unwrap();
+        assert!(answer.try_recv().is_err(), "the request still waits");
+
+        actor.advance(&mut Context::from_waker(Waker::noop()), clock::now());
+        assert_eq!(answer.try_recv().unwrap().unwrap_err(), ErrorCode::RequestTimedOut);
+    });
+}
