@@ -71,7 +71,7 @@ pub(crate) async fn drain_for_shutdown(board: &Board, table: &PartitionTable) {
     let mut deadline = began + SHUTDOWN_TIMEOUT;
     while let Some((_, drained, _)) = drains.last_mut() {
         let draining = clock::timeout_at(deadline, drained);
-        // The channel closes if the partition's task has ended.
+        // The channel closes if the partition has stopped.
         if task::wait(|| "followers to get all acknowledged records".into(), draining).await.is_ok() {
             drains.pop();
             continue;

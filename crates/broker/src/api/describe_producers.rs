@@ -1,4 +1,4 @@
-//! DescribeProducers (key 61, KIP-664): the active producers of partitions. A partition's task returns them in pages, and
+//! DescribeProducers (key 61, KIP-664): the active producers of partitions. A partition returns them in pages, and
 //! can append records between two pages.
 
 use std::sync::Arc;

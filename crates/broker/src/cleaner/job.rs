@@ -67,7 +67,7 @@ impl Job {
         Some(Job { partition: partition.clone(), view, target, survey })
     }
 
-    /// Runs a pass. It ends with the partition's task, so that the files of a deleted topic are closed.
+    /// Runs a pass. It ends when the partition stops, so that the files of a deleted topic are closed.
     pub async fn run(self, plan: Plan, node: &Node) -> Result<Report, PassError> {
         let partition = self.partition.clone();
         select! {

@@ -269,7 +269,7 @@ async fn start_partitions(
     let tier_context = tiers.clone();
     let tier_task = config.is_broker().then(|| task::spawn("tiered storage", tier::supervise(tiers.clone())));
     let run = async move {
-        // The cleaners need no shutdown signal: a compaction pass ends with the task of its partition.
+        // The cleaners need no shutdown signal: a compaction pass ends when its partition stops.
         let _cleaners = cleaner::start(setup, cleaners);
         let report = manager.run().await;
         drop(tier_task);

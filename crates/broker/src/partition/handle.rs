@@ -1,4 +1,4 @@
-//! The handle with which the rest of the broker reads a partition and sends messages to its task.
+//! The handle with which the rest of the broker reads a partition and sends messages to it.
 
 use std::{
     collections::BTreeSet,
@@ -43,7 +43,7 @@ use super::{
     view::{PublishedView, View},
 };
 
-/// A partition whose log is open. If its task has ended, each message gets NOT_LEADER_OR_FOLLOWER.
+/// A partition whose log is open. If it has stopped, each message gets NOT_LEADER_OR_FOLLOWER.
 #[derive(Debug)]
 pub(crate) struct Partition {
     topic: Arc<str>,
@@ -123,7 +123,7 @@ impl Partition {
         &self.published.traffic
     }
 
-    /// Logs that a range of the log cannot be read, once for each range. Reports corrupt records to the task, which
+    /// Logs that a range of the log cannot be read, once for each range. Reports corrupt records to the partition, which
     /// replaces them by those of another replica.
     pub fn log_read_error(&self, cause: &ReadError) {
         let topic = &self.topic;
@@ -156,7 +156,7 @@ impl Partition {
         }
     }
 
-    /// Has the task search the other replicas for the corrupt records at `first`.
+    /// Has the partition search the other replicas for the corrupt records at `first`.
     pub fn report_corrupt(&self, first: Offset) {
         self.last_corrupt.store(first.0, Relaxed);
         self.control.report_corrupt(first);
@@ -220,7 +220,7 @@ impl Partition {
         }
     }
 
-    /// Sends a batch to the task. Waits while the queue is full; REQUEST_TIMED_OUT after the deadline.
+    /// Sends a batch to the partition. Waits while the queue is full; REQUEST_TIMED_OUT after the deadline.
     pub async fn produce(&self, produce: Produce, deadline: Instant) -> Result<(), ErrorCode> {
         self.send(Message::Produce(Box::new(produce)), deadline).await
     }
@@ -343,7 +343,7 @@ impl Partition {
         self.control.want_local_start(epoch, start);
     }
 
-    /// Returns once the task ends.
+    /// Returns once the partition stops.
     pub async fn stopped(&self) {
         self.queue.closed().await;
     }
@@ -376,7 +376,7 @@ impl Partition {
         receiver
     }
 
-    /// Tells the task that this node has no controller, and which other processes seem to have `ended`. `None`: it has one again.
+    /// Tells the partition that this node has no controller, and which other processes seem to have `ended`. `None`: it has one again.
     pub fn isolate(&self, ended: Option<Arc<BTreeSet<NodeId>>>) {
         self.control.change_standing(|messages| messages.isolation = Some(ended));
     }

@@ -1,4 +1,4 @@
-//! The messages that a partition's task receives through its queue, in the order in which they are sent.
+//! The messages that a partition receives through its queue, in the order in which they are sent.
 
 use std::{collections::BTreeSet, sync::Arc};
 

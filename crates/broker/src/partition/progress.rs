@@ -9,7 +9,7 @@ use norn_protocol::types::{LeaderEpoch, Offset, PartitionId};
 use super::compaction::internal_active_bytes;
 use super::view::PublishedView;
 
-/// The subject of the duty that each partition's task has.
+/// The subject of the duty that each partition has.
 #[derive(Debug)]
 pub struct ShownReplica {
     pub id: PartitionId,

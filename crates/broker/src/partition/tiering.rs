@@ -1,4 +1,4 @@
-//! What a partition's task knows of its records in the object store. It never waits for the store: `crate::tier` copies the records,
+//! What a partition knows of its records in the object store. It never waits for the store: `crate::tier` copies the records,
 //! and says when local ones may go.
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
@@ -52,7 +52,7 @@ impl Tiering {
             return true;
         }
 
-        // The wait for the store ends with an image that may not have reached this task yet.
+        // The wait for the store ends with an image that may not have reached this partition yet.
         let image = context.controller.image();
         if !image.tier_store().is_some_and(|store| store.is_superseded) {
             return false;

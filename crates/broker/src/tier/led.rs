@@ -132,7 +132,7 @@ impl Snapshot {
         self.config.copies && self.is_in_view()
     }
 
-    /// Whether the partition's task knows this generation of the tier.
+    /// Whether the partition knows this generation of the tier.
     pub fn is_in_view(&self) -> bool {
         self.view.tier.is_some_and(|tier| tier.generation == self.tier.generation)
     }

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{backoff::Backoff, partition::LeaderQuestion, status::TierWork};
 
-/// The time for an answer of the partition's task.
+/// The time for an answer of the partition.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 /// A manifest waits this long for earlier batches, and as long for digests. It then goes with what was found.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -112,7 +112,7 @@ pub(super) async fn prepare_restore(context: &TierContext, ledger: &mut Ledger) 
 
 /// Loads the states whenever the leader lacks them.
 pub(super) async fn run(led: &LedPartition) {
-    // The partition's task learns of its election a moment after this one, and producers should not wait for a whole tick.
+    // The partition learns of its election a moment after this task, and producers should not wait for a whole tick.
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     while led.snapshot().is_none_or(|snapshot| snapshot.tier.is_outdated) {
         task::idle(|| "a tiered partition to lead".into(), clock::idle_for(backoff.next_pause())).await;

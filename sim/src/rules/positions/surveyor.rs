@@ -82,7 +82,7 @@ fn epoch_ends(image: &Image, rng: &Stream) -> OffsetForLeaderEpochRequest {
 }
 
 fn producers(image: &Image) -> DescribeProducersRequest {
-    // A message to the task of a partition could end a stall that another rule should find. So only transactions' topics get one.
+    // A message to a partition could end a stall that another rule should find. So only transactions' topics get one.
     let topics = image.topics_by_name().filter(|topic| topic.name.starts_with("txn-")).map(|topic| {
         let indexes = topic.partitions().take(PARTITIONS_MAX).map(|(index, _)| index.0);
         TopicRequest::default().with_name(topic_name(&topic.name)).with_partition_indexes(indexes.collect())

@@ -1,5 +1,5 @@
 //! Reads one partition for a Fetch: checks the client's epoch and offset against the published view, and locates the file
-//! range to send. The partition's task is not involved.
+//! range to send. The partition is not involved.
 
 use norn_core::replica::{check_epoch, Bounds, FetchAt};
 use norn_env::disk::File;

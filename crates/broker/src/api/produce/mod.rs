@@ -42,7 +42,7 @@ use crate::{
     server::Reply,
 };
 
-/// The partition's task responds at the request's deadline. If its disk hangs and the request stays in the queue, the
+/// The partition responds at the request's deadline. If its disk hangs and the request stays in the queue, the
 /// handler responds this much later instead.
 const GRACE: Duration = Duration::from_millis(250);
 
@@ -174,7 +174,7 @@ struct PartitionAppend {
 
 enum Append {
     Rejected(Rejection),
-    /// The partition's task will send the outcome.
+    /// The partition will send the outcome.
     Enqueued(oneshot::Receiver<Result<Produced, ErrorCode>>),
 }
 
@@ -279,7 +279,7 @@ impl Appender<'_> {
         record_errors_max: usize,
     ) -> Result<Batch, Rejection> {
         let rules = match partition.view() {
-            // Only the partition's task may reject a producer's first batch. If it did not know of the rejection, it would accept the second.
+            // Only the partition may reject a producer's first batch. If it did not know of the rejection, it would accept the second.
             view if view.is_abandoned && batch.header.base_sequence.0 != 0 => {
                 return Err(ErrorCode::NotLeaderOrFollower.into())
             }
@@ -345,7 +345,7 @@ async fn await_appends(topics: Vec<TopicAppends>, deadline: Instant, metrics: &M
                         || partition.as_ref().is_some_and(|partition| partition.view().is_abandoned);
                     match task::wait(name, clock::timeout_at(deadline, outcome)).await {
                         Ok(Ok(result)) => result.map_err(Rejection::from),
-                        // The partition's task has ended, so this broker no longer leads the partition.
+                        // The partition has stopped, so this broker no longer leads the partition.
                         Ok(Err(_)) => Err(ErrorCode::NotLeaderOrFollower.into()),
                         // After REQUEST_TIMED_OUT a client would not look for the new leader.
                         Err(_) if is_abandoned() => Err(ErrorCode::NotLeaderOrFollower.into()),

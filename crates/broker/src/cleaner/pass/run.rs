@@ -37,7 +37,7 @@ pub(crate) struct Resources {
 
 /// The pass's way to its partition, and its throttle.
 pub(crate) trait Host: Send {
-    /// Has the partition's task apply a step. `None` if the partition is gone or offline.
+    /// Has the partition apply a step. `None` if the partition is gone or offline.
     fn apply(&mut self, step: CleaningStep) -> impl Future<Output = Option<Applied>> + Send;
     /// Waits until the pass may go on, after it has read or written this many bytes.
     fn throttle(&mut self, bytes: u64) -> impl Future<Output = ()> + Send;

@@ -73,8 +73,8 @@ impl PartitionManager {
         )
     }
 
-    /// Waits until all tasks have ended and the logs of all deleted topics are renamed. Removes a log from `logs` when its
-    /// task has ended. Returns false after a timeout.
+    /// Waits until all partitions have stopped and the logs of all deleted topics are renamed. Removes a log from `logs` when its
+    /// partition has stopped. Returns false after a timeout.
     async fn close_all(
         &mut self,
         logs: &mut BTreeMap<PartitionId, (LogId, usize)>,

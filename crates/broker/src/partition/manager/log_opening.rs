@@ -209,7 +209,7 @@ async fn try_open(
         );
     }
 
-    // No snapshot has the producers of the deleted records. The partition's task decides whether the object store does.
+    // No snapshot has the producers of the deleted records. The partition decides whether the object store does.
     if recovered.producer_snapshot.unwrap_or(Offset::ZERO) < log.first_stored() {
         producers.set_unknown_below(Some(log.first_stored()));
     }

@@ -1,4 +1,4 @@
-//! What the partition's task does for its cleaner, which changes no file of the log by itself.
+//! What the partition does for its cleaner, which changes no file of the log by itself.
 
 use norn_core::replica::{Cleaned, Event};
 use norn_log::{Applied, CleaningStep, LogError, LogView, PartitionLog, ReplicaNotes};
@@ -93,7 +93,7 @@ pub(super) async fn make_sparse(
     Ok(is_unchanged)
 }
 
-/// Makes the files of a pass or a repair part of the log. `None` if the task stops.
+/// Makes the files of a pass or a repair part of the log. `None` if the partition stops.
 pub(super) async fn apply(
     log: &mut PartitionLog,
     state: &mut PartitionState,
