@@ -1,7 +1,7 @@
 //! DescribeShareGroupOffsets (key 90, KIP-932): the stored start offsets of share groups, and their lag (KIP-1226). The group's
 //! coordinator knows which partitions have a state, the share coordinators know the offsets, and the leaders know the logs.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use kafka_protocol::messages::{
     describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestTopic as AskedTopic,
@@ -19,7 +19,7 @@ use norn_core::{
         Coordinator, Refusal,
     },
     metadata::Image,
-    share_state::{Outcome, Request, ShareKey, StateError},
+    share_state::{Outcome, Request, ShareKey, Snapshot, StateError},
 };
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
@@ -235,9 +235,37 @@ async fn fill_lags(
         }
         let outcomes = states.ask_all(requests, deadline).await;
         for ((_, offsets, described), outcome) in chunk.iter_mut().zip(outcomes) {
-            if let Some(lag) = outcome.ok().flatten().and_then(|state| state.progress.lag(offsets)) {
-                described.lag = lag;
+            if let Ok(Some(state)) = outcome {
+                describe_with_lag(described, &state, offsets);
             }
+        }
+    }
+}
+
+/// Takes all fields from one state. The start offset may have moved since the summary, and the lag counts from it.
+fn describe_with_lag(described: &mut PartitionOffset, state: &Snapshot, readable: &Range<Offset>) {
+    let Some(start) = state.progress.start_offset else { return };
+    let Some(lag) = state.progress.lag(readable) else { return };
+    described.start_offset = start.0;
+    described.leader_epoch = state.leader_epoch.0;
+    described.lag = lag;
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_core::share_state::{Progress, Version};
+
+    use super::*;
+
+    #[test]
+    fn a_lag_comes_with_the_start_offset_from_which_it_counts() {
+        let version = Version { state_epoch: 1, snapshot_epoch: 4 };
+        for (start, lag) in [(17, 6), (20, 3)] {
+            let progress = Progress { start_offset: Some(Offset(start)), batches: vec![] };
+            let state = Snapshot { version, leader_epoch: LeaderEpoch(9), progress };
+            let mut described = PartitionOffset::default().with_start_offset(18);
+            describe_with_lag(&mut described, &state, &(Offset(17)..Offset(23)));
+            assert_eq!((described.start_offset, described.leader_epoch, described.lag), (start, 9, lag));
         }
     }
 }
