@@ -51,6 +51,16 @@ struct Failed {
     reason: String,
     times: u32,
     retry_at: Instant,
+    /// The log's count of repairs when the pass began.
+    repairs: u64,
+}
+
+impl Failed {
+    /// Whether the next pass has to wait. A repair ends the pause: the repair of another replica may need that pass, and block
+    /// producers until then.
+    fn is_pausing(&self, repairs: u64, now: Instant) -> bool {
+        now < self.retry_at && repairs == self.repairs
+    }
 }
 
 /// The logs that need a pass.
@@ -219,7 +229,7 @@ impl Cleaner {
         });
 
         let plan = survey.plan.as_ref()?;
-        if failed.is_some_and(|failed| clock::now() < failed.retry_at) {
+        if failed.is_some_and(|failed| failed.is_pausing(job.view.compaction.repairs, clock::now())) {
             return None;
         }
         self.due.insert(id, plan.urgency(), partition.clone());
@@ -234,6 +244,7 @@ impl Cleaner {
         let Some(mut job) = self.check(partition, Occasion::Change).await else { return };
         self.due.remove(id);
         let Some(plan) = job.survey.plan.take() else { return };
+        let repairs = job.view.compaction.repairs;
         match job.run(plan, &self.node).await {
             Ok(report) => {
                 self.count(&log, &report, clock::now() - began);
@@ -254,8 +265,8 @@ impl Cleaner {
                     warn!(%log, "the log cannot be compacted, and grows until a later pass succeeds: {reason}");
                 }
                 let times = earlier.map_or(0, |earlier| earlier.times + 1).min(DOUBLINGS_MAX);
-                self.failed
-                    .insert(id, Failed { reason, times, retry_at: clock::now() + backoff * (1 << times) });
+                let retry_at = clock::now() + backoff * (1 << times);
+                self.failed.insert(id, Failed { reason, times, retry_at, repairs });
             }
         }
         // A pass whose map was full leaves the log due.
@@ -304,4 +315,24 @@ fn status_without_job(partition: &Partition) -> Option<LogStatus> {
 
 fn log_id(partition: &Partition) -> LogId {
     LogId { topic: partition.topic().clone(), partition: partition.index(), topic_id: partition.topic_id() }
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_protocol::types::Offset;
+
+    use super::*;
+
+    #[test]
+    fn the_pause_after_a_failed_pass_ends_at_its_time_or_with_a_repair() {
+        norn_env::testing::run(|| async {
+            let now = clock::now();
+            let retry_at = now + Duration::from_secs(15);
+            let reason = PassError::Corrupt { offset: Offset(9) }.to_string();
+            let failed = Failed { reason, times: 0, retry_at, repairs: 2 };
+            assert!(failed.is_pausing(2, now));
+            assert!(!failed.is_pausing(3, now));
+            assert!(!failed.is_pausing(2, retry_at));
+        });
+    }
 }

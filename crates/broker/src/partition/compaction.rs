@@ -25,6 +25,8 @@ pub(crate) fn internal_active_bytes() -> u64 {
 pub(super) struct Compaction {
     /// How far another replica needs this log cleaned, to repair its own.
     wanted_for_repair: Option<Offset>,
+    /// How often corrupt records were replaced since the log was opened.
+    repairs: u64,
     /// What the latest view shows.
     shown: CompactionView,
     /// The log when the cleaner was last woken for it.
@@ -48,6 +50,10 @@ pub(super) struct Milestone {
 impl Compaction {
     pub fn want(&mut self, offset: Offset) {
         self.wanted_for_repair = self.wanted_for_repair.max(Some(offset));
+    }
+
+    pub fn count_repair(&mut self) {
+        self.repairs += 1;
     }
 
     pub fn shown(&self) -> &CompactionView {
@@ -75,6 +81,7 @@ impl Compaction {
         let current = CompactionView {
             rules: config.cleanup_policy.compact.then_some(rules),
             is_paused: is_repairing,
+            repairs: self.repairs,
             cleaned,
             wanted: wanted.unwrap_or(Offset::ZERO),
             awaited: replica.followers_less_cleaned(),

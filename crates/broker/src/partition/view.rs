@@ -91,6 +91,8 @@ pub(crate) struct CompactionView {
     pub rules: Option<Rules>,
     /// Whether the log has corrupt records, or has lost some. It is not cleaned until they are repaired.
     pub is_paused: bool,
+    /// How often corrupt records were replaced since the log was opened.
+    pub repairs: u64,
     pub cleaned: Cleaned,
     /// How far other replicas need this log cleaned.
     pub wanted: Offset,
@@ -103,6 +105,7 @@ impl Default for CompactionView {
         CompactionView {
             rules: None,
             is_paused: false,
+            repairs: 0,
             cleaned: Cleaned::NONE,
             wanted: Offset::ZERO,
             awaited: vec![],

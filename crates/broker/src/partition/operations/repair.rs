@@ -38,6 +38,7 @@ pub(super) async fn repair(
         norn_env::sometimes!("corrupt records replaced by those of another replica");
         info!(log = %state.context.id, %next, %source, "replaced corrupt records by those of another replica");
         state.repairs.replaced(next, rest);
+        state.compaction.count_repair();
         for header in
             headers.iter().filter(|header| !needs_replay && state.repairs.is_hidden(header.base_offset))
         {
@@ -105,6 +106,7 @@ pub(super) async fn rewrite(
         prepare_replay(log, state, first).await?;
         if apply(log, state, step).await?.is_some_and(|applied| applied.is_done()) {
             info!(log = %state.context.id, %offset, %source, "replaced corrupt records by those of another replica");
+            state.compaction.count_repair();
         }
     }
     state.repairs.stop();
