@@ -1,5 +1,6 @@
 //! The checkpoint file of the log start offset.
 
+use norn_env::disk::Open;
 use norn_protocol::types::Offset;
 
 use super::files::LogFiles;
@@ -25,6 +26,15 @@ pub(super) async fn read(open: &OpenLog) -> Result<Offset, LogError> {
         );
     }
     Ok(start.unwrap_or(Offset::ZERO))
+}
+
+/// Syncs the checkpoint file, which a killed process may have overwritten in [`try_save`].
+pub(super) async fn sync(open: &OpenLog) -> std::io::Result<()> {
+    let path = format!("{}/{START_FILE}", open.dir);
+    match error::none_if_missing(open.disk.open_file(&path, Open::Write).await)? {
+        Some(file) => file.sync_data().await,
+        None => Ok(()),
+    }
 }
 
 /// Writes the log start offset to its checkpoint file, durably.

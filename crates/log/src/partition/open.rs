@@ -329,6 +329,11 @@ impl LogOpener {
             // A killed process may not have synced the log start offset, without which the segments would count as lost.
             disk.sync_dir(dir).await.map_err(LogError::io("sync", &**dir))?;
         }
+        let hides_records = files.first().is_some_and(|(base, _)| *base < start);
+        if hides_records && matches!(self.open.last_shutdown, LastShutdown::Unclean { .. }) {
+            log_start::sync(&self.open).await.map_err(LogError::io("sync the start of", &**dir))?;
+        }
+
         for (base, _) in files.drain(..count) {
             for suffix in [LOG_SUFFIX, INDEX_SUFFIX] {
                 let removed = none_if_missing(disk.remove(&self.cleaning.name(base).path(dir, suffix)).await);

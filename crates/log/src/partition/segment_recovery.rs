@@ -259,7 +259,10 @@ impl SegmentRecovery<'_> {
             file.write_at(at, vec![chunk]).await?;
             at += read;
         }
-        if size < len || verified_from < size {
+
+        // A process that was killed during a repair has left unsynced batches below the flushed offset, and no sign of them.
+        let may_be_repaired = self.open.is_replicated && size > 0;
+        if size < len || verified_from < size || may_be_repaired {
             file.sync_data().await?;
         }
         Ok(())

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use norn_env::clock;
-use norn_env::sim::disk::ChangeKind::{Append, Creation, Overwrite, Removal, Renaming};
+use norn_env::sim::disk::ChangeKind::{Append, Creation, Overwrite, Removal, Renaming, Truncation};
 use norn_env::sim::disk::{DiskStep, DiskView, Interruptions, Unsynced};
 use norn_log::LogId;
 
@@ -90,10 +90,14 @@ impl OrderCheck {
             return vec![];
         }
         let mut left = disk.unsynced_files(dir, |name| !files::is_disposable(name));
-        // Recovery syncs the appends of a killed process. It cannot know of other writes, on which that process has not relied yet.
-        left.retain(
-            |change| if is_append_to_segment(change) { !is_own(disk, change) } else { is_own(disk, change) },
-        );
+        left.retain(|change| {
+            if is_own(disk, change) {
+                !is_append_to_segment(change)
+            } else {
+                // Recovery syncs the batches of a killed process. A torn tail that returns is truncated again.
+                is_segment(&change.path) && change.kind != Truncation
+            }
+        });
         left.extend(self.names_in(disk, dir));
         left.extend(name_of_directory(disk, dir));
         breaches(disk, left, || "between two operations of its log".to_owned())
@@ -155,7 +159,7 @@ fn is_append_to_segment(change: &Unsynced) -> bool {
 }
 
 fn is_of_content(change: &Unsynced) -> bool {
-    matches!(change.kind, Append | Overwrite)
+    matches!(change.kind, Append | Overwrite | Truncation)
 }
 
 fn is_in_log(change: &Unsynced) -> bool {

@@ -38,8 +38,8 @@ pub(super) struct Content {
     reserved: u64,
     /// The time of the first change after the last sync.
     dirty_since: Option<Instant>,
-    /// The sequence number and the time of the last change that was no append.
-    overwritten: Option<(u64, Instant)>,
+    /// The sequence number, the kind and the time of the last change that was no append.
+    overwritten: Option<(u64, ChangeKind, Instant)>,
     /// The last write that observers have seen, and the number of changes of names on the disk before it.
     pub(super) shown: Option<(ChangeKind, usize)>,
     /// The positions of the flipped bytes that no write has replaced.
@@ -108,17 +108,17 @@ impl Content {
             self.dirty_since = Some(Instant::now());
         }
         if kind != ChangeKind::Append {
-            self.overwritten = Some((self.changes(), Instant::now()));
+            self.overwritten = Some((self.changes(), kind, Instant::now()));
         }
     }
 
-    /// The last unsynced change that was no append, which counts as an overwrite, or else the first unsynced append.
+    /// The last unsynced change that was no append, or else the first unsynced append.
     pub(super) fn unsynced(&self) -> Option<(ChangeKind, Instant)> {
         if self.dirty.is_empty() {
             return None;
         }
         match self.overwritten {
-            Some((sequence, made)) if sequence >= self.completed => Some((ChangeKind::Overwrite, made)),
+            Some((sequence, kind, made)) if sequence >= self.completed => Some((kind, made)),
             _ => Some((ChangeKind::Append, self.dirty_since?)),
         }
     }

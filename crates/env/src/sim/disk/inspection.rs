@@ -106,7 +106,7 @@ impl<'a> DiskView<'a> {
     }
 
     /// One change for each selected file with unsynced content in a directory: the first append if it has only appends, and otherwise
-    /// the last other change, as an overwrite.
+    /// the last other change.
     pub fn unsynced_files(self, dir: &str, selects: impl Fn(&str) -> bool) -> Vec<Unsynced> {
         let Ok((_, entries)) = self.tree.dir(dir) else { return vec![] };
         let mut found = vec![];

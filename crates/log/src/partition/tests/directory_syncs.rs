@@ -34,9 +34,12 @@ fn recovery_removes_segments_only_below_a_durable_log_start() {
         let reopening = options(root.path(), &small(), Some(log.end().0));
         drop(log);
 
-        disk.fail_next_sync("t-0");
-        assert!(PartitionLog::open(reopening, &mut |_: Visit<'_>| {}).await.is_err());
-        assert!(files(root.path(), ".log").await.contains(&segment_name(0)));
+        for (path, step) in [("t-0", "sync"), (START_FILE, "sync the start of")] {
+            disk.fail_next_sync(path);
+            let opened = PartitionLog::open(reopening.clone(), &mut |_: Visit<'_>| {}).await;
+            assert!(matches!(opened, Err(LogError::Io { operation, .. }) if operation == step), "{step}");
+            assert!(files(root.path(), ".log").await.contains(&segment_name(0)));
+        }
     });
 }
 

@@ -343,3 +343,20 @@ fn the_empty_batch_of_a_mirror_is_replaced_in_place() {
         assert_eq!(read_raw(&root, &name).await, whole);
     });
 }
+
+#[test]
+fn a_start_after_a_kill_syncs_an_active_segment_that_a_repair_may_have_written() {
+    for is_replicated in [true, false] {
+        norn_env::testing::run_on_hanging_disk(move |disk| async move {
+            let root = tempfile::tempdir().unwrap();
+            let (mut log, _) = open(root.path(), &small(), None).await;
+            append_synced(&mut log, 2, 60, 0).await;
+            let end = log.close().await.unwrap();
+
+            let reopening = OpenLog { is_replicated, ..options(root.path(), &small(), Some(end.0)) };
+            disk.fail_next_sync(&segment_name(0));
+            let opened = PartitionLog::open(reopening, &mut |_: Visit<'_>| {}).await;
+            assert_eq!(matches!(opened, Err(LogError::Io { operation: "recover", .. })), is_replicated);
+        });
+    }
+}
