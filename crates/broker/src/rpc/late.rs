@@ -3,14 +3,16 @@
 //! A caller repeats a call when its connection breaks, while the first attempt may still be in the network. That attempt reaches only the
 //! process that has accepted the connection. Its timeout counts from its arrival, and nobody reads its answer.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::{future::BoxFuture, stream, FutureExt, StreamExt};
 use norn_env::{
     clock::{self, Duration, Instant},
-    rand, task,
+    rand,
+    sync::Mutex,
+    task,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, Notify};
 
 use super::{Method, Services};
 
@@ -19,18 +21,46 @@ const DELAY_MS_MAX: u64 = 3_000;
 /// The late calls of one connection that are under way at once.
 const CALLS_MAX: usize = 32;
 
-/// Takes the late calls of one connection.
-#[derive(Clone)]
-pub(super) struct LateCalls(mpsc::Sender<BoxFuture<'static, ()>>);
+type Call = BoxFuture<'static, ()>;
 
-impl LateCalls {
-    /// Also returns the future that delivers the calls. It runs as long as any clone exists.
-    pub fn open() -> (LateCalls, BoxFuture<'static, ()>) {
-        let (sender, mut receiver) = mpsc::channel::<BoxFuture<'static, ()>>(1);
-        let calls = stream::poll_fn(move |cx| receiver.poll_recv(cx));
-        (LateCalls(sender), calls.buffer_unordered(CALLS_MAX).collect::<()>().boxed())
+/// The late calls of one connection. The first one opens the channel, so production allocates nothing.
+#[derive(Default)]
+pub(super) struct LateQueue {
+    sender: OnceLock<mpsc::Sender<Call>>,
+    /// Holds the receiver until [`LateQueue::deliver`] takes it.
+    receiver: Mutex<Option<mpsc::Receiver<Call>>>,
+    opened: Notify,
+}
+
+impl LateQueue {
+    pub fn calls(&self) -> LateCalls {
+        let sender = self.sender.get_or_init(|| {
+            let (sender, receiver) = mpsc::channel(1);
+            *self.receiver.lock() = Some(receiver);
+            self.opened.notify_one();
+            sender
+        });
+        LateCalls(sender.clone())
     }
 
+    /// Delivers the calls, and never ends.
+    pub async fn deliver(&self) {
+        self.opened.notified().await;
+        let receiver = self.receiver.lock().take().expect("an opened queue has a receiver");
+        run_all(receiver).await;
+    }
+}
+
+fn run_all(mut receiver: mpsc::Receiver<Call>) -> BoxFuture<'static, ()> {
+    let calls = stream::poll_fn(move |cx| receiver.poll_recv(cx));
+    calls.buffer_unordered(CALLS_MAX).collect::<()>().boxed()
+}
+
+/// Adds calls to a [`LateQueue`].
+#[derive(Clone)]
+pub(super) struct LateCalls(mpsc::Sender<Call>);
+
+impl LateCalls {
     /// Delivers a copy of the request later, if its caller could have repeated it.
     pub fn add<M: Method>(&self, services: Arc<Services>, request: M, deadline: Instant) {
         if !M::IS_REPEATABLE {

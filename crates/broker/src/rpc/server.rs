@@ -23,7 +23,7 @@ use tonic_prost::ProstCodec;
 use uuid::Uuid;
 
 use super::{
-    late::LateCalls,
+    late::{LateCalls, LateQueue},
     runtime::{Clock, ConnectionTasks},
     watched::{watch, PING_TIMEOUT},
     Method, Services, FROM, MESSAGE_BYTES_MAX, MISDIRECTED, TO_CLUSTER, TO_NODE,
@@ -64,14 +64,14 @@ pub(crate) async fn serve(
 
     let called = Notify::new();
     let has_served = AtomicBool::new(false);
-    let (late_calls, deliveries) = LateCalls::open();
+    let late_queue = LateQueue::default();
     let service = service_fn(|mut request: http::Request<Incoming>| {
         called.notify_one();
         if cfg!(debug_assertions) {
             has_served.store(true, Relaxed);
         }
         if norn_env::buggify!("a call arrives again after later ones", 0.2) {
-            request.extensions_mut().insert(late_calls.clone());
+            request.extensions_mut().insert(late_queue.calls());
         }
         let answer = answer(request.map(Body::new), context.clone());
         async move { Ok::<_, Infallible>(answer.await) }
@@ -90,7 +90,7 @@ pub(crate) async fn serve(
     select! {
         served = http.serve_connection(watch(io, SILENCE_MAX), service) => served.map_err(io::Error::other),
         evicted = evicted => evicted,
-        () = deliveries => Ok(()),
+        () = late_queue.deliver() => Ok(()),
     }
 }
 
