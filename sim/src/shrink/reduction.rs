@@ -103,16 +103,14 @@ fn strike_aimless(tape: &mut Tape) {
     });
 }
 
-/// The tape without the faults from the virtual time `found_ms` on, and with less time after the last one; shortest first.
+/// The tape with less time after its last fault, or after a later finding at the virtual time `found_ms`; shortest first.
 pub fn shortened(tape: &Tape, found_ms: u64) -> Vec<Tape> {
     let phases = &tape.world.phases;
     let found = found_ms.saturating_sub(phases.chaos().start);
-    let count = tape.faults.partition_point(|timed| timed.at_ms <= found);
-    let last =
-        if found < phases.chaos_ms { found } else { tape.faults.last().map_or(0, |timed| timed.at_ms) };
+    let last_fault = tape.faults.last().map_or(0, |timed| timed.at_ms);
+    let last = if found < phases.chaos_ms { found.max(last_fault) } else { last_fault };
     let with_end = |end| {
         let mut tape = tape.clone();
-        tape.faults.truncate(count);
         if let Some(mirror) = &mut tape.mirror {
             mirror.faults.retain(|timed| timed.at_ms < end);
         }
@@ -120,12 +118,7 @@ pub fn shortened(tape: &Tape, found_ms: u64) -> Vec<Tape> {
         tape
     };
 
-    let mut ends: Vec<u64> =
-        CALM_MS.iter().map(|calm| last + calm).filter(|end| *end < phases.chaos_ms).collect();
-    if count < tape.faults.len() {
-        ends.push(phases.chaos_ms);
-    }
-    ends.into_iter().map(with_end).collect()
+    CALM_MS.iter().map(|calm| last + calm).filter(|end| *end < phases.chaos_ms).map(with_end).collect()
 }
 
 #[cfg(test)]
@@ -147,7 +140,8 @@ mod tests {
             let found_ms = tape.world.phases.chaos().start + 4_000;
             for cut in shortened(&tape, found_ms) {
                 assert_eq!(cut.contradictions(), [""; 0]);
-                assert!(cut.faults.iter().eq(tape.faults.iter().filter(|timed| timed.at_ms <= 4_000)));
+                assert_eq!(cut.faults, tape.faults);
+                assert!((5_000..tape.world.phases.chaos_ms).contains(&cut.world.phases.chaos_ms));
             }
         }
     }

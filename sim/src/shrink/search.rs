@@ -26,9 +26,6 @@ const KNOWN_HANG_AFTER: Duration = Duration::from_secs(1);
 /// The other schedules with which a large removal is tried. It may have lost only the timing of the failure.
 const OTHER_SCHEDULES: u64 = 2;
 
-/// The guesses at the faults that matter. A failure that shows in one of 40 schedules is then nearly always found again.
-const GUESSES: u64 = 160;
-
 /// A search with its results so far.
 pub struct Search {
     /// The job that runs candidates, without their tapes.
@@ -77,9 +74,13 @@ impl Search {
 
         let few = tape.faults.len() / 3;
         let best = self.simplify(vec![Simplification::no_final_checks()], tape, symptom, 0)?;
-        let best = self.without_late_faults(best, symptom, found_ms)?;
+        let first_failing = |tapes: &[Tape], faults: usize| -> Result<Option<Tape>> {
+            let found = self.first_failing(tapes, 0, symptom, &format!("{faults} faults"))?;
+            Ok(found.map(|(_, tape)| tape))
+        };
+        let best = suspects::without_late_faults(best, found_ms, &first_failing)?;
         let best = self.shorten(best, symptom, found_ms)?;
-        let best = self.isolate(best, symptom, few.max(1))?;
+        let best = suspects::isolate(best, few.max(1), &first_failing)?;
         let mut best = self.simplify(Simplification::large(&best), best, symptom, OTHER_SCHEDULES)?;
         for round in 0.. {
             let before = sizes(&best);
@@ -98,36 +99,6 @@ impl Search {
         // Last, since a tape with few operations seldom fails after any other change.
         let best = self.without(Part::Operations, best, symptom, 0)?;
         self.progress().clear();
-        Ok(best)
-    }
-
-    /// Finds the last fault that the symptom needs, by bisection. Up to the first removed fault a run keeps its schedule.
-    fn without_late_faults(&self, mut best: Tape, symptom: &Symptom, found_ms: u64) -> Result<Tape> {
-        let found_ms = found_ms.saturating_sub(best.world.phases.chaos().start);
-        let before_finding = best.faults.partition_point(|timed| timed.at_ms <= found_ms);
-        let mut likely = [0, before_finding].into_iter();
-        let mut fewest = 0;
-        while fewest < best.faults.len() {
-            let open = fewest..best.faults.len();
-            let count = likely.find(|count| open.contains(count)).unwrap_or(open.start.midpoint(open.end));
-            let mut tape = best.clone();
-            tape.faults.truncate(count);
-            match self.first_failing(&[tape], 0, symptom, &format!("{} faults", open.end))? {
-                Some((_, found)) => best = found,
-                None => fewest = count + 1,
-            }
-        }
-        Ok(best)
-    }
-
-    /// Looks for `count` faults that show the symptom in some schedule. A larger guess that does is the start of the next ones.
-    fn isolate(&self, mut best: Tape, symptom: &Symptom, count: usize) -> Result<Tape> {
-        while best.faults.len() > count {
-            let guesses: Vec<_> = (0..GUESSES).map(|number| suspects::guess(&best, count, number)).collect();
-            let what = format!("{} faults", best.faults.len());
-            let Some((_, found)) = self.first_failing(&guesses, 0, symptom, &what)? else { break };
-            best = self.without_late_faults(found, symptom, u64::MAX)?;
-        }
         Ok(best)
     }
 

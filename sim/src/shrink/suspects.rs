@@ -3,11 +3,14 @@
 //! The removal of a fault changes the schedule from its time on, and most failures show in only some schedules. Delta debugging
 //! then needs luck at each of its many steps. A guess removes many faults at once, and has a schedule of its own.
 
+use anyhow::Result;
 use norn_env::sim::Stream;
 
 use super::reduction::Part;
 use crate::tape::{Reseed, Tape};
 
+/// The guesses of one round. A failure that shows in one of 40 schedules is then nearly always found again.
+const GUESSES: u64 = 160;
 /// The number of first guesses that all aim at the final number of faults.
 const BOLD_GUESSES: u64 = 10;
 /// The time from the start of the faults to the first one of a guess that is moved forward.
@@ -15,8 +18,40 @@ const LEAD_MS: u64 = 1_000;
 /// The time after the last fault of such a guess. It lets the brokers' timeouts notice that fault.
 const TAIL_MS: u64 = 6_000;
 
+/// Returns the first of the tapes that shows the symptom. It also gets the number of faults that are left, to show the progress.
+type FirstFailing<'a> = &'a dyn Fn(&[Tape], usize) -> Result<Option<Tape>>;
+
+/// Finds the last fault that the symptom needs, by bisection. Up to the first removed fault a run keeps its schedule.
+pub fn without_late_faults(mut best: Tape, found_ms: u64, first_failing: FirstFailing<'_>) -> Result<Tape> {
+    let found_ms = found_ms.saturating_sub(best.world.phases.chaos().start);
+    let before_finding = best.faults.partition_point(|timed| timed.at_ms <= found_ms);
+    let mut likely = [0, before_finding].into_iter();
+    let mut fewest = 0;
+    while fewest < best.faults.len() {
+        let open = fewest..best.faults.len();
+        let count = likely.find(|count| open.contains(count)).unwrap_or(open.start.midpoint(open.end));
+        let mut tape = best.clone();
+        tape.faults.truncate(count);
+        match first_failing(&[tape], open.end)? {
+            Some(found) => best = found,
+            None => fewest = count + 1,
+        }
+    }
+    Ok(best)
+}
+
+/// Looks for `count` faults that show the symptom in some schedule. A larger guess that does is the start of the next round.
+pub fn isolate(mut best: Tape, count: usize, first_failing: FirstFailing<'_>) -> Result<Tape> {
+    while best.faults.len() > count {
+        let guesses: Vec<_> = (0..GUESSES).map(|number| guess(&best, count, number)).collect();
+        let Some(found) = first_failing(&guesses, best.faults.len())? else { break };
+        best = without_late_faults(found, u64::MAX, first_failing)?;
+    }
+    Ok(best)
+}
+
 /// The guess with this `number`, for a tape with more than `count` faults whose last one is needed.
-pub fn guess(tape: &Tape, count: usize, number: u64) -> Tape {
+fn guess(tape: &Tape, count: usize, number: u64) -> Tape {
     let rng = Stream::detached(number, "shrink/guess");
     // A bold guess seldom keeps all of three or four faults that are needed together.
     let is_bold = number < BOLD_GUESSES || number.is_multiple_of(3);
@@ -89,6 +124,40 @@ mod tests {
                 assert_eq!(guess.reseeds.last().unwrap().salt, number);
             }
         }
+    }
+
+    /// Stands for the runs of a failure that needs this number of faults.
+    fn needing(count: usize) -> impl Fn(&[Tape], usize) -> Result<Option<Tape>> {
+        move |tapes, _| Ok(tapes.iter().find(|tape| tape.faults.len() >= count).cloned())
+    }
+
+    #[test]
+    fn the_faults_after_the_last_needed_one_are_removed() {
+        let tape = tapes().next().unwrap();
+        for needed in 0..=tape.faults.len() {
+            let left = without_late_faults(tape.clone(), 0, &needing(needed)).unwrap();
+            assert_eq!(left.faults, tape.faults[..needed]);
+        }
+    }
+
+    #[test]
+    fn isolation_keeps_the_smallest_tape_that_has_failed() {
+        let tape = tapes().next().unwrap();
+        for needed in [1, 2, 3, tape.faults.len()] {
+            assert_eq!(isolate(tape.clone(), 2, &needing(needed)).unwrap().faults.len(), needed);
+        }
+    }
+
+    #[test]
+    fn isolation_takes_several_rounds_if_only_cautious_guesses_fail() {
+        let cautious = |tapes: &[Tape], left: usize| -> Result<Option<Tape>> {
+            let is_bisection = tapes.len() == 1;
+            if is_bisection {
+                return Ok(None);
+            }
+            needing(left * 2 / 3)(tapes, left)
+        };
+        assert_eq!(isolate(tapes().next().unwrap(), 2, &cautious).unwrap().faults.len(), 2);
     }
 
     #[test]
