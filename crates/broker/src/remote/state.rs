@@ -2,6 +2,8 @@
 //!
 //! A missing or corrupt object fails no reader until a search for its replacement has ended. A partition has one search at a time.
 
+mod invariants;
+
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
@@ -91,6 +93,7 @@ impl State {
         metrics.bytes.inc_by(cost.bytes);
         metrics.errors.inc_by(has_failed.into());
 
+        let ended = invariants::ended_keys(&answer);
         match answer {
             Answer::Catalog { key, result, misses } => match result {
                 Ok(cached) if misses.is_empty() => self.succeed(key, cached, now),
@@ -116,9 +119,15 @@ impl State {
                 self.search(misses, now);
             }
         }
+        if cfg!(debug_assertions) {
+            invariants::check_ended(self, &ended);
+        }
     }
 
     fn succeed(&mut self, key: Key, cached: Cached, now: Instant) {
+        if cfg!(debug_assertions) {
+            invariants::check_value(key, &cached);
+        }
         let bytes = cached.1.bytes;
         let history = self.table.loaded(key, cached, bytes, now);
         self.metrics.remote_reads.reloads.inc_by(history.was_evicted_unread.into());

@@ -299,6 +299,9 @@ impl<V: Clone> Table<V> {
             .unwrap_or_default();
         let state = State::Loading { waiters: Waiters::default(), reload: None };
         self.insert(key, Entry { state, bytes, failures, rank: None });
+        if cfg!(debug_assertions) {
+            invariants::check_begun(self, key, offset);
+        }
     }
 
     /// Drops the entries of the partition's earlier epochs and generations, which no new request looks for.
@@ -409,6 +412,9 @@ impl<V: Clone> Table<V> {
         let unclaimed = offered.filter(|(loaded, _)| *loaded + OFFERED_FOR <= now);
         let victim = spent.or(abandoned).or(useful.into_iter().chain(unclaimed).min());
         let Some((_, key)) = victim else { return false };
+        if cfg!(debug_assertions) {
+            invariants::check_victim(self, key, now);
+        }
         if victim == unclaimed {
             norn_env::sometimes!("a chunk is evicted before its reader comes");
             self.unread.add(key, now);

@@ -1,5 +1,7 @@
 //! Starts and ends the tasks of tiered storage as the metadata demands. It has no queue, and ends when its handle is dropped.
 
+mod invariants;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -20,9 +22,6 @@ use super::{
     owner, producers, TierContext,
 };
 use crate::rpc::{ProbeStoreRequest, ReadProducersRequest, StoreStandingRequest};
-
-/// Debug builds check up to this number of tasks for each image.
-const CHECKED_TASKS_MAX: usize = 64;
 
 struct LeaderTask {
     epoch: LeaderEpoch,
@@ -64,7 +63,9 @@ pub(crate) async fn supervise(context: Arc<TierContext>) {
         let image = images.borrow_and_update().clone();
         if let Some(store) = image.tier_store() {
             supervisor.follow(image, store.id);
-            supervisor.check_invariants();
+            if cfg!(debug_assertions) {
+                invariants::check_tasks(&supervisor);
+            }
         }
         if task::idle(|| "a new metadata image".into(), images.changed()).await.is_err() {
             return;
@@ -124,23 +125,6 @@ impl Supervisor {
             drop(self.resumer.take());
             self.purger = Some(task::spawn("tier purges", purge_deleted(self.context.clone())));
         }
-    }
-
-    /// The tasks follow the changes between images, and must agree with the whole image.
-    fn check_invariants(&self) {
-        if !cfg!(debug_assertions) {
-            return;
-        }
-
-        let node = self.context.controller.node();
-        for (&(id, index), running) in self.leaders.iter().take(CHECKED_TASKS_MAX) {
-            let partition = self.image.topic(id).and_then(|topic| topic.partition(index));
-            let leadership = partition.map(|partition| (partition.leader, partition.leader_epoch));
-            assert_eq!(leadership, Some((Some(node), running.epoch)), "a tier's task ends with its epoch");
-            assert!(self.topics.contains(&id), "a tier's task ends when its topic leaves the store");
-        }
-        assert!(self.topics.is_empty() || self.purger.is_some(), "a store in use is purged");
-        assert!(self.purger.is_none() || self.resumer.is_none(), "one task at a time purges the store");
     }
 
     fn reconcile(&mut self, topic: &Topic, index: PartitionIndex) {

@@ -1,5 +1,7 @@
 //! The deletions that wait in the store: their bytes, and what earlier images have said about them.
 
+mod invariants;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use norn_core::{
@@ -71,6 +73,9 @@ impl WaitingDeletions {
         }
         for topic in &delta.deleted {
             history.purged.remove(&topic.id);
+        }
+        if cfg!(debug_assertions) {
+            invariants::check_history(&history, &former);
         }
     }
 

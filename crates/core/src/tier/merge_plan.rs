@@ -4,6 +4,8 @@
 //! are aligned, so a merged object never creeps into the next one. A run that has ended becomes one object. The last run still grows,
 //! so only objects of similar sizes are merged there: each rewrite of a record at least quadruples its object.
 
+mod invariants;
+
 use super::{Manifest, ObjectEntry, ObjectId, Retention, Span};
 use crate::metadata::Tier;
 
@@ -53,6 +55,9 @@ impl MergeLimits {
             let Some(sources) = self.choose(run, later.is_empty(), now_ms) else { continue };
             assert!((2..=SOURCES_MAX).contains(&sources.len()) && bytes_of(sources) <= self.bytes_max);
             merges.push(sources);
+        }
+        if cfg!(debug_assertions) {
+            invariants::check_plan(self, manifest, tier, is_corrupt, &merges);
         }
         merges
     }

@@ -4,6 +4,8 @@
 //! seen the epoch committed, or a running member has told it. Brokers that are no members need a new epoch. They create it only
 //! after the leases in the store have fallen silent, and only one cluster can create it.
 
+mod invariants;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
@@ -225,6 +227,7 @@ impl OwnerWatch {
             return if is_own { OwnerStep::Mark } else { OwnerStep::Unknown };
         }
 
+        let before = invariants::Before::of(self, listing);
         if std::mem::replace(&mut self.epoch, facts.epoch) != facts.epoch {
             self.forget_clone();
             self.named_at = None;
@@ -233,6 +236,10 @@ impl OwnerWatch {
         self.look_for_clone(listing, facts);
         self.measure_silence(listing, now);
         let step = self.decide(listing, facts, now);
+        if cfg!(debug_assertions) {
+            invariants::check_watch(self, &before, listing, facts, now);
+            invariants::check_step(self, step, listing, facts);
+        }
         if step == OwnerStep::Own {
             assert!(
                 facts.is_member && facts.is_named && !facts.store.is_superseded,
@@ -362,6 +369,9 @@ impl OwnerWatch {
             if lease.epoch < own.epoch || (has_ended && lease.claim <= own.claim) {
                 names.push(name.clone());
             }
+        }
+        if cfg!(debug_assertions) {
+            invariants::check_obsolete(&names, &own, listing, facts);
         }
         names
     }

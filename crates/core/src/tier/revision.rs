@@ -1,5 +1,7 @@
 //! The next ledger of a partition: the committed one with its leader's uploads, amendments and retention.
 
+mod invariants;
+
 use std::{collections::BTreeSet, ops::Range};
 
 use norn_protocol::types::{Offset, TopicId};
@@ -189,6 +191,9 @@ impl<'a> Revision<'a> {
             ledger.annex.divergences.clone_from(&base.annex.divergences);
         }
         ledger.describe(description);
+        if cfg!(debug_assertions) {
+            invariants::check_succession(base, &tier, &ledger, &names);
+        }
         (ledger, names)
     }
 }

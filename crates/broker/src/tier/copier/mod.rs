@@ -8,6 +8,7 @@
 
 mod clearing;
 mod draft;
+mod invariants;
 mod publisher;
 mod recovery;
 mod replacer;

@@ -7,7 +7,7 @@ use norn_core::{
 use norn_env::{clock, rand, task};
 use tracing::debug;
 
-use super::draft::Draft;
+use super::{draft::Draft, invariants};
 use crate::tier::{
     error::TierError,
     led::{spans_from, LedPartition, Snapshot},
@@ -18,6 +18,7 @@ use crate::tier::{
 #[derive(Default)]
 pub(super) struct Publisher {
     inherited: Option<Inherited>,
+    last_commit: invariants::LastCommit,
 }
 
 /// The defaults that follow from these dynamic settings. Resolving them costs more than the rest of a look at an idle partition.
@@ -79,6 +80,9 @@ impl Publisher {
         draft.needs_listing |= tier.manifest != Some(base.manifest.id);
         draft.waiting.add_garbage(task::compute(is_long(&base), || base.bytes_of(&names)));
         draft.committed(&next, names);
+        if cfg!(debug_assertions) {
+            invariants::check_committed(draft, &mut self.last_commit);
+        }
         Ok(true)
     }
 

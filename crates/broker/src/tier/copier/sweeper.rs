@@ -15,7 +15,7 @@ use norn_env::{
 };
 use norn_protocol::types::Offset;
 
-use super::draft::Draft;
+use super::{draft::Draft, invariants};
 use crate::tier::{
     error::TierError,
     forks,
@@ -61,6 +61,9 @@ impl Sweeper {
         if self.is_due(draft, &tier) {
             let mut ledger = draft.ledger(&snapshot).await?;
             let listed = self.list(draft, &snapshot, &mut ledger).await;
+            if cfg!(debug_assertions) && listed.is_ok() {
+                invariants::check_listed(draft, &tier, self.list_at);
+            }
             let expired = self.delete_due(draft, &tier, &mut ledger).await;
             draft.summarise(&snapshot, &ledger);
             listed.and(expired)?;

@@ -7,7 +7,7 @@ use norn_env::clock::{self, Duration};
 use norn_protocol::{batch::BatchHeader, types::Offset};
 use tracing::error;
 
-use super::draft::Draft;
+use super::{draft::Draft, invariants};
 use crate::tier::{
     error::TierError,
     led::{local_batch, spans_from, Snapshot},
@@ -58,6 +58,14 @@ impl Uploader {
         }
 
         let object = self.source.read(led, &snapshot, draft.next_id(), offsets, due.bytes).await?;
+        if cfg!(debug_assertions) {
+            invariants::check_upload(
+                &object,
+                snapshot.view.last_stable,
+                due.bytes,
+                context.settings.chunk_bytes,
+            );
+        }
         drop(snapshot);
         let entry = object.entry;
         let epochs = object.epochs.clone();

@@ -2,6 +2,8 @@
 //!
 //! The owner writes before it lists, and so does a cluster that creates the next epoch. At least one of them therefore sees the other.
 
+mod invariants;
+
 use std::{
     collections::BTreeSet,
     sync::{atomic::Ordering::SeqCst, Arc},
@@ -112,6 +114,9 @@ impl Keeper {
     }
 
     pub async fn check(&mut self) -> Result<Next, TierError> {
+        if cfg!(debug_assertions) {
+            invariants::check_keeper(self);
+        }
         // A full store takes no lease, and its owner must still be able to delete.
         let renewed = self.renew().await;
         // If this check fails before it reaches the controller, the broker may be fenced without knowing.

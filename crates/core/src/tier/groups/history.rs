@@ -2,6 +2,8 @@
 //!
 //! A topic needs the snapshots from its newest back to one that the tiers have reached. The two at the ends are its *anchors*.
 
+mod invariants;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -124,6 +126,9 @@ impl History {
         kept.extend(anchors);
         kept.sort_unstable();
         let kept = &kept[kept.len().saturating_sub(SNAPSHOTS_MAX)..];
+        if cfg!(debug_assertions) {
+            invariants::check_kept(self, kept, tiers, restorable, spares_below);
+        }
         self.snapshots.keys().copied().filter(|name| kept.binary_search(name).is_err()).collect()
     }
 

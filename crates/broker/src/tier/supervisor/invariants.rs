@@ -1,0 +1,50 @@
+//! The tasks follow the changes between images, and must agree with the whole image. Only debug builds ask.
+
+use super::Supervisor;
+
+const CHECKED_TASKS_MAX: usize = 64;
+const CHECKED_TOPICS_MAX: usize = 16;
+
+pub(super) fn check_tasks(supervisor: &Supervisor) {
+    let Supervisor { context, image, topics, leaders, owner, purger, resumer, .. } = supervisor;
+    let node = context.controller.node();
+    for (&(id, index), running) in leaders.iter().take(CHECKED_TASKS_MAX) {
+        let partition = image.topic(id).and_then(|topic| topic.partition(index));
+        let leadership = partition.map(|partition| (partition.leader, partition.leader_epoch));
+        assert_eq!(leadership, Some((Some(node), running.epoch)), "a tier's task ends with its epoch");
+        assert!(topics.contains(&id), "a tier's task ends when its topic leaves the store");
+    }
+    for id in topics.iter().take(CHECKED_TOPICS_MAX) {
+        assert!(
+            image.topic(*id).is_some_and(|topic| topic.uses_store()),
+            "a topic that has left the store is forgotten: {id}"
+        );
+    }
+    for topic in image.topics().take(CHECKED_TOPICS_MAX).filter(|topic| topic.uses_store()) {
+        assert!(topics.contains(&topic.id), "each topic in the store is known: {}", topic.name);
+        let is_tiered = topic.is_tiered();
+        for (index, partition) in topic.partitions().take(CHECKED_TASKS_MAX) {
+            let has_objects = is_tiered || topic.tier(index).is_some_and(|tier| tier.is_trimmed);
+            assert_eq!(
+                leaders.contains_key(&(topic.id, index)),
+                has_objects && partition.leader == Some(node),
+                "exactly the led partitions in the store have a task: {}-{index}",
+                topic.name
+            );
+        }
+    }
+
+    let store = image.tier_store();
+    assert_eq!(
+        owner.as_ref().map(|(id, _)| *id),
+        store.map(|store| store.id),
+        "the present store is checked"
+    );
+    if store.is_some_and(|store| !store.is_superseded) {
+        let is_empty = topics.is_empty() && image.deleted_tiers().next().is_none();
+        assert_eq!(purger.is_none(), is_empty, "exactly a store in use is purged");
+    } else {
+        assert!(purger.is_some() && supervisor.was_superseded, "deletions will resume after a take-over");
+    }
+    assert!(purger.is_none() || resumer.is_none(), "one task at a time purges the store");
+}
