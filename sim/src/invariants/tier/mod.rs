@@ -11,6 +11,7 @@ mod delay;
 mod objects;
 mod owner;
 mod requests;
+mod summaries;
 mod written;
 
 use std::any::Any;
@@ -238,7 +239,8 @@ impl PartitionTier {
             Ok::<_, Finding>(manifest)
         };
         let name = prefix.manifest(tier.manifest.unwrap_or_default());
-        self.committed = Some(covering(COMPLETE, &name, tier.start)?);
+        let committed = self.committed.insert(covering(COMPLETE, &name, tier.start)?);
+        summaries::check_tier(&tier, committed).map_err(|detail| Finding::new(COMPLETE, detail))?;
         if let Some(newest) = newest_manifest(prefix).filter(|newest| *newest != name) {
             // The manifest's writer may have applied retention.
             let expires = topic.configs.keys().any(|name| name.starts_with("retention."));

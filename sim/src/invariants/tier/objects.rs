@@ -8,6 +8,7 @@ use norn_core::tier::{verify_object, Footer, Manifest, ObjectEntry, ObjectId};
 use norn_protocol::batch::{BatchHeader, BatchIter};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
+use super::summaries::check_times;
 use super::written::Written;
 use crate::world::tier::{manifest, store, TierLog};
 
@@ -116,8 +117,15 @@ fn read(
                 "{name} has a batch at offset {offset} that the leader of epoch {epoch} has not written"
             ));
         }
+        if offset >= expected.exact_from.max(manifest.start) && manifest.epoch_at(offset) != Some(epoch) {
+            return Err(format!(
+                "offset {offset} in {name} is of epoch {epoch}, against {:?}",
+                manifest.epochs
+            ));
+        }
         batches.push(header);
     }
+    check_times(entry, &footer.chunks, &batches).map_err(|detail| format!("{name}: {detail}"))?;
 
     let aborted = Footer::aborted_by_chunk(&bytes[entry.bytes as usize..], entry)
         .map_err(|error| format!("{name}: {error}"))?;

@@ -61,6 +61,8 @@ const IMPLIED: &[Tie] = &[
     (&["norn_share_exhausted_records_total"], Probe("a record reaches the delivery limit of a share group")),
     (&["norn_share_expired_locks_total"], Probe("a lock of a share group expires")),
     (&["norn_share_renewed_locks_total"], Probe("a lock of a share group is renewed")),
+    (&["norn_tier_deleted_objects_total"], Probe("tier garbage deleted")),
+    (&["norn_tier_read_bytes_total"], Probe("records are read from the tier")),
     (&["norn_tier_read_requests_total"], Metric("norn_tier_read_bytes_total")),
 ];
 

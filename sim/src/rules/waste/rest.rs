@@ -72,6 +72,12 @@ fn totals(nodes: &[BrokerHost], fault_log: &FaultLog) -> Vec<Figure> {
     let subject = format!("the cluster, in each {WINDOW:?}");
     let mut figures =
         vec![Figure { kind: "metadata entries at rest", subject, value: image.applied(), bound: 0 }];
+    figures.push(Figure {
+        kind: "changed objects at rest",
+        subject: format!("the store, in each {WINDOW:?}"),
+        value: fault_log.tiers.changed_objects(),
+        bound: 0,
+    });
     // The brokers of a mirror's source are peers too.
     let links = NetCtl::current().connected_nodes();
     for host in nodes {

@@ -1,5 +1,6 @@
 //! `tier-restore` with a real broker: a new cluster restores each topic from the store, serves its batches at their offsets, takes a
 //! record, and deletes the topic again. The original runs meanwhile, and `tier-complete` sees any harm to it.
+//! The answers of `norn tier` must agree with the manifests.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use norn_clients::check::TopicPartition;
 use norn_clients::workload::tools::Tools;
 use norn_core::metadata::{Image, Topic};
-use norn_core::tier::api::{Command, Restore, Source};
+use norn_core::tier::api::{Command, ExtendedCommand, Restore, Source};
 use norn_core::tier::{Manifest, ObjectName};
 use norn_env::clock;
 use norn_protocol::batch::BatchIter;
@@ -90,13 +91,12 @@ struct Drill {
 }
 
 impl Drill {
-    async fn ask(&mut self, command: Command) -> Result<Value, String> {
-        let mut answer =
-            self.tools.ask(&json!(command)).await.ok_or_else(|| format!("{command:?} gets no answer"))?;
+    async fn ask(&mut self, command: Value) -> Result<Value, String> {
+        let mut answer = self.tools.ask(&command).await.ok_or_else(|| format!("{command} gets no answer"))?;
         if answer["error_code"] == 0 {
             Ok(answer["result"].take())
         } else {
-            Err(format!("{command:?} gets {answer}"))
+            Err(format!("{command} gets {answer}"))
         }
     }
 
@@ -107,19 +107,84 @@ impl Drill {
         let configs = configs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let name = topic.name.to_string();
         let restore = Restore {
-            source,
+            source: source.clone(),
             name: name.clone(),
             replication_factor: None,
             configs,
             takes_over: false,
             is_dry_run: false,
         };
-        self.ask(Command::Restore(restore)).await?;
+        let restored = self.ask(json!(Command::Restore(restore))).await?;
+        let mut manifests = vec![];
         for (index, _) in topic.partitions() {
             let stored = manifest(&newest_manifest(&prefix(image, topic, index)).unwrap_or_default())?;
             self.read(&TopicPartition::new(&name.as_str().into(), index.0), &stored).await?;
+            manifests.push(stored);
         }
+
+        // Merges may go on, which change none of these sums.
+        let sums = json!({
+            "name": name,
+            "partitions": manifests.len(),
+            "manifests": manifests.len(),
+            "offsets": manifests.iter().map(|stored| stored.end.0 - stored.start.0).sum::<i64>(),
+            "bytes": manifests.iter().map(Manifest::bytes).sum::<u64>(),
+        });
+        if !agrees(&restored["topic"], &sums) {
+            return Err(format!("the restore reports {restored}, and the store has {sums}"));
+        }
+        self.check_source(source, sums, &manifests).await?;
+        self.check_status(&name, &manifests).await?;
         self.tools.produce(&name, 100).await;
+        Ok(())
+    }
+
+    async fn require(&mut self, command: Value, expected: Value) -> Result<(), String> {
+        let answer = self.ask(command.clone()).await?;
+        if !agrees(&answer, &expected) {
+            return Err(format!("{command} gets {answer} instead of {expected}"));
+        }
+        Ok(())
+    }
+
+    /// Checks what the new cluster says of the original's folder.
+    async fn check_source(
+        &mut self,
+        source: Source,
+        sums: Value,
+        manifests: &[Manifest],
+    ) -> Result<(), String> {
+        let inspect = ExtendedCommand::Inspect { source: source.clone(), is_brief: false };
+        let entry = json!({ "topic": sums, "state": "tiered", "is_own": false, "successor": null });
+        self.require(json!(inspect), json!([entry])).await?;
+
+        let describe = Command::Describe { source: source.clone(), is_brief: true };
+        let brief = json!({ "topic": { "name": sums["name"], "manifests": 1 }, "is_own": false });
+        self.require(json!(describe), brief).await?;
+
+        let Some(stored) = manifests.iter().find(|stored| stored.start < stored.end) else { return Ok(()) };
+        let verify =
+            Command::Verify { source, partition: stored.prefix.partition, from: stored.end.plus(-1) };
+        self.require(json!(verify), json!({ "objects": 1, "problems": [] })).await
+    }
+
+    /// Checks the status of a restored topic, from its first partition on and from its second.
+    async fn check_status(&mut self, name: &str, manifests: &[Manifest]) -> Result<(), String> {
+        for (index, stored) in manifests.iter().enumerate().take(2) {
+            let after = Some((name.to_owned(), stored.prefix.partition - 1));
+            let page = self.ask(json!(Command::Status { is_led: index == 0, after })).await?;
+            let expected = json!({
+                "topic": name,
+                "partition": index,
+                "start": stored.start,
+                "tiered_end": stored.end,
+                "tiered_bytes": stored.bytes(),
+            });
+            let row = &page[0];
+            if !agrees(row, &expected) || row["local"][1] != expected["tiered_end"] {
+                return Err(format!("the status has {row} instead of {expected}"));
+            }
+        }
         Ok(())
     }
 
@@ -181,4 +246,29 @@ pub(super) fn add_batches(batches: &mut BTreeMap<i64, Bytes>, bytes: &Bytes) -> 
         next = Some(header.next_offset().0);
     }
     next
+}
+
+/// Whether the answer has the expected value. Its objects may have further fields.
+fn agrees(answer: &Value, expected: &Value) -> bool {
+    match (answer, expected) {
+        (_, Value::Object(fields)) => fields.iter().all(|(name, value)| agrees(&answer[name], value)),
+        (Value::Array(items), Value::Array(wanted)) => {
+            items.len() == wanted.len() && items.iter().zip(wanted).all(|(item, value)| agrees(item, value))
+        }
+        _ => answer == expected,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_may_have_further_fields_but_no_further_items() {
+        let answer = json!([{ "objects": 1, "problems": ["lost"] }]);
+        assert!(agrees(&answer, &json!([{ "objects": 1 }])));
+        for expected in [json!([{ "objects": 2 }]), json!([{ "problems": [] }]), json!([{ "bytes": 0 }])] {
+            assert!(!agrees(&answer, &expected), "{expected}");
+        }
+    }
 }

@@ -1,15 +1,17 @@
 //! The object store of a world: what the checkers must know of it, and its final checks. `invariants/tier` has the others.
 //!
-//! `damage` and `clones` serve faults, and `waits` finds what the store excuses beside reads. `tidy`, `drill` and `acts` end a run.
+//! `damage` and `clones` serve faults, and `waits` finds what the store excuses beside reads. `tidy`, `upkeep`, `drill` and `acts` end a run.
 
 pub mod acts;
 mod clones;
 mod damage;
 mod drill;
 mod leftovers;
+mod offsets;
 mod site;
 mod tidy;
 pub mod times;
+mod upkeep;
 pub mod waits;
 
 use std::any::Any;
@@ -20,8 +22,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use norn_broker::{DerivedObservation, Observation, ProducersAwaited, ReplicaObservation};
+use norn_broker::{
+    CoordinatorQueried, DerivedObservation, Observation, ProducersAwaited, ReplicaObservation,
+};
 use norn_clients::check::{Event, History, LocalStart, StoreFacts, TopicPartition};
+use norn_core::group::Coordinator;
 use norn_core::metadata::{Image, Topic};
 use norn_core::tier::{Ledger, Manifest, ObjectId, Prefix};
 use norn_env::clock;
@@ -33,6 +38,7 @@ use uuid::Uuid;
 
 use self::clones::Clones;
 use self::damage::Damage;
+use self::offsets::GroupOffsets;
 use super::replicas::{lasting, AGREED_WITHIN};
 use super::BrokerHost;
 use crate::faults::injector::FaultLog;
@@ -45,6 +51,8 @@ use crate::tape::{Tape, STORE_URL};
 const RETRIES_WITHIN: Duration = Duration::from_millis(1_250);
 /// The longest pause between two attempts of one request.
 const ATTEMPT_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The topic of a foreign object in the cluster's folder.
+const UNKNOWN_TOPIC: TopicId = TopicId(Uuid::from_u128(7));
 
 /// What was observed of tiered partitions. Clones share the state, and stay current.
 #[derive(Clone, Debug, Default)]
@@ -65,6 +73,8 @@ struct Observed {
     without_producers: BTreeSet<(u64, PartitionId)>,
     damage: Damage,
     clones: Clones,
+    offsets: GroupOffsets,
+    changed_objects: u64,
 }
 
 impl TierLog {
@@ -80,6 +90,11 @@ impl TierLog {
     /// Sets the harm for the next suitable upload, with the number that selects its byte.
     pub fn set_pending_harm(&self, harm: Option<(ObjectHarm, u64)>) {
         self.with(|observed| observed.damage.pending = harm);
+    }
+
+    /// The puts and deletions so far, without those that keep the store owned.
+    pub fn changed_objects(&self) -> u64 {
+        self.with(|observed| observed.changed_objects)
     }
 
     pub fn damaged_count(&self) -> usize {
@@ -113,10 +128,15 @@ impl TierLog {
     fn observe_other(&self, value: &dyn Any) {
         if let Some(Change { name, .. }) = value.downcast_ref() {
             self.with(|observed| observed.damage.strike(name, &observed.image));
+            self.with(|observed| observed.changed_objects += u64::from(!name.contains("/store-")));
         } else if let Some(RequestedChange { name, content: Some(_), .. }) = value.downcast_ref() {
             self.with(|observed| observed.clones.note_put(name));
         } else if let Some(ProducersAwaited { log, is_awaited, .. }) = value.downcast_ref() {
             self.set_lacks_producers(log.partition_id(), *is_awaited);
+        } else if let Some(CoordinatorQueried { partition, .. }) = value.downcast_ref() {
+            self.with(|observed| observed.offsets.queried = Some(*partition));
+        } else if let Some(coordinator) = value.downcast_ref::<Coordinator>() {
+            self.with(|observed| observed.offsets.observe(coordinator, &observed.image));
         }
     }
 }
@@ -163,6 +183,8 @@ pub(super) fn watch(tape: &Tape, hosts: Arc<Vec<BrokerHost>>, history: History, 
     store().set_latency(latency / 10..latency);
     log.with(|observed| observed.damage = Damage::new(tape));
     super::observe(&hosts.clone(), move |value| match value.downcast_ref() {
+        // The core of an idle coordinator may follow, and the last query may have been to another kind.
+        Some(Observation::Coordinator(..)) => log.with(|observed| observed.offsets.queried = None),
         Some(Observation::Image(image)) => log.with(|observed| observed.follow(image, &history)),
         Some(Observation::Replica(id, ReplicaObservation::LogStart(start))) => log.with(|observed| {
             let Some(broker) = hosts.iter().position(|host| host.key == node::current()) else { return };
@@ -216,7 +238,7 @@ impl Observed {
         };
         for topic in image.topics().filter(|topic| is_new(topic)) {
             let own = prefix(image, topic, PartitionIndex(0));
-            let unknown = Prefix { topic_id: TopicId(Uuid::from_u128(7)), ..own.clone() };
+            let unknown = Prefix { topic_id: UNKNOWN_TOPIC, ..own.clone() };
             for name in [format!("{}/notes.txt", own.folder()), unknown.records(ObjectId::default())] {
                 store().insert(&name, Bytes::from_static(b"foreign"));
                 self.foreign.push(name);
@@ -255,7 +277,10 @@ pub(super) fn facts(tape: &Tape, log: &FaultLog, began: Duration) -> Option<Stor
 /// The checks of a healed store.
 pub(super) async fn check(tape: &Tape, brokers: &[BrokerHost], log: &FaultLog) -> Option<Finding> {
     let has_drill = tape.world.store.as_ref()?.has_drill;
-    match tidy::check(brokers, log).await {
+    if let Some(finding) = tidy::check(brokers, log).await {
+        return Some(finding);
+    }
+    match upkeep::check(brokers, log).await {
         None if has_drill => drill::check(tape, log).await,
         finding => finding,
     }
