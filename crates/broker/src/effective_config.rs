@@ -35,6 +35,10 @@ enum Problem {
     Frozen,
 }
 
+impl Problem {
+    const KINDS: usize = 3;
+}
+
 impl EffectiveConfig {
     pub fn new(config: &Config) -> Self {
         EffectiveConfig {
@@ -121,6 +125,8 @@ impl EffectiveConfig {
     /// The settings of a topic on this broker. They were validated when they were set, but perhaps by another build, or
     /// under other defaults. A topic whose settings are invalid here is frozen.
     pub fn topic_config(&self, image: &Image, topic: &Topic) -> TopicConfig {
+        self.forget_deleted(image);
+
         let layers = self.topic_layers(image, &topic.configs);
         if let Err(cause) = unkept_sync_interval(&layers) {
             if self.is_new_problem(topic.id, Problem::Synced, cause.to_string()) {
@@ -173,6 +179,14 @@ impl EffectiveConfig {
         is_new.then_some(text)
     }
 
+    /// Forgets the problems of deleted topics, once they are sure to be most of the table.
+    fn forget_deleted(&self, image: &Image) {
+        let mut logged = self.logged.lock();
+        if logged.len() > 2 * Problem::KINDS * (image.topic_count() + 1) {
+            logged.retain(|(topic, _), _| *topic == TopicId::NONE || image.topic(*topic).is_some());
+        }
+    }
+
     /// Whether this problem differs from the topic's last logged one of its kind.
     fn is_new_problem(&self, topic: TopicId, kind: Problem, cause: String) -> bool {
         let mut logged = self.logged.lock();
@@ -206,5 +220,16 @@ mod tests {
             assert!(config.is_frozen && !config.cleanup_policy.delete, "{name}");
             assert_eq!((config.retention_ms, config.min_insync_replicas), (None, i32::MAX));
         }
+    }
+
+    #[test]
+    fn the_problems_of_deleted_topics_are_forgotten() {
+        let config = EffectiveConfig::new(&Config::default());
+        let deleted = (1..100).map(|id| TopicId(Uuid::from_u128(id)));
+        for topic in deleted.chain([TopicId::NONE]) {
+            assert!(config.is_new_problem(topic, Problem::WithoutEffect, String::new()));
+        }
+        config.forget_deleted(&Image::default());
+        assert!(config.logged.lock().keys().eq([&(TopicId::NONE, Problem::WithoutEffect)]));
     }
 }
