@@ -49,6 +49,7 @@ pub use lifecycle::{start, start_with_loggers, Broker};
 pub use lost_majority::{CarriedOut, RecoveryError, Survivor};
 pub use observation::{
     CoordinatorObservation, CoordinatorQueried, DerivedObservation, GroupObservation, LeaderDrained,
-    Observation, ProducersAwaited, PublishedPositions, ReplicaObservation, ShareObservation, ShareStep,
+    LoginOutcome, Observation, ProducersAwaited, PublishedPositions, ReplicaObservation, ShareObservation,
+    ShareStep,
 };
 pub use partition::{ReplicaProgress, ShownReplica};

@@ -58,6 +58,16 @@ pub enum CoordinatorObservation {
     Idle,
 }
 
+/// Shows what SASL has decided for a connection, so that metrics and the audit log can be compared with it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum LoginOutcome {
+    Accepted,
+    Renewed,
+    Rejected,
+    Expired,
+}
+
 /// Shows that a leader confirms a handover: its successors have all acknowledged records.
 #[derive(Debug)]
 #[non_exhaustive]

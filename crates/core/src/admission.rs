@@ -1,5 +1,7 @@
 //! Decides whether a partition's leader appends a batch. The order of the checks decides which error a sender gets.
 
+mod invariants;
+
 use norn_protocol::batch::Batch;
 use norn_protocol::types::{LeaderEpoch, Offset};
 use norn_protocol::ErrorCode;
@@ -43,7 +45,12 @@ impl Admission<'_> {
             Verdict::New => rejections.overtaken_by(producers, &batch.header),
             Verdict::Duplicate { .. } => None,
         };
-        let Some(error) = error else { return verdict };
+        let Some(error) = error else {
+            if cfg!(debug_assertions) {
+                invariants::check_accepted(self, batch, verdict);
+            }
+            return verdict;
+        };
         rejections.add(producers, &batch.header, error);
         Verdict::Rejected(error)
     }

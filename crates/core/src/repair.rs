@@ -5,6 +5,8 @@
 //!
 //! A log that was opened without some of its records is *restored* in the same way, but stays out of the ISR meanwhile.
 
+mod invariants;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -194,7 +196,11 @@ impl CorruptRecords {
         let Some(offset) = self.corrupt.pop_first() else { return Next::End(self.end_searches()) };
         others.sort_by_key(|node| (Some(*node) != self.source, *node));
         let deadline = *self.deadline.get_or_insert(now + SEARCH_TIMEOUT);
-        Next::Search(Search { offset, replicas: others, leader, deadline })
+        let search = Search { offset, replicas: others, leader, deadline };
+        if cfg!(debug_assertions) {
+            invariants::check_search(self, &search);
+        }
+        Next::Search(search)
     }
 
     fn end_searches(&mut self) -> Restored {
@@ -213,7 +219,12 @@ impl CorruptRecords {
         if log {
             self.completeness = Completeness::Complete;
         }
-        Restored { producers: has_all && hidden_from.is_some(), log }
+
+        let restored = Restored { producers: has_all && hidden_from.is_some(), log };
+        if cfg!(debug_assertions) {
+            invariants::check_end(self, restored, hidden_from);
+        }
+        restored
     }
 
     /// The records at this offset are valid, or no longer in the log.

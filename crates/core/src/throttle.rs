@@ -3,6 +3,8 @@
 //! Leaders push, so they enforce all limits. That of a follower's broker is divided among the leaders that copy to it, which each
 //! of them reads from the image.
 
+mod invariants;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -116,10 +118,14 @@ impl Rates {
         let of = |limit: Limit, applies: bool| (applies && self.0[limit as usize].is_some()).then_some(limit);
         let of_kafka =
             [of(Limit::Leader, throttle.is_leader_listed), of(Limit::Follower, throttle.is_follower_listed)];
-        match of_kafka {
+        let limits = match of_kafka {
             [None, None] => Limits([Limit::MoveOut, Limit::MoveIn].map(|limit| of(limit, throttle.is_move))),
             _ => Limits(of_kafka),
+        };
+        if cfg!(debug_assertions) {
+            invariants::check_limits(self, throttle, limits);
         }
+        limits
     }
 
     /// The rate of one leader's broker.

@@ -1,5 +1,7 @@
 //! The settings for DescribeConfigs of a broker, and the defaults that topics inherit.
 
+mod invariants;
+
 use std::collections::BTreeMap;
 
 use norn_core::metadata::{
@@ -68,6 +70,9 @@ pub fn describe(config: &Config, overrides: &Overrides, threads: usize) -> Vec<D
         }
     }
     all.sort_unstable_by_key(|described| described.name);
+    if cfg!(debug_assertions) {
+        invariants::check_described(&all, config, overrides);
+    }
     all
 }
 

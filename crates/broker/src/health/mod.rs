@@ -12,6 +12,7 @@
 mod cluster_metrics;
 mod frozen;
 mod gauges;
+mod invariants;
 mod isolation;
 mod load;
 mod monitor;

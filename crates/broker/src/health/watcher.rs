@@ -220,6 +220,10 @@ impl Watched {
             blocked_removals: self.board.blocked_removals(),
             stalled_shares: self.board.stalled_shares(),
         };
-        Report { troubles: step(troubles, &facts, now), unready, redirected }
+        let report = Report { troubles: step(troubles, &facts, now), unready, redirected };
+        norn_env::rescue::inspect(|| {
+            super::invariants::check_report(&report, &facts, is_isolated, &table, reachability)
+        });
+        report
     }
 }

@@ -127,6 +127,7 @@ async fn register(
         can_serve,
         protocol_warning: peer_protocol::warning(config),
     };
+    norn_env::rescue::inspect(|| super::invariants::check_joined(config, &open.dirs, &membership));
     Ok((membership, logs))
 }
 

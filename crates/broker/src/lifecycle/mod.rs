@@ -5,6 +5,7 @@
 mod broker;
 mod controller_session;
 mod coordination;
+mod invariants;
 mod membership;
 mod mirrors;
 mod peer_protocol;

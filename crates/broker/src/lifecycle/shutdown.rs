@@ -139,6 +139,9 @@ async fn close_storage(
         );
     }
     if failed.is_empty() {
+        if cfg!(debug_assertions) {
+            super::invariants::check_closed(dirs);
+        }
         info!("clean shutdown in {:?}", clock::now() - began);
         Ok(())
     } else {

@@ -27,8 +27,8 @@ pub(super) struct Addresses {
     members: Members,
     /// The addresses from greetings. They are kept by data directory, so that a second process with a member's node id does not
     /// take its place.
-    greeted: BTreeMap<Member, Endpoint>,
-    reached: BTreeMap<u64, Endpoint>,
+    pub greeted: BTreeMap<Member, Endpoint>,
+    pub reached: BTreeMap<u64, Endpoint>,
     /// Nodes whose last failure was at another address than the stated one.
     stated_is_next: BTreeSet<u64>,
 }
@@ -169,6 +169,9 @@ impl Addresses {
         } else {
             self.stated_is_next.remove(&node);
         }
+        if cfg!(debug_assertions) {
+            super::invariants::check_next_address(self, node, endpoint);
+        }
     }
 
     /// The address of the node's voter, or else of its newest data directory.
@@ -185,7 +188,12 @@ impl Addresses {
         self.choose(member.node, self.greeted.get(member), stored(&self.members, member))
     }
 
-    fn choose(&self, node: u64, greeted: Option<&Endpoint>, stored: Option<Endpoint>) -> Option<Endpoint> {
+    pub fn choose(
+        &self,
+        node: u64,
+        greeted: Option<&Endpoint>,
+        stored: Option<Endpoint>,
+    ) -> Option<Endpoint> {
         let stated = self.stated.get(&node);
         let unmoved = if self.members.has_moved(node) { None } else { stated };
         let certain = unmoved.or(greeted).or(self.reached.get(&node));

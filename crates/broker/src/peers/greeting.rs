@@ -184,6 +184,7 @@ impl Greeting {
         deadline: Instant,
     ) -> io::Result<(Answer, FrameSource, FrameSink)> {
         let (mut source, mut sink) = open(transport, &to.host, to.port, purpose, deadline).await?;
+        norn_env::rescue::inspect(|| super::invariants::check_round_trip(self));
         sink.push(self.encode());
         sink.flush().await?;
         let answer = Answer::decode(&source.next_by(deadline).await?)?;

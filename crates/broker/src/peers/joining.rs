@@ -276,6 +276,7 @@ impl Joining {
             if let Some(raft_id) = raft_id {
                 self.context.set_greeted(raft_id, member);
             }
+            norn_env::rescue::inspect(|| super::invariants::check_accepted(&self.context, &hello));
         }
         if let Some(hello) = answer {
             let _ = reply.send(Answer { hello, is_accepted });
@@ -289,6 +290,9 @@ impl Joining {
         loop {
             let known = members.borrow_and_update().clone();
             self.context.with_addresses(|addresses| addresses.learn(&known));
+            norn_env::rescue::inspect(|| {
+                super::invariants::check_learned(&self.context.addresses.borrow(), &known)
+            });
             self.founding.step(Event::Members(known), &mut vec![]);
             self.context.set_hello(self.founding.hello());
             select! {

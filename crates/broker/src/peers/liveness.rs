@@ -53,7 +53,7 @@ pub(crate) struct Liveness {
     question: watch::Sender<Question>,
     /// The last question that each member of the quorum has answered, by Raft id, until an attempt to connect to it fails. A node has
     /// several if its disk was replaced.
-    answers: watch::Sender<BTreeMap<u64, u64>>,
+    pub(super) answers: watch::Sender<BTreeMap<u64, u64>>,
     /// Which connections are open, of Raft and of replication.
     pub reachability: Reachability,
 }

@@ -50,6 +50,8 @@ pub(crate) async fn follow_members(
             debug_assert!(replaced.is_none(), "a member keeps its connection when others change");
         }
 
+        norn_env::rescue::inspect(|| super::invariants::check_senders(&context, raft_id, &known, &senders));
+
         let changed = async {
             select! {
                 changed = members.changed() => changed.is_ok(),

@@ -15,6 +15,7 @@ mod addresses;
 mod connection;
 mod context;
 mod greeting;
+mod invariants;
 mod joining;
 mod levels;
 mod liveness;

@@ -1,5 +1,7 @@
 //! Sends Raft's messages to one member of the quorum. Connects again whenever the connection ends.
 
+mod invariants;
+
 use std::{io, sync::Arc};
 
 use bytes::Bytes;
@@ -92,6 +94,7 @@ pub(super) async fn run(
         };
         context.lost(|other| *other == member);
         reach.failed(&error);
+        norn_env::rescue::inspect(|| invariants::check_disconnected(&context, raft_id, &member, &error));
         shown.show(|| [("connections to open", 1)]);
         debug!(node, "no connection for Raft's messages: {error}");
         backoff.pause("connect", Awaited::Peer(node as i32)).await;
@@ -200,6 +203,7 @@ async fn carry(
     questions: &mut watch::Receiver<Question>,
     context: &Arc<PeerContext>,
 ) -> io::Result<()> {
+    norn_env::rescue::inspect(|| invariants::check_connected(context, &peer));
     let ConnectedPeer { raft_id, member, incarnation } = peer;
     let timeout = context.request_timeout.max(CONFIRM_TIMEOUT_MIN);
     let mut confirmations = Confirmations { timeout, ..Confirmations::default() };
@@ -249,6 +253,9 @@ async fn carry(
                 confirmations.send(Bytes::new(), &mut sink);
             }
         }
+        norn_env::rescue::inspect(|| {
+            invariants::check_confirmations(context, raft_id, &confirmations, questions)
+        });
     }
 }
 

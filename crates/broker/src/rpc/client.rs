@@ -150,6 +150,9 @@ impl Clients {
         if let Some(cluster) = self.peers.image.borrow().cluster_id().and_then(|id| id.parse().ok()) {
             request.metadata_mut().insert(TO_CLUSTER, cluster);
         }
+        norn_env::rescue::inspect(|| {
+            super::invariants::check_headers(request.metadata().as_ref(), node, &self.peers)
+        });
 
         let call = async {
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;

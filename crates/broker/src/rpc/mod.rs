@@ -9,6 +9,7 @@
 
 mod calls;
 mod client;
+mod invariants;
 mod late;
 mod methods;
 mod runtime;

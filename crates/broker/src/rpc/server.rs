@@ -150,13 +150,13 @@ impl<M: Method> UnaryService<M> for Unary {
 }
 
 /// Whether a call names no other node and no other cluster than these.
-fn is_addressed_to(headers: &http::HeaderMap, node: u64, cluster: Option<&str>) -> bool {
+pub(super) fn is_addressed_to(headers: &http::HeaderMap, node: u64, cluster: Option<&str>) -> bool {
     let agrees = |header, own: &str| headers.get(header).is_none_or(|named| named == own);
     agrees(TO_NODE, &node.to_string()) && cluster.is_none_or(|own| agrees(TO_CLUSTER, own))
 }
 
 /// The node id and the incarnation of the process that calls.
-fn caller_of(headers: &http::HeaderMap) -> Option<(u64, Uuid)> {
+pub(super) fn caller_of(headers: &http::HeaderMap) -> Option<(u64, Uuid)> {
     let header = headers.get(FROM)?;
     let text = header.to_str().ok()?;
     let (node, incarnation) = text.split_once('/')?;
@@ -164,7 +164,7 @@ fn caller_of(headers: &http::HeaderMap) -> Option<(u64, Uuid)> {
 }
 
 /// How long the caller waits (gRPC over HTTP/2: `grpc-timeout`).
-fn timeout_of(headers: &http::HeaderMap) -> Option<Duration> {
+pub(super) fn timeout_of(headers: &http::HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let number = number.parse::<u32>().ok()?;

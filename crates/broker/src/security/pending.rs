@@ -5,6 +5,8 @@
 //! connection that has made no progress for longest. Those that never log in therefore cannot keep a valid client out.
 //! They also give way when any port is short of descriptors.
 
+mod invariants;
+
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -32,9 +34,6 @@ const GRACE: Duration = Duration::from_millis(500);
 
 /// The memory for requests that exceed a connection's small buffer.
 const LARGE_REQUEST_BYTES_MAX: usize = 16 << 20;
-
-/// Debug builds check a table of up to this number of connections after each change.
-const CHECKED_CONNECTIONS_MAX: usize = 32;
 
 /// Why a connection is closed before its login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -81,30 +80,6 @@ struct Entry {
 }
 
 impl Table {
-    fn check_invariants(&self, connections_max: usize) {
-        debug_assert!(self.entries.len() <= connections_max, "pending logins stay within their limit");
-        debug_assert!(self.large_bytes <= LARGE_REQUEST_BYTES_MAX, "large requests stay within their limit");
-        if !cfg!(debug_assertions) || self.entries.len() > CHECKED_CONNECTIONS_MAX {
-            return;
-        }
-
-        let mut waiting = 0;
-        let mut large = BTreeSet::new();
-        for (&id, entry) in &self.entries {
-            let is_waiting = self.waiting.contains(&(entry.grace_ends, id));
-            assert!(is_waiting || entry.earns_grace, "a connection can be displaced after its last grace");
-            waiting += usize::from(is_waiting);
-            if entry.large_bytes > 0 {
-                large.insert((entry.large_bytes, Reverse(id)));
-            }
-        }
-
-        assert_eq!(self.waiting.len(), waiting, "each grace is the present one of a connection");
-        assert_eq!(self.large, large, "the index of large requests agrees with the connections");
-        let bytes: usize = large.iter().map(|(bytes, _)| bytes).sum();
-        assert_eq!(self.large_bytes, bytes, "the bytes of large requests are their sum");
-    }
-
     fn remove(&mut self, id: u64) -> Option<Entry> {
         self.set_large(id, 0);
         let entry = self.entries.remove(&id)?;
@@ -243,7 +218,9 @@ impl PendingLogins {
     fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
         let mut table = self.0.table.lock();
         let output = change(&mut table);
-        table.check_invariants(self.0.connections_max);
+        if cfg!(debug_assertions) {
+            invariants::check_table(&table, self.0.connections_max);
+        }
         self.0.gauge.set(table.entries.len() as i64);
         self.0.shown.show(|| {
             [

@@ -25,6 +25,7 @@ impl Partitions {
         if self.names.len() < NAMED_MAX {
             self.names.push(name.to_string());
         }
+        debug_assert_eq!(self.names.len(), self.count.min(NAMED_MAX), "the first few partitions are named");
     }
 }
 

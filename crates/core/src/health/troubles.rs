@@ -1,6 +1,8 @@
 //! Decides which troubles of the cluster a node reports. Each must last a while first, so that an election or a new connection
 //! raises no alarm.
 
+mod invariants;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -140,8 +142,11 @@ impl Troubles {
         let ended = self.reported.iter().filter(|trouble| lacks(&present, trouble));
         let began = present.iter().filter(|trouble| lacks(&self.reported, trouble));
         let ended = ended.map(|trouble| Change::Ended(trouble.subject));
-        let changes = ended.chain(began.cloned().map(Change::Began)).collect();
-        self.reported = present;
+        let changes: Vec<Change> = ended.chain(began.cloned().map(Change::Began)).collect();
+        let before = std::mem::replace(&mut self.reported, present);
+        if cfg!(debug_assertions) {
+            invariants::check_step(self, &before, &changes, facts, now);
+        }
         changes
     }
 

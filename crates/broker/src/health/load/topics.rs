@@ -1,5 +1,7 @@
 //! Traffic by topic, and sizes by topic and partition.
 
+mod invariants;
+
 use std::{cmp::Reverse, collections::BTreeMap, fmt, sync::Arc};
 
 use norn_env::sync::Mutex;
@@ -131,7 +133,12 @@ impl TopicMetrics {
             news.entry(partition.topic().clone()).or_default().add(traffic);
         }
         let mut totals = self.totals.lock();
+        let checked = if cfg!(debug_assertions) { Some(news.clone()) } else { None };
         totals.add(news, self.series_max);
+        if let Some(news) = checked {
+            invariants::check_totals(&totals, &news, self.series_max);
+        }
+
         totals.encode(encoder, RECORDS_IN, |traffic| traffic.records_in)?;
         totals.encode(encoder, BYTES_IN, |traffic| traffic.bytes_in)?;
         totals.encode(encoder, BYTES_OUT, |traffic| traffic.bytes_out)

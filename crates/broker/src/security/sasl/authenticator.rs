@@ -17,7 +17,10 @@ use super::{
     metrics::Disconnect,
     state::{Login, Step},
 };
-use crate::security::{audit::Audit, pending::LoginSlot};
+use crate::{
+    security::{audit::Audit, pending::LoginSlot},
+    LoginOutcome,
+};
 
 /// What a connection does with a request. Each answer is a whole frame.
 pub(crate) enum Verdict {
@@ -115,11 +118,17 @@ impl Authenticator {
                 }
                 Step::Answer(answer) => return Verdict::Answer(answer),
                 Step::Accept(answer) => {
+                    norn_env::observe!(if is_renewal {
+                        LoginOutcome::Renewed
+                    } else {
+                        LoginOutcome::Accepted
+                    });
                     self.note_credential();
                     self.report_success(is_renewal);
                     return Verdict::Answer(answer);
                 }
                 Step::Reject { failure, answer, closes } => {
+                    norn_env::observe!(LoginOutcome::Rejected);
                     self.report_failure(&failure);
                     slot.into_iter().for_each(LoginSlot::fail);
                     task::wait(
@@ -134,6 +143,7 @@ impl Authenticator {
                 }
                 Step::Close(answer) => return Verdict::Fail(answer),
                 Step::Expire => {
+                    norn_env::observe!(LoginOutcome::Expired);
                     self.listener.count_expiry();
                     return Verdict::Expire;
                 }

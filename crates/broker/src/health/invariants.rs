@@ -1,0 +1,36 @@
+//! What holds between a node's report and its state. Only a simulation checks it, since its partitions cannot change meanwhile.
+
+use norn_core::{health::Facts, replica::Service};
+
+use crate::{
+    partition::PartitionTable,
+    status::{Reachability, Report},
+};
+
+pub(super) fn check_report(
+    report: &Report,
+    facts: &Facts<'_>,
+    is_isolated: bool,
+    table: &PartitionTable,
+    reachability: &Reachability,
+) {
+    let is_ready = report.unready.is_none();
+    let is_fenced = !facts.image.is_alive(facts.node);
+    if !is_isolated {
+        assert_ne!(is_ready, is_fenced, "a node with a quorum is ready unless it is fenced");
+        assert!(
+            facts.isolated.count == 0 && report.redirected.is_none(),
+            "a node with a quorum turns no client away"
+        );
+        return;
+    }
+
+    let services = || table.iter().map(|partition| partition.view().service);
+    let rejecting = services().filter(|service| *service != Service::Full).count();
+    assert_eq!(facts.isolated.count, rejecting, "health counts the partitions that reject records");
+    let redirects = services().any(|service| matches!(service, Service::Redirect(_)));
+    assert_eq!(report.redirected.is_some(), redirects, "clients learn where isolated leaders send them");
+
+    let serves = !is_fenced && rejecting == 0 && reachability.has_replication();
+    assert_eq!(is_ready, serves, "a node without a quorum is ready as long as it serves all its partitions");
+}

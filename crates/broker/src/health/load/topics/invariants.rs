@@ -1,0 +1,23 @@
+//! What holds for the series of traffic after each measurement.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{bytes, Totals, Traffic};
+
+pub(super) fn check_totals(totals: &Totals, news: &BTreeMap<Arc<str>, Traffic>, series_max: usize) {
+    assert!(totals.named.len() <= series_max, "the series stay within metrics.series.max");
+    assert!(
+        totals.named.keys().all(|topic| news.contains_key(topic)),
+        "only topics with replicas here have series"
+    );
+
+    for (topic, traffic) in news {
+        let series = totals.named.get(topic);
+        assert!(series.is_some() || news.len() > series_max, "each topic has a series if all fit");
+        let total = series.map_or(totals.other, |series| series.total);
+        assert!(bytes(total) >= bytes(*traffic), "each byte counts in a series");
+        if let Some(series) = series {
+            assert_eq!(series.idle_for > 0, bytes(*traffic) == 0, "exactly the series without traffic age");
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! What the steps of a start and of a shutdown leave behind.
+
+use norn_log::dir::{Health, LogDir};
+
+use super::membership::Membership;
+use crate::config::Config;
+
+/// Checks a node that has registered. Only a simulation calls this, since other programs may set the fields of `config` directly.
+pub(super) fn check_joined(config: &Config, dirs: &[LogDir], membership: &Membership) {
+    let image = membership.controller.image();
+    assert!(
+        dirs.first().is_some_and(|dir| dir.meta().had_metadata_log),
+        "the next start would notice the loss of the metadata log"
+    );
+    for dir in dirs {
+        assert_eq!(
+            dir.meta().cluster_id.as_deref(),
+            image.cluster_id(),
+            "each data directory names its cluster"
+        );
+    }
+
+    assert_eq!(
+        config.overridden(std::iter::empty()),
+        *config,
+        "the settings in effect are those that clients are shown"
+    );
+    if config.derives_default_replicas() {
+        let founders = membership.quorum.members().borrow().first_founders();
+        let replicas = usize::from(config.topics.default_replication_factor.unsigned_abs());
+        assert!(replicas >= founders.min(3), "a node that joins later has the defaults of the founders");
+    }
+}
+
+pub(super) fn check_closed(dirs: &[LogDir]) {
+    for dir in dirs {
+        let is_open = *dir.health().borrow() == Health::Online;
+        assert!(!is_open, "a clean shutdown closes each data directory");
+    }
+}

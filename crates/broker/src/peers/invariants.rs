@@ -1,0 +1,97 @@
+//! What holds between the tables that a node keeps of other nodes.
+//!
+//! Several tasks write the tables of a [`PeerContext`]. Only a simulation checks those, since its tasks never run in parallel.
+
+use std::collections::BTreeMap;
+
+use norn_core::metadata::Endpoint;
+use norn_env::task::Handle;
+use norn_quorum::{founding::Hello, Members};
+use uuid::Uuid;
+
+use super::{addresses::Addresses, context::PeerContext, greeting::Greeting};
+
+/// Checks the senders of the node with this Raft id, once they have followed the `known` members.
+pub(super) fn check_senders(
+    context: &PeerContext,
+    raft_id: u64,
+    known: &Members,
+    senders: &BTreeMap<u64, Handle<()>>,
+) {
+    let own = context.hello().from.node;
+    let greeted = context.greeted().borrow().clone();
+    for id in known.raft_ids().chain(greeted.keys().copied()).chain(senders.keys().copied()) {
+        let member = if id > known.last_raft_id() { greeted.get(&id) } else { known.get(id) };
+        let is_peer = id != raft_id && member.is_some_and(|member| member.node != own);
+        assert_eq!(senders.contains_key(&id), is_peer, "exactly the members at other nodes have senders");
+    }
+
+    let answers = context.liveness.answers.borrow();
+    assert!(
+        answers.keys().all(|id| senders.contains_key(id)),
+        "no client waits for the answer of a removed member"
+    );
+}
+
+/// Checks what a node knows once it has accepted a greeting with this Hello.
+pub(super) fn check_accepted(context: &PeerContext, hello: &Hello) {
+    let addresses = context.addresses.borrow();
+    let processes = context.processes.borrow();
+    let greeted = context.greeted().borrow().clone();
+
+    let sender = hello.member();
+    assert!(
+        processes.is_admitted(&sender, hello.from.incarnation),
+        "an accepted process stands for its member"
+    );
+    assert!(addresses.greeted.contains_key(&sender), "an accepted process has an address");
+    assert!(
+        hello.raft_id.is_none_or(|id| greeted.get(&id) == Some(&sender)),
+        "an accepted member can be answered"
+    );
+    if let Some(members) = hello.members() {
+        check_learned(&addresses, members);
+    }
+
+    let directories_of = |node: u64| addresses.greeted.keys().filter(|member| member.node == node).count();
+    assert!(directories_of(context.hello().from.node) > 0, "a node knows its own address");
+    for member in greeted.values() {
+        assert!(directories_of(member.node) > 0, "a greeting takes no address from another node");
+
+        let is_only_directory = directories_of(member.node) == 1 && addresses.greeted.contains_key(member);
+        if is_only_directory && addresses.members().raft_id(member.node, member.directory).is_some() {
+            // No process has the nil incarnation, so any process replaces it.
+            assert!(processes.is_replaced(member, Uuid::nil()), "a member that has greeted keeps a process");
+        }
+    }
+}
+
+pub(super) fn check_learned(addresses: &Addresses, seen: &Members) {
+    assert!(
+        addresses.members().last_raft_id() >= seen.last_raft_id(),
+        "addresses come from the newest members"
+    );
+}
+
+/// Checks where a node that has not greeted is dialed after an attempt at the `failed` address.
+pub(super) fn check_next_address(addresses: &Addresses, node: u64, failed: &Endpoint) {
+    let stated = addresses.stated(node);
+    let next = addresses.choose(node, None, Some(failed.clone()));
+    assert!(next.is_some(), "a node with a stored address is dialed again");
+    if stated != Some(failed) && (stated.is_some() || addresses.reached.contains_key(&node)) {
+        assert_ne!(
+            next.as_ref(),
+            Some(failed),
+            "another known address is tried before the one that has failed"
+        );
+    }
+}
+
+pub(super) fn check_round_trip(greeting: &Greeting) {
+    let is_same = Greeting::decode(&greeting.encode()).is_ok_and(|decoded| {
+        decoded.endpoint == greeting.endpoint
+            && decoded.company == greeting.company
+            && decoded.is_question == greeting.is_question
+    });
+    assert!(is_same, "a greeting decodes to what was encoded");
+}

@@ -1,0 +1,27 @@
+//! What holds for calls between nodes. Only a simulation checks it, since its tasks never run in parallel.
+
+use norn_env::task::Handle;
+use norn_protocol::types::NodeId;
+
+use super::server::{caller_of, is_addressed_to, timeout_of};
+use crate::peers::PeerContext;
+
+/// Checks how other nodes would read the headers of a call to `node`.
+pub(super) fn check_headers(headers: &http::HeaderMap, node: NodeId, peers: &PeerContext) {
+    let node = node.0 as u64;
+    let image = peers.image.borrow();
+    let cluster = image.cluster_id();
+    assert!(is_addressed_to(headers, node, cluster), "the addressee executes a call");
+    assert!(!is_addressed_to(headers, node.wrapping_add(1), cluster), "no other node executes a call");
+    assert!(
+        cluster.is_none() || !is_addressed_to(headers, node, Some("")),
+        "no other cluster executes a call"
+    );
+    assert!(caller_of(headers).is_some(), "a call names its process");
+    assert!(timeout_of(headers).is_some(), "a call carries its deadline");
+}
+
+pub(super) fn check_tasks(tasks: &[Handle<()>], finished_max: usize) {
+    let finished = tasks.iter().filter(|task| task.is_finished()).count();
+    assert!(finished <= finished_max, "the finished tasks of a connection do not add up");
+}

@@ -1,0 +1,80 @@
+//! What holds between the facts of a node, its troubles and its log.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use super::{Change, Facts, NodeId, Subject, Trouble, Troubles, SILENT_FOR};
+
+/// Checks a step that has replaced the report `before`, and has returned `changes`.
+pub(super) fn check_step(
+    troubles: &Troubles,
+    before: &[Trouble],
+    changes: &[Change],
+    facts: &Facts<'_>,
+    now: Instant,
+) {
+    let mut logged: BTreeSet<Subject> = before.iter().map(|trouble| trouble.subject).collect();
+    for change in changes {
+        let is_news = match change {
+            Change::Began(trouble) => logged.insert(trouble.subject),
+            Change::Ended(subject) => logged.remove(subject),
+        };
+        assert!(is_news, "the beginning and the end of a trouble are each logged once");
+    }
+    let reported: BTreeSet<Subject> = troubles.reported.iter().map(|trouble| trouble.subject).collect();
+    assert_eq!(logged, reported, "the log tells of each change of the report");
+
+    for (subject, since) in &troubles.since {
+        assert!(has_cause(*subject, facts, now), "each trouble has a cause: {subject:?}");
+        let has_lasted = *since + subject.reported_after() <= now;
+        assert_eq!(
+            reported.contains(subject),
+            has_lasted,
+            "exactly the lasting troubles are reported: {subject:?}"
+        );
+    }
+
+    let candidates = [Subject::NoQuorum, Subject::Isolated, Subject::Frozen, Subject::StalledShares]
+        .into_iter()
+        .chain(facts.image.registrations().map(|broker| Subject::Fenced(broker.node)))
+        .chain(facts.unreachable.keys().map(|(node, link)| Subject::Unreachable(*node, *link)))
+        .chain(facts.stuck.keys().copied().map(Subject::Stuck))
+        .chain(facts.blocked_removals.keys().copied().map(Subject::BlockedRemoval));
+    for subject in candidates.filter(|subject| has_cause(*subject, facts, now)) {
+        assert!(troubles.since.contains_key(&subject), "no trouble is overlooked: {subject:?}");
+    }
+
+    for trouble in &troubles.reported {
+        if let Subject::Fenced(node) = trouble.subject {
+            let is_broker = facts.image.is_broker(node);
+            assert_ne!(
+                trouble.text.starts_with("controller"),
+                is_broker,
+                "a fenced node is named by its role"
+            );
+            assert_eq!(
+                trouble.text.starts_with("this"),
+                is_broker && node == facts.node,
+                "a broker tells itself from others"
+            );
+        }
+    }
+}
+
+fn has_cause(subject: Subject, facts: &Facts<'_>, now: Instant) -> bool {
+    let image = facts.image;
+    let has_duties =
+        |node: NodeId| node == facts.node || facts.voters.contains(&node) || image.replicas_on(node).all > 0;
+    match subject {
+        Subject::NoQuorum => now.saturating_duration_since(facts.quorum_at) >= SILENT_FOR,
+        Subject::Isolated => facts.isolated.count > 0,
+        Subject::Fenced(node) => image.broker(node).is_some_and(|broker| broker.fenced) && has_duties(node),
+        Subject::Unreachable(node, link) => {
+            facts.unreachable.contains_key(&(node, link)) && (image.is_alive(node) || has_duties(node))
+        }
+        Subject::Stuck(node) => facts.stuck.contains_key(&node) && image.is_alive(node),
+        Subject::Frozen => !facts.frozen.is_empty(),
+        Subject::BlockedRemoval(node) => facts.blocked_removals.contains_key(&node) && image.is_leaving(node),
+        Subject::StalledShares => facts.stalled_shares.count > 0,
+    }
+}
