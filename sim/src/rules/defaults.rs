@@ -24,6 +24,10 @@ pub async fn check(seed: u64, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<
         return;
     }
 
+    if let Some(flaw) = super::settings::flaw(seed, &host.secured_settings(), &host.settings()) {
+        fault_log.lock().findings.push(Finding::new("settings", format!("{}: {flaw}", host.name())));
+    }
+
     let config = host.config();
     let values = config.values();
     let number =

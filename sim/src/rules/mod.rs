@@ -5,6 +5,7 @@ pub mod gauges;
 mod lag;
 mod positions;
 mod rescue;
+mod settings;
 mod shown;
 pub mod waste;
 

@@ -169,10 +169,26 @@ impl FormatTime for Virtual {
     }
 }
 
+/// The message of a line of the audit log, which the world's observers get.
+pub struct Audited(pub String);
+
+impl Visit for Audited {
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        if field.name() == "message" {
+            self.0 = format!("{value:?}");
+        }
+    }
+}
+
 struct Keep;
 
 impl<S: Subscriber> Layer<S> for Keep {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        if event.metadata().target() == "norn_broker::audit" {
+            let mut line = Audited(String::new());
+            event.record(&mut line);
+            norn_env::sim::probes::observe(&line);
+        }
         if *event.metadata().level() != Level::ERROR {
             return;
         }

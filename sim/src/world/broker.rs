@@ -363,11 +363,16 @@ impl BrokerHost {
         self.with(|state| state.settings.clone())
     }
 
-    /// The configuration of a process that starts now.
-    pub fn config(&self) -> norn_broker::config::Config {
+    /// The settings of a process that starts now, with those of the world's security.
+    pub fn secured_settings(&self) -> BTreeMap<String, String> {
         let mut settings = self.settings();
         super::Secured::current().add_settings(self.index, &mut settings);
-        process::config(&settings).expect("the broker has started with these")
+        settings
+    }
+
+    /// The configuration of a process that starts now.
+    pub fn config(&self) -> norn_broker::config::Config {
+        process::config(&self.secured_settings()).expect("the broker has started with these")
     }
 
     /// A setting of the next process.

@@ -4,6 +4,7 @@
 //!   A leak hurts clients only when it reaches a limit, long after a run has ended.
 //! - `metrics-valid`: no metric is negative or has wrapped, no counter falls within a process, and counters agree with [`tallies`].
 
+mod load;
 pub(super) mod metrics;
 mod policy;
 mod tallies;
@@ -60,7 +61,12 @@ pub(super) async fn sample(
         let Some(monitor) = host.monitor() else { continue };
         let counters = processes.entry((host.index, host.incarnation())).or_default();
         let text = monitor.metrics_without_requests();
-        for (counter, wrong) in tallies.check(host, &text) {
+        let mut broken = tallies.check(host, &text);
+        // The metrics of the load end with the broker, before its process does.
+        if !host.is_stopping() && host.setting("metrics.series.max").is_none() {
+            broken.extend(load::flaw(&text).map(|flaw| ("load", flaw)));
+        }
+        for (counter, wrong) in broken {
             if reported.insert(counter.to_owned()) {
                 let detail = format!("{}: {wrong} at {:.3?}", host.name(), world().elapsed());
                 fault_log.lock().findings.push(Finding::new("metrics-valid", detail));

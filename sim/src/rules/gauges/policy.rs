@@ -31,7 +31,7 @@ const EXEMPT: &[&str] = &[
     "norn_log_aborted_transactions",
     "norn_log_compacted_topics_bytes",
     "norn_log_open_files",
-    "norn_open_connections",
+    "norn_open_connections{listener=\"CONTROLLER\"",
     "norn_quota_buckets",
     "norn_share_states",
     "norn_tier_bytes",

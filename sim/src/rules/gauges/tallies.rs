@@ -4,12 +4,13 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use norn_broker::{Observation, ShareObservation};
+use norn_broker::{LoginOutcome, Observation, ShareObservation};
 use norn_env::sim::{node, probes};
 use norn_env::sync::Mutex;
 
-use self::Source::{Deliveries, Metric, Probe};
+use self::Source::{Deliveries, Logins, Metric, Probe};
 use super::metrics;
+use crate::run::logs::Audited;
 use crate::world::{observe, BrokerHost};
 
 /// What a sum of counters is compared with.
@@ -20,12 +21,16 @@ enum Source {
     Metric(&'static str),
     /// The records that members of share groups have acquired.
     Deliveries,
+    Logins(LoginOutcome),
 }
 
+/// A message of the audit log may stand for a counter or a metric, and counts its lines.
 type Tie = (&'static [&'static str], Source);
 
 /// The counters whose sum equals their source.
 const EQUAL: &[Tie] = &[
+    (&["kafka_server_socketservermetrics_successful_reauthentication_total"], Logins(LoginOutcome::Renewed)),
+    (&["norn_security_changes_total"], Metric("security change")),
     (&["kafka_server_addpartitionstotxnmanager_verificationfailures_total"], Probe("verification failed")),
     (&["kafka_server_replicamanager_isrexpands_total"], Probe("ISR expands")),
     (&["kafka_server_replicamanager_isrshrinks_total"], Probe("ISR shrinks")),
@@ -49,6 +54,25 @@ const EQUAL: &[Tie] = &[
 
 /// The counters that are above zero once their source is. Their units differ.
 const IMPLIED: &[Tie] = &[
+    (&["denied", "norn_audit_dropped_lines_total"], Metric("norn_authorization_denials_total")),
+    (
+        &["would be denied", "norn_audit_dropped_lines_total"],
+        Metric("norn_authorization_audited_denials_total"),
+    ),
+    (&["login"], Logins(LoginOutcome::Accepted)),
+    (&["login failed"], Logins(LoginOutcome::Rejected)),
+    (&["kafka_server_socketservermetrics_expired_connections_killed_total"], Logins(LoginOutcome::Expired)),
+    (
+        &[
+            "kafka_server_socketservermetrics_failed_authentication_total",
+            "kafka_server_socketservermetrics_failed_reauthentication_total",
+        ],
+        Metric("login failed"),
+    ),
+    (&["kafka_server_socketservermetrics_successful_authentication_total"], Metric("login")),
+    (&["norn_authorization_audited_denials_total"], Metric("would be denied")),
+    (&["norn_authorization_denials_total"], Metric("denied")),
+    (&["norn_tls_reloads_total"], Probe("keys are reloaded")),
     (
         &["kafka_server_brokertopicmetrics_bytesin_total"],
         Metric("kafka_server_brokertopicmetrics_messagesin_total"),
@@ -66,6 +90,9 @@ const IMPLIED: &[Tie] = &[
     (&["norn_tier_read_requests_total"], Metric("norn_tier_read_bytes_total")),
 ];
 
+/// The audit log drops no line before it has written this number of them.
+const AUDITED_MIN: u64 = 200;
+
 /// The events of the latest process of each host, by the host's key.
 #[derive(Clone, Default)]
 pub struct Tallies(Arc<Mutex<BTreeMap<u64, Tally>>>);
@@ -76,6 +103,9 @@ struct Tally {
     /// The hits of each probe in the host's earlier processes.
     earlier_hits: BTreeMap<&'static str, u64>,
     deliveries: u64,
+    logins: BTreeMap<LoginOutcome, u64>,
+    /// The lines of the audit log, by message.
+    audited: BTreeMap<String, u64>,
 }
 
 impl Tallies {
@@ -100,6 +130,11 @@ impl Tallies {
             value.downcast_ref()
         {
             self.0.lock().entry(node::current()).or_default().deliveries += last.0.abs_diff(first.0) + 1;
+        } else if let Some(outcome) = value.downcast_ref::<LoginOutcome>() {
+            *self.0.lock().entry(node::current()).or_default().logins.entry(*outcome).or_default() += 1;
+        } else if let Some(Audited(message)) = value.downcast_ref() {
+            *self.0.lock().entry(node::current()).or_default().audited.entry(message.clone()).or_default() +=
+                1;
         }
     }
 
@@ -108,7 +143,7 @@ impl Tallies {
         let all = self.0.lock();
         let tally = all.get(&host.key).filter(|tally| tally.incarnation == host.incarnation());
         let Some(tally) = tally else { return BTreeMap::new() };
-        broken_ties(text, tally.deliveries, |name| probes::hits_on(host.key, name) - tally.earlier_hits[name])
+        broken_ties(text, tally, |name| probes::hits_on(host.key, name) - tally.earlier_hits[name])
     }
 }
 
@@ -120,29 +155,36 @@ impl Tally {
                 earlier_hits.insert(name, probes::hits_on(host.key, name));
             }
         }
-        Self { incarnation: host.incarnation(), earlier_hits, deliveries: 0 }
+        Self { incarnation: host.incarnation(), earlier_hits, ..Self::default() }
     }
 }
 
 fn broken_ties(
     text: &str,
-    deliveries: u64,
+    tally: &Tally,
     hits: impl Fn(&'static str) -> u64,
 ) -> BTreeMap<&'static str, String> {
-    let mut sums: BTreeMap<&str, f64> = BTreeMap::new();
+    let mut sums: BTreeMap<&str, f64> =
+        tally.audited.iter().map(|(message, lines)| (message.as_str(), *lines as f64)).collect();
     for series in metrics::parse(text).filter(|series| series.is_counter) {
         *sums.entry(series.name.split('{').next().unwrap_or_default()).or_default() += series.value;
     }
     let sum_of = |name: &str| sums.get(name).copied().unwrap_or_default() as u64;
 
     let mut broken = BTreeMap::new();
+    let dropped = "norn_audit_dropped_lines_total";
+    if sum_of(dropped) > 0 && tally.audited.values().sum::<u64>() < AUDITED_MIN {
+        broken.insert(dropped, format!("{dropped} is above 0, but the audit log has reached no bound"));
+    }
+
     for (ties, is_exact) in [(EQUAL, true), (IMPLIED, false)] {
         for (counters, source) in ties {
             let counted: u64 = counters.iter().copied().map(sum_of).sum();
             let seen = match *source {
                 Probe(name) => hits(name),
                 Metric(name) => sum_of(name),
-                Deliveries => deliveries,
+                Deliveries => tally.deliveries,
+                Logins(outcome) => tally.logins.get(&outcome).copied().unwrap_or_default(),
             };
             if counted != seen && (is_exact || counted == 0) {
                 broken.insert(
@@ -165,8 +207,18 @@ mod tests {
             let text = format!(
                 "# TYPE all counter\nkafka_server_replicamanager_isrshrinks_total {shrinks}\nnorn_leader_elections_total {elections}\n"
             );
-            broken_ties(&text, 0, |probe| if probe == "ISR shrinks" { 2 } else { 0 }).len()
+            broken_ties(&text, &Tally::default(), |probe| if probe == "ISR shrinks" { 2 } else { 0 }).len()
         };
         assert_eq!([broken(2, 1), broken(1, 1), broken(3, 1), broken(2, 0)], [0, 1, 1, 1]);
+    }
+
+    #[test]
+    fn a_denial_needs_both_its_line_and_its_counter() {
+        let broken = |lines: u64, counted: u64| {
+            let tally = Tally { audited: [("denied".to_owned(), lines)].into(), ..Tally::default() };
+            let text = format!("# TYPE all counter\nnorn_authorization_denials_total {counted}\n");
+            broken_ties(&text, &tally, |_| 0).len()
+        };
+        assert_eq!([broken(0, 0), broken(1, 3), broken(0, 3), broken(1, 0)], [0, 0, 1, 1]);
     }
 }

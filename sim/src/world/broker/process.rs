@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use norn_broker::config::{Config, Layer, Source};
-use norn_broker::BrokerError;
+use norn_broker::{BrokerError, StartStep};
 use norn_env::sim::world;
 use norn_env::sync::Mutex;
 use norn_env::task;
@@ -77,8 +77,14 @@ pub(super) async fn run(
     let shared = state.clone();
     let broker = task::spawn("broker", async move {
         let config = config(&settings).map_err(|error| End::without_code(error.to_string()))?;
-        match norn_broker::start(config, shutdown, watch::Sender::default()).await {
+        let (progress, step) = watch::channel(StartStep::default());
+        match norn_broker::start(config, shutdown, progress).await {
             Ok(broker) => {
+                assert_eq!(
+                    *step.borrow(),
+                    StartStep::Done,
+                    "a broker that serves has reported the end of its start"
+                );
                 {
                     let mut state = shared.lock();
                     state.served = true;
