@@ -10,6 +10,7 @@ mod probe;
 mod replies;
 mod requests;
 mod response;
+mod write_buffer;
 
 pub(crate) use acceptor::{listen, run_all};
 pub(crate) use replies::{Reply, Response};

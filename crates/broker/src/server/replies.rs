@@ -1,7 +1,7 @@
 //! The replies of the handlers. A connection sends them in the order of the requests, and combines those that are ready into
 //! one write.
 
-use std::{collections::VecDeque, io, time::Duration};
+use std::{io, time::Duration};
 
 use bytes::Bytes;
 use futures::{future::BoxFuture, FutureExt};
@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::error;
 
 pub(crate) use super::response::Response;
-use super::{admission::ResponsePermits, response::Unsent};
+use super::{admission::ResponsePermits, response::Unsent, write_buffer::WriteBuffer};
 use crate::{
     budgets::{charged, Reservation},
     metrics::RequestTimer,
@@ -128,6 +128,7 @@ pub(super) async fn send_replies(
     let mut sent_memory = vec![];
     let mut next = None;
     loop {
+        debug_assert!(sent_memory.is_empty() && buffer.bytes == 0, "nothing is held between two writes");
         let first = match next.take() {
             Some(queued) => queued,
             None => match queue.recv().await {
@@ -248,20 +249,6 @@ fn add_ready_replies(
         }
     }
     None
-}
-
-/// The bytes of the next write.
-#[derive(Default)]
-struct WriteBuffer {
-    parts: VecDeque<Bytes>,
-    bytes: usize,
-}
-
-impl WriteBuffer {
-    fn push(&mut self, bytes: Bytes) {
-        self.bytes += bytes.len();
-        self.parts.push_back(bytes);
-    }
 }
 
 /// A response with a reservation is written part by part, which shows whether its peer reads.
@@ -406,6 +393,9 @@ fn resolve_now(mut queued: QueuedReply) -> Resolved {
 }
 
 async fn flush(wr: &mut WriteHalf, buffer: &mut WriteBuffer, idle_timeout: Duration) -> Result<(), SendEnd> {
+    if cfg!(debug_assertions) {
+        buffer.check_invariants();
+    }
     if buffer.parts.is_empty() {
         return Ok(());
     }

@@ -12,6 +12,9 @@ use super::kinds::{PatternType, ResourceType};
 /// The most ACLs of a cluster. Each takes about 400 bytes of memory on each node, and one response may list them all.
 pub const ACLS_MAX: usize = 100_000;
 
+/// Debug builds compare the indexes with a scan of up to this number of ACLs.
+const SCANNED_MAX: usize = 64;
+
 /// A set of ACLs. A clone shares all but the changed parts with its original.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Acls {
@@ -96,6 +99,25 @@ impl Acls {
         assert_eq!(is_named, self.contains(acl), "both indexes have the same ACLs");
         assert!(named.is_none_or(|list| !list.is_empty()), "a name without ACLs is forgotten");
         assert_eq!(self.is_empty(), self.by_name.is_empty(), "the count agrees with the indexes");
+        assert!(
+            self.by_principal.get(&acl.principal).is_none_or(|list| !list.is_empty()),
+            "a principal without ACLs is forgotten"
+        );
+        if self.len > SCANNED_MAX {
+            return;
+        }
+
+        assert_eq!(self.len, self.iter().count(), "each ACL is counted once");
+        // No request creates an ACL with an empty name, and the index does not take it for a prefix.
+        let applies = |other: &&Arc<Acl>| {
+            other.resource_type == acl.resource_type && !other.name.is_empty() && other.covers(&acl.name)
+        };
+        let found = self.covering(Resource { kind: acl.resource_type, name: &acl.name }).flatten();
+        assert_eq!(
+            found.filter(|other| !other.name.is_empty()).count(),
+            self.iter().filter(applies).count(),
+            "the index finds exactly the ACLs that apply to a name"
+        );
     }
 
     pub(super) fn of_principal(&self, principal: &str) -> &[Arc<Acl>] {

@@ -101,6 +101,18 @@ impl Bucket {
         self.seconds.charge(seconds);
         self.seconds.limit_debt(terms.debt_max);
     }
+
+    /// Checks a bucket that was used at `now`.
+    fn check_invariants(&self, terms: &Terms, now: Duration) {
+        let balance = self.seconds.balance();
+        debug_assert!(
+            (-terms.debt_max..=terms.savings_max).contains(&balance),
+            "debt and savings are bounded"
+        );
+        let mut refilled = self.seconds.clone();
+        refilled.refill(1.0, terms.savings_max, now);
+        debug_assert_eq!(balance, refilled.balance(), "a client has the tokens of all time that has passed");
+    }
 }
 
 /// A connection's part of a bucket's debt, from one request. It goes back to [`Buckets::end_turn`].
@@ -176,6 +188,9 @@ impl Buckets {
         let per_second = limit.per_second().max(f64::MIN_POSITIVE);
         let take = |bucket: &mut Bucket| {
             bucket.take(tokens / per_second, &terms, now);
+            if cfg!(debug_assertions) {
+                bucket.check_invariants(&terms, now);
+            }
             Balance { seconds: bucket.seconds.balance(), window_seconds: terms.size, per_second }
         };
         if let Some(bucket) = self.buckets.get_mut(limit) {
@@ -206,6 +221,9 @@ impl Buckets {
         let pause = delay_of((-bucket.seconds.balance()).min(longest));
         self.turns += 1;
         bucket.turns.insert((now + pause, self.turns));
+        if cfg!(debug_assertions) {
+            bucket.check_invariants(&terms, now);
+        }
         Turn { wait, pause, bucket: key, number: self.turns, ends: now + pause, seconds }
     }
 
@@ -218,6 +236,9 @@ impl Buckets {
         bucket.refill(&terms, now);
         let unpaid = turn.seconds.min(turn.ends.saturating_sub(now).as_secs_f64());
         bucket.seconds.credit(unpaid, -terms.savings_max);
+        if cfg!(debug_assertions) {
+            bucket.check_invariants(&terms, now);
+        }
     }
 
     /// The bucket for a limit that has none of its own yet.

@@ -207,6 +207,10 @@ impl<S: Kind> Sessions<S> {
         };
         entry.latest = Arc::downgrade(client);
         entry.check_invariants();
+        debug_assert!(
+            entry.connections.iter().any(|(known, _)| known.ptr_eq(&entry.latest)),
+            "a session lasts as long as the connection that uses it"
+        );
         let table = self.clone();
         let key = key.clone();
         let identity = entry.identity.clone();

@@ -24,6 +24,7 @@ use norn_protocol::{
 use super::{
     access,
     gaps::READ_BYTES_MIN,
+    invariants,
     racks::send_back,
     read::{copied_bytes, read, record_bytes, Space},
     subscription::{PartitionKey, PartitionRequest, ReportedState, Subscription},
@@ -54,10 +55,10 @@ pub(super) struct Collector {
     /// Bytes of records in `partitions`.
     pub bytes: u64,
     /// The part of `bytes` that is in memory.
-    copied: u64,
+    pub copied: u64,
     /// Number of `partitions` with an error.
-    failed: usize,
-    has_waited: bool,
+    pub failed: usize,
+    pub has_waited: bool,
     /// Data directories with a read that took too long, by their index.
     hanging: BTreeSet<usize>,
     pub loads: Loads,
@@ -101,14 +102,18 @@ impl Collector {
 
         // If all partitions have errors, waiting cannot help. As in Kafka, the client then gets its new errors at once.
         let all_failed = self.failed > 0 && self.failed == count;
-        self.has_waited = true;
         // A request without partitions, such as one that closes its session, waits for nothing (`KafkaApis.handleFetchRequest`).
-        count == 0
+        let is_ready = count == 0
             || round.must_respond
             || (all_failed && round.has_new_error)
             || (available_bytes >= limits.min_bytes && !self.awaits_tier())
             || self.bytes >= limits.max_bytes
-            || self.copied >= COPIED_BYTES_MAX
+            || self.copied >= COPIED_BYTES_MAX;
+        if cfg!(debug_assertions) {
+            invariants::check_round(self, active, limits, round.is_partial, is_ready);
+        }
+        self.has_waited = true;
+        is_ready
     }
 
     /// Whether the response has no records yet, and tiered ones are on their way.

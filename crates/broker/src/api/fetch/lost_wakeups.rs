@@ -10,7 +10,7 @@ use norn_env::{
 
 use super::{
     collect::{reported_state, Collector},
-    subscription::{PartitionRequest, ReportedState, Subscriptions},
+    subscription::{ReportedState, Subscriptions},
 };
 use crate::partition::{awaits_partition, View};
 
@@ -24,23 +24,18 @@ pub(super) fn report(subscriptions: &Subscriptions, collector: &Collector) {
         let Ok(partition) = &subscription.partition else { continue };
         let collected = collector.partitions.get(slot).map(|(_, read)| reported_state(read));
         let Some(known) = collected.or(subscription.reported) else { continue };
-        if known.error.is_none()
-            && !ready.contains(*slot)
-            && has_news(&partition.view(), known, subscription.request)
-        {
+        if known.error.is_none() && !ready.contains(*slot) && has_news(&partition.view(), known) {
             Work::new("answer a Fetch", awaits_partition(partition.id()))
                 .report(Kind::LostWakeup, Duration::ZERO);
         }
     }
 }
 
-/// Whether the partition has ceased to serve, or has records for a client that was at its end.
-fn has_news(view: &View, known: ReportedState, request: PartitionRequest) -> bool {
-    let new_offsets = if request.reads_committed {
-        known.last_stable..view.last_stable
-    } else {
-        known.high_watermark..view.high_watermark
-    };
+/// Whether the partition has ceased to serve, or has other offsets than its client knows.
+fn has_news(view: &View, known: ReportedState) -> bool {
     let serves = view.unavailable.is_none() || view.reads.following.is_some();
-    !serves || new_offsets.contains(&request.offset)
+    !serves
+        || view.high_watermark != known.high_watermark
+        || view.last_stable != known.last_stable
+        || view.log_start != known.log_start
 }

@@ -4,6 +4,7 @@
 mod access;
 mod collect;
 mod gaps;
+mod invariants;
 mod isolation;
 mod legacy;
 mod lost_wakeups;
@@ -112,6 +113,10 @@ pub(super) async fn handle(
         match active_session(&replicas, &sessions, responder.version, &client, &request).await {
             Ok(active) => {
                 let active = ActiveSession { rack, access, ..active };
+                if cfg!(debug_assertions) {
+                    invariants::check_sessions(&sessions, &client, &request, &active);
+                    invariants::check_request(&active.session.lock().subscriptions, &request);
+                }
                 let collector = match converter {
                     None => long_poll(&replicas, &active, limits).await,
                     // Boxed, so that the futures of all other requests stay small.
@@ -392,6 +397,9 @@ fn respond(
             Some(topic) => topic.partitions.push(read),
             None => topics.push(FetchedTopic { name, id: key.id, partitions: vec![read] }),
         }
+    }
+    if cfg!(debug_assertions) {
+        invariants::check_answered(&session.subscriptions);
     }
     drop(session);
     replicas.metrics.fetched(collector.bytes);

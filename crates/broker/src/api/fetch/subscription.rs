@@ -91,7 +91,7 @@ pub(crate) struct ReportedState {
 /// The subscriptions of one fetcher. Each has a slot, by which the ready set refers to it.
 #[derive(Debug)]
 pub(crate) struct Subscriptions {
-    table: Arc<PartitionTable>,
+    pub(super) table: Arc<PartitionTable>,
     by_key: BTreeMap<PartitionKey, u32>,
     slots: BTreeMap<u32, Subscription>,
     /// Slots whose partitions are not in the table.
@@ -99,13 +99,13 @@ pub(crate) struct Subscriptions {
     next_slot: u32,
     ready: Arc<ReadySet>,
     /// Slots to read next: their partition or request changed, or they may have more data.
-    pending: BTreeSet<u32>,
+    pub(super) pending: BTreeSet<u32>,
     /// Slots with records in the latest response, and their available bytes. While that response waits, only a change makes them pending.
-    collected: BTreeMap<u32, u64>,
+    pub(super) collected: BTreeMap<u32, u64>,
     /// The sum of the bytes in `collected`.
     available_bytes: u64,
     /// The slot with which the next response starts, so that a busy partition does not starve those after it.
-    cursor: u32,
+    pub(super) cursor: u32,
     rules: Option<Rules>,
 }
 
