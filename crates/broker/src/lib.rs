@@ -48,8 +48,8 @@ pub use levels::EXEMPT_TAG;
 pub use lifecycle::{start, start_with_loggers, Broker};
 pub use lost_majority::{CarriedOut, RecoveryError, Survivor};
 pub use observation::{
-    CoordinatorObservation, CoordinatorQueried, DerivedObservation, GroupObservation, LeaderDrained,
-    LoginOutcome, Observation, ProducersAwaited, PublishedPositions, ReplicaObservation, ShareObservation,
-    ShareStep,
+    AuditedChange, CoordinatorObservation, CoordinatorQueried, DerivedObservation, GroupObservation,
+    LeaderDrained, LoginOutcome, Observation, ProducersAwaited, PublishedPositions, ReplicaObservation,
+    ShareObservation, ShareStep,
 };
 pub use partition::{ReplicaProgress, ShownReplica};

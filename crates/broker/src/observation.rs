@@ -1,6 +1,6 @@
 //! What a broker shows to the simulator, which checks invariants across all brokers at the moment of each change.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use norn_core::{
     group::{GroupSnapshot, Record, RemovalCause},
@@ -114,6 +114,14 @@ pub struct ProducersAwaited {
     pub is_awaited: bool,
 }
 
+/// Shows a change in the audit log, unless it is an administrative one with an unknown outcome.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct AuditedChange {
+    pub client: SocketAddr,
+    pub text: String,
+}
+
 /// Shows the positions that a replica publishes for its readers, so that responses can be compared with them.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -121,6 +129,8 @@ pub struct PublishedPositions {
     pub log: LogId,
     /// The epoch in which the replica serves as the leader.
     pub leads_in: Option<LeaderEpoch>,
+    /// The epoch in which the replica serves consumers as a follower.
+    pub follows_in: Option<LeaderEpoch>,
     /// The replica to which an isolated leader sends its clients.
     pub redirects_to: Option<NodeId>,
     pub log_start: Offset,

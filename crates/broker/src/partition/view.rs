@@ -169,6 +169,7 @@ impl View {
         PublishedPositions {
             log: log.clone(),
             leads_in: self.unavailable.is_none().then_some(self.epoch),
+            follows_in: self.reads.following.map(|following| following.epoch),
             redirects_to,
             log_start: self.log_start,
             local_start: self.log.start,

@@ -104,6 +104,7 @@ impl Audit {
             let principal = clipped(principal.as_str());
             let change = clipped(what);
             info!(target: TARGET, principal, %peer, change, "security change");
+            norn_env::observe!(crate::AuditedChange { client: peer, text: what.to_owned() });
         }
     }
 
@@ -130,6 +131,9 @@ impl Audit {
             let principal = clipped(principal.as_str());
             let outcome = if is_certain { "done" } else { "unknown" };
             info!(target: TARGET, principal, %peer, outcome, change, "administrative change");
+            if is_certain {
+                norn_env::observe!(crate::AuditedChange { client: peer, text: change.to_owned() });
+            }
         }
     }
 

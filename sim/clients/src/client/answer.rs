@@ -1,7 +1,7 @@
 //! Shows each decoded response to the simulator, which compares it with the state of its broker.
 
 use std::any::Any;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 use kafka_protocol::messages::RequestHeader;
@@ -15,6 +15,8 @@ pub struct AnswerObserver(Box<dyn Fn(&Answer<'_>) + Send + Sync>);
 #[non_exhaustive]
 pub struct Answer<'a> {
     pub broker: IpAddr,
+    /// The client's end of the connection.
+    pub client: SocketAddr,
     /// The key of the API.
     pub key: i16,
     pub version: i16,
@@ -28,6 +30,7 @@ pub struct Answer<'a> {
 /// What a connection keeps of a request until its response.
 pub(super) struct Asked {
     pub broker: IpAddr,
+    pub client: SocketAddr,
     pub sent: Instant,
     /// The frame with its size.
     pub frame: Bytes,
@@ -51,8 +54,15 @@ impl Answer<'_> {
 impl Asked {
     pub fn show_response(&self, key: i16, version: i16, response: &dyn Any) {
         let Some(observer) = norn_env::testing::provided::<AnswerObserver>() else { return };
-        let answer =
-            Answer { broker: self.broker, key, version, sent: self.sent, response, request: &self.frame };
+        let answer = Answer {
+            broker: self.broker,
+            client: self.client,
+            key,
+            version,
+            sent: self.sent,
+            response,
+            request: &self.frame,
+        };
         (observer.0)(&answer);
     }
 }
@@ -72,7 +82,9 @@ mod tests {
             for (version, is_decoded) in [(0, false), (1, true), (9, true)] {
                 let request = &encode_request(1, version, "client", &asked).unwrap();
                 let broker = IpAddr::from([10, 0, 0, 1]);
-                let answer = Answer { broker, key: 2, version, sent: clock::now(), response: &(), request };
+                let client = SocketAddr::new(broker, 1);
+                let answer =
+                    Answer { broker, client, key: 2, version, sent: clock::now(), response: &(), request };
                 assert_eq!(answer.request::<ListOffsetsRequest>().as_ref() == Some(&asked), is_decoded);
             }
         });

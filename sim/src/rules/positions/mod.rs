@@ -2,11 +2,17 @@
 //! the response. No fault excuses anything here, since a broker is compared only with itself.
 //!
 //! Committed offsets, the start offsets of share groups and the base offset of a retry are no present positions.
+//!
+//! Responses are also compared with their requests ([`forms`]), the [`audit`] log and the metrics ([`counts`]).
 
+mod audit;
+mod counts;
 mod features;
+mod forms;
 mod recent;
 mod replica;
 mod responses;
+mod routes;
 mod surveyor;
 
 use std::any::Any;
@@ -15,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
-use norn_broker::{Observation, PublishedPositions};
+use norn_broker::{AuditedChange, Observation, PublishedPositions};
 use norn_clients::client::{Answer, AnswerObserver};
 use norn_core::metadata::{Image, Partition};
 use norn_env::clock;
@@ -24,6 +30,8 @@ use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
 
+use self::audit::AuditLog;
+use self::counts::Counts;
 use self::recent::Recent;
 use self::replica::{Position, Replica};
 use self::responses::{Leadership, Statement, TopicKey};
@@ -49,6 +57,7 @@ struct Node {
     replicas: BTreeMap<PartitionId, Recent<Replica>>,
     /// The replicas that this node has named as leaders while it was isolated.
     redirects: BTreeSet<(PartitionId, NodeId)>,
+    audit: AuditLog,
 }
 
 /// The partition, the host and the time of a statement.
@@ -80,8 +89,8 @@ pub fn watch(
         }
     });
 
+    let until = Duration::from_millis(tape.world.phases.chaos().end);
     if !tape.clients.clients.is_empty() {
-        let until = Duration::from_millis(tape.world.phases.chaos().end);
         let work = surveyor::run(tape.seed, hosts.clone(), fault_log.lock().newest.clone(), until);
         tasks.spawn("host of the surveyor", async move {
             on_host(surveyor::NAME, surveyor::HOST, work).await;
@@ -90,10 +99,14 @@ pub fn watch(
 
     let ips: Vec<_> = hosts.iter().map(|host| host.address().ip()).collect();
     let fault_log = fault_log.clone();
+    let counts = Mutex::new(Counts::new(hosts, until));
+    let hosts = hosts.clone();
     provided::provide(AnswerObserver::new(move |answer| {
         let Some(host) = ips.iter().position(|ip| *ip == answer.broker) else { return };
-        let finding = published.lock().check_answer(host, answer);
-        if let Some(finding) = finding {
+        let sent = world().elapsed().saturating_sub(clock::now() - answer.sent);
+        let wrong = published.lock().check_answer(host, answer, sent);
+        let uncounted = counts.lock().note(&hosts, host, answer, sent);
+        for finding in wrong.into_iter().chain(uncounted) {
             fault_log.lock().findings.push(finding);
         }
     }));
@@ -107,6 +120,10 @@ impl Published {
         };
         if let Some(Observation::Image(image)) = value.downcast_ref() {
             self.nodes[running()?].images.push(world().elapsed(), image.clone());
+        }
+
+        if let Some(change) = value.downcast_ref::<AuditedChange>() {
+            self.nodes[running()?].audit.push(world().elapsed(), change);
         }
 
         let positions = value.downcast_ref::<PublishedPositions>()?;
@@ -126,13 +143,14 @@ impl Published {
 
         let what = contradiction?;
         let detail = format!("{} leads {log}, and {what}: {:?}", hosts[host].name(), Replica::of(positions));
-        self.report(what.to_owned(), detail)
+        self.report("positions", what.to_owned(), detail)
     }
 
-    fn check_answer(&mut self, host: usize, answer: &Answer<'_>) -> Option<Finding> {
-        let now = world().elapsed();
-        let sent = now.saturating_sub(clock::now() - answer.sent);
-        let mut wrong = self.nodes[host].refute_features(answer, sent);
+    fn check_answer(&mut self, host: usize, answer: &Answer<'_>, sent: Duration) -> Option<Finding> {
+        let node = &self.nodes[host];
+        let mut wrong = forms::refute(answer)
+            .or_else(|| node.refute_features(answer, sent))
+            .or_else(|| node.refute_routes(answer, sent));
         responses::read(answer, &mut |topic, index, statement| {
             let subject = Subject { host, topic, index: PartitionIndex(index), sent };
             let actual = match statement {
@@ -144,18 +162,22 @@ impl Published {
             }
         });
 
-        let wrong = wrong?;
+        let (check, wrong) = match wrong {
+            Some(wrong) => ("positions", wrong),
+            None => ("audited", node.audit.refute(answer, sent)?),
+        };
+        let now = world().elapsed();
         let api = format!("{:?}", ApiKey::try_from(answer.key).ok()?);
         let broker = norn_clients::broker_name(host);
         let version = answer.version;
         let detail =
             format!("{broker} has answered {api} v{version} between {sent:.3?} and {now:.3?} with {wrong}");
-        self.report(api, detail)
+        self.report(check, api, detail)
     }
 
-    fn report(&mut self, kind: String, detail: String) -> Option<Finding> {
+    fn report(&mut self, check: &'static str, kind: String, detail: String) -> Option<Finding> {
         let is_first = self.reported.insert(kind);
-        is_first.then(|| Finding::new("positions", detail))
+        is_first.then(|| Finding::new(check, detail))
     }
 
     /// Describes the states of the replica, if none has the position.
@@ -196,11 +218,7 @@ impl Published {
         let node = &self.nodes[subject.host];
         let mut others = vec![];
         for image in node.images.since(subject.sent)? {
-            let topic = match subject.topic {
-                TopicKey::Id(id) => image.topic(id),
-                TopicKey::Name(name) => image.topic_by_name(name),
-            };
-            let Some(topic) = topic else { continue };
+            let Some(topic) = subject.topic.find(image) else { continue };
             let Some(partition) = topic.partition(subject.index) else { continue };
             let is_redirect = |leader| node.redirects.contains(&((topic.id, subject.index), leader));
             if has_leadership(partition, stated, is_redirect) {
@@ -235,6 +253,16 @@ impl Node {
         }
         let ApiVersionsResponse { finalized_features, supported_features, .. } = response;
         Some(format!("{finalized_features:?} of {supported_features:?}, but its levels were {levels:?}"))
+    }
+
+    /// Describes the first route in a response that none of the node's images has.
+    fn refute_routes(&self, answer: &Answer<'_>, sent: Duration) -> Option<String> {
+        for route in routes::read(answer) {
+            if !self.images.since(sent)?.any(|image| route.is_in(image)) {
+                return Some(format!("{route:?}, which its metadata contradict"));
+            }
+        }
+        None
     }
 
     fn may_be_copy(&self, id: TopicId) -> bool {

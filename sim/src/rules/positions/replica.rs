@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use norn_broker::PublishedPositions;
 use norn_log::epoch_cache::EpochCache;
+use norn_protocol::ErrorCode;
 
 /// The special timestamps of ListOffsets that name a bound of the partition.
 pub const LATEST: i64 = -1;
@@ -50,10 +51,22 @@ pub enum Position {
         bytes: i64,
         offset_lag: i64,
     },
+    Read(Admission),
     FromStart(i64),
     UpToEnd(i64),
     BelowHighWatermark(i64),
     BelowLastStable(i64),
+}
+
+/// Whether a replica has served a read, or has refused its epoch or its offset.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Admission {
+    pub error: Option<ErrorCode>,
+    /// The leader epoch that the client knows, or -1.
+    pub epoch: i32,
+    /// The offset of a Fetch.
+    pub offset: Option<i64>,
+    pub takes_follower: bool,
 }
 
 /// The positions of a replica at one moment.
@@ -61,6 +74,8 @@ pub enum Position {
 pub struct Replica {
     /// The epoch in which the replica serves as the leader.
     leads_in: Option<i32>,
+    /// The epoch in which the replica serves consumers as a follower.
+    follows_in: Option<i32>,
     log_start: i64,
     local_start: i64,
     last_stable: i64,
@@ -88,6 +103,7 @@ impl Replica {
         });
         Self {
             leads_in: published.leads_in.map(|epoch| epoch.0),
+            follows_in: published.follows_in.map(|epoch| epoch.0),
             log_start: published.log_start.0,
             local_start: published.local_start.0,
             last_stable: published.last_stable.0,
@@ -143,10 +159,29 @@ impl Replica {
                 let lag = (self.high_watermark - self.log_end).max(0);
                 bytes >= 0 && (offset_lag == lag || (offset_lag == -1 && self.leads_in.is_none()))
             }
+            Position::Read(admission) => self.explains(admission),
             Position::FromStart(offset) => offset >= self.log_start,
             Position::UpToEnd(offset) => offset <= self.end(),
             Position::BelowHighWatermark(offset) => offset < self.high_watermark,
             Position::BelowLastStable(offset) => offset < self.last_stable,
+        }
+    }
+
+    fn explains(&self, admission: Admission) -> bool {
+        let Admission { error, epoch, offset, takes_follower } = admission;
+        let is_known = |own: Option<i32>| own.is_some_and(|own| epoch == -1 || epoch == own);
+        let is_from = |start: i64| offset.is_none_or(|offset| (start..=self.log_end).contains(&offset));
+        match error {
+            None => {
+                let serves = is_known(self.leads_in) || (takes_follower && is_known(self.follows_in));
+                serves && is_from(self.log_start)
+            }
+            Some(ErrorCode::FencedLeaderEpoch) => self.leads_in.is_some_and(|own| epoch != -1 && epoch < own),
+            Some(ErrorCode::UnknownLeaderEpoch) => self.leads_in.is_some_and(|own| epoch > own),
+            Some(ErrorCode::OffsetOutOfRange) => {
+                is_known(self.leads_in) && !is_from(self.log_start.max(self.first_kept()))
+            }
+            Some(_) => false,
         }
     }
 
@@ -228,6 +263,7 @@ mod tests {
         epochs.assign(LeaderEpoch(5), Offset(45));
         Replica {
             leads_in: Some(5),
+            follows_in: None,
             log_start: 20,
             local_start: 20,
             last_stable: 40,
@@ -276,6 +312,27 @@ mod tests {
             assert!(local().has(EpochEnd { asked, epoch, end }), "{asked}");
             assert!(!local().has(EpochEnd { asked, epoch, end: 50 }), "{asked}");
             assert!(!follower.has(EpochEnd { asked, epoch, end }), "{asked}");
+        }
+    }
+
+    #[test]
+    fn a_read_is_served_or_refused_by_its_epoch_and_its_offset() {
+        let cases = [
+            (5, 60, None),
+            (-1, 20, None),
+            (4, 30, Some(ErrorCode::FencedLeaderEpoch)),
+            (6, 30, Some(ErrorCode::UnknownLeaderEpoch)),
+            (5, 19, Some(ErrorCode::OffsetOutOfRange)),
+            (5, 61, Some(ErrorCode::OffsetOutOfRange)),
+        ];
+        let follower = Replica { leads_in: None, follows_in: Some(5), ..local() };
+        for (epoch, offset, right) in cases {
+            for (_, _, error) in cases {
+                let read = Admission { error, epoch, offset: Some(offset), takes_follower: true };
+                assert_eq!(local().explains(read), error == right, "{read:?}");
+                assert_eq!(follower.explains(read), error.or(right).is_none(), "{read:?}");
+                assert!(!follower.explains(Admission { takes_follower: false, ..read }), "{read:?}");
+            }
         }
     }
 

@@ -1,17 +1,21 @@
 //! Finds what the response of each API states about the present state of partitions.
 
+use std::sync::Arc;
+
 use kafka_protocol::messages::{
     BrokerId, DeleteRecordsRequest, DeleteRecordsResponse, DescribeLogDirsResponse,
     DescribeProducersResponse, DescribeShareGroupOffsetsResponse, DescribeTopicPartitionsResponse,
-    FetchResponse, ListOffsetsRequest, ListOffsetsResponse, MetadataResponse, OffsetForLeaderEpochRequest,
-    OffsetForLeaderEpochResponse, ProduceResponse, ShareAcknowledgeResponse, ShareFetchResponse,
+    FetchRequest, FetchResponse, ListOffsetsRequest, ListOffsetsResponse, MetadataResponse,
+    OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, ProduceResponse, ShareAcknowledgeResponse,
+    ShareFetchResponse,
 };
 use norn_clients::client::Answer;
+use norn_core::metadata::{Image, Topic};
 use norn_protocol::types::TopicId;
 use norn_protocol::ErrorCode;
 use uuid::Uuid;
 
-use super::replica::Position;
+use super::replica::{Admission, Position};
 
 /// The partitions of a topic that are judged in a listing. An idle topic has thousands.
 const LISTED_MAX: usize = 16;
@@ -22,9 +26,12 @@ const LOG_START_SINCE: i16 = 5;
 const LAST_STABLE_SINCE: i16 = 4;
 const OFFSET_EPOCH_SINCE: i16 = 4;
 const METADATA_EPOCH_SINCE: i16 = 7;
+/// Followers serve this version of Fetch and later ones, and the tools with this replica id.
+const FOLLOWERS_SINCE: i16 = 11;
+const DEBUGGING_REPLICA: i32 = -2;
 
 /// A topic as a response names it.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub enum TopicKey<'a> {
     Name(&'a str),
     Id(TopicId),
@@ -54,7 +61,14 @@ struct Reader<'a> {
 }
 
 impl<'a> TopicKey<'a> {
-    fn of(name: &'a str, id: Uuid) -> Self {
+    pub fn find(self, image: &Image) -> Option<&Arc<Topic>> {
+        match self {
+            Self::Id(id) => image.topic(id),
+            Self::Name(name) => image.topic_by_name(name),
+        }
+    }
+
+    pub fn of(name: &'a str, id: Uuid) -> Self {
         if id.is_nil() {
             Self::Name(name)
         } else {
@@ -71,6 +85,7 @@ pub fn read(answer: &Answer<'_>, judge: Judge<'_>) {
         reader.produce(response);
     } else if let Some(response) = any.downcast_ref() {
         reader.fetch(response);
+        reader.fetch_admissions(answer, response);
     } else if let Some(response) = any.downcast_ref() {
         reader.metadata(response);
     } else if let Some(response) = any.downcast_ref() {
@@ -97,6 +112,15 @@ pub fn read(answer: &Answer<'_>, judge: Judge<'_>) {
 impl Reader<'_> {
     fn position(&mut self, topic: TopicKey<'_>, index: i32, position: Position) {
         (self.judge)(topic, index, Statement::Position(position));
+    }
+
+    fn admission(&mut self, topic: TopicKey<'_>, index: i32, code: i16, asked: Admission) {
+        use ErrorCode::{FencedLeaderEpoch, OffsetOutOfRange, UnknownLeaderEpoch};
+        let error = ErrorCode::try_from_code(code);
+        // Other errors need no replica.
+        if matches!(error, None | Some(FencedLeaderEpoch | UnknownLeaderEpoch | OffsetOutOfRange)) {
+            self.position(topic, index, Position::Read(Admission { error, ..asked }));
+        }
     }
 
     /// The new leader beside an error (KIP-951). Without one, the id is -1, or 0 in the APIs of share groups.
@@ -151,6 +175,34 @@ impl Reader<'_> {
         }
     }
 
+    /// Judges the partitions that the request names. Only the session has the positions of the others.
+    fn fetch_admissions(&mut self, answer: &Answer<'_>, response: &FetchResponse) {
+        if response.responses.is_empty() {
+            return;
+        }
+        let Some(request) = answer.request::<FetchRequest>() else { return };
+        let takes_follower = self.version >= FOLLOWERS_SINCE || request.replica_id.0 == DEBUGGING_REPLICA;
+        for topic in &response.responses {
+            let key = TopicKey::of(topic.topic.as_str(), topic.topic_id);
+            for partition in topic.partitions.iter().take(LISTED_MAX) {
+                let index = partition.partition_index;
+                let named =
+                    request.topics.iter().filter(|one| TopicKey::of(one.topic.as_str(), one.topic_id) == key);
+                let asked = named.flat_map(|one| &one.partitions).rfind(|asked| asked.partition == index);
+                let Some(asked) = asked else { continue };
+
+                // Only a leader redirects, and it reads nothing then.
+                let is_redirect = partition.error_code == 0 && partition.preferred_read_replica.0 >= 0;
+                let mut read = Admission { epoch: asked.current_leader_epoch, ..Admission::default() };
+                if !is_redirect {
+                    read.offset = Some(asked.fetch_offset);
+                    read.takes_follower = takes_follower;
+                }
+                self.admission(key, index, partition.error_code, read);
+            }
+        }
+    }
+
     fn metadata(&mut self, response: &MetadataResponse) {
         for topic in &response.topics {
             let key = TopicKey::of(topic.name.as_ref().map_or("", |name| name.as_str()), topic.topic_id);
@@ -191,8 +243,14 @@ impl Reader<'_> {
         for (asked, topic) in request.topics.iter().zip(&response.topics) {
             let key = TopicKey::Name(topic.name.as_str());
             let pairs = asked.partitions.iter().zip(&topic.partitions);
-            for (asked, partition) in pairs.filter(|(_, partition)| partition.error_code == 0) {
+            for (asked, partition) in pairs {
                 let index = partition.partition_index;
+                let read = Admission { epoch: asked.current_leader_epoch, ..Admission::default() };
+                self.admission(key, index, partition.error_code, read);
+                if partition.error_code != 0 {
+                    continue;
+                }
+
                 let timestamp = asked.timestamp;
                 let offset = partition.offset;
                 if timestamp < 0 && timestamp != MAX_TIMESTAMP {
@@ -209,13 +267,20 @@ impl Reader<'_> {
     fn epoch_ends(&mut self, request: OffsetForLeaderEpochRequest, response: &OffsetForLeaderEpochResponse) {
         for (asked, topic) in request.topics.iter().zip(&response.topics) {
             let pairs = asked.partitions.iter().zip(&topic.partitions);
-            for (asked, found) in pairs.filter(|(_, found)| found.error_code == 0) {
+            let key = TopicKey::Name(topic.topic.as_str());
+            for (asked, found) in pairs {
+                let read = Admission { epoch: asked.current_leader_epoch, ..Admission::default() };
+                self.admission(key, found.partition, found.error_code, read);
+                if found.error_code != 0 {
+                    continue;
+                }
+
                 let end = Position::EpochEnd {
                     asked: asked.leader_epoch,
                     epoch: found.leader_epoch,
                     end: found.end_offset,
                 };
-                self.position(TopicKey::Name(topic.topic.as_str()), found.partition, end);
+                self.position(key, found.partition, end);
             }
         }
     }

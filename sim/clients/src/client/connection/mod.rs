@@ -40,6 +40,7 @@ pub struct Connection {
     who: Identity,
     broker: usize,
     ip: IpAddr,
+    local: SocketAddr,
     opened: Duration,
     versions: BTreeMap<i16, (i16, i16)>,
     outgoing: mpsc::Sender<Outgoing>,
@@ -90,7 +91,7 @@ impl Connection {
         version: i16,
     ) -> Result<Self, CallError> {
         let known_open = who.history.now();
-        let (bare, session) = enter(addr, broker, who).await?;
+        let (bare, local, session) = enter(addr, broker, who).await?;
         let (outgoing, queue) = mpsc::channel(QUEUE);
         let waiting =
             Arc::new(Mutex::new(Waiting { answered: who.history.now(), known_open, ..Waiting::default() }));
@@ -102,6 +103,7 @@ impl Connection {
             who: who.clone(),
             broker,
             ip: addr.ip(),
+            local,
             opened,
             versions: BTreeMap::new(),
             outgoing,
@@ -202,7 +204,7 @@ impl Connection {
     ) -> Result<Pending<'_, R>, CallError> {
         let correlation = self.next_correlation();
         let bytes = encode(correlation)?;
-        let asked = Asked { broker: self.ip, sent: clock::now(), frame: bytes.clone() };
+        let asked = Asked { broker: self.ip, client: self.local, sent: clock::now(), frame: bytes.clone() };
         let (to, reply) = oneshot::channel();
         let sent = self.who.history.now();
         let mut needs = needs::of_request(request);
@@ -304,21 +306,22 @@ async fn enter(
     addr: SocketAddr,
     broker: usize,
     who: &Identity,
-) -> Result<(BareConnection, Option<Session>), CallError> {
+) -> Result<(BareConnection, SocketAddr, Option<Session>), CallError> {
     let access = Access::of(addr);
     let began = who.history.now();
     let stream = access.connect(clock::now() + who.request_timeout).await.map_err(|_| CallError::Lost)?;
+    let local = stream.local_addr();
     let mut bare = BareConnection::new(stream);
     let Some(login) = who.own_login.clone().or(access.login) else {
         // A client that has moved to the secured listener meanwhile keeps no connection to the old one.
         let has_moved = access.tls.is_none() && Access::of(addr).login.is_some();
-        return if has_moved { Err(CallError::Lost) } else { Ok((bare, None)) };
+        return if has_moved { Err(CallError::Lost) } else { Ok((bare, local, None)) };
     };
     let exchange = clock::timeout_at(clock::now() + who.request_timeout, bare.log_in(login.clone()));
     let ended = task::wait(|| "its login".into(), exchange).await.unwrap_or(Err(CallError::TimedOut));
     let session =
         ended.inspect_err(|error| who.note_failed(&login, broker, error, who.history.since(began)))?;
-    Ok((bare, Some(session)))
+    Ok((bare, local, Some(session)))
 }
 
 /// The name of an API and a version, for reports.
