@@ -122,7 +122,7 @@ pub enum Event {
     AwaitLogStart { slot: Slot, start: Offset, deadline: Instant },
     /// A connection to another replica is open, to the incarnation of its broker that its Hello named. Replaces an earlier one.
     Connected { node: NodeId, broker_epoch: BrokerEpoch },
-    /// The connection to another replica is closed; no message of it follows.
+    /// The connection to another replica is closed. Its last messages may still follow.
     Disconnected { node: NodeId },
     /// Messages to another replica take this much longer than usual at present. The task says so before a `Tick`.
     LinkDelayed { node: NodeId, delay: Duration },

@@ -237,7 +237,8 @@ impl Progress {
             Body::Offline => {
                 self.is_offline = true;
                 self.state = State::Idle;
-                self.retry_at = Some(now + OFFLINE_RETRY);
+                // The end of the connection may have overtaken this message. No Open could then end the wait.
+                self.retry_at = self.broker_epoch.is_some().then(|| now + OFFLINE_RETRY);
             }
             Body::Stalled => {
                 self.caught_up_at = None;

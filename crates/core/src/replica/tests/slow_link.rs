@@ -50,3 +50,13 @@ fn unanswered_opens_are_repeated_less_and_less_often() {
 fn a_link_that_stays_delayed_only_postpones_the_repetition() {
     assert_eq!(reopens_at(|_| 5_000), 6_000);
 }
+
+#[test]
+fn an_offline_follower_without_a_connection_is_not_asked_again() {
+    let mut node = Node::leading(sync(), &[1], &[1, 2]);
+    node.step(Event::Connected { node: FOLLOWER, broker_epoch: BrokerEpoch(7) });
+    let message = Message { id: node.opened[&FOLLOWER], body: Body::Offline };
+    node.step(Event::Disconnected { node: FOLLOWER });
+    node.step(Event::Received { from: FOLLOWER, message });
+    assert_eq!(node.replica.next_deadline(), None);
+}
