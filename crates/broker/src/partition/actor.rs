@@ -35,6 +35,7 @@ use super::{
         retention::{delete_records, enforce_retention},
         tier::complete_producers,
     },
+    settings::log_config,
     state::{PartitionState, StateSetup},
 };
 
@@ -141,6 +142,8 @@ impl Actor {
             is_incomplete,
             state,
         } = setup;
+        // The settings may have changed while the log was being opened.
+        log.set_config(log_config(&state.context.config));
         let mut state = PartitionState::new(state, &log);
         if is_incomplete {
             state.repairs.begin_restoring(&state.context);

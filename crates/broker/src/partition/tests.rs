@@ -1,5 +1,6 @@
 //! Tests of a partition's task with a real log, and a controller in its own quorum.
 
+mod races;
 mod views;
 
 use std::sync::Arc;
