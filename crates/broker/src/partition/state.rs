@@ -237,6 +237,8 @@ impl PartitionState {
                 norn_env::sometimes!("leader epoch started");
                 debug!(log = %self.context.id, %epoch, %start, "leader epoch started");
                 self.log.start_epoch(epoch, start);
+                // The epoch may have waited for a truncation since its assignment.
+                self.appender.leader_changed(&self.replica);
                 self.publisher.invalidate();
             }
             Action::AdvanceHighWatermark(to) => {

@@ -75,7 +75,6 @@ pub(super) async fn restart(
     if let Some(epoch) = state.replica.leads_in() {
         // The election has waited for this.
         log.assign_epoch(epoch, start).await?;
-        state.appender.leader_changed(&state.replica);
         state.log_changed(log);
     }
     Ok(())
