@@ -4,6 +4,7 @@
 //! partition of a subscribed topic to exactly one subscriber. It knows nothing of epochs or of who owns a partition now.
 
 mod input;
+mod invariants;
 mod pattern;
 mod range;
 #[cfg(test)]
@@ -43,9 +44,13 @@ impl Assignor {
     /// The new target of each member, in the order of `members`. `partitions` has the partition count of each existing topic.
     pub fn assign(self, members: &[Member<'_>], partitions: &BTreeMap<TopicId, u32>) -> Vec<Assignment> {
         let subscriptions = Subscriptions::of(members, partitions);
-        match self {
+        let targets = match self {
             Assignor::Uniform => uniform::assign(members, &subscriptions),
             Assignor::Range => range::assign(members, &subscriptions),
+        };
+        if cfg!(debug_assertions) {
+            invariants::assert_assigned(self, members, partitions, &targets);
         }
+        targets
     }
 }

@@ -90,6 +90,10 @@ impl Appends {
         self.pending.iter()
     }
 
+    pub(super) fn get(&self, token: AppendToken) -> Option<&PendingAppend> {
+        self.pending.get(&token)
+    }
+
     pub(super) fn get_mut(&mut self, token: AppendToken) -> Option<&mut PendingAppend> {
         self.pending.get_mut(&token)
     }

@@ -18,7 +18,7 @@ use super::event::{
     AppendToken, Event, HeartbeatRequest, JobId, JoinRequest, LeaveRequest, LeavingMember, Slot, SyncRequest,
 };
 use super::groups::{Group, Groups};
-use super::invariants::{assert_timely, Before};
+use super::invariants::Before;
 use super::offsets::Offsets;
 use super::records::Record;
 use super::shapes::TopicChanges;
@@ -56,12 +56,11 @@ impl Coordinator {
         topics: &dyn Topics,
         actions: &mut Vec<Action>,
     ) {
-        let before = Before::of(self, &event, actions);
+        let before = Before::of(self, &event, now, actions);
         let (groups, ctx) = &mut self.context(now, wall, topics, actions);
         handle(groups, event, ctx);
         if let Some(before) = before {
-            before.assert_step(self, actions);
-            assert_timely(self, now);
+            before.assert_step(self, now, wall, topics, actions);
         }
     }
 

@@ -131,6 +131,10 @@ impl Members {
         self.in_order.is_empty()
     }
 
+    pub(super) fn assert_valid(&self) {
+        assert_eq!(self.order_of.len(), self.in_order.len(), "a member has one id");
+    }
+
     pub(super) fn contains(&self, id: &str) -> bool {
         self.order_of.contains_key(id)
     }

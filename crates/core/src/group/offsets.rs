@@ -11,6 +11,7 @@ use std::sync::Arc;
 use norn_protocol::{PartitionIndex, ProducerId, TopicId};
 
 use super::event::AppendToken;
+use super::invariants::ENTRIES_MAX;
 use super::pending::PendingOffsets;
 use super::records::{CopyMark, OffsetValue, Record};
 use super::topics::{is_same, Partition};
@@ -59,7 +60,17 @@ impl Offsets {
         pending.compare(&loaded.pending)
     }
 
-    pub(super) fn assert_valid(&self) {
+    pub(super) fn assert_valid(&self, is_pending: impl Fn(AppendToken) -> bool) {
+        assert!(
+            !self.in_flight.values().any(BTreeMap::is_empty),
+            "a group's entry ends with its last append"
+        );
+        for of_key in self.in_flight.values().flat_map(BTreeMap::values).take(ENTRIES_MAX) {
+            assert!(
+                of_key.first().is_some_and(|oldest| is_pending(oldest.token)),
+                "an offset in flight has an append"
+            );
+        }
         assert!(
             !self.committed.values().any(BTreeMap::is_empty),
             "a group's entry ends with its last offset"
@@ -67,6 +78,20 @@ impl Offsets {
         let count: usize = self.committed.values().map(BTreeMap::len).sum();
         assert!(self.marks.len() <= count, "a mark ends with its offset");
         self.pending.assert_valid();
+    }
+
+    /// Checks the last offset of a pending append, which no other record of the append replaces.
+    pub(super) fn assert_in_flight(&self, token: AppendToken, records: &[Record], in_transaction: bool) {
+        let last = records.last().map(std::slice::from_ref).unwrap_or_default();
+        for (group, partition, value) in offset_records(last) {
+            let of_key = self.in_flight(group, &partition);
+            let known = of_key.get(of_key.partition_point(|record| record.token < token));
+            assert_eq!(
+                known.map(|record| (record.token, record.topic_id, record.in_transaction)),
+                Some((token, value.map(|value| value.topic_id), in_transaction)),
+                "an offset is in flight until its append ends"
+            );
+        }
     }
 
     pub(super) fn groups_in_flight(&self) -> usize {

@@ -15,7 +15,9 @@ use super::append::FollowUp;
 use super::context::StepContext;
 use super::error;
 use super::event::{AppendToken, Slot};
+use super::invariants::ENTRIES_MAX;
 use super::records::Record;
+use super::timers::{Timer, Timers};
 
 /// The pause before a group repeats changes that no request asks for, after they were rejected.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
@@ -102,12 +104,24 @@ impl<S: Replay> Staged<S> {
         self.queue.iter().map(|change| change.replies.len()).sum()
     }
 
-    pub(super) fn assert_valid(&self) {
+    pub(super) fn assert_valid(&self, timers: &Timers) {
         let group = &self.group;
         let bytes: usize = self.queue.iter().map(|change| change.bytes).sum();
         assert_eq!(self.queue_bytes, bytes, "a queue counts its bytes\n{group}");
         assert_eq!(self.in_flight.is_none(), self.is_idle(), "staged changes are being appended\n{group}");
         assert!(self.last_of.len() <= self.queue.len(), "a committed change is forgotten\n{group}");
+        for (number, change) in (self.first..).zip(&self.queue).take(ENTRIES_MAX) {
+            let waits = change.member.as_ref().is_none_or(|member| self.last_of.get(member) >= Some(&number));
+            assert!(waits, "the replies to a member wait for all its changes\n{group}");
+        }
+        if let Some(append) = self.in_flight {
+            let has_time = timers.is_set(&Timer::Append(append.token));
+            assert_ne!(append.is_overdue, has_time, "an append is overdue from its deadline on\n{group}");
+            assert!(
+                append.changes == 1 || append.bytes <= self.batch_bytes_max,
+                "a batch keeps its limit\n{group}"
+            );
+        }
         assert!(
             !self.is_overdue() || self.unanswered() == 0,
             "no reply waits for an overdue append\n{group}"

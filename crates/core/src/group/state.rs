@@ -291,7 +291,7 @@ impl ClassicGroup {
         }
     }
 
-    fn compute_subscribed_topics(&self) -> Option<BTreeSet<Arc<str>>> {
+    pub(super) fn compute_subscribed_topics(&self) -> Option<BTreeSet<Arc<str>>> {
         if !self.uses_consumer_protocol() {
             return None;
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use imbl::ordmap::DiffItem;
 use imbl::OrdMap;
 
+use super::invariants::ENTRIES_MAX;
 use super::topics::Topics;
 
 /// Names, each with the number of its users. A clone is cheap.
@@ -33,6 +34,18 @@ impl Counted {
 
     pub(super) fn count(&self, name: &str) -> usize {
         self.0.get(name).copied().unwrap_or(0)
+    }
+
+    /// Asserts that these are all uses of the names.
+    pub(super) fn assert_counts<'a>(&self, uses: impl Iterator<Item = &'a Arc<str>>) {
+        if self.0.len() > ENTRIES_MAX {
+            return;
+        }
+        let mut counts: BTreeMap<Arc<str>, usize> = BTreeMap::new();
+        for name in uses {
+            *counts.entry(name.clone()).or_default() += 1;
+        }
+        assert!(self.0.iter().eq(counts.iter()), "a name counts its users\n{self:?}\n{counts:?}");
     }
 
     pub(super) fn contains(&self, name: &str) -> bool {

@@ -86,6 +86,10 @@ impl Timers {
         self.set_for.contains_key(timer)
     }
 
+    pub(super) fn deadline(&self, timer: &Timer) -> Option<Instant> {
+        self.set_for.get(timer).copied()
+    }
+
     pub(super) fn has_session(&self, group: &Arc<str>, member: &Arc<str>) -> bool {
         self.is_set(&Timer::Session { group: group.clone(), member: member.clone() })
     }

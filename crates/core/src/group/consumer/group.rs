@@ -353,6 +353,9 @@ impl ConsumerGroup {
         } else {
             reconcile::next(head, &member, asked.claimed.as_ref())
         };
+        if cfg!(debug_assertions) {
+            self.assert_reconciled(&member, next.as_ref(), asked.claimed.as_ref());
+        }
         let is_reassigned =
             next.as_ref().is_some_and(|next| !next.assigned.keys().eq(member.current.assigned.keys()));
         let former_epoch = member.current.epoch;

@@ -2,13 +2,17 @@
 
 use std::sync::Arc;
 
+use norn_protocol::types::PartitionId;
+
 use super::group::ConsumerGroup;
-use super::reconcile::partitions;
+use super::reconcile::{contains, partitions};
 use super::request::JOIN_EPOCH;
+use super::state::Member;
 use crate::assignor::Assignment;
+use crate::group::invariants::ENTRIES_MAX;
 use crate::group::records::{CurrentAssignment, MemberState};
-use crate::group::subscribed::Subscribers;
-use crate::group::timers::{ConsumerTimer, Timer, Timers};
+use crate::group::timers::{ConsumerTimer, Timer};
+use crate::group::{CommitRequest, Coordinator, GroupConfig};
 
 impl ConsumerGroup {
     /// The number of requests that wait for their replies.
@@ -17,10 +21,12 @@ impl ConsumerGroup {
         self.state.unanswered() + self.held.members().count() + deferred
     }
 
-    pub(in crate::group) fn assert_valid(&self, timers: &Timers, subscribers: &Subscribers) {
+    pub(in crate::group) fn assert_valid(&self, coordinator: &Coordinator) {
+        let Coordinator { config, timers, subscribers, .. } = coordinator;
         let check = |holds: bool, rule: &str| assert!(holds, "{rule}\n{self:?}");
         let head = self.state.head();
-        self.state.assert_valid();
+        self.state.assert_valid(timers);
+        check(!self.is_dead || self.is_empty(), "only an empty group is deleted");
         for id in self.held.members() {
             let release = Timer::Consumer { group: self.id.clone(), timer: ConsumerTimer::Release };
             check(head.members.contains_key(id), "a held request has a member");
@@ -32,13 +38,26 @@ impl ConsumerGroup {
         for id in self.waiting_since.keys().chain(&self.unconfirmed) {
             check(head.members.contains_key(id), "a removed member is forgotten");
         }
+        check(head.needs_target() || !self.planner.is_target_incomplete(), "a current target is complete");
         if self.planner.is_paused() {
             return check(timers.is_set(&Timer::Resume { group: self.id.clone() }), "a paused group resumes");
         }
 
         subscribers.assert_follows(&self.id, &head.subscribed);
-        if head.needs_target() && !head.members.is_empty() {
-            check(self.planner.has_job(), "an outdated target is being replaced");
+        let patterns = &self.planner.patterns;
+        check(
+            patterns.is_any_used() == subscribers.with_patterns.contains(&self.id),
+            "a group with patterns follows all topics",
+        );
+        if !head.members.is_empty() {
+            let is_outdated = head.needs_target() || patterns.is_any_due();
+            check(!is_outdated || self.planner.has_job(), "an outdated target is being replaced");
+            check(
+                head.resolved.keys().all(|pattern| head.patterns.contains(pattern)),
+                "an unused pattern is deleted",
+            );
+            check(!self.can_downgrade(config), "a group of classic members becomes a classic group");
+            patterns.assert_valid(&head.patterns);
         }
         for (id, member) in &head.members {
             let current = &member.current;
@@ -48,6 +67,132 @@ impl ConsumerGroup {
                 let is_held = self.held.members().any(|held| held == id);
                 check(is_held || timers.is_set(&self.rebalance_timer(id)), "a revocation has a deadline");
             }
+        }
+    }
+
+    pub(in crate::group) fn is_closing(&self) -> bool {
+        self.closing.is_some()
+    }
+
+    fn can_downgrade(&self, config: &GroupConfig) -> bool {
+        let members = &self.state.head().members;
+        let Some(preferred) = members.values().next().and_then(|first| first.protocols().first()) else {
+            return false;
+        };
+        !self.is_too_large_to_downgrade
+            && config.consumer.migration.allows_downgrade()
+            && members.len() <= config.members_max
+            && members
+                .values()
+                .all(|member| member.protocols().iter().any(|protocol| protocol.name == preferred.name))
+    }
+
+    pub(in crate::group) fn assert_rolled_back(&self) {
+        let check = |holds: bool, rule: &str| assert!(holds, "{rule}\n{self:?}");
+        let head = self.state.head();
+        check(
+            self.is_stored() && self.is_idle() && self.unanswered() == 0,
+            "a rollback ends all changes and requests",
+        );
+        check(
+            self.planner.is_paused() && !self.planner.has_job(),
+            "no target comes from a state that is rolled back",
+        );
+        check(
+            self.planner.is_target_incomplete() == head.needs_target(),
+            "a rollback may leave a part of a target",
+        );
+        check(
+            self.unconfirmed.len() == head.members.len(),
+            "all members get their assignments after a rollback",
+        );
+    }
+
+    /// Whether the sender of a commit is in its epoch, or has owned all partitions of the commit since the epoch that it names.
+    pub(in crate::group) fn owns_partitions_of(&self, request: &CommitRequest) -> bool {
+        let Some(member) = self.state.head().members.get(&request.member_id) else { return false };
+        let current = &member.current;
+        if member.is_classic() || request.generation >= current.epoch {
+            return request.generation == current.epoch;
+        }
+        request.topics.iter().all(|topic| {
+            let mut epochs = topic
+                .partitions
+                .iter()
+                .map(|commit| current.assignment_epoch(&(topic.topic_id, commit.partition)));
+            epochs.all(|since| since.is_some_and(|since| since <= request.generation))
+        })
+    }
+
+    /// Asserts that a member's next assignment, which is not staged yet, is safe and as near to its target as is possible.
+    pub(super) fn assert_reconciled(
+        &self,
+        member: &Member,
+        next: Option<&CurrentAssignment>,
+        claimed: Option<&Assignment>,
+    ) {
+        let head = self.state.head();
+        let old = &*member.current;
+        let is_done = old.state == MemberState::Stable && old.epoch == head.target.epoch;
+        if (is_done && next.is_none()) || head.members.len() > ENTRIES_MAX {
+            return;
+        }
+        let new = next.unwrap_or(old);
+        let check =
+            |holds: bool, rule: &str| assert!(holds, "{rule}\n{member:?}\n{next:?}\n{claimed:?}\n{head:?}");
+        let is_complete = !self.planner.is_target_incomplete();
+        let is_taken = |partition: &PartitionId| {
+            head.members.values().any(|other| other.current.assignment_epoch(partition).is_some())
+        };
+        let is_used = |partition: &PartitionId| {
+            old.epoch > JOIN_EPOCH && claimed.is_none_or(|claimed| contains(claimed, partition))
+        };
+
+        for partition in old.assigned.keys().chain(old.revoking.keys()).take(ENTRIES_MAX) {
+            check(
+                !is_used(partition) || new.assignment_epoch(partition).is_some(),
+                "a member owns a partition until it releases it",
+            );
+        }
+        for (partition, since) in new.assigned.iter().take(ENTRIES_MAX) {
+            let expected = old.assigned.get(partition).unwrap_or(&head.target.epoch);
+            check(since == expected, "a partition keeps the epoch of its assignment");
+            if old.assignment_epoch(partition).is_none() {
+                check(
+                    is_complete && !is_taken(partition),
+                    "a member gets only free partitions of a complete target",
+                );
+            }
+        }
+        if next.is_some() {
+            let revokes = new.state == MemberState::Unrevoked;
+            let previous = if new.epoch == old.epoch { old.previous_epoch } else { old.epoch };
+            check(new != old, "only a changed assignment is written");
+            check(new.previous_epoch == previous, "a member that misses a response has its previous epoch");
+            check(
+                revokes != new.revoking.is_empty() && (!revokes || new.epoch == old.epoch),
+                "a member revokes in its old epoch",
+            );
+        }
+
+        if is_complete && new.revoking.is_empty() {
+            let lacks =
+                || partitions(&member.target).filter(|partition| !new.assigned.contains_key(partition));
+            check(new.epoch == head.target.epoch, "a member with nothing to revoke gets the target's epoch");
+            check(
+                new.assigned.keys().all(|partition| contains(&member.target, partition)),
+                "a member keeps only its target",
+            );
+            check(
+                lacks().take(ENTRIES_MAX).all(|partition| is_taken(&partition)),
+                "a member waits only for owners",
+            );
+            check(
+                (new.state == MemberState::Stable) == lacks().next().is_none(),
+                "a member is stable with its whole target",
+            );
+        } else if is_complete {
+            check(new.revoking.keys().any(is_used), "a revocation ends with the release of its partitions");
         }
     }
 

@@ -20,9 +20,11 @@ mod read;
 mod reconcile;
 mod request;
 mod state;
+mod step_invariants;
 mod target;
 
 pub(super) use group::ConsumerGroup;
 pub(super) use lifecycle::{defer, heartbeat, written};
 pub use read::{DescribedConsumer, DescribedConsumerGroup, GroupSnapshot, MemberSnapshot};
 pub use request::{Computed, ConsumerHeartbeat, Describer, HeartbeatAnswer, RemovalCause};
+pub(super) use step_invariants::FormerConsumer;

@@ -78,6 +78,12 @@ impl Patterns {
         self.unfinished.retain(|pattern, _| in_use.contains(pattern));
     }
 
+    pub(super) fn assert_valid(&self, in_use: &Counted) {
+        for pattern in self.used.keys().chain(&self.stale).chain(self.unfinished.keys()) {
+            assert!(in_use.contains(pattern), "a pattern ends with its last member\n{pattern}");
+        }
+    }
+
     pub(super) fn is_any_used(&self) -> bool {
         !self.used.is_empty()
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use norn_protocol::types::{PartitionIndex, TopicId};
 
+use super::invariants;
 use super::state::ShareState;
 use crate::assignor::Assignment;
 use crate::group::topics::Topics;
@@ -44,6 +45,9 @@ impl Target {
         }
 
         let assigned = assign(&subscribers, &state.stored.initialized);
+        if cfg!(debug_assertions) {
+            invariants::assert_assigned(&subscribers, &state.stored.initialized, &assigned);
+        }
         let members = state.members.keys().cloned().zip(assigned.into_iter().map(Arc::new));
         Target { epoch: state.epoch, members: members.collect() }
     }

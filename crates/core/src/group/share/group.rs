@@ -18,19 +18,18 @@ use crate::group::pacing::waiting_interval;
 use crate::group::records::Record;
 use crate::group::size::check_fits;
 use crate::group::staged::{Staged, RETRY};
-use crate::group::subscribed::Subscribers;
-use crate::group::timers::{Timer, Timers};
+use crate::group::timers::Timer;
 use crate::group::topics::Topics;
 use crate::group::{Action, AppendToken, Event, HeartbeatAnswer, JobId, Note, Refusal, Response, Slot};
 
 #[derive(Debug)]
 pub(in crate::group) struct ShareGroup {
-    id: Arc<str>,
-    staged: Staged<ShareState>,
-    storage: Storage,
+    pub(super) id: Arc<str>,
+    pub(super) staged: Staged<ShareState>,
+    pub(super) storage: Storage,
     /// The target assignment. It is not stored: a new coordinator raises the group epoch, and assigns again.
-    target: Arc<Target>,
-    assigning: Option<JobId>,
+    pub(super) target: Arc<Target>,
+    pub(super) assigning: Option<JobId>,
     /// When the members began to wait for partitions.
     changed_at: Option<Instant>,
     /// Set while the group's tombstones are written.
@@ -58,40 +57,6 @@ impl ShareGroup {
     pub(in crate::group) fn compare(&self, loaded: &ShareGroup) -> Result<(), String> {
         let ShareGroup { id, staged, storage: _, target: _, assigning: _, changed_at: _, is_dead: _ } = self;
         crate::reload::same("a share group", id, staged.head(), loaded.committed())
-    }
-
-    /// The number of requests that wait for their replies.
-    pub(in crate::group) fn unanswered(&self) -> usize {
-        self.staged.unanswered() + self.storage.unanswered()
-    }
-
-    pub(in crate::group) fn assert_valid(&self, timers: &Timers, subscribers: &Subscribers) {
-        let check = |holds: bool, rule: &str| assert!(holds, "{rule}\n{self:?}");
-        let state = self.staged.head();
-        self.staged.assert_valid();
-        self.storage.assert_valid();
-        check(self.exists(), "a rejected request leaves no group behind");
-        check(self.is_empty() || self.storage.unanswered() == 0, "offsets change only in an empty group");
-        if timers.is_set(&Timer::Resume { group: self.id.clone() }) {
-            return;
-        }
-
-        subscribers.assert_follows(&self.id, &state.subscribed);
-        for (id, Member { current, .. }) in &state.members {
-            check(timers.has_session(&self.id, id), "a silent member expires");
-            if self.target.epoch < state.epoch {
-                check(self.assigning.is_some(), "an outdated target is being replaced");
-                check(current.epoch < state.epoch, "the next target has an epoch that is new to all members");
-            } else {
-                let target = self.target.members.get(id);
-                check(target.is_some(), "a current target has all members");
-                let has_target = target == Some(&current.partitions);
-                check(
-                    current.epoch < state.epoch || has_target,
-                    "a member in the target's epoch has its target",
-                );
-            }
-        }
     }
 
     pub(super) fn committed(&self) -> &ShareState {

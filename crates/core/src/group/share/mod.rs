@@ -7,6 +7,7 @@
 mod assignor;
 mod event;
 mod group;
+mod invariants;
 mod read;
 mod records;
 mod requests;
@@ -23,6 +24,7 @@ pub use event::{
     Failures, PartitionKey, ShareAction, ShareConfig, ShareEvent, ShareHeartbeat, ShareResponse, StateChange,
 };
 pub(super) use group::ShareGroup;
+pub(super) use invariants::FormerShare;
 pub use read::{DescribedShareGroup, DescribedShareMember};
 pub use records::{MemberAssignment, MemberMetadata, ShareRecord};
 pub(super) use requests::{delete_group, step};

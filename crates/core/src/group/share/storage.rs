@@ -15,7 +15,7 @@ use super::stored::{StoredPartitions, STORED_BYTES_MAX};
 use crate::assignor::Assignment;
 use crate::group::context::StepContext;
 use crate::group::staged::{Staged, RETRY};
-use crate::group::timers::Timer;
+use crate::group::timers::{Timer, Timers};
 use crate::group::topics::Topics;
 use crate::group::{Action, JobId, Refusal, Response, Slot};
 
@@ -98,7 +98,36 @@ impl Storage {
         self.waiting.len() + self.running.iter().filter_map(|running| running.client).count()
     }
 
-    pub fn assert_valid(&self) {
+    pub fn is_due(&self) -> bool {
+        self.is_due
+    }
+
+    /// Asserts that no work is forgotten, for a group with members that is not paused.
+    pub fn assert_continues(&self, staged: &Staged<ShareState>, timers: &Timers) {
+        if self.running.is_some() {
+            return;
+        }
+        assert!(!self.is_due || !staged.accepts(), "a due operation begins\n{self:?}");
+        let stored = &staged.head().stored;
+        if !(self.unchecked.is_empty() && stored.initializing.is_empty() && stored.deleting.is_empty()) {
+            let retry = Timer::Share { group: self.group.clone(), timer: ShareTimer::Retry };
+            assert!(
+                self.is_due || timers.is_set(&retry),
+                "a failed change is repeated\n{self:?}\n{stored:?}"
+            );
+        }
+    }
+
+    pub fn assert_valid(&self, staged: &Staged<ShareState>) {
+        if let Some(running) = &self.running {
+            let is_committed = Arc::ptr_eq(&running.intent, &staged.committed().stored);
+            assert_eq!(
+                running.call.is_some(),
+                is_committed,
+                "a call follows the commit of its intent\n{self:?}"
+            );
+            assert!(is_committed || !staged.is_idle(), "an operation ends with a rejected intent\n{self:?}");
+        }
         assert!(
             self.waiting.is_empty() || self.running.is_some(),
             "a request waits only for an operation\n{self:?}"

@@ -1,0 +1,305 @@
+//! What holds for a share group after each step of its coordinator, and how a step may change it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use norn_protocol::{ErrorCode, PartitionIndex};
+
+use super::assignor::Subscriber;
+use super::event::{ShareEvent, ShareHeartbeat, ShareResponse, JOIN, LEAVE};
+use super::group::ShareGroup;
+use super::state::{Member, ShareState};
+use super::stored::STORED_BYTES_MAX;
+use crate::assignor::Assignment;
+use crate::group::groups::Group;
+use crate::group::invariants::{session, Step, ENTRIES_MAX};
+use crate::group::subscribed::Subscribers;
+use crate::group::timers::{Timer, Timers};
+use crate::group::{Event, Note, Response, Slot};
+
+impl ShareGroup {
+    /// The number of requests that wait for their replies.
+    pub(in crate::group) fn unanswered(&self) -> usize {
+        self.staged.unanswered() + self.storage.unanswered()
+    }
+
+    pub(in crate::group) fn assert_valid(&self, timers: &Timers, subscribers: &Subscribers) {
+        let check = |holds: bool, rule: &str| assert!(holds, "{rule}\n{self:?}");
+        let state = self.staged.head();
+        self.staged.assert_valid(timers);
+        self.storage.assert_valid(&self.staged);
+        check(!self.is_dead || self.is_empty(), "only an empty group is deleted");
+        check(self.exists(), "a rejected request leaves no group behind");
+        check(self.is_empty() || self.storage.unanswered() == 0, "offsets change only in an empty group");
+        if timers.is_set(&Timer::Resume { group: self.id.clone() }) {
+            return;
+        }
+
+        subscribers.assert_follows(&self.id, &state.subscribed);
+        if self.is_empty() {
+            check(
+                self.target.members.is_empty() && self.assigning.is_none(),
+                "a target ends with the last member",
+            );
+        } else {
+            check(
+                self.target.epoch < state.epoch || self.assigning.is_none(),
+                "a current target is not replaced",
+            );
+            self.storage.assert_continues(&self.staged, timers);
+        }
+        for (id, Member { current, .. }) in &state.members {
+            check(timers.has_session(&self.id, id), "a silent member expires");
+            if self.target.epoch < state.epoch {
+                check(self.assigning.is_some(), "an outdated target is being replaced");
+                check(current.epoch < state.epoch, "the next target has an epoch that is new to all members");
+            } else {
+                let target = self.target.members.get(id);
+                check(target.is_some(), "a current target has all members");
+                let has_target = target == Some(&current.partitions);
+                check(
+                    current.epoch < state.epoch || has_target,
+                    "a member in the target's epoch has its target",
+                );
+            }
+        }
+    }
+}
+
+/// A share group at the beginning of a step that completes no append.
+pub(in crate::group) struct FormerShare {
+    id: Arc<str>,
+    head: ShareState,
+}
+
+impl FormerShare {
+    /// `None` if the group's change is not checked.
+    pub(in crate::group) fn of(group: &ShareGroup) -> Option<FormerShare> {
+        let head = group.staged.head();
+        let is_small = head.members.len().max(head.stored.names.len()) <= ENTRIES_MAX;
+        is_small.then(|| FormerShare { id: group.id.clone(), head: head.clone() })
+    }
+
+    pub(in crate::group) fn assert_change(&self, event: &Event, step: &Step) {
+        let Some(Group::Share(group)) = step.coordinator.groups.get(&self.id) else { return };
+        let change = Change { old: &self.head, new: group.staged.head(), group, event, step };
+        change.assert_members();
+        change.assert_epoch();
+        change.assert_stored();
+        if let Event::Share(ShareEvent::Heartbeat { slot, request }) = event {
+            change.assert_heartbeat(*slot, request);
+        }
+    }
+}
+
+struct Change<'a> {
+    old: &'a ShareState,
+    new: &'a ShareState,
+    group: &'a ShareGroup,
+    event: &'a Event,
+    step: &'a Step<'a>,
+}
+
+impl Change<'_> {
+    fn check(&self, holds: bool, rule: &str) {
+        assert!(holds, "{rule}\n{:?} {:?}\n{:?}\n{:?}", self.event, self.step.due, self.old, self.group);
+    }
+
+    fn assert_members(&self) {
+        let Change { old, new, group, event, step } = *self;
+        let members_max = step.coordinator.config.share.members_max;
+        self.check(new.members.len() <= members_max.max(old.members.len()), "a full group does not grow");
+        for (id, former) in &old.members {
+            let timer = session(&group.id, id);
+            let has_expired = step.due.contains(&timer);
+            if let Some(member) = new.members.get(id) {
+                self.check(!has_expired, "a member ends with its session");
+                let has_risen = member.current.epoch > former.current.epoch;
+                self.check(
+                    has_risen || member.current == former.current,
+                    "an assignment changes only with its epoch",
+                );
+                continue;
+            }
+            let leaves = matches!(event, Event::Share(ShareEvent::Heartbeat { request, .. }) if request.member_id == *id);
+            self.check(has_expired || leaves, "a member is removed only for a cause");
+            self.check(step.wait(&timer).is_none(), "a session ends with its member");
+            self.check(
+                leaves || step.has_note(|note| matches!(note, Note::ShareMemberExpired { .. })),
+                "an expiry is reported",
+            );
+        }
+    }
+
+    fn has_new_subscription(&self) -> bool {
+        self.new.members.iter().any(|(id, member)| {
+            self.old
+                .members
+                .get(id)
+                .is_none_or(|former| former.metadata.topic_names != member.metadata.topic_names)
+        })
+    }
+
+    fn assert_epoch(&self) {
+        let Change { old, new, group, step, .. } = *self;
+        let has_more_partitions = !Arc::ptr_eq(&old.stored, &new.stored)
+            && new
+                .stored
+                .initialized
+                .iter()
+                .any(|(topic, partitions)| old.stored.initialized.get(topic) != Some(partitions));
+        let has_other_topics = step.reads_topics(&group.id) && new.subscribed.hash(step.topics) != old.hash;
+        let resumes = step.due.contains(&Timer::Resume { group: group.id.clone() });
+        if new.members.len() != old.members.len()
+            || self.has_new_subscription()
+            || (!new.members.is_empty() && (has_more_partitions || has_other_topics || resumes))
+        {
+            self.check(
+                new.epoch > old.epoch || old.epoch == i32::MAX,
+                "each change of the assignor's input begins an epoch",
+            );
+            new.subscribed
+                .assert_counts(new.members.values().flat_map(|member| member.metadata.topic_names.iter()));
+        } else {
+            // A topic may be deleted while its state is created, which leaves no trace in the lists.
+            let has_result = matches!(self.event, Event::Share(ShareEvent::StatesChanged { .. }))
+                && old.stored.names.keys().any(|topic| !new.stored.names.contains_key(topic));
+            self.check(new.epoch == old.epoch || has_result, "the group epoch rises only for a cause");
+        }
+    }
+
+    fn assert_stored(&self) {
+        let Change { old, new, group, step, .. } = *self;
+        let stored = &new.stored;
+        if !Arc::ptr_eq(&old.stored, stored) {
+            let lists = || stored.initializing.iter().chain(&stored.initialized);
+            let used: BTreeSet<_> = lists().map(|(topic, _)| *topic).collect();
+            self.check(
+                lists().all(|(_, partitions)| !partitions.is_empty()),
+                "a topic's entry ends with its last partition",
+            );
+            self.check(used.is_disjoint(&stored.deleting), "state that is being deleted is not in use");
+            self.check(
+                used.union(&stored.deleting).eq(stored.names.keys()),
+                "exactly the listed topics have names",
+            );
+            self.check(
+                stored.original_counts.keys().all(|topic| used.contains(topic)),
+                "a topic's count ends with its state",
+            );
+            for topic in used.iter().filter(|topic| !old.stored.names.contains_key(*topic)) {
+                self.check(
+                    stored.original_counts.contains_key(topic),
+                    "a new topic is listed with its count",
+                );
+            }
+        }
+
+        let has_planned =
+            (step.reads_topics(&group.id) || self.has_new_subscription()) && !group.storage.is_due();
+        if has_planned && stored.bytes() < STORED_BYTES_MAX / 2 {
+            for (topic, count) in
+                new.subscribed.names().take(ENTRIES_MAX).filter_map(|name| step.topics.partitions_of(name))
+            {
+                let is_listed = count == 0 || stored.contains(topic, PartitionIndex(count as i32 - 1));
+                self.check(
+                    is_listed || stored.deleting.contains(&topic),
+                    "each subscribed partition gets a state",
+                );
+            }
+        }
+    }
+
+    fn assert_heartbeat(&self, slot: Slot, request: &ShareHeartbeat) {
+        let Change { old, new, group, step, .. } = *self;
+        let id = &request.member_id;
+        let epoch = request.member_epoch;
+        let former = old.members.get(id);
+        let member = new.members.get(id);
+        let is_current = epoch == JOIN
+            || former.is_some_and(|former| {
+                [LEAVE, former.current.epoch, former.current.previous_epoch].contains(&epoch)
+            });
+        let answer = match step.reply(slot) {
+            Some(Response::Share(ShareResponse::Heartbeat(Err(refusal)))) => {
+                let is_fenced =
+                    matches!(refusal.code, ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMemberId);
+                self.check(!is_current || !is_fenced, "a member in its epoch is not fenced");
+                return self.check(member == former, "a refused heartbeat changes nothing");
+            }
+            Some(Response::Share(ShareResponse::Heartbeat(Ok(answer)))) => Some(answer),
+            // The reply waits for an earlier change, and may be a refusal.
+            _ if member == former => return,
+            _ => None,
+        };
+
+        self.check(is_current, "a heartbeat of another epoch is fenced");
+        self.check(member.is_none() == (epoch == LEAVE), "a member stays until it leaves");
+        let Some(Member { metadata, current }) = member else { return };
+        let settings = step.settings(&group.id);
+        self.check(
+            step.wait(&session(&group.id, id)) == Some(settings.share_session_timeout),
+            "a heartbeat renews the session",
+        );
+        let has_topics = request.topic_names.as_ref().is_none_or(|names| *names == *metadata.topic_names);
+        self.check(
+            has_topics && metadata.client_id == request.client_id,
+            "a member has the fields that it has last sent",
+        );
+        self.check(
+            epoch == JOIN || [current.epoch, current.previous_epoch].contains(&epoch),
+            "a lost response fences no member",
+        );
+        let has_target = current.epoch >= group.target.epoch || !group.target.members.contains_key(id);
+        self.check(has_target, "a member gets its target with its next heartbeat");
+
+        let Some(answer) = answer else { return };
+        let is_committed = group.committed().members.get(id) == member;
+        self.check(
+            is_committed && answer.member_epoch == current.epoch,
+            "a member learns only committed epochs",
+        );
+        let may_lack = epoch != current.epoch || request.topic_names.is_some();
+        self.check(
+            answer.assignment.as_ref() == may_lack.then_some(&current.partitions),
+            "an assignment is sent exactly if it may be missing",
+        );
+        if current.epoch == old.epoch && old.stored.initializing.is_empty() {
+            self.check(
+                answer.interval == settings.share_heartbeat_interval,
+                "a member with its target has the usual interval",
+            );
+        }
+    }
+}
+
+/// Asserts what the assignor promises, for a small group.
+pub(super) fn assert_assigned(members: &[Subscriber], assignable: &Assignment, assigned: &[Assignment]) {
+    let count = |assignment: &Assignment| assignment.values().map(BTreeSet::len).sum::<usize>();
+    if members.len().max(count(assignable)) > ENTRIES_MAX {
+        return;
+    }
+    let check = |holds: bool, rule: &str| assert!(holds, "{rule}\n{members:?}\n{assignable:?}\n{assigned:?}");
+    let mut wanted = assignable.clone();
+    wanted.retain(|topic, _| members.iter().any(|(topics, _)| topics.contains(topic)));
+    let mut given = Assignment::new();
+    for ((topics, _), assignment) in members.iter().zip(assigned) {
+        let has_topic = topics.iter().any(|topic| wanted.contains_key(topic));
+        check(assignment.is_empty() != has_topic, "each subscriber has a partition");
+        for (topic, partitions) in assignment {
+            check(topics.contains(topic), "a member gets only its own topics");
+            given.entry(*topic).or_default().extend(partitions);
+        }
+    }
+    check(given == wanted, "each subscribed partition has a member");
+
+    let Some((first, _)) = members.first() else { return };
+    if members.iter().all(|(topics, _)| topics == first) {
+        let partitions = count(&wanted);
+        let even = partitions / members.len()..=partitions.div_ceil(members.len());
+        check(
+            assigned.iter().all(|own| even.contains(&count(own))),
+            "the loads of equal subscribers differ by at most one",
+        );
+    }
+}
