@@ -128,11 +128,7 @@ impl Cleaner {
                     }
                 }
             }
-            debug_assert_eq!(
-                self.node.setup.metrics.cleaner.shows_running(self.id),
-                is_running,
-                "the metrics show whether a cleaner runs"
-            );
+            self.assert_schedule(is_running);
             was_running = is_running;
             duty.due_at(is_running.then(|| checked_at + settings.backoff));
             if let Some(partition) = self.due.take_most_urgent() {
@@ -150,6 +146,16 @@ impl Cleaner {
             };
             task::idle(|| "a log to clean".into(), next).await;
         }
+    }
+
+    fn assert_schedule(&self, is_running: bool) {
+        debug_assert_eq!(
+            self.node.setup.metrics.cleaner.shows_running(self.id),
+            is_running,
+            "the metrics show whether a cleaner runs"
+        );
+        debug_assert_eq!(self.due.by_urgency.len(), self.due.logs.len(), "each due log has one urgency");
+        debug_assert!(is_running || self.due.logs.is_empty(), "a cleaner that is off runs no pass");
     }
 
     /// Forgets all logs. `is_level_missed`: a compacted one is not cleaned because of the feature level.

@@ -170,6 +170,9 @@ impl Actor {
             self.state.search_replicas();
         }
         self.state.publish();
+        if cfg!(debug_assertions) {
+            self.state.check_invariants(&self.log);
+        }
         if let Some(reason) = self.state.availability.stop_reason(self.state.leadership.is_resigning()) {
             return Some(reason);
         }

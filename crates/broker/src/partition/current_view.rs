@@ -1,12 +1,19 @@
 //! Builds the [`View`] of a partition from the state of its components.
 
 use norn_core::record_rules::RecordRules;
+use norn_log::FilePosition;
 use norn_protocol::types::LeaderEpoch;
 
 use super::{state::PartitionState, view::View};
 
 /// The view that readers get if the partition publishes now.
 pub(super) fn current_view(state: &PartitionState) -> View {
+    let high_watermark = state.replica.bounds().high_watermark;
+    view_with_position(state, state.log.snapshot().position_of(high_watermark))
+}
+
+/// As [`current_view`], with a given position of the high watermark. It reads no file.
+pub(super) fn view_with_position(state: &PartitionState, high_watermark_at: FilePosition) -> View {
     let bounds = state.replica.bounds();
     let leads_in = state.replica.leads_in();
     let log = state.log.snapshot();
@@ -42,7 +49,7 @@ pub(super) fn current_view(state: &PartitionState) -> View {
         has_suspects: state.appender.suspects().is_any(&state.producers),
         lacks_producers: state.producers.unknown_below().is_some(),
         high_watermark: bounds.high_watermark,
-        high_watermark_at: log.position_of(bounds.high_watermark),
+        high_watermark_at,
         is_position_exact: log.knows_position_of(bounds.high_watermark),
         log_end: bounds.end,
         record_rules: RecordRules::of(&state.context.config),

@@ -94,6 +94,10 @@ impl LogState {
         self.updates.config = Some(config);
     }
 
+    pub fn updates(&self) -> &LogUpdates {
+        &self.updates
+    }
+
     pub fn take_updates(&mut self) -> LogUpdates {
         std::mem::take(&mut self.updates)
     }

@@ -25,6 +25,7 @@ mod current_view;
 mod events;
 mod follower_reads;
 mod handle;
+mod invariants;
 mod leadership;
 mod log_state;
 mod manager;

@@ -138,6 +138,12 @@ impl Repairs {
         self.is_restoring() || !matches!(self.stage, Stage::Idle)
     }
 
+    /// Asserts what holds while the log has no operation and no order.
+    pub fn assert_at_rest(&self) {
+        assert!(!matches!(self.stage, Stage::Repairing), "searches wait only for an ordered repair");
+        assert_eq!(self.incomplete.is_some(), self.is_restoring(), "the metrics count an incomplete log");
+    }
+
     pub fn is_pausing(&self) -> bool {
         matches!(self.stage, Stage::Pausing(_))
     }

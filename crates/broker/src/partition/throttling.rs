@@ -64,6 +64,14 @@ impl Paces {
         });
     }
 
+    /// Asserts that only the present followers outside ISR and ELR have a pace.
+    pub fn assert_current(&self, replica: &Replica) {
+        for node in self.followers.keys() {
+            assert_eq!(self.epoch, replica.leads_in(), "throttled Appends end with their epoch");
+            assert!(!is_electable(replica, *node), "no replica that may be elected is throttled");
+        }
+    }
+
     /// Credits the bytes that producers have appended to each follower that the partition moves to.
     pub fn credit_moves(&self, context: &PartitionContext, bytes: u64) {
         for (node, _) in self.followers.iter().filter(|(_, pace)| pace.is_move()) {

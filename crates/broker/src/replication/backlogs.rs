@@ -267,7 +267,12 @@ impl Backlogs {
 
         let parts: usize = self.backlogs.values().map(|backlog| backlog.unacknowledged.len()).sum();
         assert_eq!(self.unacknowledged, parts, "each unacknowledged part belongs to a backlog");
-        assert!(self.backlogs.values().all(|backlog| backlog.rest.is_some()), "each backlog has its Append");
+        for Backlog { rest, later, .. } in self.backlogs.values() {
+            let exchange = rest.as_ref().map(|rest| rest.message.id);
+            assert!(exchange.is_some(), "each backlog has its Append");
+            let is_own = |waiting: &ToReplica| Some(waiting.message.id) == exchange;
+            assert!(later.iter().all(is_own), "a message waits only for records of its own exchange");
+        }
         assert!(self.paused.iter().all(|(_, partitions)| !partitions.is_empty()), "no paused queue is empty");
 
         let paused = self.paused.iter().flat_map(|(_, partitions)| partitions);
@@ -370,6 +375,18 @@ mod tests {
             let append = backlogs.next().unwrap();
             assert_eq!(backlogs.sent(append.partition, Offset(2), None).len(), 1);
             assert!(backlogs.is_empty() && backlogs.unacknowledged == 0);
+        });
+    }
+
+    #[test]
+    #[cfg_attr(not(debug_assertions), ignore = "production does not check this")]
+    #[should_panic = "a message waits only for records of its own exchange"]
+    fn a_new_exchange_behind_a_former_one_is_noticed() {
+        run(|| async {
+            let mut backlogs = Backlogs::new(1, 1);
+            backlogs.sent(P(1), Offset(1), Some(message(1, 1)));
+            backlogs.backlog_of(P(1)).later.push_back(message(1, 2));
+            backlogs.assert_at_rest();
         });
     }
 

@@ -200,7 +200,32 @@ pub(super) fn encode(id: PartitionId, message: &Message) -> Bytes {
             fields.log_start = log_start.0;
         }
     }
-    fields.encode_length_delimited_to_vec().into()
+    let frame = Bytes::from(fields.encode_length_delimited_to_vec());
+    if cfg!(debug_assertions) {
+        assert_decodes(&frame, id, message);
+    }
+    frame
+}
+
+/// Asserts that a frame has each field of its message. Of the frequent kinds it checks those at every 16th offset.
+fn assert_decodes(frame: &Bytes, id: PartitionId, message: &Message) {
+    let is_sampled = |offset: Offset| offset.0 % 16 == 1;
+    let rounded = |time| from_us(to_us(time));
+    let body = match &message.body {
+        Body::Append(append) if is_sampled(append.end) => {
+            // The end and the epochs follow from the records, which the frame does not have yet.
+            let others_disk_time = rounded(append.others_disk_time);
+            Body::Append(Append { end: append.prev.end, epochs: vec![], others_disk_time, ..*append })
+        }
+        &Body::Ack { flushed, log_start, cleaned, disk } if is_sampled(flushed) => {
+            let disk = DiskReport { time: rounded(disk.time), slow_for: rounded(disk.slow_for) };
+            Body::Ack { flushed, log_start, cleaned, disk }
+        }
+        Body::Append(_) | Body::Ack { .. } | Body::NotYet => return,
+        other => other.clone(),
+    };
+    let decoded = decode(frame.clone()).ok().map(|received| (received.partition, received.message));
+    assert_eq!(decoded, Some((id, Message { id: message.id, body })), "a frame gives its message back");
 }
 
 /// A received message, and the records of an Append.

@@ -167,6 +167,9 @@ pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
         let can_remove = is_removable_below(horizon) && end <= log.stable;
         can_remove.then_some(Plan { end, work, urgency: 0 })
     };
+    if cfg!(debug_assertions) {
+        survey.check_invariants(log, rules, now);
+    }
     survey
 }
 

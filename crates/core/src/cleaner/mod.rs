@@ -11,6 +11,7 @@
 mod due;
 mod filter;
 mod horizon;
+mod invariants;
 mod key_map;
 mod mapper;
 mod producers;

@@ -197,7 +197,9 @@ impl ProducerTable {
     /// Encodes the table. Equal tables have equal bytes.
     pub fn encode(&self) -> Bytes {
         let bytes = self.encode_unchecked();
-        debug_assert!(self.is_kept_by(&bytes), "a snapshot gives its table back: {self:?}");
+        if cfg!(debug_assertions) {
+            self.assert_kept_by(&bytes);
+        }
         bytes
     }
 
@@ -213,11 +215,13 @@ impl ProducerTable {
         seal(VERSION, &fields.encode_to_vec())
     }
 
-    fn is_kept_by(&self, snapshot: &[u8]) -> bool {
-        let Ok(stored) = ProducerTable::decode(snapshot) else { return false };
+    fn assert_kept_by(&self, snapshot: &[u8]) {
+        let mut stored = ProducerTable::decode(snapshot);
         // A log without transactions does not store where its corrupt batches were.
-        let has_transactions = !self.transactions.is_used() || stored.transactions == self.transactions;
-        stored.producers == self.producers && stored.foreign == self.foreign && has_transactions
+        if let (Ok(stored), false) = (&mut stored, self.transactions.is_used()) {
+            stored.transactions = self.transactions.clone();
+        }
+        assert_eq!(stored.as_ref(), Ok(self), "a snapshot gives its table back");
     }
 
     /// Decodes what [`ProducerTable::encode`] wrote.

@@ -175,6 +175,7 @@ impl ProducerTable {
         let unknown = || ProducerEntry::without_batches(marker.producer_epoch, now);
         self.producers.entry(marker.producer_id).or_insert_with(unknown).record_marker(batch, marker, now);
         self.transactions.end(marker, batch.base_offset);
+        self.transactions.assert_ordered();
     }
 
     /// Notes that the high watermark has advanced.

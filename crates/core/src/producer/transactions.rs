@@ -173,6 +173,15 @@ impl Transactions {
         self.seen.is_none_or(|(_, latest)| latest < offset && self.unread.len() == before)
     }
 
+    /// Checks the index of open transactions, and the newest of the ended ones.
+    pub(super) fn assert_ordered(&self) {
+        debug_assert_eq!(self.firsts.len(), self.open.len(), "exactly the open transactions are indexed");
+        debug_assert!(
+            self.ended.iter().rev().take(2).is_sorted_by(|later, earlier| earlier.first < later.first),
+            "no ended transaction hides an older one that holds the last stable offset"
+        );
+    }
+
     fn see(&mut self, offset: Offset) {
         self.seen = Some((self.seen.map_or(offset, |(first, _)| first), offset));
     }

@@ -1,6 +1,8 @@
 //! The follower's role: truncates its log to a prefix of the leader's, appends the leader's records, and acknowledges its
 //! flushed offset.
 
+mod invariants;
+
 use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
 use std::time::Instant;
 

@@ -1,36 +1,118 @@
 //! What holds for a replica after each step. Production checks only the offsets of its log.
 
+use std::time::Instant;
+
 use norn_protocol::types::LeaderEpoch;
 
 use super::bounds::Bounds;
-use super::message::Action;
+use super::cleaned::Cleaned;
+use super::message::{Action, Event};
 use super::peer::Body;
-use super::state::Replica;
+use super::state::{Replica, Role};
+
+/// What the checks need to know of a replica before its step.
+pub(super) struct Before {
+    bounds: Bounds,
+    cleaned: Cleaned,
+    led_in: Option<LeaderEpoch>,
+    /// The unanswered requests, with the one that the event brings.
+    requests: usize,
+    was_stalled: bool,
+    was_offline: bool,
+}
 
 impl Replica {
-    /// Asserts the invariants of a step that began with the bounds `before`, and has ordered `actions`.
-    pub(super) fn assert_step(&self, before: Bounds, led_in: Option<LeaderEpoch>, actions: &[Action]) {
+    /// Notes the state before a step. `None` in production.
+    pub(super) fn before_step(&self, event: &Event) -> Option<Before> {
+        let is_request = matches!(event, Event::Await { .. } | Event::AwaitLogStart { .. });
+        cfg!(debug_assertions).then(|| Before {
+            bounds: self.bounds(),
+            cleaned: self.cleaned(),
+            led_in: self.leads_in(),
+            requests: self.waiting() + usize::from(is_request),
+            was_stalled: matches!(&self.role, Role::Follower(follower) if follower.is_stalled()),
+            was_offline: matches!(self.role, Role::Offline(_)),
+        })
+    }
+
+    /// Asserts the invariants of a step that has ordered `actions`.
+    pub(super) fn assert_step(&self, before: Option<Before>, now: Instant, actions: &[Action]) {
         let log = &self.shared.log;
         assert!(log.start <= log.high_watermark, "log start <= high watermark: {log:?}");
         assert!(log.high_watermark <= log.end, "high watermark <= log end: {log:?}");
         assert!(log.flushed <= log.end, "flushed offset <= log end: {log:?}");
-        if !cfg!(debug_assertions) {
-            return;
-        }
+        let Some(before) = before else { return };
 
         let removes = |action: &Action| matches!(action, Action::Truncate { .. } | Action::Restart { .. });
         if !actions.iter().any(removes) {
-            assert!(log.end >= before.end, "only a truncation lowers the log end: {log:?}");
-            assert!(log.high_watermark >= before.high_watermark, "or the high watermark: {log:?}");
-            assert!(log.start >= before.start, "or the log start: {log:?}");
+            assert!(log.end >= before.bounds.end, "only a truncation lowers the log end: {log:?}");
+            assert!(log.high_watermark >= before.bounds.high_watermark, "or the high watermark: {log:?}");
+            assert!(log.start >= before.bounds.start, "or the log start: {log:?}");
+            self.assert_high_watermark(&before, actions);
         }
         if let Some(epoch) = self.leads_in() {
             let follows = |action: &Action| removes(action) || matches!(action, Action::AppendReceived);
             assert!(!actions.iter().any(follows), "a leader's log changes only by its own records");
-            self.assert_leader(epoch, led_in);
+            self.assert_leader(epoch, before.led_in);
+            self.assert_cleaned(&before);
         }
         for action in actions {
             self.assert_message(action);
+        }
+
+        let answers = actions.iter().filter(|action| matches!(action, Action::Answer { .. })).count();
+        assert_eq!(self.waiting() + answers, before.requests, "each request waits, or is answered once");
+        self.assert_role(&before, now, actions);
+    }
+
+    fn assert_high_watermark(&self, before: &Before, actions: &[Action]) {
+        let mut announced = before.bounds.high_watermark;
+        for action in actions {
+            if let Action::AdvanceHighWatermark(to) = action {
+                assert!(*to > announced, "only a higher high watermark is announced");
+                announced = *to;
+            }
+        }
+        assert_eq!(announced, self.shared.log.high_watermark, "each new high watermark is announced");
+    }
+
+    fn assert_cleaned(&self, before: &Before) {
+        let Some(leader) = self.leader() else { return };
+        let Cleaned { offset, sparse_end, everywhere, unclean_epoch } = self.cleaned();
+        if everywhere > before.cleaned.everywhere {
+            let known = leader.cleaned_offsets().filter_map(|(_, cleaned)| cleaned);
+            assert!(everywhere <= known.fold(offset, Ord::min), "tombstones wait for each replica");
+        }
+        if before.led_in != Some(leader.epoch()) {
+            let last_unclean = self.partition().map(|partition| partition.last_unclean_epoch);
+            assert!(sparse_end <= leader.epoch_start, "the records of a new epoch have replaced none");
+            assert_eq!(Some(unclean_epoch), last_unclean, "a leader's log outlasts its unclean election");
+        }
+    }
+
+    /// Checks the state of the role, and that others learn of its changes.
+    fn assert_role(&self, before: &Before, now: Instant, actions: &[Action]) {
+        let is_offline = matches!(self.role, Role::Offline(_));
+        assert!(is_offline || !before.was_offline, "a replica stays offline until its log is opened again");
+        match &self.role {
+            Role::Leader(leader) => {
+                let starts = actions.iter().any(|action| matches!(action, Action::StartEpoch { .. }));
+                assert_eq!(starts, before.led_in != Some(leader.epoch()), "each epoch is stored once");
+                leader.check_invariants(&self.shared, now, actions);
+            }
+            Role::Follower(follower) => {
+                let reports = |action: &Action| matches!(action, Action::Send { message, .. } if message.body == Body::Stalled);
+                if follower.is_stalled() && !before.was_stalled {
+                    assert!(actions.iter().any(reports), "a follower reports its stalled disk");
+                }
+                follower.check_invariants(&self.shared);
+            }
+            Role::Offline(_) => {
+                let is_elected = self.partition().is_some_and(|known| known.leader == Some(self.shared.node));
+                let resigns = actions.iter().any(|action| matches!(action, Action::Resign { .. }));
+                assert!(is_elected || !resigns, "only the elected replica resigns");
+                assert!(before.was_offline || resigns == is_elected, "a leader resigns when its log fails");
+            }
         }
     }
 
@@ -75,12 +157,35 @@ mod tests {
     use crate::metadata::FlushMode;
     use crate::replica::{OpenedLog, Settings};
 
+    /// Checks a step without orders, before which the replica differed by `change`.
+    fn check_step(change: impl FnOnce(&mut Before)) {
+        #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
+        let now = Instant::now();
+        let log = OpenedLog { start: Offset(0), end: Offset(9), high_watermark: Offset(5), epochs: vec![] };
+        let replica = Replica::new(NodeId(1), Settings::new(FlushMode::Sync, 1), log);
+        let mut before = replica.before_step(&Event::Tick).unwrap();
+        change(&mut before);
+        replica.assert_step(Some(before), now, &[]);
+    }
+
     #[test]
     #[cfg_attr(not(debug_assertions), ignore = "production does not check this")]
     #[should_panic = "only a truncation lowers the log end"]
     fn a_log_that_shrinks_without_a_truncation_is_noticed() {
-        let log = OpenedLog { start: Offset(0), end: Offset(9), high_watermark: Offset(0), epochs: vec![] };
-        let replica = Replica::new(NodeId(1), Settings::new(FlushMode::Sync, 1), log);
-        replica.assert_step(Bounds { end: Offset(10), ..replica.bounds() }, None, &[]);
+        check_step(|before| before.bounds.end = Offset(10));
+    }
+
+    #[test]
+    #[cfg_attr(not(debug_assertions), ignore = "production does not check this")]
+    #[should_panic = "each new high watermark is announced"]
+    fn a_high_watermark_that_rises_in_silence_is_noticed() {
+        check_step(|before| before.bounds.high_watermark = Offset(4));
+    }
+
+    #[test]
+    #[cfg_attr(not(debug_assertions), ignore = "production does not check this")]
+    #[should_panic = "each request waits, or is answered once"]
+    fn a_forgotten_request_is_noticed() {
+        check_step(|before| before.requests = 1);
     }
 }

@@ -1,5 +1,7 @@
 //! The leader's role: replicates to followers, advances the high watermark, maintains the ISR, and answers pending requests.
 
+mod invariants;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

@@ -76,6 +76,15 @@ impl PendingAcks {
         self.by_deadline.first().map(|(deadline, _, _)| *deadline)
     }
 
+    /// The lowest offset for which a request waits.
+    pub fn lowest(&self) -> Option<Offset> {
+        self.by_last.first_key_value().map(|((last, _), _)| *last)
+    }
+
+    pub fn assert_deadlines(&self) {
+        assert_eq!(self.by_deadline.len(), self.by_last.len(), "exactly the waiting requests have deadlines");
+    }
+
     pub fn len(&self) -> usize {
         self.by_last.len()
     }

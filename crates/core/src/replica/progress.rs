@@ -1,5 +1,7 @@
 //! A leader's view of one follower.
 
+mod invariants;
+
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 

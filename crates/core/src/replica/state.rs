@@ -246,8 +246,7 @@ impl Replica {
 
     /// Handles an event; appends the resulting orders to `actions`.
     pub fn step(&mut self, event: Event, now: Instant, actions: &mut Vec<Action>) {
-        let bounds_before = self.bounds();
-        let led_in = self.leads_in();
+        let before = self.before_step(&event);
         let earlier_actions = actions.len();
 
         match event {
@@ -304,7 +303,7 @@ impl Replica {
         }
 
         self.advance(now, actions);
-        self.assert_step(bounds_before, led_in, &actions[earlier_actions..]);
+        self.assert_step(before, now, &actions[earlier_actions..]);
     }
 
     fn connected(

@@ -63,6 +63,10 @@ impl DirtyRanges {
         }
     }
 
+    pub fn ranges(&self) -> &[DirtyRange] {
+        &self.ranges
+    }
+
     pub fn take(&mut self) -> Vec<DirtyRange> {
         std::mem::take(&mut self.ranges)
     }

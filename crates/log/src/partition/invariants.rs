@@ -3,9 +3,11 @@
 
 use std::sync::Arc;
 
+use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::LeaderEpoch;
 
 use super::PartitionLog;
+use crate::config::FlushMode;
 
 impl PartitionLog {
     pub(super) fn assert_at_rest(&self) {
@@ -39,10 +41,46 @@ impl PartitionLog {
             epochs.last().is_none_or(|last| last.start <= *end),
             "{id} ends at {end}, before an epoch: {epochs:?}"
         );
+        self.assert_dirty_ranges();
+        active.assert_index();
     }
 
-    /// Records of `epoch` are about to be written at the log end.
-    pub(super) fn assert_may_write(&self, epoch: LeaderEpoch) {
+    fn assert_dirty_ranges(&self) {
+        let id = self.id();
+        let active = self.writer.segment();
+        for range in self.dirty.ranges() {
+            let found = self.segments.binary_search_by_key(&range.segment, |segment| segment.base());
+            assert!(found.is_ok(), "{id} syncs no removed segment, and keeps none open");
+            if range.segment == active.base() {
+                assert!(range.position + range.len <= active.size(), "{id} syncs no truncated bytes");
+            }
+            if !range.bytes.is_empty() {
+                assert_eq!(
+                    self.config.flush,
+                    FlushMode::Sync,
+                    "{id} keeps bytes only for a sync that is near"
+                );
+            }
+        }
+    }
+
+    /// Asserts that the batches belong in the active segment. An empty one takes any one batch.
+    fn assert_fits(&self, headers: &[BatchHeader]) {
+        let id = self.id();
+        let active = self.writer.segment();
+        let size = active.size();
+        if size > 0 || headers.len() > 1 {
+            let added: u64 = headers.iter().map(|header| header.total_len() as u64).sum();
+            assert!(size + added <= self.config.segment_bytes, "{id} rolls at segment.bytes");
+            assert!(active.index_len() < self.config.index_entries_max, "{id} rolls at segment.index.bytes");
+        }
+    }
+
+    /// Batches of `epoch` with these headers are about to be written at the log end.
+    pub(super) fn assert_may_write(&self, epoch: LeaderEpoch, headers: &[BatchHeader]) {
+        if cfg!(debug_assertions) {
+            self.assert_fits(headers);
+        }
         debug_assert_eq!(
             self.epochs.cache().epoch_at(self.end),
             Some(epoch),

@@ -144,7 +144,13 @@ impl LeaderEpochs {
 
     /// Writes the checkpoint file, durably.
     pub async fn save(&mut self, files: &LogFiles) -> Result<(), LogError> {
-        let saved = checkpoint_file::write(&files.disk, &files.dir, EPOCHS_FILE, &self.cache.encode()).await;
+        let text = self.cache.encode();
+        debug_assert_eq!(
+            EpochCache::decode(&text).as_ref(),
+            Some(&*self.cache),
+            "a start reads these epochs"
+        );
+        let saved = checkpoint_file::write(&files.disk, &files.dir, EPOCHS_FILE, &text).await;
         saved.map_err(|e| files.failed("write the epochs of", &files.dir, e))?;
         // If a crash loses this entry, a start applies the changes again to a file that has them, which changes
         // nothing.

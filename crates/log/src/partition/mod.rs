@@ -267,7 +267,7 @@ impl PartitionLog {
             bytes.extend(batch.patched(*base, epoch, time));
         }
 
-        self.assert_may_write(epoch);
+        self.assert_may_write(epoch, &headers);
         let keep_bytes = self.config.flush == FlushMode::Sync;
         let len = bytes.iter().map(|piece| piece.len() as u64).sum();
         let sync_early = keep_bytes && self.files.group_commit.claim_early_sync(len);

@@ -102,6 +102,7 @@ impl ProducerSnapshots {
             let oldest_kept = self.offsets[surplus];
             self.remove(files, |at| at < oldest_kept).await?;
         }
+        debug_assert!(self.offsets.len() <= SNAPSHOTS_KEPT, "old snapshots do not pile up");
         Ok(())
     }
 

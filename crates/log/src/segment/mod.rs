@@ -278,6 +278,15 @@ impl Segment {
         }
     }
 
+    /// Asserts that the next intervals inherit nothing from truncated ones.
+    pub(crate) fn assert_index(&self) {
+        let state = self.state();
+        let Some(Index { entries, verified, digests }) = &state.index else { return };
+        let marked = verified.last().map_or(0, |word| verified.len() * 64 - word.leading_zeros() as usize);
+        assert!(marked <= entries.len(), "only intervals that exist count as verified");
+        assert!(digests.len() <= entries.len(), "only intervals that exist have digests");
+    }
+
     /// Index entries from number `from` on, for the index file.
     pub(crate) fn entries_from(&self, from: usize) -> Vec<Entry> {
         let state = self.state();

@@ -11,6 +11,7 @@
 mod close;
 mod deletion;
 mod disk_space;
+mod invariants;
 mod log_opening;
 mod lost_records;
 mod name_reservations;
@@ -212,6 +213,9 @@ impl PartitionManager {
             self.reconcile_image(image);
             self.open_next();
             self.table.publish();
+            if cfg!(debug_assertions) {
+                self.check_invariants();
+            }
             shown.show(|| self.pending_work());
             let reopen_at = self.offline.reopen_at();
             select! {

@@ -110,6 +110,14 @@ impl OfflinePartitions {
         self.reopening.len()
     }
 
+    /// Asserts that no offline partition is forgotten. `led_in` gives the epoch in which the image makes this node the leader.
+    pub fn assert_attended(&self, led_in: impl Fn(PartitionId) -> Option<LeaderEpoch>) {
+        for (id, OfflinePartition { log, cause, resigned, .. }) in &self.offline {
+            assert!(*resigned >= led_in(*id), "{log} is offline, and resigns from each epoch");
+            assert!(!cause.is_temporary() || self.reopen_at.is_some(), "{log} is opened again");
+        }
+    }
+
     /// All logs, including those that are being opened again.
     pub fn logs(&self) -> impl Iterator<Item = &LogId> {
         self.offline.values().chain(self.reopening.values()).map(|offline| &offline.log)

@@ -79,6 +79,12 @@ impl OpenQueue {
         is_below_limit
     }
 
+    pub fn assert_counts(&self, opening: usize) {
+        let counted: usize = self.dirs.iter().map(|dir| dir.opening).sum();
+        assert_eq!(counted, opening, "each log that is being opened counts in one data directory");
+        assert!(opening > 0 || self.waiting() == 0, "a log waits only for others that are being opened");
+    }
+
     pub fn end(&mut self, dir: usize) {
         self.dirs[dir].opening -= 1;
     }

@@ -31,6 +31,11 @@ impl TablePublisher {
         }
     }
 
+    /// The table that requests see.
+    pub fn published(&self) -> Arc<PartitionTable> {
+        self.published.borrow().clone()
+    }
+
     /// Publishes an empty table: from now on no request finds a partition.
     pub fn publish_empty(&self) {
         self.published.send_replace(Arc::default());

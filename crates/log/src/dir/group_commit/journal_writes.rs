@@ -27,7 +27,7 @@ pub(super) struct JournalWrite {
     entries: Vec<Entry>,
     files: BTreeMap<SegmentKey, File>,
     /// The logs that wait for the write. Empty if it only records flushed offsets.
-    logs: Vec<LogKey>,
+    pub logs: Vec<LogKey>,
     synced: bool,
 }
 

@@ -4,6 +4,8 @@
 //! Nothing is reported durable before a sync has completed that began after the write. A range that only the journal
 //! has durably stays there until its segment is synced. A failed sync is final for its log.
 
+mod invariants;
+
 use super::background::{Background, BackgroundDone};
 use super::journal_writes::JournalWrite;
 use super::log_commit::{truncated_to, LogCommit};

@@ -59,6 +59,15 @@ struct State {
 }
 
 impl State {
+    fn assert_consistent(&self) {
+        debug_assert_eq!(self.names.len(), self.keys.len(), "each registered log has one name and one key");
+        debug_assert!(self.open.len() <= self.names.len(), "only registered logs are open");
+        debug_assert!(
+            self.urgent || self.waiting.values().flatten().all(|item| matches!(item, Submission::Epochs(..))),
+            "only changes of epochs wait for others"
+        );
+    }
+
     /// Lowers a pending high watermark, so that it is not recorded after the truncation that revokes it.
     fn overtake_high_watermark(&mut self, name: &Arc<str>, item: &Submission) {
         let end = match item {
@@ -204,6 +213,7 @@ impl Queue {
         state.urgent &= !state.waiting.is_empty();
         // If its write failed, the log submits nothing: then another log's group commit frees the claim.
         state.early &= taken.is_empty();
+        state.assert_consistent();
         taken
     }
 

@@ -108,6 +108,9 @@ impl GroupCommitTask {
     fn step(&mut self, event: Event) -> Result<(), SyncError> {
         let mut actions = Vec::new();
         self.planner.step(event, clock::now(), &mut actions)?;
+        if cfg!(debug_assertions) {
+            self.planner.check_invariants();
+        }
         for action in actions {
             self.in_flight.begin(action);
         }

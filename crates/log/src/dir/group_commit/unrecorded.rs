@@ -81,6 +81,13 @@ impl Unrecorded {
         }
     }
 
+    /// Asserts that a synced record is scheduled while there is something to record.
+    pub fn assert_scheduled(&self, has_pending_high_watermarks: bool) {
+        assert_eq!(self.is_expecting, has_pending_high_watermarks, "pending high watermarks are expected");
+        let has_news = self.is_expecting || !self.logs.is_empty();
+        assert!(!has_news || self.sync_at.is_some(), "each new offset becomes durable in the journal");
+    }
+
     /// How to record now, if a record is due.
     pub fn due(&self, now: Instant) -> Option<Record> {
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);

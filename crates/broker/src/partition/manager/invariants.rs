@@ -1,0 +1,71 @@
+//! What holds for the partition manager before each wait. Production does not check it.
+//!
+//! The manager works by the differences between images. These checks compare the result with the whole image.
+
+use std::sync::Arc;
+
+use norn_protocol::types::PartitionId;
+
+use super::{assigned_to, tier_of, OpenPartition, PartitionManager};
+use crate::partition::PartitionTable;
+
+/// The partitions are compared with the image while the node has at most this number of them.
+const PARTITIONS_MAX: usize = 64;
+/// The partitions that are compared with one image. A wrong state lasts, so later images find the others.
+const PARTITIONS_PER_IMAGE: usize = 4;
+
+impl PartitionManager {
+    pub(super) fn check_invariants(&self) {
+        self.to_open.assert_counts(self.opening.len());
+
+        let node = self.setup.node;
+        let replicas = self.image.replicas_on(node).all;
+        let changes = self.opening.len() + self.starting.len() + self.deletions.renaming_count();
+        if replicas > PARTITIONS_MAX || changes > 0 || self.open.values().any(|open| open.is_deleted) {
+            return;
+        }
+
+        let table = self.table.published();
+        assert_eq!(table.open_count(), self.open.len(), "requests find exactly the open partitions");
+        assert!(table.open_count() + table.offline_count() >= replicas, "each replica is open or offline");
+        assert!(
+            self.configs.keys().all(|id| self.image.topic(*id).is_some()),
+            "settings end with their topic"
+        );
+        for (dir, reserved) in self.names.counts().iter().enumerate() {
+            let logs = self.open.values().filter(|open| open.dir == dir).count();
+            assert_eq!(*reserved, logs, "exactly the open logs have their names reserved");
+        }
+        self.offline.assert_attended(|id| {
+            let partition = assigned_to(&self.image, id, node)?;
+            (partition.leader == Some(node)).then_some(partition.leader_epoch)
+        });
+
+        let first = self.image.applied() as usize % self.open.len().max(1);
+        for (id, open) in self.open.iter().cycle().skip(first).take(PARTITIONS_PER_IMAGE) {
+            self.check_open(*id, open, &table);
+        }
+        if let Some(open) = self.open.values().nth(first) {
+            self.check_config(open);
+        }
+    }
+
+    fn check_open(&self, id: PartitionId, open: &OpenPartition, table: &PartitionTable) {
+        let log = &open.log;
+        let assignment = assigned_to(&self.image, id, self.setup.node);
+        assert_eq!(Some(&open.assignment), assignment, "{log} was sent its newest assignment");
+        assert_eq!(open.tier.as_deref().copied(), tier_of(&self.image, id), "{log} was sent its newest tier");
+
+        let found = table.resolve(Some(&*log.topic), log.topic_id, log.partition);
+        assert!(found.is_ok_and(|found| Arc::ptr_eq(&found, &open.partition)), "requests find {log} by name");
+        assert_eq!(self.logs_on_disk.get(log), Some(&open.dir), "the data directory of {log} is known");
+        assert!(!self.missing_logs.contains(log), "{log} is open, and not missing");
+        assert!(self.offline.get(id).is_none(), "{log} is open, and not offline");
+    }
+
+    fn check_config(&self, open: &OpenPartition) {
+        let Some(topic) = self.image.topic(open.log.topic_id) else { return };
+        let config = self.setup.effective_config.topic_config(&self.image, topic);
+        assert_eq!(open.config, config, "{} was sent its newest settings", open.log);
+    }
+}

@@ -1,0 +1,43 @@
+//! What holds for a follower after each step. Production does not check it.
+
+use super::{acknowledged_offset, answer_open, AckedOffsets, Follower, Stage};
+use crate::replica::shared::Shared;
+
+impl Follower {
+    pub fn check_invariants(&self, shared: &Shared) {
+        let partition = shared.partition.as_deref();
+        let is_writing = shared.log.write.is_some();
+        let is_elected = partition.is_some_and(|partition| partition.leader == Some(shared.node));
+        assert!(is_writing || !is_elected, "only a write delays a leader epoch");
+        assert!(is_writing || self.copies_from.is_none(), "only a write delays another copy of records");
+        if let Some(open) = &shared.pending_open {
+            assert!(answer_open(open, partition, shared.node).is_some(), "no acceptable Open waits");
+        }
+
+        let Some(exchange) = &self.exchange else { return };
+        let epoch = partition.map(|partition| partition.leader_epoch);
+        assert_eq!(Some(exchange.id.leader_epoch), epoch, "an exchange ends with its leader epoch");
+        assert!(!exchange.is_stalled || shared.stalls_at().is_some(), "an idle disk is not stalled");
+        match exchange.stage {
+            Stage::Writing | Stage::Replicating { appending: Some(_), .. } => {
+                assert!(is_writing, "an exchange waits only for a write in progress: {exchange:?}");
+            }
+            Stage::Ready => {}
+            Stage::Replicating { appending: None, acknowledged } => self.check_in_step(shared, acknowledged),
+        }
+    }
+
+    /// Checks that neither side lacks news of the other between two Appends.
+    fn check_in_step(&self, shared: &Shared, acknowledged: Option<AckedOffsets>) {
+        let log = &shared.log;
+        let flushed = acknowledged_offset(shared);
+        let offsets = AckedOffsets { flushed, log_start: log.start, cleaned: log.cleaned.offset };
+        assert_eq!(acknowledged, Some(offsets), "a follower reports each change of its offsets");
+
+        assert!(self.leader_sparse_end.is_some(), "a follower knows how far its leader cleans");
+        assert!(
+            self.followed.is_some_and(|leader| log.high_watermark >= leader.high_watermark.min(log.end)),
+            "a follower has its leader's high watermark: {self:?}"
+        );
+    }
+}

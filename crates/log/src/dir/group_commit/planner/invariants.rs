@@ -1,0 +1,69 @@
+//! What holds for the planner after each step that succeeds. Production does not check it.
+
+use super::{Planner, SYNCS_MAX};
+use crate::dir::log_state;
+
+/// Tables with more logs are not checked.
+const LOGS_MAX: usize = 64;
+
+impl Planner {
+    pub fn check_invariants(&self) {
+        self.check_waits();
+        if self.commits.len() <= LOGS_MAX {
+            self.check_commits();
+        }
+        if self.is_idle() && self.next_deadline().is_none() && self.logs.len() <= LOGS_MAX {
+            self.check_logs();
+        }
+    }
+
+    fn check_waits(&self) {
+        assert_eq!(
+            self.timeout.is_none(),
+            self.group.is_empty(),
+            "the wait for a group commit has a timeout"
+        );
+        assert!(self.syncs_in_flight <= SYNCS_MAX, "the syncs in flight are bounded");
+        assert!(
+            self.waiting_syncs.is_empty() || self.syncs_in_flight == SYNCS_MAX,
+            "a sync waits only for others"
+        );
+
+        let may_wait = self.copies_wait_until.is_some();
+        assert!(!may_wait || self.journal.is_some(), "copies wait only for a write in flight");
+        assert!(may_wait || self.awaiting_journal.is_empty(), "the wait for the journal has a timeout");
+        self.unrecorded.assert_scheduled(self.has_pending_high_watermarks);
+    }
+
+    fn check_commits(&self) {
+        let in_journal = self.journal.as_ref().map_or(0, |write| write.logs.len());
+        let awaited: usize = self.commits.values().map(|commit| commit.pending_io).sum();
+        let ordered = self.syncs_in_flight + self.waiting_syncs.len() + in_journal;
+        assert_eq!(awaited, ordered, "tickets wait for exactly the syncs and copies that were ordered");
+
+        for (log, commit) in &self.commits {
+            let is_waiting = self.pending.contains_key(log) || self.awaiting_journal.contains_key(log);
+            assert!(!is_waiting, "{} takes part in one group commit at a time", commit.log);
+            assert!(commit.pending_io > 0, "the tickets of {} resolve with its last sync", commit.log);
+            if self.failed.contains_key(&commit.log) {
+                assert!(commit.failed || commit.deletes, "a failed sync is final for {}", commit.log);
+            }
+        }
+        for log in &self.group {
+            let is_running = self.commits.get(log).is_some_and(|commit| !commit.failed);
+            assert!(is_running, "the next group commit waits only for unfinished logs");
+        }
+    }
+
+    fn check_logs(&self) {
+        let bytes: usize = self.logs.iter().map(|(name, log)| log_state::epochs_bytes(name, log)).sum();
+        assert_eq!(self.epochs_bytes, bytes, "the space of epochs in a checkpoint is counted");
+
+        for key in self.unsynced_segments().keys() {
+            let (name, segment) = key;
+            assert!(self.ring.is_live(key), "a replay restores the unsynced segment {segment} of {name}");
+            let exists = self.logs.contains_key(name) || self.failed.contains_key(name);
+            assert!(exists, "the journal keeps no file of the removed log {name} open");
+        }
+    }
+}
