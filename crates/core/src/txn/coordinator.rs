@@ -1,5 +1,7 @@
 //! The coordinator of all transactional ids that belong to one partition of `__transaction_state`.
 
+mod invariants;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -23,8 +25,6 @@ use crate::Millis;
 
 /// The most ids whose deadlines one step handles, since each may order an append.
 const DUE_AT_ONCE_MAX: usize = 256;
-/// Debug builds check the deadlines of up to this number of ids after each step.
-const CHECKED_IDS_MAX: usize = 32;
 
 /// Applies the partition's records from first to last, and becomes the coordinator.
 #[derive(Debug)]
@@ -93,6 +93,7 @@ pub struct Coordinator {
 impl Coordinator {
     /// Handles one event at `now`. `wall` is the time for records. Adds to `actions`.
     pub fn step(&mut self, event: Event, now: Instant, wall: Millis, actions: &mut Vec<Action>) {
+        let before = invariants::Before::of(self, &event, actions);
         let Coordinator { config, epoch, ids, appends } = self;
         let ctx =
             &mut StepContext { now, wall, config: *config, coordinator_epoch: *epoch, appends, actions };
@@ -122,6 +123,9 @@ impl Coordinator {
             }
         }
         ids.assert_timely(config, now);
+        if cfg!(debug_assertions) {
+            self.check_step(before, actions, now);
+        }
     }
 
     /// The time of the next [`Event::DeadlineReached`].
@@ -242,16 +246,6 @@ impl Ids {
         }
         debug_assert!(!self.entries.get(&id).is_some_and(Entry::is_vacant), "a vacant id is forgotten");
         debug_assert!(self.deadlines.len() <= self.entries.len(), "an id has at most one deadline");
-    }
-
-    /// A late deadline shows only if the producer stays away, since its next request also advances the id.
-    fn assert_timely(&self, config: &TxnConfig, now: Instant) {
-        if !cfg!(debug_assertions) {
-            return;
-        }
-        for entry in self.entries.values().take(CHECKED_IDS_MAX) {
-            assert!(entry.is_timely(config, now), "an id waits no longer than its state permits\n{entry:?}");
-        }
     }
 
     fn due(&self, now: Instant) -> Vec<Arc<str>> {

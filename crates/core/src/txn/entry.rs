@@ -4,6 +4,8 @@
 //! Kafka rejects such requests with CONCURRENT_TRANSACTIONS, and its clients back off. Here they wait, so that a producer's next
 //! transaction begins as soon as the markers of the last one are committed.
 
+pub(super) mod invariants;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -145,40 +147,6 @@ impl Entry {
         [due, self.completion_due, request_due].into_iter().flatten().min()
     }
 
-    /// Whether the id's next step is under way, or comes no later than its state permits.
-    pub fn is_timely(&self, config: &TxnConfig, now: Instant) -> bool {
-        let Some(txn) = self.state() else { return true };
-        let wait_max = if txn.state.is_prepared() {
-            Duration::ZERO
-        } else if txn.state.is_open() {
-            txn.timeout().max(ABORT_PAUSE)
-        } else {
-            config.id_expiration.max(EXPIRY_PAUSE)
-        };
-        !self.is_idle() || self.deadline().is_some_and(|at| at.saturating_duration_since(now) <= wait_max)
-    }
-
-    /// Checks that an event has left nothing undone.
-    pub fn assert_advanced(&self, now: Instant) {
-        // A full queue rejects a request and does nothing else.
-        if !cfg!(debug_assertions) || self.waiting.len() == WAITING_MAX {
-            return;
-        }
-
-        let check = |holds: bool, rule: &str| assert!(holds, "{rule}\n{self:?}");
-        let is_prepared = self.state().is_some_and(|txn| txn.state.is_prepared());
-        check(
-            is_prepared == matches!(self.work, Work::Marking),
-            "markers are written while an id is prepared",
-        );
-        check(self.waiting.is_empty() || !self.is_idle(), "a request waits only for work that is under way");
-        check(self.deadline().is_none_or(|at| at > now), "all that is due has been done");
-        check(
-            self.completion_due.is_none() || self.open_producer().is_none(),
-            "a completion precedes the next record",
-        );
-    }
-
     pub fn request(&mut self, slot: Slot, request: Request, ctx: &mut StepContext) {
         if self.waiting.len() == WAITING_MAX {
             return ctx.reply(slot, Err(ErrorCode::ConcurrentTransactions));
@@ -302,7 +270,11 @@ impl Entry {
     fn serve(&mut self, ctx: &mut StepContext) {
         while let Some(waiting) = self.waiting.pop_front() {
             let mut state = self.state.clone();
-            match rules::decide(&mut state, &waiting.request, self.facts(ctx)) {
+            let verdict = rules::decide(&mut state, &waiting.request, self.facts(ctx));
+            if cfg!(debug_assertions) {
+                super::invariants::check_decision(self.state(), &waiting.request, verdict, state.as_ref());
+            }
+            match verdict {
                 Ok(Verdict::Changed) => {
                     let mut replies = vec![(waiting.slot, owner(&state))];
                     let is_add = matches!(waiting.request, Request::Add { .. });
@@ -356,6 +328,7 @@ impl Entry {
         if cfg!(debug_assertions) {
             if let Some(next) = &state {
                 next.assert_follows(self.state());
+                super::invariants::check_change(self.state(), next, note, ctx.wall);
             }
         }
 

@@ -12,6 +12,7 @@ mod context;
 mod coordinator;
 mod entry;
 mod event;
+mod invariants;
 mod records;
 mod rules;
 mod state;
