@@ -23,6 +23,7 @@ use super::{
             acknowledge::{acknowledge_all, parse, PartitionAcks},
             acquire::LongPoll,
             answers::{Answer, Answers, Unconfirmed},
+            invariants,
             request::{invalid, ShareRequest},
             session::{Session, ShareSessions},
             sessions::{self, FINAL_EPOCH, INITIAL_EPOCH},
@@ -184,6 +185,9 @@ impl Fetch {
         }
 
         let (topics, endpoints) = answers.finish(request);
+        if cfg!(debug_assertions) {
+            invariants::check_deliveries(&self.want, &topics);
+        }
         let partition = |(index, answer): (i32, Answer)| {
             if answer.error.is_some() {
                 request.replicas.metrics.fetch_failed();

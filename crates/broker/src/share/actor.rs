@@ -7,6 +7,8 @@
 //!
 //! [`LinkError::Closed`]: super::LinkError::Closed
 
+mod invariants;
+
 use std::sync::Arc;
 
 use norn_core::{
@@ -97,6 +99,7 @@ impl Actor {
         partition.watch(&changes, 0);
         let pending = PendingWork::of(format_args!("share-partition {}", self.led.name()));
         let mut neglect = Neglect::default();
+        let mut digest = None;
         let duty = Duty::about("share lock expiry", || partition.id());
         loop {
             changes.take();
@@ -111,6 +114,10 @@ impl Actor {
             });
 
             let timer = self.next_timer(now);
+            if cfg!(debug_assertions) {
+                self.check_timer(timer, now);
+                self.check_stored(&mut digest, now);
+            }
             duty.due_at(timer);
             select! {
                 () = partition.stopped() => break,
@@ -151,6 +158,9 @@ impl Actor {
             self.serve(request, &view, now);
         }
         self.store_and_confirm(now);
+        if cfg!(debug_assertions) {
+            self.check_invariants(&view, now);
+        }
         true
     }
 
@@ -270,7 +280,13 @@ impl Actor {
 
     fn on_read(&mut self, request: Acquire, found: Result<Found, ErrorCode>) {
         if !request.reply.is_closed() && self.members.contains(request.holder) {
-            let offer = found.map(|found| self.offer(&request, &found));
+            let offer = found.map(|found| {
+                let offer = self.offer(&request, &found);
+                if cfg!(debug_assertions) {
+                    self.check_offer(&request, &found, &offer);
+                }
+                offer
+            });
             let _ = request.reply.send(offer);
         }
     }

@@ -1,5 +1,7 @@
 //! The sessions that use a share-partition, and which of them wait for records.
 
+mod invariants;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};

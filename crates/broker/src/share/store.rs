@@ -69,6 +69,10 @@ impl Store {
         self.call = Some(write(self.led.clone(), replaces, progress).boxed());
     }
 
+    pub fn is_calling(&self) -> bool {
+        self.call.is_some()
+    }
+
     /// Waits for the end of the call. Dropping the future loses nothing.
     pub async fn next(&mut self) -> Stored {
         let Some(call) = &mut self.call else { return std::future::pending().await };

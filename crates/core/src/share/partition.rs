@@ -3,6 +3,8 @@
 //! Offsets from `end` on were never delivered. Each offset below it is available again, locked by a member, or finished. The first
 //! two are *in flight*, and only they take memory. So a record that stays locked does not hold up those behind it.
 
+mod invariants;
+
 use std::time::Instant;
 
 use norn_protocol::types::Offset;
@@ -187,6 +189,9 @@ impl SharePartition {
 
     /// The changes since the last call, in their order.
     pub fn take_changes(&mut self) -> Vec<Change> {
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
         std::mem::take(&mut self.changes)
     }
 
@@ -260,6 +265,7 @@ impl SharePartition {
     ) -> (Acquisition, Restriction) {
         let mut handout = Handout::new(claim, settings.share_delivery_count_limit, record_limit);
         let mut acquisition = Acquisition::default();
+        let in_flight = self.in_flight();
         let until = now + settings.share_record_lock_duration;
         'spans: for (index, span) in spans.iter().enumerate() {
             if !span.has_records {
@@ -286,6 +292,10 @@ impl SharePartition {
             }
         }
         self.advance_start();
+        if cfg!(debug_assertions) {
+            self.check_acquisition(&acquisition, claim, record_limit, settings, now);
+            self.check_growth(in_flight, spans, settings);
+        }
         (acquisition, handout.restriction)
     }
 

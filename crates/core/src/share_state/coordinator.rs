@@ -3,6 +3,8 @@
 //! A share-partition has at most one record in flight, and shows only committed state. The coordinator itself removes the state
 //! of deleted topics, since their groups may be gone or idle.
 
+mod invariants;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -154,6 +156,7 @@ impl Coordinator {
         actions: &mut Vec<Action>,
     ) {
         let (now, wall) = time;
+        let before = invariants::Before::of(self, &event, actions);
         match event {
             Event::Requests { slot, requests } => self.requests(slot, requests, wall, actions),
             Event::Appended { token, result } => self.appended(token, result, now, exists, actions),
@@ -167,6 +170,9 @@ impl Coordinator {
                     self.continue_sweep(now, exists, actions);
                 }
             }
+        }
+        if cfg!(debug_assertions) {
+            self.check_step(before, exists, actions);
         }
     }
 

@@ -3,6 +3,7 @@
 pub(in crate::api) mod acknowledge;
 pub(in crate::api) mod acquire;
 pub(in crate::api) mod answers;
+pub(in crate::api) mod invariants;
 pub(in crate::api) mod request;
 pub(in crate::api) mod session;
 pub(in crate::api) mod sessions;

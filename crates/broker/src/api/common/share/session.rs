@@ -2,6 +2,8 @@
 //!
 //! A request asks only the partitions that may have records. The others wake the session.
 
+mod invariants;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -155,6 +157,9 @@ impl Session {
     pub(super) fn end_poll(&mut self, settings: GroupSettings, to_ask: impl IntoIterator<Item = u32>) {
         self.settings = Some(settings);
         self.add_pending(to_ask);
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
     }
 
     /// The next request asks this slot first, if it is pending.

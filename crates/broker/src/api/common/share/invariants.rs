@@ -1,0 +1,33 @@
+//! The limits of a ShareFetch hold for all its partitions together. Only debug builds check this.
+
+use norn_core::share::count;
+use norn_protocol::fetch::Part;
+
+use super::answers::TopicAnswers;
+use crate::share::Want;
+
+/// Checks the records of a response against the limits of its request.
+pub(in crate::api) fn check_deliveries(want: &Want, topics: &[TopicAnswers]) {
+    let mut partitions = 0;
+    let mut records = 0;
+    let mut bytes = 0;
+    let mut largest = 0;
+    let mut is_apart = false;
+    for (_, answer) in topics.iter().flat_map(|(_, answers)| answers) {
+        let delivery = &answer.delivery;
+        let acquired: usize = delivery.acquired.iter().map(|(offsets, _)| count(offsets)).sum();
+        assert!(acquired == 0 || answer.error.is_none(), "no error hides locked records");
+        partitions += usize::from(acquired > 0);
+        records += acquired;
+        bytes += delivery.batches.iter().map(Part::len).sum::<u64>();
+        largest = acquired.max(largest);
+        is_apart |= delivery.is_apart;
+    }
+
+    assert!(!want.is_record_limit || records <= want.records_max, "a record limit is strict");
+    if partitions > 1 {
+        assert!(!is_apart, "records near the delivery limit have their own response");
+        assert!(bytes <= want.bytes_max, "only a first batch exceeds max_bytes");
+        assert!(records - largest < want.records_max, "no partition is asked beyond max_records");
+    }
+}
