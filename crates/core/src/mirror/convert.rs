@@ -309,6 +309,9 @@ impl Output {
 
     fn finish(mut self) -> Converted {
         self.close_run();
+        if cfg!(debug_assertions) {
+            super::invariants::check_runs(self.first, &self.runs, self.next);
+        }
         Converted { runs: self.runs, next: self.next }
     }
 }

@@ -28,6 +28,7 @@ mod convert_tests;
 mod divergence;
 #[cfg(test)]
 mod failover_tests;
+mod invariants;
 
 pub use convert::{
     convert, skip_to, source_epoch, ConvertError, Converted, Fetched, Position, Run, MARKER_PRODUCER,

@@ -107,6 +107,9 @@ impl Plan {
                     complete(&mut updates, topic, source.replicas, following);
                 }
             }
+            if cfg!(debug_assertions) {
+                super::invariants::check_updates(topic, source, &updates, has_level);
+            }
             plan.updates.extend(updates.into_iter().map(|update| (name.clone(), update)));
         }
         plan.note_spellings(image);

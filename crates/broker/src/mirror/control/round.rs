@@ -1,5 +1,7 @@
 //! One comparison of a mirror with its source: first topics and ACLs, then offsets and ends, and last a planned promotion.
 
+mod invariants;
+
 use std::collections::BTreeMap;
 
 use norn_core::{
@@ -81,6 +83,9 @@ impl Round<'_> {
         let (ready, copies) = self.measure(&image, std::mem::take(&mut survey.readings), began).await;
         late().await;
         positions::follow(&mut self, &image, &survey, &copies).await;
+        if cfg!(debug_assertions) {
+            self.check_invariants(&image, &survey, &copies);
+        }
         late_commits::report(&mut self, &image, &survey.promoted).await;
         self.note(&image).await?;
         match self.order {

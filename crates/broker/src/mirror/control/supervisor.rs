@@ -5,6 +5,8 @@
 //! - It sends to the controller, to leaders and to coordinators. The mirror's epoch fences a former supervisor at the first and the last.
 //! - It ends when its mirror is changed or deleted, or when another broker takes over.
 
+mod invariants;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -177,6 +179,7 @@ impl Supervisor {
 
     /// Runs a round, and publishes its outcome.
     async fn step(&mut self, order: Option<Order>) {
+        let began = clock::now();
         let accepted =
             order.as_ref().and_then(|order| self.mirrors.mailboxes.accepted(self.mirror.id, order));
         let mut findings = Findings::new(accepted.clone().unwrap_or_default(), self.skipped.clone());
@@ -186,7 +189,7 @@ impl Supervisor {
         }
 
         let round = Box::pin(self.round(order.as_ref(), &mut findings));
-        let outcome = clock::timeout_at(clock::now() + ROUND_TIMEOUT, round).await;
+        let outcome = clock::timeout_at(began + ROUND_TIMEOUT, round).await;
         match outcome.unwrap_or(Err(RoundError::SlowRound)) {
             Ok(()) => self.warnings = findings.warnings(),
             Err(error) => {
@@ -222,6 +225,9 @@ impl Supervisor {
             decided = Some((order, verdict));
         }
         self.publish(&findings, present, decided);
+        if cfg!(debug_assertions) {
+            self.check_invariants(&image, &findings, began);
+        }
     }
 
     async fn round(&mut self, order: Option<&Order>, findings: &mut Findings) -> Result<(), RoundError> {

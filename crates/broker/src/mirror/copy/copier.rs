@@ -5,6 +5,8 @@
 //! - It sends to the partitions, within the node's budget for mirrors, and asks the controller for halts.
 //! - It ends with its mirror or its broker, at any moment: all its state follows from the logs.
 
+mod invariants;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::Future,
@@ -147,11 +149,17 @@ pub(super) async fn run(node: Arc<Node>, mirror: Arc<Mirror>) {
         let now = clock::now();
         if tick_at <= now {
             tick_at = now + TICK;
+            let inputs = invariants::Inputs::of(&copier);
             copier.tick(now);
-            copier.check_invariants();
             reporter.report(&mut copier.cursors);
+            if cfg!(debug_assertions) {
+                copier.check_tick(inputs, now);
+            }
         }
         let wake_at = copier.begin_exchanges(now).map_or(tick_at, |at| at.min(tick_at));
+        if cfg!(debug_assertions) {
+            copier.check_exchanges(now, wake_at);
+        }
         select! {
             Some(outcome) = copier.work.next() => copier.ended(outcome),
             () = task::idle(|| "the next step of a mirror".into(), clock::idle_until(wake_at)) => {}
@@ -179,32 +187,6 @@ impl Copier {
             cursor.is_trimming = true;
             self.work.push(cursor.local.clone().trim(start).map(move |()| Outcome::Trimmed(id)).boxed());
         }
-    }
-
-    /// Checks that nothing waits for work that is not under way. Work may outlast its cursor.
-    fn check_invariants(&self) {
-        if !cfg!(debug_assertions) {
-            return;
-        }
-
-        let mut awaited = self.reads + usize::from(self.lookup.is_running) + usize::from(self.is_halting);
-        for broker in self.brokers.values() {
-            assert_eq!(broker.ready_at.is_none(), broker.in_flight.is_some(), "only exchanges hold a broker");
-            awaited += usize::from(broker.in_flight.is_some());
-        }
-        for cursor in self.cursors.values() {
-            cursor.check_invariants();
-            awaited += cursor.awaited_writes();
-            let Some(id) = cursor.broker() else { continue };
-            let leader = self.brokers.get(&id).expect("the leader of a cursor has an address");
-            let running = leader.in_flight.as_ref().map(InFlight::ticket);
-            let ticket = cursor.exchange_ticket();
-            assert!(ticket.is_none() || ticket == running, "a cursor awaits only its leader's exchange");
-        }
-
-        let reading = self.cursors.values().filter(|cursor| cursor.is_reading()).count();
-        assert!((reading..=READS_MAX).contains(&self.reads), "each read counts against the limit");
-        assert!(awaited <= self.work.len(), "all that a copier waits for is under way");
     }
 
     /// Keeps a cursor for each partition that is copied, and led here. Another leader epoch gets a new one.
@@ -323,6 +305,7 @@ impl Copier {
 
     fn begin_exchange(&mut self, id: i32, now: Instant) {
         let Some(broker) = self.brokers.get_mut(&id) else { return };
+        debug_assert!(self.pace.allowed_at() <= now, "no exchange begins beyond the rate");
         let window = self.pace.window_bytes();
         let led = self.cursors.values_mut().filter(|cursor| cursor.broker() == Some(id));
         let mut led: Vec<_> = led.filter_map(|cursor| Some((cursor.need(window, now)?, cursor))).collect();

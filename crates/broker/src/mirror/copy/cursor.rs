@@ -3,6 +3,8 @@
 //! A cursor is located in the local log, checked against the source's leader, and then advances with each fetch. It does not wait for
 //! its appends. A failure at the source leads back to the check, and one here back to the log.
 
+mod invariants;
+
 use std::sync::Arc;
 
 use norn_core::mirror::{
@@ -113,31 +115,6 @@ impl Cursor {
             progress: Progress::default(),
             counts: Counts::default(),
         }
-    }
-
-    pub fn check_invariants(&self) {
-        let check = |holds: bool, rule: &str| assert!(holds, "{rule}: {}", self.local);
-        let can_ask = self.at.is_some() && self.leader.is_some();
-        check(self.at.is_none() || self.read.is_some(), "a position descends from a read");
-        check(self.appends == 0 || self.at.is_some(), "appends count only with their position");
-        check(self.appends > 0 || self.append_bytes == 0, "only appends under way fill the window");
-        check(self.exchange.is_none() || can_ask, "an exchange is of one position and one leader");
-        check(self.stage != Stage::Checked || can_ask, "a check holds for one position and one leader");
-        check(self.group_max > 0, "a partition fits into a fetch");
-
-        let is_failing = self.failing_since.is_some();
-        check(is_failing == self.progress.error.is_some(), "an error is shown for as long as it lasts");
-        check(is_failing || !self.is_rejected, "a rejection by the log counts as a failure");
-    }
-
-    /// Whether the cursor waits for the read of its position.
-    pub fn is_reading(&self) -> bool {
-        self.read.is_some() && self.at.is_none()
-    }
-
-    /// The number of appends and trims whose outcomes the cursor waits for.
-    pub fn awaited_writes(&self) -> usize {
-        self.appends + usize::from(self.is_trimming)
     }
 
     pub fn progress(&self) -> &Progress {

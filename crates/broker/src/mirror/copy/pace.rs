@@ -42,6 +42,12 @@ impl Pace {
         }
     }
 
+    /// Checks that this broker is limited exactly if its mirror is, and to no more than the mirror's rate.
+    pub fn assert_share_of(&self, total: Option<u64>) {
+        assert_eq!(self.rate.is_some(), total.is_some(), "each broker follows the mirror's rate");
+        assert!(self.rate <= total.map(|total| total.max(1)), "a broker gets a share of the rate");
+    }
+
     /// The uncommitted bytes at which a partition is no longer fetched, so that a slow one leaves memory for the others.
     pub fn window_bytes(&self) -> u64 {
         self.buffer_bytes / 4
@@ -64,6 +70,10 @@ impl Pace {
             let cost = Duration::from_secs_f64(bytes as f64 / rate as f64);
             self.seconds.refill(1.0, 0.0, sent_at);
             self.seconds.charge(cost.as_secs_f64());
+            debug_assert!(
+                self.allowed_at() + Duration::from_millis(1) >= sent_at + cost,
+                "a fetch delays the next by the time of its bytes, also after an idle period"
+            );
         }
         let interval = (INTERVAL_PER_PARTITION * partitions as u32).min(WAIT);
         match bytes {

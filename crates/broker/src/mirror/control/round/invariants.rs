@@ -1,0 +1,56 @@
+//! What holds once a round has read both clusters, and has stored the offsets of groups. Only debug builds check this.
+
+use norn_core::{metadata::Image, mirror::status::Copies};
+
+use super::{Round, Survey};
+
+impl Round<'_> {
+    pub(super) fn check_invariants(&self, image: &Image, survey: &Survey, copies: &Copies) {
+        for (topic, origin) in image.topics_of_mirror(&self.mirror.name) {
+            let check = |holds: bool, rule: &str| assert!(holds, "{rule}: {}", topic.name);
+            let ends = survey.ends.get(&*topic.name);
+            let reports = copies.get(&topic.id);
+            check(ends.is_some() == origin.is_copying(), "offsets wait for the topics that are being copied");
+            check(
+                reports.is_some() == origin.is_copying(),
+                "leaders report the topics that are being copied",
+            );
+            let has_skipped = reports.into_iter().flatten().flatten().any(|report| report.skipped > 0);
+            check(!has_skipped || self.findings.skipped().contains(&topic.id), "skipped offsets are a loss");
+
+            let Some((offsets, ends)) = survey.offsets.get(&topic.id).zip(ends) else { continue };
+            check(offsets.commits.is_sorted(), "offsets are sorted for their searches");
+            check(self.memory.trackers.contains_key(&topic.id), "each reading is tracked");
+            let reported = self.memory.report.source_ends.get(&topic.id);
+            for (index, end) in ends.iter().enumerate().filter(|(_, end)| end.is_some()) {
+                check(reported.and_then(|all| all.get(index)) == Some(end), "the status has the newest ends");
+            }
+        }
+
+        let has_offsets = survey.offsets.values().any(|offsets| !offsets.commits.is_empty());
+        assert_eq!(self.memory.report.groups > 0, has_offsets, "the status counts the groups with offsets");
+        if has_offsets {
+            assert!(!survey.coordinators.is_empty(), "offsets come from coordinators");
+            let are_consulted = survey.coordinators.is_subset(&survey.consulted);
+            assert!(survey.is_unchanged || are_consulted, "new offsets wait for their coordinators' leaders");
+            assert!(!survey.is_unchanged || self.order.is_none(), "a promotion consults the brokers");
+        }
+        if is_caught_up(image, survey, copies) {
+            for (id, offsets) in &survey.offsets {
+                assert!(self.memory.positions.is_released(*id, offsets), "offsets wait only for records");
+            }
+            assert!(!self.memory.positions.awaits_new_offsets(), "no older offsets follow released ones");
+        }
+    }
+}
+
+/// Whether each partition is known to end at the same offset in both clusters.
+fn is_caught_up(image: &Image, survey: &Survey, copies: &Copies) -> bool {
+    survey.ends.iter().all(|(name, ends)| {
+        let Some(reports) = image.topic_by_name(name).and_then(|topic| copies.get(&topic.id)) else {
+            return false;
+        };
+        let here = reports.iter().map(|report| report.as_ref().map(|report| report.end));
+        !ends.contains(&None) && here.eq(ends.iter().copied())
+    })
+}

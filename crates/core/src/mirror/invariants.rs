@@ -1,0 +1,95 @@
+//! What the decisions of a mirror must achieve. Only debug builds check this.
+
+use norn_protocol::types::Offset;
+
+use super::convert::{source_epoch, Position, Run};
+use super::plan::TopicUpdate;
+use super::topics::{TopicChange, COPIED_SETTINGS, OPTIONAL_SETTINGS};
+use super::translation::SourceSettings;
+use crate::metadata::Topic;
+
+/// Checks that converted runs describe their batches, and that a later leader would read the position `next` from them.
+pub(super) fn check_runs(first: Offset, runs: &[Run], next: Position) {
+    let mut read = Position { end: first, ..next };
+    for run in runs {
+        assert_eq!(run.first, read.end, "a run begins where the last one ends");
+        assert!(!run.bytes.is_empty(), "a run has batches");
+        let mut records = 0;
+        for batch in run.batches() {
+            read = Position { end: batch.header.next_offset(), epoch: source_epoch(&batch) };
+            if !batch.header.is_control() {
+                records += batch.header.record_count as u64;
+            }
+        }
+        assert_eq!(run.records, records, "a run counts the records that consumers get");
+    }
+    assert_eq!(read, next, "the position follows from the log");
+}
+
+/// Checks that the updates of one topic leave nothing to do about its settings. `has_level` says whether their origins are stored.
+pub(super) fn check_updates(
+    topic: Option<&Topic>,
+    source: Option<&SourceSettings>,
+    updates: &[TopicUpdate],
+    has_level: bool,
+) {
+    let Some(source) = source else { return };
+    let former = topic.map(Topic::copied_settings);
+    let mut origins = former;
+    for update in updates.iter().filter(|update| update.copied.is_some()) {
+        origins = update.copied.as_ref();
+        assert!(origins != former || !update.unset.is_empty(), "only a change is stored: {update:?}");
+        assert!(topic.is_some() || update.replicas == Some(source.replicas), "a copy asks for all replicas");
+    }
+    assert!(!has_level || origins.is_some(), "a new copy knows the origins of its settings");
+
+    for name in COPIED_SETTINGS.into_iter().chain(OPTIONAL_SETTINGS) {
+        let before = topic.and_then(|topic| topic.configs.get(name));
+        let after = value_after(name, before, updates);
+        if source.disputed.contains(name) {
+            assert_eq!(after, before, "{name} stays while the source's brokers disagree");
+            continue;
+        }
+
+        let value = source.values.get(name);
+        let wanted = value.map(|value| &value.text);
+        assert!(wanted.is_none() || after == wanted, "a copy gets the {name} of its source");
+        let (true, Some(origins)) = (has_level, origins) else { continue };
+        if OPTIONAL_SETTINGS.contains(&name) {
+            assert_eq!(origins.optional.get(name), wanted, "the mirror knows its own value of {name}");
+        } else if let Some(value) = value {
+            assert_ne!(origins.inherited.contains(name), value.is_own, "only a default {name} is inherited");
+        }
+    }
+}
+
+fn value_after<'a>(
+    name: &str,
+    mut value: Option<&'a String>,
+    updates: &'a [TopicUpdate],
+) -> Option<&'a String> {
+    for update in updates {
+        if let TopicChange::Create { configs, .. } | TopicChange::Configure { configs, .. } = &update.change {
+            value = configs.get(name).or(value);
+        }
+        if update.unset.iter().any(|unset| unset == name) {
+            value = None;
+        }
+    }
+    value
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_protocol::types::LeaderEpoch;
+
+    use super::*;
+    use crate::mirror::skip_to;
+
+    #[test]
+    #[should_panic = "the position follows from the log"]
+    fn an_epoch_that_the_batches_lack_is_noticed() {
+        let gap = skip_to(Position { end: Offset(0), epoch: LeaderEpoch::NONE }, Offset(5)).unwrap();
+        check_runs(Offset(0), &gap.runs, Position { epoch: LeaderEpoch(3), ..gap.next });
+    }
+}
