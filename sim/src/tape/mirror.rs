@@ -31,6 +31,8 @@ const REPLICATED: f64 = 0.35;
 const DIVERGING: f64 = 0.65;
 /// The share of those losses that strike a topic without compaction, retention or tiers. Each of these can hide a missed divergence.
 const KEEPS_RECORDS: f64 = 0.7;
+/// The share of the sources without a divergence that lose power instead of having sequences. A fetch then outlasts its leader's epoch.
+const FALLS_SILENT: f64 = 0.3;
 
 /// A mirror and its source. Its times count from the start of the run, except those of faults.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -225,6 +227,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
         // A divergence takes the time of the sequences, and needs the other two nodes.
         match divergence {
             Some(election) => source.faults.push(election),
+            None if rng.chance(FALLS_SILENT) => sequence::add_step(rng, &mut source, "power-loss"),
             None => sequence::draw(rng, &mut source, Weather::Showers),
         }
         for _ in 0..rng.range(0..3) {

@@ -112,10 +112,12 @@ impl Policy {
 
             "mirror copier ticks" => (&[], none),
             "mirror rounds" | "mirror starts" | "mirrored partitions" => (MIRROR, mirror_round(host, step)),
-            "mirrored records" => {
+            "mirrored records" | "mirrored log starts" => {
                 let is_throttled = tape.mirror.as_ref().is_some_and(|mirror| mirror.rate.is_some());
                 let pause = if is_throttled { THROTTLED_STEP } else { mirror_round(host, step) };
-                (&[Source, Leader, Metadata, ValidRecords], pause)
+                // A new log start also waits for the followers, and for the store.
+                const FETCH: &[Need] = &[Source, Leader, Metadata, ValidRecords];
+                (if work.job == "mirrored records" { FETCH } else { MIRROR }, pause)
             }
             _ => (&[Anything, Store, ValidRecords], none),
         };

@@ -96,6 +96,10 @@ fn mirror_lag(survey: &Survey<'_>, copy: &Replica<'_>) -> Option<Lag> {
 
     let node = original.partition(index)?.leader?;
     let key = *source.host_keys.get(node.0 as usize - 1)?;
-    let stable = survey.replicas.get(&(key, (original.id, index)))?.last_stable;
-    copy.work("mirrored records").must_approach(copy.progress.log.end.0, stable.0)
+    let theirs = survey.replicas.get(&(key, (original.id, index)))?;
+    let ours = copy.progress;
+    // A busy source is ahead at most looks, which must not hide a start that stays behind.
+    let start = theirs.log.start.min(ours.high_watermark);
+    let trim = copy.work("mirrored log starts").must_reach(ours.log.start.0, start.0);
+    trim.or_else(|| copy.work("mirrored records").must_approach(ours.log.end.0, theirs.last_stable.0))
 }

@@ -11,7 +11,7 @@ use norn_env::sim::Stream;
 use norn_protocol::ErrorCode;
 
 use super::acts::EXCLUDED_TOPIC;
-use super::{differences, Checked, Shared, ENDS_WITHIN, NAME, POLL_INTERVAL};
+use super::{differences, status, Checked, Shared, ENDS_WITHIN, NAME, POLL_INTERVAL};
 use crate::report::Finding;
 
 pub(super) struct Commands {
@@ -115,9 +115,11 @@ impl Commands {
         Some(names)
     }
 
-    /// Sends a command, and checks the differences in its answer.
+    /// Sends a command, and checks the status and the differences in its answer.
     async fn send(&mut self, command: CheckedCommand) -> Option<CheckedAnswer> {
-        let answer = self.ask(command).await?;
+        let before = self.shared.mirror.image();
+        let answer = self.ask(command.clone()).await?;
+        self.shared.note(status::judge(&self.shared, &before, &command, &answer));
         for listed in answer.mirrors.iter().flat_map(|mirror| &mirror.differences) {
             self.shared.note(differences::judge(&self.shared, listed));
         }

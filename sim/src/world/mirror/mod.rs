@@ -16,6 +16,7 @@ mod reader;
 mod relay;
 mod results;
 mod source;
+mod status;
 mod writer;
 
 use std::future::Future;
@@ -50,6 +51,7 @@ const PROGRESS: &str = "mirror-progress";
 const OFFSETS: &str = "mirror-offsets";
 const PROMOTE: &str = "mirror-promote";
 const DIFFERENCES: &str = "mirror-differences";
+const STATUS: &str = "mirror-status";
 
 /// The name of the mirror.
 const NAME: &str = "old";

@@ -1,0 +1,131 @@
+//! `mirror-status`: the answer to a command describes the mirror as the metadata have it, and its figures agree with each other.
+//!
+//! Commands read the newest metadata. So whatever is equal before and after a command must be in its answer, whatever the faults.
+
+use norn_core::metadata::{Image, MirrorStage, Topic};
+use norn_core::mirror::api::{MirrorStatus, TopicState, TopicStatus};
+use norn_core::mirror::checked::{CheckedAnswer, CheckedCommand, CheckedStatus};
+
+use super::{Checked, Shared, NAME, STATUS};
+use crate::report::Finding;
+
+/// Checks the answer to a command that was sent when `before` was the newest image.
+pub(super) fn judge(
+    shared: &Shared,
+    before: &Image,
+    command: &CheckedCommand,
+    answer: &CheckedAnswer,
+) -> Checked {
+    let after = shared.mirror.image();
+    let named = match command {
+        CheckedCommand::Promote { topics, .. } => topics.as_slice(),
+        _ => &[],
+    };
+    let is_promoted = matches!(command, CheckedCommand::Promote { dry_run: false, .. })
+        && answer.error_code == 0
+        && answer.waits.is_empty();
+
+    for checked in &answer.mirrors {
+        let mut flaws =
+            vec![flaw_of_listing(&checked.status, named, before, &after), flaw_of_warnings(checked)];
+        for topic in &checked.status.topics {
+            flaws.push(flaw_of_lag(topic));
+            if is_promoted && named.contains(&topic.name) && is_same_copy(&topic.name, before, &after) {
+                flaws.push(Some("a topic is still a copy after its promotion"));
+            }
+        }
+        if let Some(flaw) = flaws.into_iter().flatten().next() {
+            return Err(Finding::new(STATUS, format!("{flaw}\n  {command:?} is answered with {checked:?}")));
+        }
+    }
+    Ok(())
+}
+
+fn is_same_copy(name: &str, before: &Image, after: &Image) -> bool {
+    let later = before.topic_by_name(name).and_then(|topic| after.topic(topic.id));
+    later.is_some_and(|topic| topic.mirrored().is_some())
+}
+
+/// The part of a topic's status that follows from the metadata alone.
+fn implied(topic: &Topic) -> Option<TopicStatus> {
+    let (state, halt) = match &topic.origin()?.stage {
+        MirrorStage::Copying => (TopicState::Copying, None),
+        MirrorStage::Halted { reason } => (TopicState::Halted, Some(reason.clone())),
+        MirrorStage::Promoted { is_forced: false, .. } => (TopicState::Promoted, None),
+        MirrorStage::Promoted { is_forced: true, .. } => (TopicState::Forced, None),
+    };
+    let partitions = topic.partition_count() as usize;
+    Some(TopicStatus { name: topic.name.to_string(), state, partitions, halt, ..TopicStatus::default() })
+}
+
+/// `named` has the topics that the command is about, or is empty for all.
+fn flaw_of_listing(
+    status: &MirrorStatus,
+    named: &[String],
+    before: &Image,
+    after: &Image,
+) -> Option<&'static str> {
+    let is_meant = |topic: &TopicStatus| named.is_empty() || named.contains(&topic.name);
+    if !status.topics.iter().all(is_meant) {
+        return Some("a topic is listed that the command does not name");
+    }
+
+    for (topic, _) in before.topics_of_mirror(NAME) {
+        let Some(expected) = implied(topic).filter(is_meant) else { continue };
+        if after.topic(topic.id).and_then(|later| implied(later)).as_ref() != Some(&expected) {
+            continue;
+        }
+        let listed = status.topics.iter().filter(|listed| listed.name == expected.name);
+        let listed: Vec<_> =
+            listed.map(|listed| TopicStatus { lag: None, behind: vec![], ..listed.clone() }).collect();
+        if listed != [expected] {
+            return Some("a topic is not listed once with its stage and its partitions");
+        }
+    }
+    None
+}
+
+fn flaw_of_lag(topic: &TopicStatus) -> Option<&'static str> {
+    if topic.behind.iter().any(|behind| !(0..behind.source_end).contains(&behind.copied)) {
+        return Some("a partition is listed as behind without a known lag");
+    }
+    if topic.state == TopicState::Halted && topic.lag.is_some() {
+        return Some("a halted topic has a lag, although no leader reports it");
+    }
+    let sum: u64 = topic.behind.iter().map(|behind| behind.source_end.abs_diff(behind.copied)).sum();
+    topic.lag.is_some_and(|lag| lag != sum).then_some("the lag of a topic is not that of its partitions")
+}
+
+/// An older client shows no differences, and relies on the warning that names the first.
+fn flaw_of_warnings(checked: &CheckedStatus) -> Option<&'static str> {
+    let open = checked.differences.iter().find(|listed| !listed.accepted)?;
+    let is_named = checked.status.warnings.iter().any(|warning| warning.contains(&open.difference.name));
+    (!is_named).then_some("no warning names a difference that is not accepted")
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_core::mirror::api::Behind;
+
+    use super::*;
+
+    fn is_flawed(lag: Option<u64>, copied: i64) -> bool {
+        let behind = vec![Behind { partition: 0, copied, source_end: 9 }];
+        flaw_of_lag(&TopicStatus { lag, behind, ..TopicStatus::default() }).is_some()
+    }
+
+    #[test]
+    fn a_lag_is_unknown_or_the_sum_of_known_lags() {
+        assert!(!is_flawed(Some(5), 4) && !is_flawed(None, 4));
+        assert!(is_flawed(Some(0), 4) && is_flawed(Some(0), 9) && is_flawed(Some(10), -1));
+    }
+
+    #[test]
+    fn a_promotion_lists_only_its_topics() {
+        let topics = vec![TopicStatus { name: "a".to_owned(), ..TopicStatus::default() }];
+        let status = MirrorStatus { topics, ..MirrorStatus::default() };
+        let image = Image::default();
+        assert_eq!(flaw_of_listing(&status, &["a".to_owned()], &image, &image), None);
+        assert!(flaw_of_listing(&status, &["b".to_owned()], &image, &image).is_some());
+    }
+}
