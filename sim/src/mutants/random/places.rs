@@ -17,8 +17,9 @@ use super::bug::{hash, Bug, Change, Operator};
 const WATCHING_MODULES: [&str; 6] =
     ["invariants", "metrics", "gauges", "observation", "reload", "comparison"];
 /// The beginnings of the names of functions and macros that only watch.
-const WATCHING_CALLS: [&str; 9] = [
+const WATCHING_CALLS: [&str; 10] = [
     "assert",
+    "check_invariants",
     "debug_assert",
     "observe",
     "sometimes",
