@@ -271,6 +271,8 @@ impl<S: StateMachine> Driver<S> {
         // Published first, so that a caller with a response sees at least the status that belongs to it.
         self.publish();
         self.perform(actions);
+        let callers = [self.proposals.len(), self.reads.len()];
+        debug_assert_eq!(self.core.unanswered(), callers, "each caller is kept or answered");
         while let Some(job) = self.jobs.pop_front() {
             if let Err(mpsc::error::TrySendError::Full(job)) = self.channels.jobs.try_send(job) {
                 self.jobs.push_front(job);

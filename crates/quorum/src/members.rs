@@ -5,6 +5,7 @@
 //! is never given again.
 
 mod change;
+mod invariants;
 
 pub(crate) use change::Step;
 pub use change::{Change, Refusal};

@@ -21,9 +21,9 @@ pub struct Storage {
     base: (u64, u64),
     entries: VecDeque<Entry>,
     /// The latest snapshot that is durable and recorded. Its index is not below that of `base`.
-    snapshot: SnapshotMetadata,
+    pub(crate) snapshot: SnapshotMetadata,
     /// Whether raft-rs has requested a snapshot that does not exist.
-    snapshot_requested: Cell<bool>,
+    pub(crate) snapshot_requested: Cell<bool>,
     /// Whether the file of `snapshot` cannot be read.
     is_snapshot_withdrawn: bool,
 }

@@ -125,6 +125,15 @@ impl<S: StateMachine> Core<S> {
         changes: Vec<ConfChangeSingle>,
         members: Option<&Members>,
     ) {
+        if cfg!(debug_assertions) {
+            let raft = &self.node.raft;
+            assert!(
+                raft.state == StateRole::Leader && !raft.has_pending_conf(),
+                "a leader makes one change at a time"
+            );
+            members.inspect(|next| self.machine.members.check_successor(next));
+        }
+
         let mut proposal = ConfChangeV2::default();
         proposal.set_transition(transition);
         proposal.set_changes(changes.into());

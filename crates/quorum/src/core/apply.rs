@@ -76,6 +76,9 @@ impl<S: StateMachine> Core<S> {
         if !change.context.is_empty() {
             self.machine.members = Members::decode(&change.context)?;
         }
+        if cfg!(debug_assertions) {
+            self.machine.members.check_configuration(&self.node.raft.prs().conf().to_conf_state());
+        }
 
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Leader && !raft.promotable() {

@@ -26,7 +26,7 @@ pub(super) struct PendingChange {
     token: Token,
     change: Change,
     /// The tick at which the change times out.
-    deadline: u64,
+    pub deadline: u64,
     /// The index of the probe for the next step, and the tick at which that times out.
     probe: Option<(u64, u64)>,
 }

@@ -15,7 +15,7 @@ use raft::{Raft, StateRole, INVALID_ID};
 
 /// The ticks between the campaigns of two followers whose leader has ended. Both at once could split the vote, and then each
 /// waits for a whole election timeout.
-const STAGGER_TICKS: usize = 2;
+pub(super) const STAGGER_TICKS: usize = 2;
 
 /// The ticks that a candidate waits for votes, for each tick of its own sync: a voter may have to finish an earlier sync first.
 const TICKS_PER_SYNC_TICK: usize = 2;
@@ -48,10 +48,10 @@ impl SeededRandom {
 
 /// The limits of the configuration, in ticks.
 #[derive(Debug)]
-struct Limits {
+pub(super) struct Limits {
     fetch: usize,
-    election: usize,
-    backoff: usize,
+    pub election: usize,
+    pub backoff: usize,
     sync_wait: usize,
 }
 
@@ -67,20 +67,20 @@ struct RaftState {
 #[derive(Debug)]
 pub(super) struct Elections {
     random: SeededRandom,
-    limits: Limits,
+    pub limits: Limits,
     /// Ticks for which a known leader may be silent.
-    timeout: usize,
+    pub timeout: usize,
     /// Ticks until the next campaign, while no leader is known.
-    wait: usize,
+    pub wait: usize,
     /// The part of `wait` that the candidate's sync has added.
-    sync_wait: usize,
+    pub sync_wait: usize,
     /// Ticks that are added to the wait after the next vote.
-    backoff: usize,
+    pub backoff: usize,
     seen: RaftState,
     /// The last term in which this node has voted or known a leader.
-    counted_term: u64,
+    pub counted_term: u64,
     /// The term whose leader has ended, until this node campaigns or hears of a leader.
-    ended_in: Option<u64>,
+    pub ended_in: Option<u64>,
 }
 
 impl Elections {

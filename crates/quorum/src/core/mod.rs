@@ -16,6 +16,7 @@ mod pending;
 mod reads;
 mod ready;
 mod snapshots;
+mod step_invariants;
 
 #[cfg(test)]
 pub(crate) use election::SeededRandom;
@@ -179,6 +180,7 @@ impl<S: StateMachine> Core<S> {
 
     /// Handles one event. [`Core::drive`] handles the Readies that follow from it.
     pub fn step(&mut self, event: Event, actions: &mut Vec<Action>) -> Result<(), QuorumError> {
+        let before = cfg!(debug_assertions).then(|| self.before_event(&event));
         match event {
             Event::Tick => self.tick(actions),
             Event::Message(message) => {
@@ -203,6 +205,9 @@ impl<S: StateMachine> Core<S> {
             Event::Resign => self.resign(),
         }
         self.after_step();
+        if let Some(before) = before {
+            self.assert_event(before);
+        }
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(super) struct Pending {
     /// The term and token of each proposal, by index. The term shows whether another leader's entry has replaced the proposal.
-    waiting: BTreeMap<u64, (u64, Token)>,
+    pub waiting: BTreeMap<u64, (u64, Token)>,
 }
 
 impl Pending {

@@ -15,21 +15,21 @@ use raft::{RawNode, ReadState};
 use std::collections::BTreeMap;
 
 /// Ticks after which an unanswered request is repeated.
-const REPEAT_TICKS: u64 = 2;
+pub(super) const REPEAT_TICKS: u64 = 2;
 /// The most unanswered requests. Beyond this number, new reads gather for the next request.
 const REQUESTS_MAX: usize = 16;
 
 /// A ReadIndex request, with the reads that share it.
 #[derive(Debug, Default)]
-struct ReadIndexRequest {
+pub(super) struct ReadIndexRequest {
     /// The callers, with the tick at which each read times out.
-    readers: Vec<(Token, u64)>,
+    pub readers: Vec<(Token, u64)>,
     /// The leader's commit index, once it has responded.
-    index: Option<u64>,
+    pub index: Option<u64>,
     /// The tick at which the request was last sent; `None` if it has to be sent now.
-    sent_at: Option<u64>,
+    pub sent_at: Option<u64>,
     /// How often the request was sent. The response to any transmission counts, since all were sent after its reads began.
-    transmissions: u64,
+    pub transmissions: u64,
 }
 
 /// The linearizable reads that one node has not answered yet.
@@ -38,9 +38,9 @@ pub(super) struct Reads {
     raft_id: u64,
     incarnation: u64,
     counter: u64,
-    requests: BTreeMap<u64, ReadIndexRequest>,
+    pub requests: BTreeMap<u64, ReadIndexRequest>,
     /// Reads for the next request.
-    gathering: Vec<(Token, u64)>,
+    pub gathering: Vec<(Token, u64)>,
 }
 
 impl Reads {

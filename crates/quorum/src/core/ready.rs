@@ -20,18 +20,18 @@ const BYTES_IN_FLIGHT_MAX: usize = 64 << 20;
 
 /// A Ready that is not durable yet.
 #[derive(Debug)]
-struct InFlightReady {
+pub(super) struct InFlightReady {
     number: u64,
     /// Bytes of its records; `None` if it has none, and thus is durable as soon as those before it are.
-    bytes: Option<usize>,
-    messages: Vec<Message>,
+    pub bytes: Option<usize>,
+    pub messages: Vec<Message>,
 }
 
 /// The Readies that are not durable yet, in their order.
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
-    readies: VecDeque<InFlightReady>,
-    bytes: usize,
+    pub readies: VecDeque<InFlightReady>,
+    pub bytes: usize,
     /// Ticks since the writer has last made a Ready durable, while any is in flight.
     pub ticks_waiting: u64,
 }
@@ -91,6 +91,7 @@ fn waits_for_sync(message: &Message) -> bool {
 impl<S: StateMachine> Core<S> {
     /// Handles some of the pending Readies, as far as the writer has space for them.
     pub fn drive(&mut self, actions: &mut Vec<Action>) -> Result<(), QuorumError> {
+        let before = cfg!(debug_assertions).then(|| self.before_drive(actions));
         self.reads.send_requests(self.ticks, &mut self.node);
         for _ in 0..READIES_PER_DRIVE_MAX {
             if !self.has_ready() {
@@ -105,6 +106,9 @@ impl<S: StateMachine> Core<S> {
         }
         self.advance_change(actions);
         self.take_snapshot_if_due(actions);
+        if let Some(before) = before {
+            self.assert_drive(before, actions);
+        }
         self.after_step();
         Ok(())
     }

@@ -25,7 +25,7 @@ enum Local {
 
 /// The progress of the installed snapshot.
 #[derive(Debug)]
-enum Install {
+pub(super) enum Install {
     None,
     /// The writer makes the snapshot durable.
     Persisting(SnapshotMetadata),
@@ -37,15 +37,15 @@ enum Install {
 #[derive(Debug)]
 pub(super) struct Snapshots {
     /// Index of the last snapshot, local or installed.
-    last_index: u64,
+    pub last_index: u64,
     /// Bytes of records for the WAL since then.
-    wal_bytes: u64,
+    pub wal_bytes: u64,
     local: Local,
     /// No local snapshot begins before this tick.
-    not_before: u64,
-    install: Install,
+    pub not_before: u64,
+    pub install: Install,
     /// By peer: the number of the send that the peer's Raft progress waits for.
-    sends: BTreeMap<u64, u64>,
+    pub sends: BTreeMap<u64, u64>,
     last_send: u64,
 }
 
