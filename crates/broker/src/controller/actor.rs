@@ -130,6 +130,14 @@ impl ControllerActor {
     async fn run(mut self) {
         loop {
             self.show_pending();
+            debug_assert!(
+                !self.controller.is_leading()
+                    && self.unanswered.is_empty()
+                    && self.proposals.is_empty()
+                    && self.confirmations.is_empty()
+                    && self.dials.is_empty(),
+                "no work of a term outlasts the term"
+            );
             let status = *self.status.borrow_and_update();
             let ended = match status.leader {
                 Some(leader) if leader == self.node.0 as u64 => self.lead(status.term).await,
@@ -170,6 +178,7 @@ impl ControllerActor {
         loop {
             duty.due_at(Some(self.next_tick));
             self.show_pending();
+            debug_assert_eq!(self.proposals.len(), self.controller.in_flight(), "each batch is proposed");
             let has_capacity = self.controller.in_flight() + self.confirmations.len() < in_flight_max;
             select! {
                 changed = self.status.changed() => {

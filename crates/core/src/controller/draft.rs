@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::error::ControllerError;
-use super::invariants::{assert_sound, Elections};
+use super::invariants::{self, assert_sound, Elections, Images};
 use super::tiers;
 use crate::metadata::{put_record, Batch, Image, Record, State};
 
@@ -20,16 +20,24 @@ pub(super) struct Draft<'a> {
     /// The batch that grows; empty if nothing was written.
     last: Vec<u8>,
     elections: Elections,
+    /// The image before the decision, if the build checks invariants.
+    before: Option<Image>,
 }
 
 impl<'a> Draft<'a> {
     pub fn new(state: &'a mut State) -> Self {
-        Draft { state, batches: vec![], last: vec![], elections: Elections::default() }
+        let before = cfg!(debug_assertions).then(|| state.image().clone());
+        Draft { state, batches: vec![], last: vec![], elections: Elections::default(), before }
     }
 
     /// The speculative image, including the records written so far.
     pub fn image(&self) -> &Image {
         self.state.image()
+    }
+
+    /// The images before the decision and now, if the build checks invariants.
+    pub fn images(&self) -> Option<Images<'_>> {
+        Some(Images { before: self.before.as_ref()?, after: self.image() })
     }
 
     /// Writes records atomically, in the same batch as other atomic records of this decision. An error leaves nothing written.
@@ -92,6 +100,9 @@ impl<'a> Draft<'a> {
         if let Err(error) = self.state.apply_record(record) {
             panic!("the controller decides only what its image allows: {error}");
         }
+        if cfg!(debug_assertions) {
+            invariants::check_effect(self.state, record);
+        }
         if let Some(mark) = mark {
             self.write_last(&mark);
         }
@@ -105,6 +116,9 @@ impl<'a> Draft<'a> {
     /// The batches to propose, in order.
     pub fn finish(self) -> Vec<Bytes> {
         self.elections.assert_sound(self.image());
+        if cfg!(debug_assertions) && !self.is_empty() {
+            self.images().inspect(|images| images.check_invariants());
+        }
         let last = if self.last.is_empty() { None } else { Some(self.last) };
         self.batches.into_iter().chain(last).map(Bytes::from).collect()
     }

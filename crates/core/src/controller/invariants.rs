@@ -1,8 +1,24 @@
-//! What holds for each record that a controller decides, before it is proposed. Production does not check this.
+//! What holds for the controller's records, decisions and steps. Production does not check this.
+
+mod images;
+mod leaders;
+mod mirrors;
+mod moves;
+mod records;
+mod requests;
+mod steps;
+mod tiers;
 
 use norn_protocol::types::PartitionId;
 
 use crate::metadata::{put_record, Batch, Image, Partition, Record};
+pub(super) use images::Images;
+pub(super) use records::check_effect;
+pub(super) use requests::check_response;
+pub(super) use steps::StepBefore;
+
+/// The most items of a request, or topics of an image, that a check reads.
+const ITEMS_CHECKED_MAX: usize = 64;
 
 /// Asserts the invariants of a record that `image` has not applied yet.
 pub(super) fn assert_sound(image: &Image, record: &Record) {
@@ -15,14 +31,20 @@ pub(super) fn assert_sound(image: &Image, record: &Record) {
         "all nodes read what the controller applies"
     );
 
-    let former = |topic, index| image.topic(topic).and_then(|topic| topic.partition(index));
+    records::check_cause(image, record);
+
     match record {
         Record::Partition { partition, .. } => assert_partition(partition),
         Record::PartitionChange { topic, index, change } => {
-            former(*topic, *index).inspect(|former| assert_change(former, &former.changed(change)));
+            let Some(former) = partition_of(image, (*topic, *index)) else { return };
+            let next = former.changed(change);
+            assert_change(former, &next);
+            records::check_replicas(image, *topic, former, &next);
         }
         Record::PartitionReplicas { topic, index, partition } => {
-            former(*topic, *index).inspect(|former| assert_change(former, partition));
+            let Some(former) = partition_of(image, (*topic, *index)) else { return };
+            assert_change(former, partition);
+            records::check_replicas(image, *topic, former, partition);
         }
         _ => {}
     }

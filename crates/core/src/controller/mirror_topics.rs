@@ -187,7 +187,8 @@ pub(super) fn inherit(
     if !defaults.is_complete(&image) {
         return Ok(());
     }
-    for topic in topics.iter().filter_map(|id| image.topic(*id)) {
+    for id in topics {
+        let Some(topic) = draft.image().topic(*id).cloned() else { continue };
         if topic.mirrored().is_some() || topic.copied_settings().is_empty() {
             continue;
         }

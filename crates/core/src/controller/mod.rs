@@ -172,6 +172,7 @@ impl Controller {
 
     /// Handles an event; appends the resulting orders to `actions`.
     pub fn step(&mut self, event: Event, actions: &mut Vec<Action>) {
+        let before = cfg!(debug_assertions).then(|| invariants::StepBefore::of(self, &event, actions));
         match event {
             Event::Elected { term, state } => {
                 self.depose(actions);
@@ -192,6 +193,9 @@ impl Controller {
                     leadership.session_event(&self.config, node, broker_epoch, event, actions);
                 }
             }
+        }
+        if let Some(before) = before {
+            invariants::StepBefore::check_invariants(before, self, actions);
         }
     }
 
@@ -266,11 +270,15 @@ impl Leadership {
         let mut scratch = is_validation.then(|| self.state.clone());
         let mut draft = Draft::new(scratch.as_mut().unwrap_or(&mut self.state));
         let mut meter = self.mutations.meter(draft.image(), &request);
+        let checked = cfg!(debug_assertions).then(|| request.clone());
         let decided = match request.items() {
             items if items > ITEMS_MAX => Err(ControllerError::TooManyItems { items }),
             _ => decide(config, &mut draft, &mut self.sessions, &mut meter, capacity, request),
         };
         let response = meter.finish(decided.unwrap_or_else(|error| Response::Failed(error.into())));
+        if let (Some(images), Some(request)) = (draft.images(), &checked) {
+            invariants::check_response(images, &self.sessions, request, &response);
+        }
 
         // The sender treats a rejection as final. So an earlier copy of the request that arrives late must be rejected too.
         let may_have_overtaken = header.is_some_and(|header| header.is_retry);
@@ -291,7 +299,7 @@ impl Leadership {
             self.propose(entry, actions);
         }
         if let (Some(node), Response::BrokerRegistered { epoch }) = (registers, &response) {
-            self.registered(node, *epoch);
+            self.registered(node, *epoch, actions);
         }
         self.answer(Answer { ticket, response, confirm: false }, actions);
     }

@@ -7,6 +7,8 @@
 //!
 //! Without randomness, unlike Kafka's `StripedReplicaPlacer`: equal images give equal assignments.
 
+mod invariants;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use norn_protocol::types::NodeId;
@@ -113,6 +115,9 @@ impl Placement {
         let has_racks = self.active().any(|(_, load)| load.rack.is_some());
         if has_racks || most <= fewest + 1 {
             scratch.level(&mut assigned[partitions.saturating_sub(LEVELLED_MAX)..]);
+        }
+        if cfg!(debug_assertions) {
+            self.check_invariants(&scratch, grown, &assigned);
         }
         Ok(assigned)
     }

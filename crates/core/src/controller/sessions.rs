@@ -7,6 +7,8 @@
 //! There are two time-outs. A process that sends nothing at all is frozen or out of reach, and gets the short one. One that still
 //! pings, but does not follow the metadata, may only be busy, and gets the long one.
 
+pub(super) mod invariants;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -309,7 +311,11 @@ impl Leadership {
     }
 
     /// A session begins with its registration.
-    pub(super) fn registered(&mut self, node: NodeId, epoch: BrokerEpoch) {
-        self.sessions.heard(self.state.image(), node, epoch);
+    pub(super) fn registered(&mut self, node: NodeId, epoch: BrokerEpoch, actions: &mut Vec<Action>) {
+        let former = self.sessions.sessions.insert(node, Session::new(epoch));
+        // The probe of a node that was removed meanwhile has no outcome, so a registration may still wait for it.
+        if let Some(Asked { ticket, .. }) = former.and_then(|session| session.successor) {
+            actions.push(Action::NotController { ticket });
+        }
     }
 }

@@ -7,6 +7,7 @@
 mod api;
 mod departure;
 mod internal;
+mod invariants;
 mod layout;
 mod loads;
 mod mover;

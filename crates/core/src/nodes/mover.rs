@@ -130,6 +130,9 @@ impl Mover {
         if moves.is_empty() {
             return None;
         }
+        if cfg!(debug_assertions) {
+            super::invariants::check_begun(image, &moves);
+        }
         Some(NodeRequest::Move { moves })
     }
 

@@ -120,6 +120,10 @@ pub fn plan(layout: &Layout, balance: bool) -> Plan {
         even_out(&mut loads, &mut after, |count| count.preferred, move_leader);
     }
 
+    if cfg!(debug_assertions) {
+        super::invariants::check_plan(layout, &loads, &before, &after, &stranded, balance);
+    }
+
     let changed = before.into_iter().zip(after).filter(|(before, after)| before.replicas != after.replicas);
     let planned = |(before, after): (&Placed, Placed)| PlannedMove {
         topic: before.topic,

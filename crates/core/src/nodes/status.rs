@@ -15,6 +15,11 @@ use crate::metadata::{Departure, Endpoint, Image, MoveWait, Partition, StoreReac
 /// The state of the cluster, with the addresses of one listener. Takes time in proportion to all partitions.
 pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Answer {
     let nodes = nodes(image, roster, usage, listener);
+    debug_assert_eq!(
+        nodes.iter().map(|node| node.leaders).sum::<usize>() + image.partition_totals().leaderless,
+        image.partition_totals().all,
+        "each leader is counted for its node"
+    );
     let departures = image.node_changes().departures.keys().copied();
     let removed = departures.filter(|node| nodes.iter().all(|known| known.id != *node)).collect();
     let alone = usage.0.iter().filter(|(_, report)| report.founds_alone && roster.members.len() > 1);

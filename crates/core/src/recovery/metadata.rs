@@ -92,6 +92,9 @@ pub(super) fn recovered(
 
     let mut state = copy.state.clone();
     state.apply(copy.last_index + 1, &Batch { records })?;
+    if cfg!(debug_assertions) {
+        super::invariants::check_recovered(image, state.image(), survivors, &plans);
+    }
     Ok((state, plans))
 }
 

@@ -4,6 +4,7 @@
 //! same one, and executes its own part. The node with the newest metadata log founds the quorum anew, as its only member. All
 //! others give up their metadata logs, and join it.
 
+mod invariants;
 mod metadata;
 mod plan;
 mod report;

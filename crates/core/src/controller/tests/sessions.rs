@@ -228,3 +228,24 @@ fn a_registration_that_was_delayed_does_not_replace_a_newer_one() {
     let again = Response::BrokerRegistered { epoch: BrokerEpoch(2) };
     assert_eq!(cluster.run_actions(actions).response, again, "a retry has its epoch");
 }
+
+#[test]
+fn a_registration_that_waits_for_a_removed_node_is_answered_when_its_id_is_taken() {
+    let mut cluster = Cluster::of(2);
+    cluster.ask(Request::FormCluster { cluster_id: "c".to_owned(), feature_level: 2 });
+    cluster.ask(end_shutdown(2, 2));
+    let restart = cluster.as_sent(register(2, 22));
+    assert!(matches!(cluster.submit(None, restart)[..], [Action::Probe { .. }]));
+    let waiting = Ticket(cluster.tickets);
+
+    let node = NodeId(2);
+    for step in
+        [NodeRequest::RemoveEmpty { node }, NodeRequest::Unregister { node }, NodeRequest::Complete { node }]
+    {
+        assert_eq!(cluster.ask(Request::ChangeNodes(step)), Response::Done);
+    }
+    let actions = cluster.request(None, register(2, 23));
+    assert!(
+        matches!(actions[..], [Action::Propose { .. }, Action::NotController { ticket }] if ticket == waiting)
+    );
+}

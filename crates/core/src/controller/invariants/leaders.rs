@@ -1,0 +1,166 @@
+//! What the responses to changes of leaders and ISRs promise.
+
+use std::collections::BTreeSet;
+
+use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId};
+
+use super::requests::outcomes;
+use super::Images;
+use crate::controller::sessions::Sessions;
+use crate::controller::{Election, Request, Response};
+use crate::metadata::{Image, Partition, KNOWN_MEMBER};
+
+pub(super) fn check_refused(images: Images<'_>, request: &Request) {
+    check_isr(images, request, false);
+}
+
+pub(super) fn check_accepted(
+    images: Images<'_>,
+    sessions: &Sessions,
+    request: &Request,
+    response: &Response,
+) {
+    match request {
+        Request::AlterPartition { .. } => check_isr(images, request, true),
+        Request::AlterPartitions { changes } => {
+            for (change, is_ok) in outcomes(changes, response, |change| (change.topic, change.partition)) {
+                check_isr(images, &Request::from(change.clone()), is_ok);
+            }
+        }
+        Request::ElectLeaders { election, partitions } => {
+            for (id, is_ok) in outcomes(partitions, response, |id| *id) {
+                check_election(images, sessions, *election, *id, is_ok);
+            }
+        }
+        Request::ResignLeadership { topic, partition, node, leader_epoch, is_offline, .. } => {
+            let id = (*topic, *partition);
+            let Some((former, next)) = images.partition(id) else { return };
+            assert_eq!(
+                (former.leader, former.leader_epoch),
+                (Some(*node), *leader_epoch),
+                "only a leader resigns"
+            );
+            let can_follow = |other: &NodeId| {
+                other != node && images.before.is_eligible(former, *other) && !sessions.is_offline(*other, id)
+            };
+            let is_noted = sessions.is_offline(*node, id);
+            match next.leader {
+                Some(leader) => assert!(can_follow(&leader), "a successor is able to lead: {next:?}"),
+                None => assert!(
+                    (*is_offline || is_noted) && !former.isr.union(&former.elr).any(can_follow),
+                    "a resignation leaves no leader only if no replica can write: {former:?}"
+                ),
+            }
+            assert!(is_noted || !*is_offline || !sessions.has(*node), "an offline replica is remembered");
+        }
+        Request::ReplicaOnline { topic, partition, node, .. } => {
+            let id = (*topic, *partition);
+            let Some((former, next)) = images.partition(id) else { return };
+            assert!(!sessions.is_offline(*node, id), "a replica that is online again may be elected");
+            check_returned(images.after, former, next, *node);
+        }
+        Request::ReplicaLost { topic, partition, node, .. } => {
+            let Some((former, next)) = images.partition((*topic, *partition)) else { return };
+            check_lost(next, *node);
+            assert!(former.leader == Some(*node) || next.leader == former.leader, "another leader stays");
+            assert!(
+                former.is_electable(*node) || next == former,
+                "the loss of an incomplete log changes nothing"
+            );
+        }
+        _ => {}
+    }
+}
+
+fn check_isr(images: Images<'_>, request: &Request, is_accepted: bool) {
+    let Request::AlterPartition { topic, partition, leader_epoch, partition_epoch, isr } = request else {
+        return;
+    };
+    let Some((former, next)) = images.partition((*topic, *partition)) else { return };
+    let is_current = former.leader_epoch == *leader_epoch && former.partition_epoch == *partition_epoch;
+    let mut members: BTreeSet<NodeId> = isr.iter().map(|(node, _)| *node).collect();
+    if former.leader.is_none_or(|leader| !members.contains(&leader)) {
+        let is_in_target =
+            |leader: Option<NodeId>| leader.is_some_and(|node| former.target().contains(&node));
+        let is_handover = is_current && !is_in_target(former.leader) && is_in_target(next.leader);
+        return assert_eq!(
+            is_accepted, is_handover,
+            "only a leader that is moved away leaves the ISR: {request:?}"
+        );
+    }
+
+    let is_proven = |(node, epoch): &(NodeId, BrokerEpoch)| {
+        let is_present = images.before.broker(*node).is_some_and(|broker| broker.epoch == *epoch);
+        (*epoch == KNOWN_MEMBER && former.isr.contains(node))
+            || (is_present && images.before.is_eligible(former, *node))
+    };
+    assert_eq!(
+        is_accepted,
+        is_current && isr.iter().all(is_proven),
+        "an ISR is accepted if its leader knows the present partition and processes: {request:?} for {former:?}"
+    );
+    if is_accepted {
+        members.retain(|node| next.replicas.contains(node));
+        assert_eq!((next.leader, &next.isr), (former.leader, &members), "a leader gets the requested ISR");
+        for node in &former.isr {
+            images.check_stays_electable(*topic, former, next, *node);
+        }
+    }
+}
+
+fn check_election(images: Images<'_>, sessions: &Sessions, election: Election, id: PartitionId, is_ok: bool) {
+    let Some((former, next)) = images.partition(id) else { return };
+    assert_eq!(
+        is_ok,
+        next.leader != former.leader,
+        "the result says whether the leader has changed: {next:?}"
+    );
+    let can_lead =
+        |node: &NodeId| images.before.is_eligible(former, *node) && !sessions.is_offline(*node, id);
+    match (election, former.leader) {
+        (Election::Preferred, leader) => {
+            let is_worse =
+                |node: NodeId| leader.is_some_and(|leader| images.before.is_worse_leader(id.0, node, leader));
+            let first = former.replicas.first().copied();
+            let ready = first.filter(|node| former.isr.contains(node) && can_lead(node) && !is_worse(*node));
+            assert_eq!(
+                next.leader,
+                ready.or(leader),
+                "the preferred replica leads if it is able to: {former:?}"
+            );
+        }
+        (Election::Unclean, Some(_)) => assert!(!is_ok, "an unclean election deposes no leader"),
+        (Election::Unclean, None) => {
+            let has_able_leader = next.leader.as_ref().is_some_and(can_lead);
+            assert_eq!(
+                has_able_leader,
+                former.replicas.iter().any(can_lead),
+                "any able replica may lead: {next:?}"
+            );
+            assert!(
+                next.last_unclean_epoch == former.last_unclean_epoch
+                    || !former.isr.union(&former.elr).any(can_lead),
+                "no records are given up while a complete replica can lead: {former:?} to {next:?}"
+            );
+        }
+    }
+}
+
+/// Checks a partition whose replica on `node` has become available.
+pub(super) fn check_returned(image: &Image, former: &Partition, next: &Partition, node: NodeId) {
+    let can_lead = former.leader.is_none() && former.is_electable(node) && image.serves(next, node);
+    let expected = if can_lead { Some(node) } else { former.leader };
+    assert_eq!(next.leader, expected, "a complete replica that returns leads if no other does: {former:?}");
+    assert!(
+        !can_lead || next.isr.iter().all(|other| *other == node || image.is_eligible(next, *other)),
+        "its ISR waits for no replica that is down: {next:?}"
+    );
+}
+
+/// Checks a partition whose replica on `node` may have lost records.
+pub(super) fn check_lost(next: &Partition, node: NodeId) {
+    assert!(
+        !next.is_electable(node) || next.isr.len() + next.elr.len() == 1,
+        "a replica that has lost records is elected only if no other is complete: node {node} of {next:?}"
+    );
+}

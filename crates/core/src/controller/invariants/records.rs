@@ -1,0 +1,207 @@
+//! What the image must be like before a record, and what it shows afterwards.
+
+use std::collections::BTreeSet;
+
+use norn_protocol::types::{NodeId, TopicId};
+use uuid::Uuid;
+
+use super::partition_of;
+use crate::metadata::{
+    Broker, ConfigResource, Image, Known, MirrorRecord, MirrorStage, Partition, Record, State,
+};
+
+/// Checks a record that `image` has not applied yet.
+pub fn check_cause(image: &Image, record: &Record) {
+    assert_ne!(shows_change(image, record), Some(true), "a record changes the image: {record:?}");
+    match record {
+        Record::RegisterBroker(broker) => {
+            assert!(broker.epoch > image.last_broker_epoch(), "no broker epoch is given twice: {broker:?}");
+            assert!(!image.is_stopping(broker.node), "a node that has stopped for good does not return");
+        }
+        Record::UnregisterBroker { node } => assert!(
+            image.broker_configs(*node).is_none() && image.reach_report(*node).is_none(),
+            "nothing is kept about a node that has left"
+        ),
+        Record::TierReach { node, report: Some(report) } => assert!(
+            image.broker_in(*node, report.broker_epoch).is_ok()
+                && image.tier_store().is_some_and(|store| store.id == report.store),
+            "a report concerns the present process and the present store: {record:?}"
+        ),
+        Record::Credential { id, .. } => assert!(
+            image.users().id(&id.user, id.mechanism).is_some() || id.serial == image.users().created() + 1,
+            "credentials are numbered in the order of their creation: {id:?}"
+        ),
+        Record::Partition { partition, .. } => check_new_partition(image, partition),
+        Record::Mirror(MirrorRecord::Topic { id, origin: Some(next) }) => {
+            let Some(former) = image.topic(*id).and_then(|topic| topic.origin()) else { return };
+            let is_promotion = matches!(next.stage, MirrorStage::Promoted { .. });
+            assert!(
+                former.is_copying() || (former.halt().is_some() && is_promotion),
+                "a mirrored topic never returns to an earlier stage: {former:?} to {next:?}"
+            );
+            assert!(next.may_lack_tombstones || !former.may_lack_tombstones, "a loss is remembered");
+        }
+        _ => {}
+    }
+}
+
+fn check_new_partition(image: &Image, partition: &Partition) {
+    let is_active = |node: &NodeId| image.broker(*node).is_some_and(Broker::is_active);
+    let active: Vec<NodeId> = partition.replicas.iter().copied().filter(is_active).collect();
+    assert_eq!(partition.leader, active.first().copied(), "the first active replica leads a new partition");
+    assert_eq!(partition.isr, active.into_iter().collect::<BTreeSet<_>>(), "each active one is in sync");
+
+    for (node, directory) in partition.replicas.iter().zip(&partition.directories) {
+        check_new_replica(image, partition, *node);
+        let mut others = image.broker(*node).into_iter().flat_map(|broker| &broker.directories);
+        let is_emptiest = others
+            .all(|other| other == directory || image.replicas_in(*other) >= image.replicas_in(*directory));
+        assert!(
+            is_emptiest || !are_directories_distinct(image),
+            "a new replica goes to the emptiest data directory of node {node}: {partition:?}"
+        );
+    }
+}
+
+fn are_directories_distinct(image: &Image) -> bool {
+    let mut seen = BTreeSet::from([Uuid::nil()]);
+    image.registrations().flat_map(|broker| &broker.directories).all(|id| seen.insert(*id))
+}
+
+fn check_new_replica(image: &Image, partition: &Partition, node: NodeId) {
+    assert!(
+        image.is_broker(node) && !image.is_leaving(node) && image.has_directory(partition, node),
+        "a new replica is in a working directory of a broker that stays: node {node} of {partition:?}"
+    );
+}
+
+/// Checks the replicas and the move of a partition that one record changes.
+pub fn check_replicas(image: &Image, topic: TopicId, former: &Partition, next: &Partition) {
+    assert!(next.replicas.starts_with(next.target()), "elections prefer a move's target: {next:?}");
+    for node in &next.replicas {
+        match former.directory_on(*node) {
+            None => check_new_replica(image, next, *node),
+            kept => assert_eq!(next.directory_on(*node), kept, "a replica keeps its data directory"),
+        }
+    }
+    if next.reassignment.is_some() {
+        assert_eq!(next.original(), former.original(), "a move remembers where it began");
+        let mut needed = former.original().iter().chain(&former.isr).chain(&former.elr);
+        assert!(
+            needed.all(|node| next.replicas.contains(node)),
+            "only the end of a move removes an original or a complete replica: {former:?} to {next:?}"
+        );
+    }
+
+    if next.isr != former.isr || next.reassignment != former.reassignment {
+        let min_isr = image.min_insync_replicas_of(topic);
+        assert!(
+            next.elr.is_empty() || next.isr.len() < min_isr.min(next.replication_factor()),
+            "an ISR that can commit records leaves no other replica eligible: {next:?}"
+        );
+        assert!(
+            next.reassignment.is_none() || next.move_wait(min_isr).is_some(),
+            "the change that makes a move ready completes the move: {next:?}"
+        );
+    }
+}
+
+/// Checks a record that `state` has just applied.
+pub fn check_effect(state: &State, record: &Record) {
+    assert_ne!(shows(state, record), Some(false), "the metadata show what a record states: {record:?}");
+}
+
+/// Whether the image agrees with the record. `None` unless records of its kind must change something.
+fn shows_change(image: &Image, record: &Record) -> Option<bool> {
+    Some(match record {
+        Record::RegisterBroker(broker) => image.broker(broker.node) == Some(broker),
+        Record::BrokerRegistrationChange { node, fenced, .. } => image.broker(*node)?.fenced == *fenced,
+        Record::BrokerShutdown { node, .. } => image.broker(*node)?.shutting_down,
+        Record::BrokerDirectories { node, directories, .. } => {
+            image.broker(*node)?.directories == *directories
+        }
+        Record::NodeChanges(changes) => image.node_changes() == changes,
+        Record::Acl { acl, is_removed } => image.acls().contains(acl) != *is_removed,
+        Record::Topic { id, name } => image.topic_by_name(name).is_some_and(|topic| topic.id == *id),
+        Record::ReplicaDirectory { topic, index, node, directory } => {
+            partition_of(image, (*topic, *index))?.directory_on(*node) == Some(*directory)
+        }
+        Record::Config { resource, name, value } => {
+            let configs = match resource {
+                ConfigResource::Topic(id) => image.topic(*id).map(|topic| &topic.configs),
+                ConfigResource::Broker(node) => image.broker_configs(*node),
+                ConfigResource::ClusterDefault => Some(image.cluster_configs()),
+            };
+            configs.and_then(|configs| configs.get(name)) == value.as_ref()
+        }
+        Record::GroupConfig { group, name, value } => {
+            image.group_configs(group).and_then(|configs| configs.get(name)) == value.as_ref()
+        }
+        Record::ClientQuota { entity, rates } => image.quotas().get(entity) == *rates,
+        Record::ProducerIds { next, .. } => image.next_producer_id() == *next,
+        Record::TierPurge { topic, before_ms } => image.tier_purged_ms(*topic) == *before_ms,
+        Record::TierReach { node, report } => image.reach_report(*node) == *report,
+        Record::Mirror(MirrorRecord::Exclusions { mirror, exclusions }) => {
+            image.mirror_exclusions(mirror) == *exclusions
+        }
+        _ => return None,
+    })
+}
+
+/// Whether the state agrees with the record. `None` for kinds that the checks of requests cover.
+fn shows(state: &State, record: &Record) -> Option<bool> {
+    let image = state.image();
+    Some(match record {
+        Record::Tier { topic, index, tier } => image.topic(*topic)?.tier(*index) == Some(*tier),
+        Record::TierStore(store) => image.tier_store() == Some(*store),
+        Record::TierOwner(owner) => image.tier_owner() == *owner,
+        Record::DeletedTier { topic, is_purged } => image.is_deleted_tier(*topic) != *is_purged,
+        Record::Credential { id, credential } => {
+            let users = image.users();
+            users.credential(&id.user, id.mechanism) == Some(credential) && users.created() >= id.serial
+        }
+        Record::Mirror(MirrorRecord::Topic { id, origin }) => image.topic(*id)?.origin() == origin.as_ref(),
+        Record::Mirror(MirrorRecord::Settings { id, copied }) => {
+            image.topic(*id)?.copied_settings() == copied
+        }
+        Record::Mirror(MirrorRecord::Acl { acl, mirror }) => image.mirror_of_acl(acl) == mirror.as_deref(),
+        Record::Mirror(MirrorRecord::Note { mirror, kind, subject, is_removed }) => {
+            image.mirror_has_note(mirror, *kind, subject) != *is_removed
+        }
+        Record::RequestOutcome { request, lowest_unanswered, response } => {
+            let lowest = request.counter.min(*lowest_unanswered);
+            state.window(request.node, request.broker_epoch).is_some_and(|window| {
+                window.known(request.counter) == Known::Outcome(response.clone())
+                    && window.kept_from(0) == window.kept_from(lowest)
+                    && lowest.checked_sub(1).is_none_or(|answered| window.known(answered) == Known::Dropped)
+            })
+        }
+        _ => return shows_change(image, record),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn setting() -> Record {
+        Record::Config { resource: ConfigResource::ClusterDefault, name: "a".into(), value: Some("1".into()) }
+    }
+
+    #[test]
+    #[should_panic = "a record changes the image"]
+    fn a_record_without_effect_is_noticed() {
+        let mut state = State::new();
+        state.apply_record(&setting()).unwrap();
+        check_effect(&state, &setting());
+        check_cause(state.image(), &setting());
+    }
+
+    #[test]
+    #[should_panic = "show what a record states"]
+    fn a_record_that_was_not_applied_is_noticed() {
+        let state = State::new();
+        check_cause(state.image(), &setting());
+        check_effect(&state, &setting());
+    }
+}

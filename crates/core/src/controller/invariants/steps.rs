@@ -1,0 +1,85 @@
+//! What holds for each event: a request is executed at most once, and answered once, after the batches that it has seen.
+
+use crate::controller::sessions::invariants::SessionsBefore;
+use crate::controller::{Action, Controller, Event, Request, RequestHeader};
+
+/// What the checks need of an event, and of the controller before it.
+pub struct StepBefore {
+    actions: usize,
+    /// The requests without an answer, including that of the event.
+    unanswered: usize,
+    in_flight: usize,
+    is_commit: bool,
+    may_propose: bool,
+    /// The header of a request whose outcome may have to be stored.
+    header: Option<RequestHeader>,
+    sessions: Option<SessionsBefore>,
+}
+
+impl StepBefore {
+    pub fn of(controller: &Controller, event: &Event, actions: &[Action]) -> StepBefore {
+        let leadership = controller.leadership.as_ref();
+        let mut before = StepBefore {
+            actions: actions.len(),
+            unanswered: unanswered(controller),
+            in_flight: controller.in_flight(),
+            is_commit: matches!(event, Event::Committed { .. }),
+            may_propose: true,
+            header: None,
+            sessions: SessionsBefore::of(leadership, event),
+        };
+        if let Event::Requested(asked) = event {
+            before.unanswered += 1;
+            if asked.request.validate_only() {
+                before.may_propose = false;
+            } else if !matches!(asked.request, Request::RegisterBroker(_)) {
+                before.header = asked.header;
+                before.may_propose = !is_known(controller, asked.header);
+            }
+        }
+        before
+    }
+
+    pub fn check_invariants(self, controller: &Controller, actions: &[Action]) {
+        let actions = actions.get(self.actions..).unwrap_or_default();
+        let mut answered = 0;
+        let mut has_proposed = false;
+        for action in actions {
+            match action {
+                Action::Answer { confirm, .. } => {
+                    let is_safe = self.is_commit || (*confirm && self.in_flight == 0 && !has_proposed);
+                    assert!(is_safe, "an answer rests on committed records and a confirmed term: {action:?}");
+                    answered += 1;
+                }
+                Action::NotController { .. } => answered += 1,
+                Action::Propose { .. } => has_proposed = true,
+                Action::Dial { .. } | Action::Probe { .. } => {}
+            }
+        }
+        assert_eq!(
+            answered + unanswered(controller),
+            self.unanswered,
+            "each request is kept or answered once"
+        );
+        assert!(self.may_propose || !has_proposed, "a validation or a repeated request writes nothing");
+
+        let Some(leadership) = &controller.leadership else { return };
+        if self.header.is_some_and(|header| has_proposed || header.is_retry) {
+            assert!(is_known(controller, self.header), "no further copy of a request is executed");
+        }
+        if let Some(sessions) = self.sessions {
+            sessions.check_invariants(leadership, &controller.config, actions);
+        }
+    }
+}
+
+fn unanswered(controller: &Controller) -> usize {
+    let Some(leadership) = &controller.leadership else { return 0 };
+    let decided: usize = leadership.in_flight.iter().map(|batch| batch.answers.len()).sum();
+    decided + leadership.sessions.successors()
+}
+
+fn is_known(controller: &Controller, header: Option<RequestHeader>) -> bool {
+    let asked = controller.leadership.as_ref().zip(header);
+    asked.is_some_and(|(leadership, header)| leadership.known(&header).is_some())
+}

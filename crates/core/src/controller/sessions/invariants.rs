@@ -1,0 +1,214 @@
+//! What each event may do to the sessions: one ends for a cause and only then, and its broker is fenced. Production does not check this.
+
+use norn_protocol::types::{BrokerEpoch, NodeId};
+
+use super::{ticks, Session, Sessions};
+use crate::controller::{Action, ControllerConfig, Event, Leadership, SessionEvent};
+
+/// What the checks remember of a session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Summary {
+    epoch: BrokerEpoch,
+    unheard_ticks: u32,
+    silent_ticks: u32,
+    is_suspected: bool,
+    /// Whether a dial was refused, and no frame has arrived since.
+    is_refused: bool,
+    has_successor: bool,
+}
+
+impl Summary {
+    fn of(session: &Session) -> Summary {
+        Summary {
+            epoch: session.epoch,
+            unheard_ticks: session.unheard_ticks,
+            silent_ticks: session.silent_ticks,
+            is_suspected: session.suspicion.is_some(),
+            is_refused: session
+                .suspicion
+                .as_ref()
+                .is_some_and(|suspicion| suspicion.is_refused && !suspicion.is_heard),
+            has_successor: session.successor.is_some(),
+        }
+    }
+}
+
+impl Sessions {
+    pub fn has(&self, node: NodeId) -> bool {
+        self.sessions.contains_key(&node)
+    }
+
+    /// The number of registrations that wait for a probe.
+    pub fn successors(&self) -> usize {
+        self.sessions.values().filter(|session| session.successor.is_some()).count()
+    }
+
+    fn summary(&self, node: NodeId, epoch: BrokerEpoch) -> Option<Summary> {
+        self.sessions.get(&node).filter(|session| session.epoch == epoch).map(Summary::of)
+    }
+}
+
+/// An event, with the former state of the sessions that it concerns.
+pub enum SessionsBefore {
+    Elected,
+    Tick(Vec<(NodeId, Summary)>),
+    Request {
+        node: NodeId,
+        epoch: BrokerEpoch,
+    },
+    Report {
+        node: NodeId,
+        event: SessionEvent,
+        former: Summary,
+    },
+    /// A report about a process that is not registered.
+    StaleReport,
+}
+
+impl SessionsBefore {
+    pub(in crate::controller) fn of(
+        leadership: Option<&Leadership>,
+        event: &Event,
+    ) -> Option<SessionsBefore> {
+        match *event {
+            Event::Elected { .. } => Some(SessionsBefore::Elected),
+            Event::Tick => {
+                let sessions = leadership?.sessions.sessions.iter();
+                Some(SessionsBefore::Tick(
+                    sessions.map(|(node, session)| (*node, Summary::of(session))).collect(),
+                ))
+            }
+            Event::Requested(ref asked) => {
+                let id = asked.header?.id;
+                Some(SessionsBefore::Request { node: id.node, epoch: id.broker_epoch })
+            }
+            Event::Session { node, broker_epoch, event } => {
+                if leadership?.state.image().broker_in(node, broker_epoch).is_err() {
+                    return Some(SessionsBefore::StaleReport);
+                }
+                let former = leadership?.sessions.summary(node, broker_epoch)?;
+                Some(SessionsBefore::Report { node, event, former })
+            }
+            Event::Deposed | Event::Committed { .. } => None,
+        }
+    }
+
+    pub(in crate::controller) fn check_invariants(
+        self,
+        leadership: &Leadership,
+        config: &ControllerConfig,
+        actions: &[Action],
+    ) {
+        let image = leadership.state.image();
+        let sessions = &leadership.sessions;
+        match self {
+            SessionsBefore::Elected => {
+                for broker in image.registrations() {
+                    let is_suspected =
+                        sessions.summary(broker.node, broker.epoch).is_some_and(|next| next.is_suspected);
+                    assert!(
+                        is_suspected && dials(actions, broker.node),
+                        "a new controller checks each broker's process"
+                    );
+                }
+            }
+            SessionsBefore::Tick(former) => check_tick(leadership, config, &former),
+            SessionsBefore::Request { node, epoch } => {
+                if image.broker_in(node, epoch).is_ok() {
+                    check_renewed(sessions.summary(node, epoch));
+                }
+            }
+            SessionsBefore::Report { node, event, former } => {
+                check_report(leadership, node, event, former, actions)
+            }
+            SessionsBefore::StaleReport => {
+                assert!(actions.is_empty(), "news of a former process are ignored")
+            }
+        }
+    }
+}
+
+fn dials(actions: &[Action], broker: NodeId) -> bool {
+    actions.iter().any(|action| matches!(action, Action::Dial { node, .. } if *node == broker))
+}
+
+fn check_renewed(next: Option<Summary>) {
+    assert!(
+        next.is_some_and(|next| next.unheard_ticks == 0 && next.silent_ticks == 0 && !next.is_refused),
+        "a sign of life renews a session: {next:?}"
+    );
+}
+
+fn check_tick(leadership: &Leadership, config: &ControllerConfig, sessions: &[(NodeId, Summary)]) {
+    let image = leadership.state.image();
+    let unheard_max = ticks(config.broker_session_timeout);
+    let silent_max = ticks(config.broker_silence_timeout);
+    for &(node, former) in sessions {
+        let unheard_ticks = former.unheard_ticks + 1;
+        let silent_ticks = if node == config.node { 0 } else { former.silent_ticks + 1 };
+        let lasts = unheard_ticks <= unheard_max && silent_ticks <= silent_max;
+        assert_eq!(
+            leadership.sessions.summary(node, former.epoch),
+            lasts.then_some(Summary { unheard_ticks, silent_ticks, ..former }),
+            "the session of node {node} lasts as long as the settings say"
+        );
+        if lasts {
+            let is_present = image.broker(node).is_none_or(|broker| broker.epoch == former.epoch);
+            assert!(is_present, "a session belongs to the present process of node {node}");
+        } else {
+            assert!(!image.is_alive(node), "node {node} is fenced at the end of its session");
+        }
+    }
+}
+
+fn check_report(
+    leadership: &Leadership,
+    node: NodeId,
+    event: SessionEvent,
+    former: Summary,
+    actions: &[Action],
+) {
+    let Ok(broker) = leadership.state.image().broker_in(node, former.epoch) else {
+        let lives = matches!(
+            event,
+            SessionEvent::Heard | SessionEvent::Runs | SessionEvent::Probed { answered: true }
+        );
+        return assert!(!lives, "a process that lives is not replaced");
+    };
+    let has_ended = match event {
+        SessionEvent::Hello { incarnation } => incarnation != broker.incarnation,
+        SessionEvent::StreamEnded => broker.shutting_down,
+        SessionEvent::DialRefused => former.is_refused,
+        _ => false,
+    };
+    let next = leadership.sessions.summary(node, former.epoch);
+    assert_eq!(
+        next.is_none(),
+        has_ended,
+        "a session ends with the proof of its process's end: {event:?} for {former:?}"
+    );
+    let Some(next) = next else {
+        return assert!(broker.fenced, "node {node} is fenced at the end of its session");
+    };
+
+    let is_dialed = dials(actions, node);
+    match event {
+        SessionEvent::Heard => check_renewed(Some(next)),
+        SessionEvent::Runs => {
+            assert_eq!(next, Summary { silent_ticks: 0, ..former }, "a ping only ends a silence")
+        }
+        SessionEvent::Hello { .. } => {
+            check_renewed(Some(next));
+            assert!(!next.is_suspected, "an answer ends a suspicion");
+        }
+        SessionEvent::StreamEnded => {
+            assert!(next.is_suspected && is_dialed, "a broker without a stream is dialed")
+        }
+        SessionEvent::DialRefused => {
+            assert_eq!(is_dialed, next.is_suspected, "a suspected broker is dialed again")
+        }
+        SessionEvent::Probed { .. } => {
+            assert!(!next.has_successor, "a registration waits only for its probe")
+        }
+    }
+}
