@@ -37,6 +37,7 @@ use super::{
         producers::serve_leader_request,
         tier::{complete_producers, lacks_producers},
     },
+    settings::log_config,
     state::{PartitionState, StateSetup},
     write::{LogWrite, Written},
 };
@@ -109,6 +110,8 @@ impl Actor {
             is_incomplete,
             state,
         } = setup;
+        // The settings may have changed while the log was being opened.
+        log.set_config(log_config(&state.context.config));
         let mut state = PartitionState::new(state, &log);
         if is_incomplete {
             state.repairs.begin_restoring(&state.context);
@@ -208,6 +211,9 @@ impl Actor {
             }
         }
         state.publish();
+        if let (true, Some(log), false) = (cfg!(debug_assertions), &self.log, is_overdue) {
+            state.check_invariants(log);
+        }
 
         let reason = state.availability.stop_reason(state.leadership.is_resigning())?;
         if is_overdue {

@@ -28,6 +28,7 @@ mod events;
 mod follower_reads;
 mod handle;
 mod inbox;
+mod invariants;
 mod leadership;
 mod loan;
 mod log_state;

@@ -23,7 +23,7 @@ use tonic_prost::ProstCodec;
 use uuid::Uuid;
 
 use super::{
-    late::LateCalls,
+    late::{LateCalls, LateQueue},
     runtime::{Clock, ConnectionTasks},
     watched::{watch, PING_TIMEOUT},
     Method, Services, FROM, MESSAGE_BYTES_MAX, MISDIRECTED, TO_CLUSTER, TO_NODE,
@@ -64,14 +64,14 @@ pub(crate) async fn serve(
 
     let called = Notify::new();
     let has_served = AtomicBool::new(false);
-    let (late_calls, deliveries) = LateCalls::open();
+    let late_queue = LateQueue::default();
     let service = service_fn(|mut request: http::Request<Incoming>| {
         called.notify_one();
         if cfg!(debug_assertions) {
             has_served.store(true, Relaxed);
         }
         if norn_env::buggify!("a call arrives again after later ones", 0.2) {
-            request.extensions_mut().insert(late_calls.clone());
+            request.extensions_mut().insert(late_queue.calls());
         }
         let answer = answer(request.map(Body::new), context.clone());
         async move { Ok::<_, Infallible>(answer.await) }
@@ -90,7 +90,7 @@ pub(crate) async fn serve(
     select! {
         served = http.serve_connection(watch(io, SILENCE_MAX), service) => served.map_err(io::Error::other),
         evicted = evicted => evicted,
-        () = deliveries => Ok(()),
+        () = late_queue.deliver() => Ok(()),
     }
 }
 
@@ -150,13 +150,13 @@ impl<M: Method> UnaryService<M> for Unary {
 }
 
 /// Whether a call names no other node and no other cluster than these.
-fn is_addressed_to(headers: &http::HeaderMap, node: u64, cluster: Option<&str>) -> bool {
+pub(super) fn is_addressed_to(headers: &http::HeaderMap, node: u64, cluster: Option<&str>) -> bool {
     let agrees = |header, own: &str| headers.get(header).is_none_or(|named| named == own);
     agrees(TO_NODE, &node.to_string()) && cluster.is_none_or(|own| agrees(TO_CLUSTER, own))
 }
 
 /// The node id and the incarnation of the process that calls.
-fn caller_of(headers: &http::HeaderMap) -> Option<(u64, Uuid)> {
+pub(super) fn caller_of(headers: &http::HeaderMap) -> Option<(u64, Uuid)> {
     let header = headers.get(FROM)?;
     let text = header.to_str().ok()?;
     let (node, incarnation) = text.split_once('/')?;
@@ -164,7 +164,7 @@ fn caller_of(headers: &http::HeaderMap) -> Option<(u64, Uuid)> {
 }
 
 /// How long the caller waits (gRPC over HTTP/2: `grpc-timeout`).
-fn timeout_of(headers: &http::HeaderMap) -> Option<Duration> {
+pub(super) fn timeout_of(headers: &http::HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let number = number.parse::<u32>().ok()?;

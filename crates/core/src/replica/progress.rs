@@ -1,5 +1,7 @@
 //! A leader's view of one follower.
 
+mod invariants;
+
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
@@ -237,7 +239,8 @@ impl Progress {
             Body::Offline => {
                 self.is_offline = true;
                 self.state = State::Idle;
-                self.retry_at = Some(now + OFFLINE_RETRY);
+                // The end of the connection may have overtaken this message. No Open could then end the wait.
+                self.retry_at = self.broker_epoch.is_some().then(|| now + OFFLINE_RETRY);
             }
             Body::Stalled => {
                 self.caught_up_at = None;

@@ -266,7 +266,7 @@ impl PartitionLog {
             bytes.extend(batch.patched(*base, epoch, time));
         }
 
-        self.assert_may_write(epoch);
+        self.assert_may_write(epoch, &headers);
         let keep_bytes = self.config.flush == FlushMode::Sync;
         let len: u64 = bytes.iter().map(|piece| piece.len() as u64).sum();
         let sync_early = keep_bytes && self.files.group_commit.claim_early_sync(len);

@@ -26,7 +26,7 @@ pub(super) struct JournalWrite {
     /// The segments with a `Truncating` entry. Replayed without its `Truncated`, that would also truncate later writes.
     truncating: Vec<SegmentKey>,
     /// The logs that wait for the write. Empty if it only records flushed offsets.
-    logs: Vec<LogKey>,
+    pub logs: Vec<LogKey>,
     synced: bool,
 }
 
