@@ -294,7 +294,7 @@ impl Actor {
         let requests_max =
             if norn_env::buggify!("a produce is written alone", 0.3) { 1 } else { REQUESTS_PER_WRITE };
         while requests.len() < requests_max {
-            let next = self.queue.take_if(|next| matches!(next, Message::Produce(_)));
+            let next = self.queue.pop_if(|next| matches!(next, Message::Produce(_)));
             let Some(Message::Produce(next)) = next else { break };
             requests.push(*next);
         }
@@ -307,7 +307,7 @@ impl Actor {
         let mut permits = vec![];
         let mut bytes = first.bytes();
         while bytes < RECEIVED_BYTES_PER_WRITE {
-            let next = self.queue.take_if(|next| {
+            let next = self.queue.pop_if(|next| {
                 let Message::Append(more) = next else { return false };
                 bytes += more.bytes();
                 first.extend(more)

@@ -80,14 +80,14 @@ impl Messages {
 
     /// Takes the oldest message. Without one, the next sender wakes the caller.
     pub fn take(&self, cx: &Context<'_>) -> Option<Message> {
-        self.take_if(|_| true).or_else(|| {
+        self.pop_if(|_| true).or_else(|| {
             self.0.added.register(cx.waker());
-            self.take_if(|_| true)
+            self.pop_if(|_| true)
         })
     }
 
     /// Takes the oldest message if `accepts` says so.
-    pub fn take_if(&self, accepts: impl FnOnce(&mut Message) -> bool) -> Option<Message> {
+    pub fn pop_if(&self, accepts: impl FnOnce(&mut Message) -> bool) -> Option<Message> {
         let mut messages = self.0.messages.lock();
         if !accepts(messages.front_mut()?) {
             return None;
@@ -140,10 +140,10 @@ mod tests {
         let (inbox, messages) = full();
         let mut senders = [0, 1].map(|more| inbox.send(numbered(QUEUE_LEN + more)).boxed());
         assert!(senders.iter_mut().all(|sender| sender.now_or_never().is_none()));
-        assert!(messages.take_if(|_| false).is_none());
+        assert!(messages.pop_if(|_| false).is_none());
 
         for number in 0..QUEUE_LEN + 2 {
-            let Some(Message::DeleteRecords { before, .. }) = messages.take_if(|_| true) else {
+            let Some(Message::DeleteRecords { before, .. }) = messages.pop_if(|_| true) else {
                 panic!("message {number} is missing");
             };
             assert_eq!(before, Offset(number as i64));

@@ -1,7 +1,7 @@
 //! Tests of a partition's task with a real log, and a controller in its own quorum.
 
-mod shards;
 mod races;
+mod shards;
 mod views;
 
 use std::sync::Arc;

@@ -93,7 +93,7 @@ impl PendingAcks {
 
     /// The lowest offset for which a request waits.
     pub fn lowest(&self) -> Option<Offset> {
-        self.by_last.first_key_value().map(|((last, _), _)| *last)
+        self.by_last.front().map(|pending| pending.last)
     }
 
     pub fn assert_deadlines(&self) {

@@ -66,6 +66,6 @@ impl PartitionManager {
     fn check_config(&self, open: &OpenPartition) {
         let Some(topic) = self.image.topic(open.log.topic_id) else { return };
         let config = self.setup.effective_config.topic_config(&self.image, topic);
-        assert_eq!(open.config, config, "{} was sent its newest settings", open.log);
+        assert_eq!(*open.config, config, "{} was sent its newest settings", open.log);
     }
 }

@@ -30,11 +30,12 @@ impl Leader {
 
     fn check_followers(&self, shared: &Shared, partition: &Partition, now: Instant) {
         let others = partition.replicas.iter().filter(|node| **node != shared.node);
-        assert_eq!(self.followers.len(), others.count(), "the followers are the other replicas");
+        assert_eq!(self.followers.values().len(), others.count(), "the followers are the other replicas");
 
         let mut least_cleaned = Some(shared.log.cleaned.offset);
-        for (node, follower) in &self.followers {
-            let is_awaited = !partition.isr.contains(node) && partition.is_new_replica(*node);
+        for follower in self.followers.values() {
+            let is_awaited =
+                !partition.isr.contains(&follower.node) && partition.is_new_replica(follower.node);
             follower.check_invariants(shared, is_awaited, now);
             least_cleaned = least_cleaned.min(follower.cleaned);
         }

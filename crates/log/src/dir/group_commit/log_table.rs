@@ -85,7 +85,7 @@ impl LogTable {
     }
 
     /// All logs, in the order of their names.
-    pub fn iter(&self) -> impl Iterator<Item = (LogIndex, &KnownLog)> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (LogIndex, &KnownLog)> {
         self.by_name.values().map(move |index| (*index, &self[*index]))
     }
 

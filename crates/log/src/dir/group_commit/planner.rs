@@ -29,8 +29,7 @@ use std::sync::Arc;
 
 /// Concurrent syncs of segments. The measured disk had its best time per file at 16.
 pub(super) const SYNCS_MAX: usize = 16;
-/// After this time, the next group commit no longer waits for the previous one. A sync takes 0.05 to 3 ms on a
-/// healthy disk.
+/// How long the next group commit waits for the previous one. A sync takes 0.05 to 3 ms on a healthy disk.
 pub(super) const TIMEOUT: Duration = Duration::from_millis(5);
 /// Epochs may fill 1/`EPOCHS_SHARE` of a journal file, in the checkpoint at its beginning.
 const EPOCHS_SHARE: usize = 2;

@@ -78,10 +78,14 @@ struct State {
 
 impl State {
     fn assert_consistent(&self) {
-        debug_assert_eq!(self.names.len(), self.keys.len(), "each registered log has one name and one key");
-        debug_assert!(self.open.len() <= self.names.len(), "only registered logs are open");
+        debug_assert_eq!(self.logs.len(), self.keys.len(), "each registered log has one name and one key");
+        debug_assert!(self.open.len() <= self.logs.len(), "only registered logs are open");
+        let waiting = self.waiting.iter().filter_map(|key| self.logs.get(key));
         debug_assert!(
-            self.urgent || self.waiting.values().flatten().all(|item| matches!(item, Submission::Epochs(..))),
+            self.urgent
+                || waiting
+                    .flat_map(|log| &log.submissions)
+                    .all(|item| matches!(item, Submission::Epochs(..))),
             "only changes of epochs wait for others"
         );
     }

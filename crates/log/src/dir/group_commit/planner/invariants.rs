@@ -12,7 +12,7 @@ impl Planner {
         if self.commits.len() <= LOGS_MAX {
             self.check_commits();
         }
-        if self.is_idle() && self.next_deadline().is_none() && self.logs.len() <= LOGS_MAX {
+        if self.is_idle() && self.next_deadline().is_none() && self.logs.iter().len() <= LOGS_MAX {
             self.check_logs();
         }
     }
@@ -35,15 +35,18 @@ impl Planner {
         self.unrecorded.assert_scheduled(self.has_pending_high_watermarks);
     }
 
+    #[allow(clippy::iter_over_hash_type, reason = "the order of checks changes no outcome")]
     fn check_commits(&self) {
         let in_journal = self.journal.as_ref().map_or(0, |write| write.logs.len());
         let awaited: usize = self.commits.values().map(|commit| commit.pending_io).sum();
         let ordered = self.syncs_in_flight + self.waiting_syncs.len() + in_journal;
         assert_eq!(awaited, ordered, "tickets wait for exactly the syncs and copies that were ordered");
 
+        let taken = self.commits.len() + self.pending.len() + self.awaiting_journal.len();
+        assert_eq!(taken, self.busy.len(), "each busy log takes part in one group commit at a time");
+
         for (log, commit) in &self.commits {
-            let is_waiting = self.pending.contains_key(log) || self.awaiting_journal.contains_key(log);
-            assert!(!is_waiting, "{} takes part in one group commit at a time", commit.log);
+            assert!(!self.accepts(*log), "{} submits no more during its group commit", commit.log);
             assert!(commit.pending_io > 0, "the tickets of {} resolve with its last sync", commit.log);
             if self.failed.contains_key(&commit.log) {
                 assert!(commit.failed || commit.deletes, "a failed sync is final for {}", commit.log);
@@ -56,13 +59,14 @@ impl Planner {
     }
 
     fn check_logs(&self) {
-        let bytes: usize = self.logs.iter().map(|(name, log)| log_state::epochs_bytes(name, log)).sum();
+        let bytes: usize =
+            self.logs.iter().map(|(_, log)| log_state::epochs_bytes(&log.name, &log.state)).sum();
         assert_eq!(self.epochs_bytes, bytes, "the space of epochs in a checkpoint is counted");
 
         for key in self.unsynced_segments().keys() {
             let (name, segment) = key;
             assert!(self.ring.is_live(key), "a replay restores the unsynced segment {segment} of {name}");
-            let exists = self.logs.contains_key(name) || self.failed.contains_key(name);
+            let exists = self.logs.iter().any(|(_, log)| log.name == *name) || self.failed.contains_key(name);
             assert!(exists, "the journal keeps no file of the removed log {name} open");
         }
     }
