@@ -262,7 +262,7 @@ impl Actor {
         match message {
             Message::Produce(first) => self.produce(*first),
             Message::Append(first) if lacks_producers(log, state) => return Some(Operation::Seed(first)),
-            Message::Append(first) => self.follow(first),
+            Message::Append(first) => self.follow(*first),
             Message::Mirrored(request) => {
                 let write = append_mirrored(state, *request);
                 self.begin(write.map(LogWrite::Leader));
@@ -303,7 +303,7 @@ impl Actor {
     }
 
     /// As [`Actor::produce`], for the leader's Appends.
-    fn follow(&mut self, mut first: Box<ReceivedAppend>) {
+    fn follow(&mut self, mut first: ReceivedAppend) {
         let mut permits = vec![];
         let mut bytes = first.bytes();
         while bytes < RECEIVED_BYTES_PER_WRITE {
@@ -315,7 +315,7 @@ impl Actor {
             let Some(Message::Append(next)) = next else { break };
             permits.extend(next.permit);
         }
-        self.write_received(*first, permits);
+        self.write_received(first, permits);
     }
 
     /// Appends the leader's records, if they continue the log. `permits` cover those that were added to the first message.
