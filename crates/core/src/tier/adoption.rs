@@ -51,6 +51,10 @@ impl<'a> Adoption<'a> {
 
     /// The tier to commit. `answers` has all [`Self::questions`].
     pub fn decide(&self, answers: &BTreeMap<Offset, Comparison>) -> Tier {
+        // The log has deleted these records and later ones, as it may while tiering is off. They would return with a gap after them.
+        if !self.tier.has_records() && self.newest.end < self.log.start {
+            return self.newest.tier_up_to(self.tier.end);
+        }
         if self.last_tiered().is_some_and(|offset| answers[&offset] == Comparison::Different) {
             // Nothing tells where they parted, so all local records are uploaded again.
             return self.newest.tier_up_to(self.log.start.max(self.tier.start));

@@ -291,6 +291,25 @@ fn records_that_cannot_be_compared_stay_unless_retention_would_delete_them() {
 }
 
 #[test]
+fn an_empty_tier_adopts_no_records_that_end_before_the_log_starts() {
+    let newest = ledger(3, &[(1, 5), (2, 9)]);
+    let adopted = |tier: Tier, local_start: i64| {
+        let tier = tier.outdated();
+        let adoption = Adoption::new(&tier, &newest.manifest, Offset(local_start)..Offset(20));
+        let found = TierChange::Found { newest: adoption.decide(&BTreeMap::new()), is_continued: true };
+        committed(&tier, found).unwrap()
+    };
+    // The second tier has followed the store since it was switched on again.
+    for empty in [Tier::default().switched_off(), newest.manifest.tier_up_to(Offset::ZERO)] {
+        let tier = adopted(empty, 10);
+        assert_eq!(tier.log_start(Offset(10)), Offset(10));
+        assert_eq!(Uploads::new(LeaderEpoch(0)).next_offset(&tier, Offset(10)), Offset(10));
+        assert_eq!(adopted(empty, 9).end, Offset(9));
+    }
+    assert_eq!(adopted(newest.manifest.tier_up_to(Offset(5)), 10).end, Offset(9));
+}
+
+#[test]
 fn a_fork_keeps_its_objects_until_its_purge_and_its_writer_finds_its_way_back() {
     let foreign = ledger(3, &[(1, 5), (2, 9)]);
     let tier = foreign.manifest.tier_up_to(Offset(3));
