@@ -8,7 +8,10 @@ use norn_core::{
     repair::{must_copy_again, CorruptRecords, Loss, Next, Restored},
     replica::Replica,
 };
-use norn_env::clock::{self, Duration};
+use norn_env::{
+    clock::{self, Duration},
+    task,
+};
 use norn_log::{CorruptRange, LogView};
 use norn_protocol::types::Offset;
 use tracing::{error, warn};
@@ -40,7 +43,8 @@ pub(super) struct Repairs {
 enum Stage {
     #[default]
     Idle,
-    Searching(BoxFuture<'static, SearchEnd>),
+    /// The search has its own task, since its computations would delay all partitions of the shard.
+    Searching(task::Handle<SearchEnd>),
     /// Records were found, and are not written or replayed yet.
     Repairing,
     /// No replica had the records that are left. They are searched for again after this.
@@ -189,7 +193,8 @@ impl Repairs {
                     sparse_end: replica.cleaned().sparse_end,
                     rest,
                 };
-                self.stage = Stage::Searching(searcher.run(search).boxed());
+                let name = format!("repair of {}", context.id);
+                self.stage = Stage::Searching(task::spawn(name, searcher.run(search)));
                 Restored::default()
             }
             Next::End(restored) => {
@@ -211,11 +216,16 @@ impl Repairs {
     /// Waits for the end of the search. Pending forever if there is none. Cancel-safe.
     pub async fn search_ended(&mut self) -> SearchEnd {
         let end = match &mut self.stage {
-            Stage::Searching(end) | Stage::Pausing(end) => end.await,
+            Stage::Searching(search) => search.await.ok(),
+            Stage::Pausing(pause) => Some(pause.await),
             Stage::Idle | Stage::Repairing => std::future::pending().await,
         };
         self.stage = Stage::Idle;
-        end
+        match end {
+            Some(end) => end,
+            // Only the end of the runtime stops a task whose handle is kept.
+            None => std::future::pending().await,
+        }
     }
 
     /// Takes the result of a search.
