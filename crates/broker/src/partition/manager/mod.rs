@@ -4,7 +4,7 @@
 //! - Nobody sends to it. It watches the metadata image, and waits for its own futures: logs that are being opened, renamed or
 //!   removed. At most 16 logs of a data directory are opened at once, and each other future belongs to a log of the image or of the
 //!   disk.
-//! - It sends to partitions through their control mailboxes, and to the controller.
+//! - It sends to partitions through their control mailboxes, to the inboxes of cleaners, and to the controller.
 //! - It ends at shutdown, after all partitions have closed ([`close`]). Interrupted removals of files continue at the next
 //!   start.
 

@@ -229,7 +229,8 @@ impl PartitionManager {
             open.published.unwatch(&self.started, slot);
             self.starting.remove(&slot);
             if !open.is_deleted {
-                self.table.edit().insert(open.partition.clone());
+                let cleaner = &self.setup.cleaners[open.dir][usize::from(open.partition.is_internal())];
+                self.table.add(open.partition.clone(), cleaner.clone());
             }
         }
     }
