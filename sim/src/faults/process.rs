@@ -32,10 +32,10 @@ impl FaultInjector {
         self.note(fault);
         let process = host.incarnation();
         let set = |_, paused: Option<u32>| match paused {
+            // The process has died, and its successor has pauses of its own.
+            _ if host.incarnation() != process => {}
             Some(_) => Handle::current().pause(host.id),
-            None if host.incarnation() == process => Handle::current().resume(host.id),
-            // The process has died, and its successor may be paused.
-            None => {}
+            None => Handle::current().resume(host.id),
         };
         self.keep_active(&[Target::Paused(host.key, process)], 1, for_ms, set).await;
     }

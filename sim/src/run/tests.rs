@@ -83,6 +83,17 @@ fn process_and_clock_faults_are_applied_and_end() {
 }
 
 #[test]
+fn overlapping_pauses_do_not_strike_the_next_process() {
+    let pause = Fault::Pause { broker: 0, for_ms: 3_000 };
+    let faults = vec![
+        Timed::new(1_000, pause.clone()),
+        Timed::new(2_000, pause),
+        Timed::new(3_000, Fault::Restart { broker: 0 }),
+    ];
+    assert_eq!(passes(Tape { faults, ..empty(2) }).faults.len(), 2);
+}
+
+#[test]
 fn disk_and_link_faults_are_applied_and_end() {
     let report = passes(with_faults(
         busy(3),
