@@ -45,6 +45,8 @@ struct Registered {
 struct Applied {
     image: u64,
     snapshot: u64,
+    /// The latest applied entry. Entries of the quorum itself count for a snapshot, and are in no image.
+    entry: u64,
 }
 
 /// The cluster at one moment.
@@ -122,7 +124,9 @@ impl Surveyor {
             } else if let Some(Observation::Image(image)) = value.downcast_ref() {
                 shared.lock().applied().image = image.applied();
             } else if let Some(Observation::Snapshot(state)) = value.downcast_ref() {
-                shared.lock().applied().snapshot = state.image().applied();
+                shared.lock().applied().begin_snapshot(state.image().applied());
+            } else if let Some(norn_quorum::Observation::Applied { index, .. }) = value.downcast_ref() {
+                shared.lock().applied().entry = *index;
             } else if let Some(norn_quorum::Observation::Members(members)) = value.downcast_ref() {
                 shared.lock().members.insert(node::current(), Members::clone(members));
             } else if let Some(norn_quorum::Observation::SnapshotReceived { index }) = value.downcast_ref() {
@@ -183,11 +187,13 @@ impl Surveyor {
     fn look_at_nodes(&self, survey: &Survey<'_>, running: &Running, lags: &mut Vec<Lag>) {
         let image = &survey.image;
         let mut shown = self.shown.lock();
+        let nodes = self.hosts.iter().filter_map(|host| shown.metadata.get(&host.key));
+        let newest_entry = nodes.map(|applied| applied.entry).fold(image.applied(), u64::max);
         for host in &*self.hosts {
             let applied = shown.metadata.entry(host.key).or_default();
             if survey.host(host.node()).is_none() {
                 // A recovery may give the next process a snapshot that no node has shown.
-                applied.note_snapshot(image.applied());
+                applied.note_snapshot(newest_entry);
                 continue;
             }
 
@@ -196,8 +202,7 @@ impl Surveyor {
                 work("metadata replication").must_reach(applied.image as i64, image.applied() as i64),
             );
             let entries_max = host.largest_setting("internal.metadata.snapshot.entries", u64::MAX);
-            // Entries of the quorum itself count for a snapshot, and are in no image.
-            if applied.image.saturating_sub(applied.snapshot) / 2 > entries_max {
+            if applied.is_snapshot_overdue(entries_max) {
                 lags.extend(
                     work("metadata snapshots").must_approach(applied.snapshot as i64, applied.image as i64),
                 );
@@ -292,6 +297,15 @@ impl Shown {
 }
 
 impl Applied {
+    fn begin_snapshot(&mut self, image: u64) {
+        self.snapshot = self.entry.max(image);
+    }
+
+    /// The factor allows for a snapshot that the survey has not seen, such as that of a recovery between two looks.
+    fn is_snapshot_overdue(&self, entries_max: u64) -> bool {
+        self.image.saturating_sub(self.snapshot) / 2 > entries_max
+    }
+
     fn note_snapshot(&mut self, index: u64) {
         self.snapshot = self.snapshot.max(index);
     }
@@ -314,4 +328,17 @@ fn awaits_address(host: &BrokerHost, members: &Members, image: &Image) -> bool {
 fn is_assigned(image: &Image, id: PartitionId, host: usize) -> bool {
     let partition = image.topic(id.0).and_then(|topic| topic.partition(id.1));
     partition.is_some_and(|partition| partition.replicas.contains(&BrokerHost::node_of(host)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_covers_the_entries_of_the_quorum_after_its_image() {
+        let mut applied = Applied { entry: 114, ..Applied::default() };
+        applied.begin_snapshot(105);
+        assert!(!Applied { image: 118, ..applied }.is_snapshot_overdue(5));
+        assert!(Applied { image: 126, ..applied }.is_snapshot_overdue(5));
+    }
 }
