@@ -11,13 +11,19 @@ use norn_core::{
     metadata::Image,
     tier::{cluster_folder, is_fork, taken_folder, topic_folder, ObjectName, Prefix},
 };
-use norn_env::clock::{self, Instant};
+use norn_env::{
+    clock::{self, Instant},
+    objects::Listed,
+};
 use norn_protocol::types::{parse_uuid, PartitionIndex, TopicId};
 use tracing::{info, warn};
 
 use super::{
     error::TierError, probe::while_mounted, reporter::GaugePart, retired::RetiredFolder, TierContext,
 };
+
+/// The names that are read of a folder without a topic.
+const NAMES_READ: usize = 100;
 
 pub(super) struct Survey {
     due_at: Instant,
@@ -119,14 +125,21 @@ async fn strays_among(
         {
             continue;
         }
-        // A directory may outlast its files.
-        let first =
-            store.objects.list(&topic_folder(&context.cluster, id), None, 1, store.deadline()).await?;
-        if let Some(object) = first.first() {
-            strays.insert(id, ObjectName::parse(&object.name).map_or(0, |name| name.prefix.partition));
+        let folder = topic_folder(&context.cluster, id);
+        let listed = store.objects.list(&folder, None, NAMES_READ, store.deadline()).await?;
+        if let Some(partition) = stored_partition(&listed) {
+            strays.insert(id, partition);
         }
     }
     Ok(strays)
+}
+
+/// A partition that may have objects, by the first names in its topic's folder. Directories and foreign files outlast a purge.
+fn stored_partition(listed: &[Listed]) -> Option<i32> {
+    match listed.iter().find_map(|object| ObjectName::parse(&object.name)) {
+        Some(name) => Some(name.prefix.partition),
+        None => (listed.len() >= NAMES_READ).then_some(0),
+    }
 }
 
 /// The topic ids from which these partitions of any topic were restored. A restore keeps the numbers of partitions.
@@ -199,4 +212,23 @@ async fn survey_partitions(context: &TierContext, image: &Image) -> Result<i64, 
         }
     }
     Ok(count)
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_core::tier::ObjectId;
+    use uuid::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn foreign_files_neither_count_as_a_topic_nor_hide_one() {
+        let prefix = Prefix { cluster: "c".into(), topic_id: TopicId(Uuid::from_u128(7)), partition: 3 };
+        let own = Listed { name: prefix.records(ObjectId::default()), len: 1 };
+        let foreign = vec![Listed { name: format!("{}/.notes", prefix.folder()), len: 1 }; NAMES_READ];
+        assert_eq!(stored_partition(&[]), None);
+        assert_eq!(stored_partition(&foreign[..1]), None);
+        assert_eq!(stored_partition(&[foreign[0].clone(), own]), Some(3));
+        assert_eq!(stored_partition(&foreign), Some(0));
+    }
 }
