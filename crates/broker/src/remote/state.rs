@@ -10,7 +10,7 @@ use std::{
 };
 
 use norn_env::{
-    clock::{Duration, Instant},
+    clock::{self, Duration, Instant},
     log_limit::LogLimit,
     objects::StoreErrorKind,
 };
@@ -72,6 +72,9 @@ impl State {
         }
         let entries = load.entries();
         let &(first, _) = entries.first().ok_or(ErrorCode::KafkaStorageError)?;
+        if cfg!(debug_assertions) {
+            self.table.check_needed(first, offset, load.committed.manifest, clock::now());
+        }
         for (key, bytes) in &entries {
             self.table.begin(*key, offset.max(key.first), *bytes);
         }

@@ -6,7 +6,8 @@ use super::convert::{source_epoch, Position, Run};
 use super::plan::TopicUpdate;
 use super::topics::{TopicChange, COPIED_SETTINGS, OPTIONAL_SETTINGS};
 use super::translation::SourceSettings;
-use crate::metadata::Topic;
+use crate::metadata::{Mirrored, Topic};
+use crate::Millis;
 
 /// Checks that converted runs describe their batches, and that a later leader would read the position `next` from them.
 pub(super) fn check_runs(first: Offset, runs: &[Run], next: Position) {
@@ -24,6 +25,14 @@ pub(super) fn check_runs(first: Offset, runs: &[Run], next: Position) {
         assert_eq!(run.records, records, "a run counts the records that consumers get");
     }
     assert_eq!(read, next, "the position follows from the log");
+}
+
+/// Checks that a note of progress is worth a record in the metadata.
+pub(super) fn check_note(stored: &Mirrored, note: &TopicChange, step_ms_min: i64) {
+    let TopicChange::CaughtUp { at_ms, may_lack_tombstones, .. } = note else { return };
+    let has_advanced = Millis(*at_ms).since(stored.caught_up_at) >= step_ms_min;
+    let adds_risk = *may_lack_tombstones && !stored.may_lack_tombstones;
+    assert!(has_advanced || adds_risk, "no note repeats what is stored: {note:?}");
 }
 
 /// Checks that the updates of one topic leave nothing to do about its settings. `has_level` says whether their origins are stored.

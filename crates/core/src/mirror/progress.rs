@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use norn_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionIndex};
 use serde::{Deserialize, Serialize};
 
+use super::invariants::check_note;
 use super::readiness::{Readiness, Wait};
 use super::topics::TopicChange;
 use crate::metadata::{Mirrored, Topic, TopicConfig};
@@ -151,7 +152,12 @@ impl Tracker {
         if !is_due && !has_new_risk {
             return None;
         }
-        Some(TopicChange::CaughtUp { id: topic.id, at_ms: at.0, may_lack_tombstones })
+
+        let note = TopicChange::CaughtUp { id: topic.id, at_ms: at.0, may_lack_tombstones };
+        if cfg!(debug_assertions) {
+            check_note(origin, &note, interval_ms / NOTES_MAX);
+        }
+        Some(note)
     }
 
     /// The ends at which the topic may be promoted, or what it waits for. The last reading and `copied` are later than `began`.

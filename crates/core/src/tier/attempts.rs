@@ -80,6 +80,10 @@ impl Attempts {
         let jitter = half_pause * u32::from(random) / u32::from(u8::MAX);
         self.next = Next::AfterFailure(now + half_pause + jitter);
         self.failures += 1;
+        debug_assert!(
+            self.due().unwrap_or(self.deadline) <= now + PAUSE_MAX,
+            "the next attempt or the deadline follows a failure within the longest pause"
+        );
         self.failures < FAILURES_MAX
     }
 

@@ -1,5 +1,6 @@
 //! What must hold of the cache's table. Only debug builds ask.
 
+use norn_core::tier::ObjectId;
 use norn_env::clock::Instant;
 use norn_protocol::types::Offset;
 
@@ -63,6 +64,19 @@ impl<V> Table<V> {
         assert_eq!(self.needed_bytes, needed, "the needed bytes are the sum of the entries");
         let reserved: u64 = self.entries.values().map(Entry::reserved_bytes).sum();
         assert_eq!(self.reserved_bytes, reserved, "the reserved bytes are the sum of the entries");
+    }
+}
+
+impl<V: Clone> Table<V> {
+    /// Checks that a reader at `offset`, who knows the manifest `committed`, has a reason to ask the store for `key`.
+    pub fn check_needed(&self, key: Key, offset: Offset, committed: ObjectId, now: Instant) {
+        let present = self.key_at(key.source, key.kind, offset).and_then(|found| self.entries.get(&found));
+        let is_needed = present.is_none_or(|entry| match entry.state {
+            State::Loading { .. } | State::Loaded(_) => false,
+            State::Failed { manifest, retry_at, .. } => retry_at <= now || manifest < committed,
+            State::Redirected => true,
+        });
+        assert!(is_needed, "only a failed load is repeated, after its pause or a new manifest: {key:?}");
     }
 }
 
