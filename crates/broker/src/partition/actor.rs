@@ -93,6 +93,7 @@ pub(super) struct Actor {
     is_due: bool,
     /// The time of the latest event. A reader of the wait-for report causes visits without one.
     waits_since: Instant,
+    events_per_visit: usize,
 }
 
 impl Actor {
@@ -136,6 +137,7 @@ impl Actor {
             is_new: true,
             is_due: false,
             waits_since: clock::now(),
+            events_per_visit: norn_env::limit!("events in a visit of a partition", EVENTS_PER_VISIT, 1..4),
         }
     }
 
@@ -165,7 +167,7 @@ impl Actor {
 
     /// Handles the events that are ready.
     pub fn advance(&mut self, cx: &mut Context<'_>, now: Instant) -> Next {
-        for _ in 0..EVENTS_PER_VISIT {
+        for _ in 0..self.events_per_visit {
             let Poll::Ready(needed) = self.poll_next(cx, now) else {
                 return Next::Wait(before_wait(&mut self.state));
             };

@@ -85,7 +85,7 @@ impl PartitionState {
 
     fn check_components(&self) {
         let replica = &self.replica;
-        self.replication.paces().assert_current(replica);
+        self.replication.paces().assert_current(&self.context, replica);
         if self.replication.has_tail() {
             let is_awaited = replica.unsent().is_some_and(|unsent| unsent < replica.bounds().end);
             assert!(is_awaited, "a leader keeps only records that a follower is yet to be sent");

@@ -65,10 +65,14 @@ impl Paces {
     }
 
     /// Asserts that only the present followers outside ISR and ELR have a pace.
-    pub fn assert_current(&self, replica: &Replica) {
-        for node in self.followers.keys() {
+    pub fn assert_current(&self, context: &PartitionContext, replica: &Replica) {
+        for (node, pace) in &self.followers {
             assert_eq!(self.epoch, replica.leads_in(), "throttled Appends end with their epoch");
             assert!(!is_electable(replica, *node), "no replica that may be elected is throttled");
+
+            // Time alone can make a follower fall behind, and then its throttle begins with the next event.
+            let permitted = [Some(Throttle::default()), Some(throttle_of(context, replica, *node))];
+            assert!(permitted.contains(&pace.throttle()), "a throttle ends with its reason");
         }
     }
 

@@ -35,7 +35,7 @@ impl Pace {
         self.state().throttle = throttle;
     }
 
-    pub(super) fn throttle(&self) -> Option<Throttle> {
+    pub fn throttle(&self) -> Option<Throttle> {
         self.state().throttle
     }
 

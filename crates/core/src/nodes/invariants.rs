@@ -105,13 +105,17 @@ fn check_balanced(loads: &Loads<'_>, partition: &Placed) {
     }
 }
 
-/// Checks that no broker sends or copies the records of too many partitions once these moves have begun.
+/// Checks that these moves are still possible, and that with them no broker sends or copies the records of too many partitions.
 pub(super) fn check_begun(image: &Image, moves: &[PlannedMove]) {
     let mut needed: Vec<NodeId> = vec![];
     for planned in moves {
         let partition = image.topic(planned.topic).and_then(|topic| topic.partition(planned.index));
         let target = partition.map(|partition| partition.target());
         assert_eq!(target, Some(planned.from.as_slice()), "a void move is dropped");
+        for node in planned.added() {
+            let is_active = image.broker(node).is_some_and(|broker| broker.is_active());
+            assert!(is_active && !image.is_leaving(node), "a move begins only while node {node} can take it");
+        }
         let leader = partition.and_then(|partition| partition.leader);
         if planned.added().next().is_some() {
             needed.extend(planned.added().filter(|node| Some(*node) != leader).chain(leader));

@@ -1,6 +1,6 @@
 //! What holds for a replica after each step. Production checks only the offsets of its log.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use norn_protocol::types::LeaderEpoch;
 
@@ -9,6 +9,13 @@ use super::cleaned::Cleaned;
 use super::message::{Action, Event};
 use super::peer::Body;
 use super::state::{Replica, Role};
+
+/// The steps that each batch causes get the costly checks at one in this number of log ends.
+const SAMPLED_ENDS: i64 = 32;
+/// The most waiting requests of a replica that gets the costly checks.
+const SAMPLED_REQUESTS_MAX: usize = 64;
+/// How far a check looks ahead for a replica without a deadline.
+const HORIZON: Duration = Duration::from_secs(3600);
 
 /// What the checks need to know of a replica before its step.
 pub(super) struct Before {
@@ -19,6 +26,8 @@ pub(super) struct Before {
     requests: usize,
     was_stalled: bool,
     was_offline: bool,
+    /// Whether the step gets the costly checks.
+    is_sampled: bool,
 }
 
 impl Replica {
@@ -32,7 +41,21 @@ impl Replica {
             requests: self.waiting() + usize::from(is_request),
             was_stalled: matches!(&self.role, Role::Follower(follower) if follower.is_stalled()),
             was_offline: matches!(self.role, Role::Offline(_)),
+            is_sampled: self.is_sampled(event),
         })
+    }
+
+    fn is_sampled(&self, event: &Event) -> bool {
+        let is_rare = matches!(
+            event,
+            Event::Assigned(_)
+                | Event::Connected { .. }
+                | Event::Disconnected { .. }
+                | Event::HandOver(_)
+                | Event::AlterPartitionAnswered { .. }
+        );
+        let is_at_sample = self.shared.log.end.0 % SAMPLED_ENDS == SAMPLED_ENDS - 1;
+        (is_rare || is_at_sample) && self.waiting() <= SAMPLED_REQUESTS_MAX
     }
 
     /// Asserts the invariants of a step that has ordered `actions`.
@@ -63,6 +86,41 @@ impl Replica {
         let answers = actions.iter().filter(|action| matches!(action, Action::Answer { .. })).count();
         assert_eq!(self.waiting() + answers, before.requests, "each request waits, or is answered once");
         self.assert_role(&before, now, actions);
+        if before.is_sampled {
+            self.assert_deadline(now);
+            for follower in self.awaited_followers() {
+                assert!(!self.is_catching_up(follower, now), "no commit waits for a throttled follower");
+            }
+        }
+    }
+
+    /// Lets time pass for a copy of the replica, which must have nothing to do before the deadline that it states.
+    fn assert_deadline(&self, now: Instant) {
+        // The verdict on the replica's own disk ends without a tick.
+        if self.shared.disk.is_slow(now) {
+            return;
+        }
+        let mut copy = self.clone();
+        if !copy.orders_at(now).is_empty() {
+            return;
+        }
+
+        let deadline = copy.next_deadline().unwrap_or(now + HORIZON);
+        let pause = deadline.saturating_duration_since(now).saturating_sub(Duration::from_micros(1));
+        if !pause.is_zero() {
+            let orders = copy.orders_at(now + pause);
+            assert!(orders.is_empty(), "nothing is due before the next deadline: {orders:?} after {pause:?}");
+        }
+    }
+
+    /// The orders of a tick, without the checks of a step.
+    fn orders_at(&mut self, now: Instant) -> Vec<Action> {
+        let mut actions = vec![];
+        if let Role::Leader(leader) = &mut self.role {
+            leader.tick(&self.shared, now, &mut actions);
+        }
+        self.advance(now, &mut actions);
+        actions
     }
 
     fn assert_high_watermark(&self, before: &Before, actions: &[Action]) {

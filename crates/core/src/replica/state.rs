@@ -437,7 +437,7 @@ impl Replica {
     }
 
     /// Does everything that the present state allows. Runs after each event.
-    fn advance(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn advance(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.shared.handovers.expire(now);
         let is_free = matches!(self.role, Role::Follower(_)) && !self.is_writing();
         if is_free {

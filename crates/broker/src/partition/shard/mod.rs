@@ -36,7 +36,9 @@ impl Shards {
         let (exit_sender, exits) = mpsc::channel(PARTITIONS_MAX);
         let mut tasks = Tasks::new();
         let mut shards = vec![];
-        for index in 0..count.max(1) {
+        // A simulated node has one worker, and would never have a second shard.
+        let count = norn_env::limit!("shards of a node", count.max(1), 2..4);
+        for index in 0..count {
             let (starts, receiver) = mpsc::channel(PARTITIONS_MAX);
             let shard = Shard::new(receiver, exit_sender.clone(), retention.subscribe());
             tasks.spawn(format!("shard {index}"), shard.run());

@@ -58,6 +58,7 @@ pub(in crate::partition) struct Shard {
     starts: mpsc::Receiver<Box<ActorSetup>>,
     exits: mpsc::Sender<Exit>,
     retention: watch::Receiver<Duration>,
+    visits_per_round: usize,
 }
 
 impl Shard {
@@ -74,6 +75,7 @@ impl Shard {
             starts,
             exits,
             retention,
+            visits_per_round: norn_env::limit!("visits in a round of a shard", VISITS_PER_ROUND, 8..17),
         }
     }
 
@@ -121,7 +123,7 @@ impl Shard {
             slot.waker.wake_by_ref();
         }
 
-        for _ in 0..VISITS_PER_ROUND / VISITS_PER_READING {
+        for _ in 0..self.visits_per_round / VISITS_PER_READING {
             for _ in 0..VISITS_PER_READING {
                 let Some(index) = self.ready.pop() else { return false };
                 self.visit(index, now);

@@ -81,7 +81,10 @@ impl Api for UnregisterBrokerRequest {
     }
 
     fn judge(&self, response: &UnregisterBrokerResponse, case: &mut Case) {
-        expect_refusal(case, response.error_code);
+        let level = FeatureLevel::NODE_CHANGES;
+        case.expect("the change", response.error_code, |image| {
+            Expected::valid().needs(image, level).must_fail(image.has_level(level))
+        });
     }
 }
 
