@@ -76,6 +76,7 @@ impl PartitionLog {
 
         let mut found = Seal { size: 0, next: name.base, max_ts: -1, has_empty: false };
         let mut batches = vec![];
+        let mut is_timed = true;
         for (header, batch) in BatchIter::new(&bytes).map_while(Result::ok) {
             let offset = header.base_offset;
             compare("base offset of a batch", found.next, offset)?;
@@ -89,6 +90,7 @@ impl PartitionLog {
             found.next = header.next_offset();
             found.max_ts = found.max_ts.max(header.records_max_timestamp());
             found.has_empty |= header.is_empty();
+            is_timed &= header.is_empty() || header.max_timestamp >= 0;
         }
         // A closed segment may stand in for records that a repair has yet to bring.
         if found.next < live.next && name.base < self.writer.segment().base() {
@@ -98,6 +100,10 @@ impl PartitionLog {
         // A truncation leaves the flag for empty batches set.
         let expected = |seal: Seal| Seal { has_empty: found.has_empty || seal.has_empty, ..found };
         compare("summary of a segment", live, expected(live))?;
+        // A truncation also leaves the arrival times of batches without a timestamp.
+        if is_timed && found.max_ts >= 0 && self.truncations.begun() == 0 {
+            compare("age of a segment", segment.newest_time(), found.max_ts)?;
+        }
         compare_index("index in memory", &segment.entries_from(0), &batches)?;
 
         let stored = index::decode(&read(&name.file_name(INDEX_SUFFIX)).unwrap_or_default());

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use norn_protocol::batch::BatchHeader;
-use norn_protocol::types::LeaderEpoch;
+use norn_protocol::types::{LeaderEpoch, Offset};
 
 use super::PartitionLog;
 use crate::config::FlushMode;
@@ -62,6 +62,16 @@ impl PartitionLog {
                 );
             }
         }
+    }
+
+    /// Asserts what holds after an append that began in the segment at `former_base`.
+    pub(super) fn assert_appended(&self, former_base: Offset) {
+        if !cfg!(debug_assertions) || self.config.flush == FlushMode::Sync || self.fault().is_some() {
+            return;
+        }
+        let closed = former_base..self.writer.segment().base();
+        let is_submitted = self.dirty.ranges().iter().all(|range| !closed.contains(&range.segment));
+        assert!(is_submitted, "{} leaves only its active segment to the page cache", self.id());
     }
 
     /// Asserts that the batches belong in the active segment. An empty one takes any one batch.

@@ -227,6 +227,7 @@ impl PartitionLog {
         self.epochs.assign(&self.files, epoch, first)?;
         self.epochs.flush(&self.files).await?;
 
+        let former_base = self.writer.segment().base();
         let mut rest = batches;
         while !rest.is_empty() {
             let count = self.writer.count_fitting(rest, log_append_time, &self.limits());
@@ -238,6 +239,7 @@ impl PartitionLog {
             }
             rest = later;
         }
+        self.assert_appended(former_base);
         self.in_operation = false;
         Ok(())
     }

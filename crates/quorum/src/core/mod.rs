@@ -185,6 +185,11 @@ impl<S: StateMachine> Core<S> {
             Event::Tick => self.tick(actions),
             Event::Message(message) => {
                 self.check_not_rolled_back(&message)?;
+                if self.announces_term(&message)
+                    && norn_env::buggify!("a term is stored before its vote", 0.5)
+                {
+                    self.store_term(message.term, actions)?;
+                }
                 self.message(message);
             }
             Event::PeerEnded(peer) => self.peer_ended(peer),

@@ -123,6 +123,22 @@ impl<S: StateMachine> Core<S> {
         self.pending.len() + usize::from(!self.in_flight.is_empty())
     }
 
+    /// Whether this is a request for a vote that tells an idle node without a leader of a new term.
+    pub(super) fn announces_term(&self, message: &Message) -> bool {
+        let raft = &self.node.raft;
+        let is_request = message.get_msg_type() == MessageType::MsgRequestVote && message.to == raft.id;
+        let is_news = message.term > raft.term && raft.leader_id == raft::INVALID_ID;
+        is_request && is_news && self.is_idle() && !self.node.has_ready()
+    }
+
+    /// Enters a term without a vote, as a node does that hears of it from another voter first.
+    pub(super) fn store_term(&mut self, term: u64, actions: &mut Vec<Action>) -> Result<(), QuorumError> {
+        self.node.raft.become_follower(term, raft::INVALID_ID);
+        self.after_step();
+        let ready = self.node.ready();
+        self.handle(ready, actions)
+    }
+
     fn handle(&mut self, mut ready: Ready, actions: &mut Vec<Action>) -> Result<(), QuorumError> {
         self.assert_ready(&ready);
         let number = ready.number();

@@ -14,7 +14,7 @@ const FULL_DISK_PAUSE_TICKS: u64 = 100;
 
 /// The progress of the local snapshot.
 #[derive(Debug, PartialEq)]
-enum Local {
+pub(super) enum Local {
     /// No snapshot is in progress.
     Idle,
     /// The snapshot's file is being written. If that fails, the WAL has grown by `former_bytes` since the snapshot at `former_index`.
@@ -40,7 +40,7 @@ pub(super) struct Snapshots {
     pub last_index: u64,
     /// Bytes of records for the WAL since then.
     pub wal_bytes: u64,
-    local: Local,
+    pub local: Local,
     /// No local snapshot begins before this tick.
     pub not_before: u64,
     pub install: Install,

@@ -5,7 +5,7 @@ use raft::{ProgressState, StateRole, INVALID_ID};
 
 use super::election::STAGGER_TICKS;
 use super::reads::REPEAT_TICKS;
-use super::snapshots::Install;
+use super::snapshots::{Install, Local};
 use super::{Action, Core, Event};
 use crate::StateMachine;
 
@@ -22,7 +22,8 @@ pub(super) enum EventBefore {
     SnapshotSent { peer: u64 },
     SnapshotRecorded,
     Resign,
-    Other,
+    MayWrite,
+    Other { backlog: (u64, u64) },
 }
 
 /// What decides on a snapshot, before the core handles its Readies.
@@ -57,7 +58,19 @@ impl<S: StateMachine> Core<S> {
             }
             Event::SnapshotRecorded(_) => EventBefore::SnapshotRecorded,
             Event::Resign if raft.state == StateRole::Leader => EventBefore::Resign,
-            _ => EventBefore::Other,
+            Event::Message(_) | Event::SnapshotStored(_) => EventBefore::MayWrite,
+            _ => EventBefore::Other { backlog: self.backlog() },
+        }
+    }
+
+    /// The index of the last snapshot that has a file, and the bytes of the WAL since then.
+    fn backlog(&self) -> (u64, u64) {
+        let snapshots = &self.snapshots;
+        match snapshots.local {
+            Local::Storing { index, former_index, former_bytes } if index == snapshots.last_index => {
+                (former_index, former_bytes + snapshots.wal_bytes)
+            }
+            _ => (snapshots.last_index, snapshots.wal_bytes),
         }
     }
 
@@ -116,7 +129,10 @@ impl<S: StateMachine> Core<S> {
                     raft.prs().conf().to_conf_state().voters.iter().any(|voter| *voter != raft.id);
                 assert!(!has_others || self.is_resigning(), "a leader that ends hands over to another voter");
             }
-            EventBefore::Other => {}
+            EventBefore::MayWrite => {}
+            EventBefore::Other { backlog } => {
+                assert_eq!(self.backlog(), backlog, "the log's growth counts until a snapshot is stored")
+            }
         }
         self.check_elections();
     }

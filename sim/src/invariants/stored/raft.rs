@@ -1,5 +1,5 @@
 //! `raft-safety`: a power loss at this moment would leave a metadata log from which its node starts, with each vote and entry that
-//! the node has promised. Without a write under way, that log equals the one in memory.
+//! the node has promised. Without a write under way, that log equals the one in memory, and a new snapshot has replaced the older ones.
 
 use norn_env::sim::disk::{ChangeKind, DiskStep, DiskView};
 use norn_env::sim::DiskCtl;
@@ -20,6 +20,8 @@ struct Followed {
     /// The data directory that has the log.
     root: String,
     log: DurableLog,
+    /// The sorted names of the snapshots when the node was last idle.
+    snapshots: Vec<String>,
 }
 
 impl RaftCheck {
@@ -28,7 +30,7 @@ impl RaftCheck {
         if is_first {
             self.0 = host.data_dirs().into_iter().find_map(|root| Followed::begin(host, root));
         }
-        let Followed { root, log, .. } = self.0.as_mut()?;
+        let Followed { root, log, snapshots, .. } = self.0.as_mut()?;
         if !matches!(promise, Promise::Idle { .. }) && log.keeps(promise) {
             return None;
         }
@@ -39,6 +41,11 @@ impl RaftCheck {
                 let kind = "a node relies on what its disk does not have".to_owned();
                 let detail = format!("the node promises {promise:?}, and a power loss would leave {log:?}");
                 return Some(Breach { checker: CHECKER, kind, detail });
+            }
+            if matches!(promise, Promise::Idle { .. }) && disk.interruptions.failed.is_none() {
+                if let Some(breach) = check_replaced(snapshots, disk.names(METADATA_DIR)) {
+                    return Some(breach);
+                }
             }
             if is_first {
                 check_start(log, disk, "the start of the quorum")
@@ -54,7 +61,7 @@ impl RaftCheck {
         if dir != METADATA_DIR || !matches!(step.kind, ChangeKind::Renaming | ChangeKind::Removal) {
             return None;
         }
-        let Followed { incarnation, root, log } = self.0.as_mut()?;
+        let Followed { incarnation, root, log, .. } = self.0.as_mut()?;
         if *incarnation != host.incarnation() || !host.is_running() {
             return None;
         }
@@ -76,12 +83,28 @@ impl Followed {
             let has_log = !disk.names(METADATA_DIR).is_empty();
             has_log.then(|| DurableLog::new(&disk.durable_names(METADATA_DIR)))
         });
-        Some(Followed { incarnation: host.incarnation(), root, log: log.flatten()? })
+        Some(Followed { incarnation: host.incarnation(), root, log: log.flatten()?, snapshots: vec![] })
     }
 }
 
 fn advance(log: &mut DurableLog, disk: DiskView<'_>) {
     log.advance(&|name, position| disk.read_durable(METADATA_DIR, name, position));
+}
+
+/// Checks that none of the `known` snapshots outlasts a newer one among these sorted names, and updates them.
+fn check_replaced(known: &mut Vec<String>, mut names: Vec<&str>) -> Option<Breach> {
+    names.retain(|name| name.starts_with("snapshot-"));
+    if names.last().copied() <= known.last().map(String::as_str) {
+        return None;
+    }
+
+    let former = std::mem::replace(known, names.into_iter().map(str::to_owned).collect());
+    let kept = former.iter().find(|name| known.contains(name))?;
+    Some(Breach {
+        checker: CHECKER,
+        kind: "a snapshot of the metadata outlasts its successor".to_owned(),
+        detail: format!("{kept} is still among {known:?}"),
+    })
 }
 
 fn check_start(log: &DurableLog, disk: DiskView<'_>, after: &str) -> Option<Breach> {
@@ -92,4 +115,18 @@ fn check_start(log: &DurableLog, disk: DiskView<'_>, after: &str) -> Option<Brea
         kind: format!("a node could not start after a power loss: {error}"),
         detail: format!("after {after}, the durable files are {names:?}, which give {log:?}"),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_snapshots_may_stay_only_until_the_next_one() {
+        let mut known = vec![];
+        assert!(check_replaced(&mut known, vec!["snapshot-1", "snapshot-2"]).is_none());
+        assert!(check_replaced(&mut known, vec!["1.wal", "snapshot-1", "snapshot-2"]).is_none());
+        assert!(check_replaced(&mut known, vec!["1.wal", "snapshot-3"]).is_none());
+        assert!(check_replaced(&mut known, vec!["snapshot-3", "snapshot-4"]).is_some());
+    }
 }

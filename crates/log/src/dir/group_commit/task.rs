@@ -107,9 +107,11 @@ impl GroupCommitTask {
 
     fn step(&mut self, event: Event) -> Result<(), SyncError> {
         let mut actions = Vec::new();
+        let unrecorded = if cfg!(debug_assertions) { self.planner.oldest_unrecorded() } else { None };
         self.planner.step(event, clock::now(), &mut actions)?;
         if cfg!(debug_assertions) {
             self.planner.check_invariants();
+            self.planner.check_recorded(unrecorded, &actions);
         }
         for action in actions {
             self.in_flight.begin(action);

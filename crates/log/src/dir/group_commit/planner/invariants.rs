@@ -1,12 +1,47 @@
 //! What holds for the planner after each step that succeeds. Production does not check it.
 
-use super::{Planner, SYNCS_MAX};
+use std::sync::Arc;
+
+use norn_protocol::types::Offset;
+
+use super::{Action, Planner, SYNCS_MAX};
+use crate::dir::group_commit::log_table::LogIndex;
 use crate::dir::log_state;
 
 /// Tables with more logs are not checked.
 const LOGS_MAX: usize = 64;
 
+/// A log whose offsets the journal had yet to record before a step.
+pub(in crate::dir) struct UnrecordedLog {
+    index: LogIndex,
+    name: Arc<str>,
+    flushed: Offset,
+}
+
 impl Planner {
+    pub fn oldest_unrecorded(&self) -> Option<UnrecordedLog> {
+        let index = self.unrecorded.next_logs().next()?;
+        let log = &self.logs[index];
+        Some(UnrecordedLog { index, name: log.name.clone(), flushed: log.state.flushed.end })
+    }
+
+    /// Checks that a step with these actions has not forgotten the log that was unrecorded `before` it.
+    pub fn check_recorded(&self, before: Option<UnrecordedLog>, actions: &[Action]) {
+        let Some(UnrecordedLog { index, name, flushed }) = before else { return };
+        let log = &self.logs[index];
+        // The step may have removed the log, and begun an empty one of the same name.
+        if log.name != name || log.state.flushed.end != flushed || flushed == Offset::ZERO {
+            return;
+        }
+
+        let is_written =
+            actions.iter().any(|action| matches!(action, Action::WriteJournal { synced: true, .. }));
+        assert!(
+            is_written || self.unrecorded.next_logs().any(|listed| listed == index),
+            "the offsets of {name} wait until a synced frame records them"
+        );
+    }
+
     pub fn check_invariants(&self) {
         self.check_waits();
         if self.commits.len() <= LOGS_MAX {
