@@ -34,6 +34,15 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
 /// After this time, which is enough for several elections, the operator is told.
 const OVERDUE_AFTER: Duration = Duration::from_secs(30);
+/// Errors after which a partition may lack its marker. Simulations inject them, since faults rarely strike at that moment.
+const UNCOMMITTED: [ErrorCode; 6] = [
+    ErrorCode::NotEnoughReplicas,
+    ErrorCode::NotEnoughReplicasAfterAppend,
+    ErrorCode::NotLeaderOrFollower,
+    ErrorCode::RequestTimedOut,
+    ErrorCode::KafkaStorageError,
+    ErrorCode::UnknownTopicId,
+];
 
 /// The partitions that have a leader, by that leader.
 type Routes = BTreeMap<NodeId, Vec<(TopicPartition, Target)>>;
@@ -151,6 +160,10 @@ async fn call<'a>(
 ) -> Vec<(&'a TopicPartition, Result<(), ErrorCode>)> {
     if let Some(delay) = norn_env::fail_point!("marker is late") {
         clock::idle_for(delay).await;
+    }
+    if norn_env::buggify!("a marker is not committed") {
+        let error = UNCOMMITTED[norn_env::rand::below(UNCOMMITTED.len() as u64) as usize];
+        return targets.iter().map(|(partition, _)| (partition, Err(error))).collect();
     }
     let markers = WriteMarkers::new(marker, targets.iter().map(|(_, target)| target.clone()).collect());
     let deadline = clock::now() + CALL_TIMEOUT;

@@ -18,7 +18,7 @@ use super::event::{
     AppendToken, Event, HeartbeatRequest, JobId, JoinRequest, LeaveRequest, LeavingMember, Slot, SyncRequest,
 };
 use super::groups::{Group, Groups};
-use super::invariants::Before;
+use super::invariants::{self, Before};
 use super::offsets::Offsets;
 use super::records::Record;
 use super::shapes::TopicChanges;
@@ -95,6 +95,7 @@ impl Coordinator {
                 Group::Share(group) => group.reject_all(error, actions),
             }
         }
+        debug_assert_eq!(invariants::unanswered(&self), 0, "a coordinator ends without unanswered requests");
     }
 
     pub(super) fn context<'a>(

@@ -8,6 +8,7 @@ use super::coordinator::Coordinator;
 use super::groups::Group;
 use super::load::Loader;
 use super::member::Member;
+use super::records::Record;
 use super::state::ClassicGroup;
 use crate::reload::{replay, same, Logged, Reload};
 use crate::Millis;
@@ -33,9 +34,34 @@ impl Reload for Coordinator {
         for (id, _) in all {
             let live = groups.get(id).and_then(Group::visible);
             compare(id, live, loaded.groups.get(id))?;
+            if live.is_none() && !loaded.offsets.has_stored(id) && ends_with_deletion(log, id) {
+                same("a deleted group", id, None, loaded.groups.get(id).map(Group::kind))?;
+            }
         }
         Ok(())
     }
+}
+
+/// Whether the last record of a group is the tombstone of a classic group. Offsets in a transaction may keep a group beyond that.
+fn ends_with_deletion(log: &[Logged], id: &Arc<str>) -> bool {
+    let mut is_deleted = false;
+    for (header, logged) in log.iter().filter(|(header, _)| !header.is_control()) {
+        let Some(key) = &logged.key else { continue };
+        let Ok(Some(record)) = Record::decode(key, logged.value.as_deref()) else { continue };
+        let (Record::Offset { group, .. }
+        | Record::CopiedOffset { group, .. }
+        | Record::Group { group, .. }
+        | Record::Consumer { group, .. }
+        | Record::Share { group, .. }) = &record;
+        if group != id {
+            continue;
+        }
+        if header.is_transactional() {
+            return false;
+        }
+        is_deleted = matches!(record, Record::Group { value: None, .. });
+    }
+    is_deleted
 }
 
 fn compare(id: &Arc<str>, live: Option<&Group>, loaded: Option<&Group>) -> Result<(), String> {

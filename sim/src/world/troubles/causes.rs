@@ -20,9 +20,10 @@ use crate::world::{stability, BrokerHost, Presence};
 /// The `buggify!` point that clients notice by more than a delay.
 const COORDINATOR_GIVES_UP: &str = "a coordinator gives up on an append early";
 /// The `buggify!` points that sleep, with their milliseconds and what they delay.
-const SLEEPS: [(&str, u64, Part); 5] = [
+const SLEEPS: [(&str, u64, Part); 6] = [
     ("a change is slow to be proposed", 1_000, Part::Proposals),
     ("the answer to a marker is lost", 500, Part::Proposals),
+    ("a marker is not committed", 500, Part::Proposals),
     (SLOW_OPEN, 500, Part::Logs),
     ("replies are slow to leave", 200, Part::Link(None, None)),
     ("a write is slow to be told of", 20, Part::Logs),

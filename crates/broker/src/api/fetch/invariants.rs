@@ -1,7 +1,10 @@
 //! The promises of a Fetch and its session, which debug builds check.
 
 use kafka_protocol::messages::FetchRequest;
-use norn_core::replica::fetch_answers_at_once;
+use norn_core::{
+    acl::{Operation, Resource},
+    replica::fetch_answers_at_once,
+};
 use norn_protocol::{fetch::Part, types::NodeId};
 
 use super::{
@@ -11,7 +14,7 @@ use super::{
     subscription::{PartitionKey, Subscription, Subscriptions},
     ActiveSession, Limits, FINAL_EPOCH,
 };
-use crate::api::{Client, READ_COMMITTED};
+use crate::api::{Access, Client, READ_COMMITTED};
 
 /// Sessions with more partitions are not checked.
 const SLOTS_MAX: usize = 16;
@@ -80,6 +83,7 @@ pub(super) fn check_round(
     }
 
     check_sums(collector);
+    check_grants(subscriptions, &active.access);
     check_slots(collector, subscriptions);
     if active.incremental {
         check_changes(collector, subscriptions);
@@ -105,6 +109,17 @@ fn check_sums(collector: &Collector) {
         (bytes, copied, failed),
         "the sums of a response are those of its partitions"
     );
+}
+
+fn check_grants(subscriptions: &Subscriptions, access: &Access) {
+    let granted = subscriptions.slots().values().filter(|subscription| subscription.is_granted);
+    for name in granted.filter_map(Subscription::topic_name) {
+        // The rules may have changed during the round. The next round follows the new ones.
+        assert!(
+            access.permits(Operation::Read, Resource::topic(name)) || subscriptions.rules != access.rules(),
+            "a session remembers only the grants that its rules give"
+        );
+    }
 }
 
 /// No partition is left behind, or starved by the others.

@@ -106,7 +106,7 @@ pub(crate) struct Subscriptions {
     available_bytes: u64,
     /// The slot with which the next response starts, so that a busy partition does not starve those after it.
     pub(super) cursor: u32,
-    rules: Option<Rules>,
+    pub(super) rules: Option<Rules>,
 }
 
 impl Subscriptions {

@@ -130,11 +130,12 @@ async fn read_offsets(
     offsets: &mut Vec<Committed>,
     deadline: Instant,
 ) -> Result<bool, ErrorCode> {
+    let most = norn_env::limit!("offsets that are read at once for the lag", OFFSETS_AT_ONCE, 2..6);
     let mut after: Option<CommittedKey> = None;
     while offsets.len() < OFFSETS_MAX {
         let image = image.clone();
-        let query = coordinator
-            .query(deadline, move |groups| groups.committed(after.as_ref(), OFFSETS_AT_ONCE, &*image));
+        let query =
+            coordinator.query(deadline, move |groups| groups.committed(after.as_ref(), most, &*image));
         let response = query.await?;
         let answer = await_response(response, deadline).await?;
         let (part, last) = answer?;

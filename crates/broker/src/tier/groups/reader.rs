@@ -54,12 +54,13 @@ pub(super) async fn offsets(
     image: &Arc<Image>,
 ) -> Result<Reading, ErrorCode> {
     let mut reading = Reading::default();
+    let most = norn_env::limit!("offsets that are read at once for a snapshot", OFFSETS_AT_ONCE, 2..6);
     let mut after: Option<CommittedKey> = None;
     loop {
         let deadline = clock::now() + STEP_TIMEOUT;
         let image = image.clone();
         let read = move |state: &Coordinator| {
-            let (part, last) = state.committed(after.as_ref(), OFFSETS_AT_ONCE, &*image);
+            let (part, last) = state.committed(after.as_ref(), most, &*image);
             let mut offsets = vec![];
             for committed in part.into_iter().filter(|committed| is_tiered(&image, committed.topic_id)) {
                 let metadata = state.committed_metadata(&committed.key);

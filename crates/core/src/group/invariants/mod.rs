@@ -312,7 +312,7 @@ fn is_request(event: &Event) -> bool {
     )
 }
 
-fn unanswered(coordinator: &Coordinator) -> usize {
+pub(super) fn unanswered(coordinator: &Coordinator) -> usize {
     let mut count = coordinator.appends.iter().filter(|(_, append)| append.reply.is_some()).count();
     for (_, group) in coordinator.groups.starting_at(Bound::Unbounded) {
         count += match group {

@@ -46,6 +46,8 @@ pub async fn run(actor: &mut Actor, realm: &Realm) {
             due.push((rule, value));
         } else if is_audit {
             due.push((Rule::Audit, actor.cluster.rng().chance(0.5).then_some(0)));
+        } else if value.is_some() && rule == lockout() {
+            due.push((rule, None));
         } else if !due.is_empty() {
             continue;
         }
@@ -59,8 +61,22 @@ fn draw_change(rng: &Stream, acls: &[Rule]) -> (Rule, Option<u64>) {
         1..5 => {
             (Rule::Password(rng.pick(&STORED_GUESTS).0.to_owned()), rng.chance(0.7).then(|| rng.below(2)))
         }
+        5..8 => (lockout(), Some(1)),
         _ => (rng.pick(acls).clone(), rng.chance(0.45).then_some(1)),
     }
+}
+
+/// Denies the guests' topics to everyone. A random change seldom revokes a permission that is in use, and this one revokes all.
+fn lockout() -> Rule {
+    Rule::Acl(Acl {
+        resource: Resource::Topic,
+        name: PREFIXES[0].to_owned(),
+        is_prefix: true,
+        principal: EVERYONE.to_owned(),
+        host: WILDCARD.to_owned(),
+        operation: Operation::All,
+        allows: false,
+    })
 }
 
 /// Draws an ACL that denies nothing to the user of the workload.

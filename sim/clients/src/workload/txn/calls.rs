@@ -80,6 +80,12 @@ impl Caller {
                     return Ok(Answer { response, span, broker: connection.broker() });
                 }
             }
+            if !fits_version(R::KEY, version, error) {
+                actor.unexpected(format!(
+                    "version {version} of API {} fences a producer with error {error}",
+                    R::KEY
+                ));
+            }
             match ResponseError::try_from_code(error) {
                 Some(ConcurrentTransactions | CoordinatorLoadInProgress) => {}
                 _ if connection.has_lost_response() => self.was_uncertain = true,
@@ -151,6 +157,17 @@ async fn find_coordinator(actor: &mut Actor, key: (i8, &str)) -> Result<Option<S
     }
 }
 
+/// Whether an error fits the request's version. A coordinator's PRODUCER_FENCED has replaced INVALID_PRODUCER_EPOCH (KIP-588).
+fn fits_version(key: i16, version: i16, error: i16) -> bool {
+    let fenced_since = match ApiKey::try_from(key) {
+        Ok(ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn | ApiKey::EndTxn) => 2,
+        Ok(ApiKey::InitProducerId) => 4,
+        _ => return true,
+    };
+    let unfit = if version < fenced_since { ProducerFenced } else { InvalidProducerEpoch };
+    error != unfit.code()
+}
+
 /// Returns a final error, and records it if no client of transactions should ever get it.
 fn refusal(actor: &Actor, key: i16, error: i16) -> i16 {
     let is_possible = match ResponseError::try_from_code(error) {
@@ -176,4 +193,19 @@ fn refusal(actor: &Actor, key: i16, error: i16) -> i16 {
         actor.unexpected(format!("{api} of a transaction was answered with error {error}"));
     }
     error
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_version_has_one_error_for_a_fenced_producer() {
+        let fits = |error: ResponseError| {
+            [1, 2].map(|version| fits_version(ApiKey::EndTxn as i16, version, error.code()))
+        };
+        assert_eq!(fits(InvalidProducerEpoch), [true, false]);
+        assert_eq!(fits(ProducerFenced), [false, true]);
+        assert_eq!(fits(InvalidTxnState), [true, true]);
+    }
 }

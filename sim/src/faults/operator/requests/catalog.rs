@@ -77,6 +77,13 @@ const ROUNDS: &[&[Step]] = &[
     ],
     &[api::<DescribeProducersRequest>(), api::<WriteTxnMarkersRequest>()],
     &[COMMAND, COMMAND],
+    // In a round without a group, each heartbeat has an invalid field.
+    &[
+        api::<ConsumerGroupHeartbeatRequest>(),
+        api::<ConsumerGroupHeartbeatRequest>(),
+        api::<ShareGroupHeartbeatRequest>(),
+        api::<InitProducerIdRequest>(),
+    ],
 ];
 
 const SET_OFFSETS: [Step; 2] = [api::<OffsetCommitRequest>(), api::<AlterShareGroupOffsetsRequest>()];
@@ -152,10 +159,7 @@ mod tests {
             "consumers send it",
             "Fetch ListOffsets OffsetForLeaderEpoch FindCoordinator Heartbeat ShareFetch ShareAcknowledge",
         ),
-        (
-            "producers send it",
-            "Produce InitProducerId AddPartitionsToTxn AddOffsetsToTxn EndTxn TxnOffsetCommit",
-        ),
+        ("producers send it", "Produce AddPartitionsToTxn AddOffsetsToTxn EndTxn TxnOffsetCommit"),
         (
             "it is refused whatever its arguments, since Norn has no delegation tokens",
             "CreateDelegationToken RenewDelegationToken ExpireDelegationToken DescribeDelegationToken",

@@ -14,7 +14,7 @@ use norn_core::metadata::FeatureLevel;
 use norn_env::sim::world;
 
 use super::draw::{OFFSETS_TOPIC, SHARES_TOPIC};
-use super::{text, Api, Case, Draw, Needs};
+use super::{defects, text, Api, Case, Draw, Needs};
 use crate::world::BrokerHost;
 
 /// The topic of the member and of the offsets.
@@ -167,6 +167,9 @@ impl Api for LeaveGroupRequest {
 
 impl Api for ConsumerGroupHeartbeatRequest {
     fn draw(draw: &mut Draw) -> Option<Self> {
+        if draw.notes.group.is_none() {
+            return defects::consumer_heartbeat(draw);
+        }
         let group = OwnGroup::aimed_at(draw, &[GroupType::Consumer])?;
         let request = Self::default().with_group_id(group.group_id()).with_member_id(text(MEMBER));
         if group.member.is_some() {
@@ -181,6 +184,9 @@ impl Api for ConsumerGroupHeartbeatRequest {
     }
 
     fn judge(&self, response: &ConsumerGroupHeartbeatResponse, case: &mut Case) {
+        if case.notes.group.is_none() {
+            return defects::judge(case, response.error_code);
+        }
         note_member(case, response.error_code, (self.member_epoch == JOIN).then_some(MEMBER));
     }
 }
@@ -189,6 +195,9 @@ impl Api for ShareGroupHeartbeatRequest {
     const NEEDS: Needs = Needs::Anything;
 
     fn draw(draw: &mut Draw) -> Option<Self> {
+        if draw.notes.group.is_none() {
+            return defects::share_heartbeat(draw);
+        }
         let group = OwnGroup::aimed_at(draw, &[GroupType::Share])?;
         let request = Self::default().with_group_id(group.group_id()).with_member_id(text(MEMBER));
         if group.member.is_some() {
@@ -198,6 +207,9 @@ impl Api for ShareGroupHeartbeatRequest {
     }
 
     fn judge(&self, response: &ShareGroupHeartbeatResponse, case: &mut Case) {
+        if case.notes.group.is_none() {
+            return defects::judge(case, response.error_code);
+        }
         note_member(case, response.error_code, (self.member_epoch == JOIN).then_some(MEMBER));
     }
 }

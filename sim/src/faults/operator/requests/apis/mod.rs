@@ -5,6 +5,7 @@
 
 mod acls;
 pub mod commands;
+mod defects;
 mod groups;
 mod listings;
 mod membership;
