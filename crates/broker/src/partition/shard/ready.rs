@@ -27,6 +27,10 @@ impl ReadyQueue {
         }
     }
 
+    pub fn count(&self) -> usize {
+        self.slots.lock().len()
+    }
+
     pub fn pop(&self) -> Option<usize> {
         self.slots.lock().pop_front()
     }

@@ -31,10 +31,14 @@ use crate::partition::{
     operations::kind::Operation,
 };
 
-/// The visits of one round, after which all other tasks and the sockets get their turn. They take about two milliseconds.
-const VISITS_PER_ROUND: usize = 256;
+/// The visits of one round, after which all other tasks and the sockets get their turn.
+const VISITS_PER_ROUND: usize = 1024;
 
-/// A round with large batches, or with a search for corrupt records, ends after this time.
+/// A round is preceded by one yield for this many ready partitions, up to [`YIELDS_MAX`].
+const READY_PER_YIELD: usize = 32;
+const YIELDS_MAX: usize = 8;
+
+/// A round with large batches ends after this time, and so does the gathering before it.
 const ROUND_TIME_MAX: Duration = Duration::from_millis(10);
 /// The visits between two readings of the clock.
 const VISITS_PER_READING: usize = 8;
@@ -59,6 +63,7 @@ pub(in crate::partition) struct Shard {
     exits: mpsc::Sender<Exit>,
     retention: watch::Receiver<Duration>,
     visits_per_round: usize,
+    ready_per_yield: usize,
 }
 
 impl Shard {
@@ -76,6 +81,7 @@ impl Shard {
             exits,
             retention,
             visits_per_round: norn_env::limit!("visits in a round of a shard", VISITS_PER_ROUND, 8..17),
+            ready_per_yield: norn_env::limit!("ready partitions for a yield", READY_PER_YIELD, 2..5),
         }
     }
 
@@ -83,9 +89,10 @@ impl Shard {
         let mut members = wait_report::members();
         loop {
             task::idle(|| "work for its partitions".into(), self.wait(&mut members)).await;
+            self.gather().await;
             let is_full = task::unbudgeted(|| self.round());
             if is_full {
-                task::idle(|| "the other tasks that are ready".into(), tokio::task::yield_now()).await;
+                yield_to_others().await;
             }
         }
     }
@@ -103,6 +110,18 @@ impl Shard {
             Some((_, Ok(returned))) = self.loans.join_next(), if !self.loans.is_empty() => self.take_back(returned),
             () = self.ready.wait() => {}
             () = self.deadlines.wait() => {}
+        }
+    }
+
+    /// Lets connections pass on what they have received, if the round will be long anyway. Most of a visit's cost is cold memory
+    /// and a system call, so a second batch for the same partition is nearly free.
+    async fn gather(&mut self) {
+        let began = clock::now();
+        for yields in 1..=YIELDS_MAX {
+            if self.ready.count() < yields * self.ready_per_yield || clock::now() - began >= ROUND_TIME_MAX {
+                return;
+            }
+            yield_to_others().await;
         }
     }
 
@@ -190,4 +209,8 @@ impl Shard {
         let waits = self.slots.iter().filter_map(|(_, slot)| Some(slot.actor.as_ref()?.wait()));
         waits.collect()
     }
+}
+
+async fn yield_to_others() {
+    task::idle(|| "the other tasks that are ready".into(), tokio::task::yield_now()).await;
 }
