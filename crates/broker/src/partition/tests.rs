@@ -369,7 +369,9 @@ fn a_truncation_rolls_the_states_of_producers_back_to_the_remaining_records() {
     norn_env::testing::run(|| async {
         let root = tempfile::tempdir().unwrap();
         let (setup, _senders) = set_up(root.path(), 0).await;
-        let Actor { log: Some(mut log), mut state, .. } = Actor::new(setup) else { unreachable!() };
+        let Actor { log: Some(mut log), mut state, dir: _open, .. } = Actor::new(setup) else {
+            unreachable!()
+        };
         let sequenced = |sequence| {
             let producer_id = ProducerId(7);
             let producer_epoch = ProducerEpoch(0);
@@ -410,7 +412,9 @@ fn a_truncation_to_a_log_start_within_a_batch_empties_the_log_there() {
         setup.log.append(&[(batch, Offset::ZERO)], LeaderEpoch(0), None).await.unwrap();
         setup.log.sync().await.unwrap();
         let start = setup.log.delete_before(Offset(1)).await.unwrap();
-        let Actor { log: Some(mut log), mut state, .. } = Actor::new(setup) else { unreachable!() };
+        let Actor { log: Some(mut log), mut state, dir: _open, .. } = Actor::new(setup) else {
+            unreachable!()
+        };
         let truncation = LogOrder::Truncate { end: start, high_watermark: start, lost: 0 };
         execute_orders(&mut log, &mut state, truncation).await;
         assert!(!state.availability.is_offline());

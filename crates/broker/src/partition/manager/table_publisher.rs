@@ -100,7 +100,7 @@ mod tests {
             assert!(inbox.take().is_empty());
 
             publisher.publish();
-            assert_eq!(Vec::from_iter(inbox.take()), [compacted.id()]);
+            assert_eq!(inbox.take().into_iter().collect::<Vec<_>>(), [compacted.id()]);
             assert_eq!(tables.borrow().open_count(), 2);
 
             publisher.publish();
