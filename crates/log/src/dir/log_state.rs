@@ -21,6 +21,18 @@ pub struct RecoveryPoint {
     pub end: Offset,
 }
 
+impl RecoveryPoint {
+    /// What remains of this point after a truncation to `to`. The order of the files alone does not decide that: a cleaned log
+    /// may restart in a later segment at an earlier offset.
+    pub(super) fn limited_to(self, to: RecoveryPoint) -> RecoveryPoint {
+        if to.end < self.end {
+            to
+        } else {
+            self.min(to)
+        }
+    }
+}
+
 impl Default for RecoveryPoint {
     /// Nothing is known to be durable.
     fn default() -> RecoveryPoint {
@@ -65,7 +77,7 @@ impl LogState {
 
     /// The log was truncated to this point.
     pub fn truncate(&mut self, to: RecoveryPoint) {
-        self.flushed = self.flushed.min(to);
+        self.flushed = self.flushed.limited_to(to);
         self.high_watermark = self.high_watermark.min(to.end);
     }
 

@@ -128,7 +128,7 @@ impl LogCommit {
             Submission::Sync(request, _) => reached_by(request).or(flushed),
             Submission::Opened(point) => Some(*point),
             Submission::FileChange(change, _) => match truncated_to(change) {
-                Some(end) => flushed.map(|flushed| flushed.min(end)),
+                Some(end) => flushed.map(|flushed| flushed.limited_to(end)),
                 None => flushed,
             },
             Submission::Delete(_) => None,
@@ -231,6 +231,11 @@ impl LogCommit {
 fn reached_by(request: &SyncRequest) -> Option<RecoveryPoint> {
     let last = request.ranges.last()?;
     Some(RecoveryPoint { segment: last.segment, position: last.position + last.len, end: request.end })
+}
+
+/// Whether a file change lowers this recovery point.
+pub(super) fn lowers(change: &FileChange, flushed: Option<RecoveryPoint>) -> bool {
+    flushed.zip(truncated_to(change)).is_some_and(|(flushed, to)| flushed.limited_to(to) != flushed)
 }
 
 /// The highest recovery point that can remain after a file change. A log creates segments only at its end, so it had no records

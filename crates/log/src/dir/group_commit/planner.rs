@@ -8,7 +8,7 @@ mod invariants;
 
 use super::background::{Background, BackgroundDone};
 use super::journal_writes::JournalWrite;
-use super::log_commit::{truncated_to, LogCommit};
+use super::log_commit::{lowers, truncated_to, LogCommit};
 use super::log_table::LogTable;
 use super::queue::{HighWatermark, Submission};
 use super::ring_growth::RingGrowth;
@@ -347,11 +347,9 @@ impl Planner {
         let flushed = self.logs.state(commit.key, &commit.log).map(|log| log.flushed);
         let key = |segment| (commit.log.clone(), segment);
         let must = |change: &FileChange| match change {
-            FileChange::Created { segment } => {
-                self.ring.is_live(&key(*segment)) || flushed > truncated_to(change)
-            }
+            FileChange::Created { segment } => self.ring.is_live(&key(*segment)) || lowers(change, flushed),
             FileChange::Truncating { segment, .. } | FileChange::Truncated { segment, .. } => {
-                self.ring.is_live_from(key(*segment)) || flushed > truncated_to(change)
+                self.ring.is_live_from(key(*segment)) || lowers(change, flushed)
             }
             // A replay skips missing files. A new file of that name has its own `Created` entry.
             FileChange::Deleted { .. } => false,

@@ -4,7 +4,7 @@ use super::background::BackgroundDone;
 use super::planner::{Action, Event, Planner, Synced};
 use super::queue::{Queue, Submission, Submit};
 use crate::dir::journal::ring::Ring;
-use crate::dir::log_state::LogStates;
+use crate::dir::log_state::{LogStates, RecoveryPoint};
 use crate::dir::JournalConfig;
 use crate::durability::{DirtyRange, FileChange, GroupCommit, LogKey, SyncError, SyncRequest, SyncTicket};
 use norn_env::clock;
@@ -158,5 +158,26 @@ fn a_truncation_releases_the_files_of_the_segments_that_it_removes() {
 
         let kept: Vec<_> = driven.planner.unsynced_segments().keys().map(|(_, segment)| segment.0).collect();
         assert_eq!(kept, [0, 10]);
+    });
+}
+
+#[test]
+fn a_restart_within_the_flushed_segment_lowers_the_flushed_offset_durably() {
+    run(|| async {
+        let mut driven = Driven::new().await;
+        let (log, _) = driven.queue.register(driven.name.clone());
+        let write = driven.planner.ring.plan(vec!["flushed".into()], LogStates::new).unwrap();
+        driven.planner.ring.written(&write);
+        let index = driven.planner.logs.find_or_add(log, &driven.name);
+        driven.planner.logs[index].state.flushed =
+            RecoveryPoint { segment: Offset(30), position: 584, end: Offset(35) };
+
+        let change = FileChange::Truncating { segment: Offset(31), len: 0, end: Offset(31) };
+        let ticket = Submit(driven.queue.clone()).change_file(log, change);
+        driven.step(Event::Tick);
+        assert!(driven.planner.journal.is_some(), "the journal records the truncation");
+        driven.step(Event::JournalWritten(Ok(())));
+        ticket.await.unwrap();
+        assert_eq!(driven.planner.logs[index].state.flushed.end, Offset(31));
     });
 }
