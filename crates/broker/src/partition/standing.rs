@@ -161,9 +161,11 @@ impl Standing {
 
     fn continue_drain(&mut self, replica: &Replica, drain: Drain) {
         let leads_in = replica.leads_in();
+        // A late request may find this replica following its successor, and so leading in no epoch.
+        let is_epoch_over = replica.partition().is_some_and(|known| known.leader_epoch > drain.epoch);
         let is_drained = match drain.handover {
             Handover::Shutdown { .. } => replica.is_drained(),
-            Handover::Preferred { .. } if leads_in > Some(drain.epoch) => return,
+            Handover::Preferred { .. } if is_epoch_over => return,
             Handover::Preferred { .. } if drain.admits_any => {
                 leads_in == Some(drain.epoch) && replica.is_drained()
             }

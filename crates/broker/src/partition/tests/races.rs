@@ -1,8 +1,10 @@
-//! Tests of changes in the metadata that arrive while the log is busy.
+//! Tests of changes in the metadata that arrive while the log is busy, or overtake a request.
 
-use norn_core::replica::Event;
+use norn_core::replica::{Event, Handover};
+use tokio::sync::oneshot::error::TryRecvError;
 
 use super::*;
+use crate::partition::standing::Drain;
 
 #[test]
 fn settings_that_change_while_a_log_is_opened_apply_to_the_log() {
@@ -35,5 +37,32 @@ fn an_unclean_election_that_waits_for_a_truncation_makes_open_transactions_suspe
 
         state.step(Event::Truncated);
         assert!(state.appender.suspects().is_any(&state.producers));
+    });
+}
+
+#[test]
+fn a_follower_rejects_the_drain_of_a_past_epoch_and_keeps_that_of_a_future_one() {
+    norn_env::testing::run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let (setup, _senders) = set_up(root.path(), 0).await;
+        let mut state = PartitionState::new(setup.state, &setup.log);
+        let successor = NodeId(2);
+        let mut moved = (*setup.assignment).clone();
+        moved.replicas.push(successor);
+        moved.directories.push(Uuid::nil());
+        moved.isr.insert(successor);
+        moved.leader = Some(successor);
+        moved.leader_epoch = LeaderEpoch(2);
+        state.assign(Arc::new(moved));
+
+        for (epoch, expected) in
+            [(LeaderEpoch(1), TryRecvError::Closed), (LeaderEpoch(3), TryRecvError::Empty)]
+        {
+            let (reply, mut answer) = oneshot::channel();
+            let handover = Handover::Preferred { until: soon() };
+            state.standing.add_drain(Drain { handover, admits_any: false, epoch, reply });
+            state.standing.continue_drains(&state.replica);
+            assert_eq!(answer.try_recv(), Err(expected));
+        }
     });
 }
