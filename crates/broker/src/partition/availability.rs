@@ -12,7 +12,7 @@ use super::{
     stall::{Stall, StallDetector},
 };
 
-/// How long a partition's task may take to stop, including its last write and sync. The manager waits a little longer.
+/// How long a partition may take to stop, including its last write and sync. The manager waits a little longer.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Why a log is offline. The task then serves nothing more, and never writes to this log again.

@@ -1,4 +1,4 @@
-//! What all components of a partition's task read: its identity, its settings, and the services of the node.
+//! What all components of a partition read: its identity, its settings, and the services of the node.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The control mailbox of a partition's task: messages from this broker itself. The task handles them before requests for
+//! The control mailbox of a partition: messages from this broker itself. The task handles them before requests for
 //! data, and also while a write is in progress.
 //!
 //! The mailbox keeps only the newest message of each kind, and a bounded number from other replicas. So a sender never waits.
@@ -26,7 +26,7 @@ use super::{message::CoordinatorIncarnation, standing::StandingMessages};
 /// The most messages of other replicas that the mailbox keeps. There are few, unless the task hangs.
 const RECEIVED_MAX: usize = 256;
 
-/// Why a partition's task stops, which determines what it does with its log.
+/// Why a partition stops, which determines what it does with its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StopReason {
     /// The broker shuts down: the task syncs the log, stores a producer snapshot and closes the log.

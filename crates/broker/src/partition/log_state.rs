@@ -1,4 +1,4 @@
-//! What a partition's task knows of its log while an operation has it, and the work that waits for the log.
+//! What a partition knows of its log while an operation has it, and the work that waits for the log.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,4 @@
-//! Tests of a partition's task with a real log, and a controller in its own quorum.
+//! Tests of a partition with a real log, and a controller in its own quorum.
 
 mod races;
 mod shards;
@@ -136,7 +136,7 @@ fn batch() -> Batch {
     Batch::split_all(bytes).unwrap().remove(0)
 }
 
-/// The senders of a partition's task.
+/// The senders of a partition.
 struct Senders {
     partition: Partition,
     queue: Arc<Inbox>,
@@ -146,7 +146,7 @@ struct Senders {
     _dir: task::Handle<norn_log::dir::DirExit>,
 }
 
-/// The setup of a partition's task whose log contains this number of batches.
+/// The setup of a partition whose log contains this number of batches.
 async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders) {
     let (dir, _dir) = LogDir::open(Disk::open(root).unwrap(), DirConfig::default()).await.unwrap();
     let id = LogId { topic: "t".into(), partition: 0, topic_id: TopicId(Uuid::from_u128(1)) };

@@ -1,4 +1,4 @@
-//! The state that a partition publishes for its readers. Reads never send a message to the partition's task.
+//! The state that a partition publishes for its readers. Reads never send a message to the partition.
 //!
 //! The [`View`] is one value that the task replaces as a whole. So its offsets, its segments and the file position of the high
 //! watermark always belong together; if they were read one by one, they would race (KAFKA-9835).
@@ -146,7 +146,7 @@ impl View {
 
     /// The position of the high watermark, for a read from this offset.
     ///
-    /// The partition's task never waits for the disk to find it. So the reader does: below `min.insync.replicas` no later view may come.
+    /// The partition never waits for the disk to find it. So the reader does: below `min.insync.replicas` no later view may come.
     pub async fn committed_limit(&self, from: Offset) -> Result<FilePosition, ReadError> {
         if self.is_position_exact || from >= self.high_watermark {
             return Ok(self.high_watermark_at);
@@ -221,7 +221,7 @@ impl View {
     }
 }
 
-/// The cell that contains a partition's latest [`View`]. Only the partition's task writes it.
+/// The cell that contains a partition's latest [`View`]. Only the partition writes it.
 #[derive(Debug)]
 pub(crate) struct PublishedView {
     // Locked only to clone the `Arc` or to replace the view, never across an await.
@@ -248,7 +248,7 @@ impl PublishedView {
         self.view.read().clone()
     }
 
-    /// Whether the partition's task has become leader or follower.
+    /// Whether the partition has become leader or follower.
     pub fn has_started(&self) -> bool {
         self.has_started.load(Ordering::Acquire)
     }

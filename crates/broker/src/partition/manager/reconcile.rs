@@ -127,7 +127,7 @@ impl PartitionManager {
         open.partition.control.stop(StopReason::Deleted);
     }
 
-    /// Sends changes to the partition's task, or schedules its log to be opened.
+    /// Sends changes to the partition, or schedules its log to be opened.
     fn reconcile_existing(&mut self, id: PartitionId, topic: &Topic) {
         let node = self.setup.node;
         let Some(assignment) = assigned_to(&self.image, id, node).cloned() else {
