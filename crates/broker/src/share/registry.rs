@@ -123,7 +123,7 @@ impl Shares {
         Ok(link)
     }
 
-    /// Links to a share-partition, which it starts if needed. Also returns the link's first message, unless a new task
+    /// Links to a share-partition's task, which it starts if needed. Also returns the link's first message, unless a new task
     /// has got it.
     fn find_or_start(&self, led: Led, waker: Waker) -> Result<(Link, Option<Message>), LinkError> {
         let mut tasks = self.tasks.lock();

@@ -1,4 +1,4 @@
-//! The log of one partition. The partition owns it, and is the only one that writes its files.
+//! The log of one partition. Only its owner writes its files.
 //!
 //! Appended records are visible through [`PartitionLog::view`] once their write has returned. They are durable once
 //! the ticket of a later [`PartitionLog::sync`] has resolved. After a failed write or sync the log is offline until

@@ -35,7 +35,7 @@ const READ_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const POSTPONED_MAX: Duration = Duration::from_secs(3);
 /// The wait of a request that would only repeat an error. Share consumers send the next one at once.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
-/// How often a session tries to link to a share-partition, which may end at just that moment.
+/// How often a session tries to link to a share-partition's task, which may end at just that moment.
 const LINK_ATTEMPTS: usize = 3;
 
 /// The outcome of asking a slot for records. The slot is not asked again before the next request, unless it is woken.
