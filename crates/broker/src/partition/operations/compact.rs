@@ -83,7 +83,7 @@ pub(super) async fn make_sparse(
     let cleaned = state.replica.cleaned();
     let noted = Cleaned { sparse_end: cleaned.sparse_end.max(end), ..cleaned };
     if noted.is_any() && noted != stored_cleaned(log) {
-        save(log, state, noted).await?;
+        save_notes(log, state, notes_of(noted)).await?;
     }
 
     let is_unchanged = !state.replica.is_writing();
@@ -132,6 +132,10 @@ fn notes_of(cleaned: Cleaned) -> ReplicaNotes {
     ReplicaNotes { sparse_end, everywhere, copied_in }
 }
 
-async fn save(log: &mut PartitionLog, state: &mut PartitionState, cleaned: Cleaned) -> Result<(), LogError> {
-    serve_during(state, log.save_replica_notes(notes_of(cleaned))).await.unwrap_or(Ok(()))
+pub(super) async fn save_notes(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    notes: ReplicaNotes,
+) -> Result<(), LogError> {
+    serve_during(state, log.save_replica_notes(notes)).await.unwrap_or(Ok(()))
 }

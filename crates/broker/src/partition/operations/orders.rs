@@ -4,7 +4,7 @@ use norn_core::replica::Event;
 use norn_log::{LogError, PartitionLog};
 
 use super::{
-    compact::{report_cleaned, roll, unsaved_notes},
+    compact::{report_cleaned, roll, save_notes, unsaved_notes},
     repair::{finish_replay, repair, rewrite},
     tier::{complete_producers, discard},
     truncate::{restart, truncate},
@@ -109,9 +109,7 @@ async fn execute(
         LogOrder::Rewrite(found) => rewrite(log, state, *found).await,
         LogOrder::Replay => finish_replay(log, state).await,
         LogOrder::Roll => roll(log, state).await,
-        LogOrder::SaveNotes(notes) => {
-            serve_during(state, log.save_replica_notes(notes)).await.unwrap_or(Ok(()))
-        }
+        LogOrder::SaveNotes(notes) => save_notes(log, state, notes).await,
         LogOrder::DeleteRecords { start } if state.tiering.is_on() => discard(log, state, start).await,
         LogOrder::DeleteRecords { start } => {
             let Some(deleted) = serve_during(state, log.delete_before(start)).await else { return Ok(()) };
