@@ -198,7 +198,7 @@ impl Shard {
             }
             (index, Err(exit)) => {
                 self.slots.remove(index);
-                // The manager may have given up on its partitions.
+                // The manager may have stopped waiting for its partitions.
                 let _ = self.exits.try_send(exit);
             }
         }

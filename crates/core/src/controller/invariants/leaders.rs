@@ -140,7 +140,7 @@ fn check_election(images: Images<'_>, sessions: &Sessions, election: Election, i
             assert!(
                 next.last_unclean_epoch == former.last_unclean_epoch
                     || !former.isr.union(&former.elr).any(can_lead),
-                "no records are given up while a complete replica can lead: {former:?} to {next:?}"
+                "no records are discarded while a complete replica can lead: {former:?} to {next:?}"
             );
         }
     }
