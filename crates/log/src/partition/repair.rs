@@ -159,14 +159,16 @@ impl PartitionLog {
             self.in_operation = false;
             return Ok(true);
         }
-        if segment.base() != self.writer.segment().base() {
+
+        let Replacement { position, batches, resized, max_ts, first, .. } = replacement;
+        let replaced = if segment.base() == self.writer.segment().base() {
+            segment.replace_in_active(position, batches, first, max_ts).await
+        } else {
             // The index knows nothing of these batches, so the next start scans the segment instead.
             self.files.remove_file(&segment.index_path()).await?;
             self.files.sync_dir().await?;
-        }
-
-        let Replacement { position, batches, resized, max_ts, first, .. } = replacement;
-        let replaced = segment.replace(position, batches, resized.map(|(_, size)| size), first, max_ts).await;
+            segment.replace(position, batches, resized.map(|(_, size)| size), first, max_ts).await
+        };
         replaced.map_err(|e| self.files.failed("repair", segment.file().path(), e))?;
         self.in_operation = false;
         Ok(true)

@@ -187,12 +187,15 @@ impl SegmentRecovery<'_> {
 
         let is_index_longer = last_stored.is_some_and(|e| u64::from(e.position) >= size)
             || seal.is_some_and(|seal| seal.size > size);
-        // A closed segment has surplus bytes if a journal that lost the record of a truncation has restored them.
-        if !was_flushed || next.is_none() || size < len {
-            self.truncate_and_sync_tail(&file, len, size, verified_from).await?;
-        } else {
-            // A repair removes the index before it writes, and a killed process may not have synced those batches.
+        // A killed process may not have synced the batches of a repair. That leaves a closed segment without its index, and the
+        // active one with a surplus byte, which a lost tail may include. The sync precedes the truncation, which removes that sign.
+        let is_closed_and_flushed = was_flushed && next.is_some();
+        if is_closed_and_flushed || size < len || lost_tail {
             file.sync_data().await?;
+        }
+        // A closed segment has surplus bytes if a journal that lost the record of a truncation has restored them.
+        if !is_closed_and_flushed || size < len {
+            self.truncate_and_sync_tail(&file, len, size, verified_from).await?;
         }
         if is_index_longer {
             // The index has entries or a seal beyond the segment's end. They would be taken for those of the next batches
@@ -259,10 +262,7 @@ impl SegmentRecovery<'_> {
             file.write_at(at, vec![chunk]).await?;
             at += read;
         }
-
-        // A process that was killed during a repair has left unsynced batches below the flushed offset, and no sign of them.
-        let may_be_repaired = self.open.is_replicated && size > 0;
-        if size < len || verified_from < size || may_be_repaired {
+        if size < len || verified_from < size {
             file.sync_data().await?;
         }
         Ok(())

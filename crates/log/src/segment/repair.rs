@@ -72,6 +72,25 @@ impl Segment {
         }
     }
 
+    /// As [`Segment::replace`], for the active segment. Its file has a surplus byte until the batches are durable.
+    ///
+    /// A start after a kill takes that byte for a torn tail, and so syncs the file. Unlike a marker file, a hole needs no free space.
+    pub(crate) async fn replace_in_active(
+        &self,
+        position: u64,
+        batches: Bytes,
+        first: Offset,
+        max_ts: i64,
+    ) -> io::Result<()> {
+        let file = self.file();
+        // A file that has lost its end must not get its whole size back, which would hide the loss from the next start.
+        let len = file.len().await?.max(position + batches.len() as u64);
+        file.truncate(len + 1).await?;
+        self.replace(position, batches, None, first, max_ts).await?;
+        file.truncate(len).await?;
+        file.sync_data().await
+    }
+
     /// Writes valid batches in place of corrupt bytes, and makes them durable. `first` is their first offset, and `max_ts` their
     /// largest timestamp. A closed segment that has lost its end gets a new `size`.
     pub(crate) async fn replace(

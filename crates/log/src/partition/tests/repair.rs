@@ -1,5 +1,6 @@
 //! Corrupt records are replaced by those of another replica, which has its segments elsewhere.
 
+use futures::FutureExt as _;
 use proptest::prelude::*;
 
 use super::*;
@@ -344,19 +345,69 @@ fn the_empty_batch_of_a_mirror_is_replaced_in_place() {
     });
 }
 
-#[test]
-fn a_start_after_a_kill_syncs_an_active_segment_that_a_repair_may_have_written() {
-    for is_replicated in [true, false] {
-        norn_env::testing::run_on_hanging_disk(move |disk| async move {
-            let root = tempfile::tempdir().unwrap();
-            let (mut log, _) = open(root.path(), &small(), None).await;
-            append_synced(&mut log, 2, 60, 0).await;
-            let end = log.close().await.unwrap();
+/// A log with three batches in its active segment, of which the first is corrupt. Returns its replacement and the valid file too.
+async fn corrupt_active_segment(root: &Path) -> (PartitionLog, Replacement, Vec<u8>) {
+    let (mut log, _) = open(root, &small(), None).await;
+    for _ in 0..3 {
+        append_synced(&mut log, 2, 60, 0).await;
+    }
+    let whole = read_raw(root, &segment_name(0)).await;
+    let mut flipped = whole.clone();
+    flipped[100] ^= 1;
+    write_raw(root, &segment_name(0), flipped).await;
 
-            let reopening = OpenLog { is_replicated, ..options(root.path(), &small(), Some(end.0)) };
-            disk.fail_next_sync(&segment_name(0));
-            let opened = PartitionLog::open(reopening, &mut |_: Visit<'_>| {}).await;
-            assert_eq!(matches!(opened, Err(LogError::Io { operation: "recover", .. })), is_replicated);
+    let range = log.view().corrupt_range(Offset(0)).await.unwrap().unwrap();
+    let replacement = log.view().replacement(&range, &whole.clone().into()).unwrap();
+    (log, replacement, whole)
+}
+
+#[test]
+fn an_only_replica_syncs_an_interrupted_repair_before_it_removes_the_sign_of_it() {
+    for has_lost_tail in [false, true] {
+        norn_env::testing::run_on_hanging_disk(move |disk| async move {
+            let dir = tempfile::tempdir().unwrap();
+            let root = dir.path();
+            let name = segment_name(0);
+            let (mut log, replacement, whole) = corrupt_active_segment(root).await;
+            let mut repairing = Box::pin(log.repair(replacement));
+            while !read_raw(root, &name).await.starts_with(&whole) {
+                assert!(repairing.as_mut().now_or_never().is_none());
+            }
+            drop(repairing);
+            drop(log);
+            // The operation that was under way completes by itself.
+            norn_env::clock::sleep(norn_env::clock::Duration::from_secs(1)).await;
+            // The failure below must not discard any bytes.
+            open_raw(root, &name).await.sync_data().await.unwrap();
+
+            let flushed = Some(if has_lost_tail { 8 } else { 6 });
+            disk.fail_next_sync(&name);
+            let opened = PartitionLog::open(options(root, &small(), flushed), &mut |_: Visit<'_>| {}).await;
+            assert!(matches!(opened, Err(LogError::Io { operation: "recover", .. })));
+            assert_eq!(read_raw(root, &name).await.len(), whole.len() + 1);
+
+            let (_, report) = open(root, &small(), flushed).await;
+            assert_eq!(report.has_lost_records, has_lost_tail);
+            assert_eq!(report.truncated_bytes, u64::from(!has_lost_tail));
+            assert!(read_raw(root, &name).await.starts_with(&whole));
         });
     }
+}
+
+#[test]
+fn a_completed_repair_needs_no_free_space_and_no_sync_at_the_next_start() {
+    norn_env::testing::run_on_hanging_disk(|disk| async move {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path();
+        let (mut log, replacement, whole) = corrupt_active_segment(root).await;
+        disk.fill(root);
+        assert!(log.repair(replacement).await.unwrap());
+        disk.free_space();
+        assert_eq!(read_raw(root, &segment_name(0)).await, whole);
+        let end = log.close().await.unwrap();
+
+        let reopening = OpenLog { is_replicated: true, ..options(root, &small(), Some(end.0)) };
+        disk.fail_next_sync(&segment_name(0));
+        assert!(PartitionLog::open(reopening, &mut |_: Visit<'_>| {}).await.is_ok());
+    });
 }
