@@ -23,6 +23,8 @@ from waiting import wait_for
 OUT_OF_RANGE, CORRUPT_MESSAGE, STORAGE_ERROR = 1, 2, 56
 MAX_TIMESTAMP = -3
 CACHE_BYTES = 32 << 10
+# At a rate of 1, one chunk is loaded and all further ones wait. Manifests and footers do not wait.
+FETCH_RATE = "remote.log.manager.fetch.max.bytes.per.second"
 # A chunk has three batches of `fill`, and an object about five chunks.
 SMALL = {
     "internal.remote.log.chunk.bytes": 4000,
@@ -125,29 +127,37 @@ def test_readers_whose_chunks_exceed_the_cache_all_progress_within_it(node, stor
 
 @pytest.mark.timed
 def test_readers_that_do_not_come_back_for_their_chunks_do_not_delay_a_fast_one(tmp_path, bucket):
+    # Each record is a chunk. The cache holds six, and reserves at most three for slow readers.
     record = bytes(60_000)
+    abandoned = 13
     with TieredCluster(1, tmp_path, bucket, remote__log__cache__bytes=400_000, internal__remote__log__chunk__bytes=100_000) as cluster:
         [node] = cluster.nodes
         cluster.cli.create("local")
         append(node, "local", [(None, b"ready")])
-        for topic, count in (("slow", 12), ("fast", 8)):
+        for topic, count in (("slow", abandoned + 2), ("fast", 8)):
             cluster.cli.create(topic)
             for _ in range(count):
                 append(node, topic, [(None, record)])
             cluster.cli.done("topic", "config", topic, "remote.storage.enable=true")
             cluster.drop_local(topic)
-        assert fetch(node, {"slow": 11}) == [(0, [(11, record)])]
 
-        def ask_and_leave():
+        def ask_and_leave(unread_offset, loads):
+            # A load could evict the footer, without which a request queues no chunk. So the rate holds the loads back.
+            cluster.cli.done("cluster", "config", f"{FETCH_RATE}=1")
+            # This brings the footer, and takes the one load that the rate allows.
+            assert fetch(node, {"slow": unread_offset}) == [(0, [(unread_offset, record)])]
             # The local record ends each request before its chunk is there.
-            for offset in range(11):
+            for offset in range(abandoned):
                 fetch(node, {"local": 0, "slow": offset})
+            wait_for(lambda: node.metric("norn_tier_read_queue") >= loads)
+            cluster.cli.done("cluster", "config", f"{FETCH_RATE}={1 << 30}")
 
-        ask_and_leave()
+        ask_and_leave(unread_offset=abandoned, loads=abandoned)
         assert len(cluster.cli.read("fast")) == 8
-        # These chunks were evicted unread, so the cache may keep them for 10 s this time.
-        ask_and_leave()
-        wait_for(lambda: node.metric("norn_tier_cache_reloads_total"))
+        reloads = node.metric("norn_tier_cache_reloads_total")
+        # More chunks were evicted unread than the cache holds, and it may keep such chunks for 10 s this time.
+        ask_and_leave(unread_offset=abandoned + 1, loads=abandoned - 6)
+        wait_for(lambda: node.metric("norn_tier_cache_reloads_total") >= reloads + 3)
         began = time.monotonic()
         assert len(cluster.cli.read("fast")) == 8
         assert time.monotonic() - began < 3
@@ -206,9 +216,11 @@ def test_short_responses_do_not_load_a_chunk_of_each_partition(tmp_path):
 
 
 def test_a_share_fetch_waits_for_sixteen_loads_and_reaches_each_partition(tmp_path):
-    rate = "remote.log.manager.fetch.max.bytes.per.second"
-    with TieredCluster(1, tmp_path, Directory(tmp_path / "store"), **SMALL, **{rate: 1}) as cluster:
+    with TieredCluster(1, tmp_path, Directory(tmp_path / "store"), **SMALL, **{FETCH_RATE: 1}) as cluster:
         [node], left = cluster.nodes, set(range(24))
+        # This takes the one load that the rate allows, which would otherwise end the share fetch before its other loads are queued.
+        fill(cluster, "first", 1)
+        assert_reads(node, "first", 0, 10)
         cluster.create("wide", len(left))
         configure(cluster.cli, "workers")
         for partition in left:
@@ -218,10 +230,10 @@ def test_a_share_fetch_waits_for_sixteen_loads_and_reaches_each_partition(tmp_pa
                 cluster.wait_until_only_tiered("wide", partition)
                 member.fetch(index=partition, max_records=0)
             member.begin_fetch(wait_ms=60_000)
-            wait_for(lambda: node.metric("norn_tier_read_queue") >= 10)
+            wait_for(lambda: node.metric("norn_tier_read_queue") >= 16)
             time.sleep(0.5)
             assert node.metric("norn_tier_read_queue") <= 16
-            cluster.cli.done("cluster", "config", f"{rate}={1 << 30}")
+            cluster.cli.done("cluster", "config", f"{FETCH_RATE}={1 << 30}")
             while left := left - {each["index"] for each in member.end_fetch()["partitions"] if each["acquired"]}:
                 member.begin_fetch(wait_ms=60_000)
 
@@ -347,7 +359,7 @@ def test_the_store_serves_records_that_became_corrupt_on_the_only_replica(cluste
 
 def test_the_byte_rate_holds_reads_back_until_it_is_raised(cluster, node):
     def set_rate(rate):
-        entry = ConfigEntry("remote.log.manager.fetch.max.bytes.per.second", str(rate), incremental_operation=AlterConfigOpType.SET)
+        entry = ConfigEntry(FETCH_RATE, str(rate), incremental_operation=AlterConfigOpType.SET)
         [done] = cluster.cli.admin.incremental_alter_configs([ConfigResource("broker", str(node.id), incremental_configs=[entry])]).values()
         done.result(60)
 
