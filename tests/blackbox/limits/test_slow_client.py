@@ -9,6 +9,7 @@ import confluent_kafka
 import pytest
 from load import create_topics
 from raw_requests import fetch_all
+from waiting import wait_for
 
 pytestmark = pytest.mark.usefixtures("without_stacks")
 
@@ -68,11 +69,11 @@ def test_a_client_that_reads_a_byte_per_second_delays_no_other(broker):
     assert producer.flush(60) == 0
     alone, before = round_trips(broker.bootstrap, "quick"), broker.rss()
     slow = [ByteASecond(broker.port, "large") for _ in range(SLOW_READERS)]
-    time.sleep(1.5)
+    wait_for(lambda: all(client.taken >= 2 for client in slow))
     # Both topics: the same partition that the slow ones read, and another.
     beside = [round_trips(broker.bootstrap, topic) for topic in ("quick", "large")]
     grown = broker.rss() - before
-    assert all(client.taken > 0 for client in slow), "the slow clients are still served"
+    assert all(client.thread.is_alive() for client in slow), "the slow clients still read"
     for client in slow:
         client.stop()
     p99 = [took[int(len(took) * 0.99)] * 1000 for took in (alone, *beside)]

@@ -9,6 +9,7 @@ import time
 
 import pytest
 from broker import IS_OPTIMISED, Broker
+from commands import Commands
 from load import create_topics
 from profiles import AUTO_CREATE
 from raw_requests import API_VERSIONS, FETCH, METADATA, PRODUCE, head, replies, sized, talk, text
@@ -204,8 +205,9 @@ def test_a_request_with_very_many_elements_delays_no_other_client(tmp_path, name
     with Broker(tmp_path, **AUTO_CREATE) as broker:
         create_topics(broker.bootstrap, "there", partitions=1)
         create_topics(broker.bootstrap, "a" + ".a" * 16, partitions=1)
-        talk(broker, sized(head(10, 0) + text("g")))
-        time.sleep(1)
+        # A coordinator that still loads would reject a request without working through its elements.
+        for group in ("g", "long"):
+            Commands(broker.bootstrap).committed(group, "there")
         sockets, longest, allowed = [], 0, 2 if IS_OPTIMISED else 10
         for key, version, body in LONG[name]:
             sockets.append(socket.create_connection(("127.0.0.1", broker.port), 60))
@@ -262,6 +264,7 @@ def test_a_failed_produce_with_acks_0_closes_the_connection_with_a_log_line(brok
     assert "acks=0" in closed_line(broker, port, logged)
 
 
+@pytest.mark.timed
 @pytest.mark.slow
 def test_malformed_requests_leak_no_memory(broker):
     """Most requests get an error response, so that one connection can send many; the last one closes it."""

@@ -8,6 +8,7 @@ import pytest
 from broker import ROOT, Broker
 from chaos import DRIVE, SIM
 from profiles import TIMEOUTS
+from waiting import wait_for
 
 
 @pytest.fixture
@@ -27,6 +28,8 @@ def test_the_history_of_a_real_broker_passes_but_not_with_a_record_less(broker, 
     clients.stdout.readline()
     with pytest.raises(subprocess.TimeoutExpired):
         clients.wait(2)
+    # The record that is removed below must exist, however slowly the clients have started.
+    wait_for(lambda: broker.metric('norn_topic_records_in_total{topic="t0"}'), ignoring=(AssertionError,))
     clients.communicate(timeout=300)
     assert "verdict=pass" in (passed := check(history)).stdout, passed.stdout + passed.stderr
     lines = [json.loads(line) for line in history.read_text().splitlines()]
