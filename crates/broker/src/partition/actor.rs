@@ -20,9 +20,9 @@ use norn_env::{
     clock::{self, Duration, Instant},
     wait_report::MemberWait,
 };
-use norn_log::{dir::LogDir, PartitionLog};
+use norn_log::PartitionLog;
 use norn_protocol::{types::Offset, ErrorCode};
-use tokio::sync::watch;
+use tokio::sync::{watch, OwnedSemaphorePermit};
 
 use super::{
     events::{before_wait, next_deadline, poll_event, tick},
@@ -35,9 +35,11 @@ use super::{
         mirror::append_mirrored,
         orders::update_log,
         producers::serve_leader_request,
+        retention::check_retention,
         tier::{complete_producers, lacks_producers},
     },
     settings::log_config,
+    shared_dir::SharedDir,
     state::{PartitionState, StateSetup},
     write::{LogWrite, Written},
 };
@@ -57,7 +59,7 @@ const PRODUCERS_PER_REPLY: usize = 1024;
 /// What a partition is started with.
 pub(super) struct ActorSetup {
     pub log: PartitionLog,
-    pub dir: LogDir,
+    pub dir: Arc<SharedDir>,
     pub queue: Messages,
     /// Changes whenever retention is due. The value is the time after which the state of an idle producer expires.
     pub retention: watch::Receiver<Duration>,
@@ -83,9 +85,11 @@ pub(super) struct Actor {
     /// `None` while `write` has it, and after a stop has dropped that write.
     pub log: Option<Box<PartitionLog>>,
     write: Option<BoxFuture<'static, Written>>,
-    pub dir: LogDir,
+    pub dir: Arc<SharedDir>,
     pub queue: Messages,
     retention: watch::Receiver<Duration>,
+    /// The wait for a permit to delete expired segments. The partition appends meanwhile.
+    retention_permit: Option<BoxFuture<'static, OwnedSemaphorePermit>>,
     pub state: PartitionState,
     /// Whether the log and the view have yet to follow the first assignment.
     is_new: bool,
@@ -118,7 +122,7 @@ impl Actor {
             state.repairs.begin_restoring(&state.context);
             state.step(Event::Repairing(true));
         }
-        if dir.report().lost_unsynced && state.context.config.flush_mode == metadata::FlushMode::Async {
+        if dir.logs.report().lost_unsynced && state.context.config.flush_mode == metadata::FlushMode::Async {
             state.appender.note_power_loss();
         }
         state.tiering.follow(tier);
@@ -133,6 +137,7 @@ impl Actor {
             dir,
             queue,
             retention,
+            retention_permit: None,
             state,
             is_new: true,
             is_due: false,
@@ -235,8 +240,8 @@ impl Actor {
     }
 
     /// Begins the next work that needs the log. Returns that work if it also needs a task.
-    fn use_log(&mut self, cx: &Context<'_>) -> Poll<Option<Operation>> {
-        let Some(log) = &self.log else { return Poll::Pending };
+    fn use_log(&mut self, cx: &mut Context<'_>) -> Poll<Option<Operation>> {
+        let Some(log) = &mut self.log else { return Poll::Pending };
         let state = &mut self.state;
         if state.verifications.has_answers() {
             let write = append_verified(state);
@@ -245,9 +250,17 @@ impl Actor {
         }
 
         // Retention and snapshots come before the queue, which may never be empty.
+        if let Some(Poll::Ready(permit)) = self.retention_permit.as_mut().map(|wait| wait.poll_unpin(cx)) {
+            self.retention_permit = None;
+            return Poll::Ready(Some(Operation::Retention(permit)));
+        }
         if self.retention.has_changed().unwrap_or(false) {
             let producer_ttl = *self.retention.borrow_and_update();
-            return Poll::Ready(Some(Operation::Retention { producer_ttl }));
+            let has_expired = check_retention(log, state, producer_ttl);
+            if has_expired && self.retention_permit.is_none() {
+                self.retention_permit = Some(self.dir.permit_retention());
+            }
+            return Poll::Ready(None);
         }
         if log.snapshot_due() && !state.availability.is_offline() && !state.repairs.blocks_producers() {
             return Poll::Ready(Some(Operation::ProducerSnapshot));

@@ -10,7 +10,7 @@ use super::{
         kind::Operation,
         mirror::follow_source_start,
         orders::execute_orders,
-        retention::{delete_records, enforce_retention},
+        retention::{delete_expired, delete_records},
         tier::seed_producers,
     },
     stop::{stop, PartitionExit},
@@ -36,8 +36,9 @@ async fn run_one(mut actor: Box<Actor>, operation: Operation) -> Result<Box<Acto
         (Operation::Stop(reason), _) => return Err(Box::pin(stop(actor, reason)).await),
         (_, None) => unreachable!("only a stop interrupts a write"),
         (Operation::Order(order), Some(log)) => Box::pin(execute_orders(log, state, order)).await,
-        (Operation::Retention { producer_ttl }, Some(log)) => {
-            Box::pin(enforce_retention(log, state, producer_ttl)).await;
+        (Operation::Retention(permit), Some(log)) => {
+            Box::pin(delete_expired(log, state)).await;
+            drop(permit);
         }
         (Operation::ProducerSnapshot, Some(log)) => {
             let stored = log.store_producer_snapshot(state.producer_snapshot());

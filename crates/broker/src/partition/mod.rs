@@ -53,6 +53,7 @@ mod rescues;
 mod service;
 mod settings;
 mod shard;
+mod shared_dir;
 mod stall;
 mod standing;
 mod state;

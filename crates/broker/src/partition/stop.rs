@@ -53,7 +53,7 @@ pub(super) async fn stop(mut actor: Box<Actor>, reason: StopReason) -> Partition
             return PartitionExit::Deleted;
         }
         StopReason::DiskFull => return PartitionExit::DiskFull,
-        StopReason::Shutdown => actor.dir.permit_close().await,
+        StopReason::Shutdown => actor.dir.logs.permit_close().await,
     };
     let waited = clock::now() - began;
     let is_late = waited > HURRY_AFTER;
@@ -97,5 +97,5 @@ async fn close(actor: &mut Actor, is_late: bool) -> Result<(), CloseError> {
     if !is_skipped && !log.is_snapshot_current() && !state.repairs.blocks_producers() {
         log.store_producer_snapshot(state.producer_snapshot()).await.map_err(|cause| failed(&cause))?;
     }
-    dir.close_log(*log).await.map(|_| ()).map_err(|cause| failed(&cause))
+    dir.logs.close_log(*log).await.map(|_| ()).map_err(|cause| failed(&cause))
 }

@@ -195,7 +195,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
     };
     let setup = ActorSetup {
         log,
-        dir,
+        dir: super::shared_dir::SharedDir::new(dir),
         queue: Messages::of(queue.clone()),
         retention: retention.subscribe(),
         assignment,

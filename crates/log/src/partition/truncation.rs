@@ -224,12 +224,27 @@ impl PartitionLog {
             self.roll_segment().await?;
         }
         self.remove_first_segments(count).await?;
+        self.unload_idle_indexes();
+        self.in_operation = false;
+        Ok(Deleted { segments: count, bytes, start: self.start })
+    }
+
+    /// Returns whether [`PartitionLog::retain`] would remove a segment. If not, this call has done all of its work, without a wait.
+    pub fn check_retention(&mut self, now_ms: i64, limit: Offset) -> Result<bool, LogError> {
+        self.begin_operation()?;
+        let (count, _) = retention::expired(&self.view(), &self.config, now_ms, limit);
+        if count == 0 {
+            self.unload_idle_indexes();
+        }
+        self.in_operation = false;
+        Ok(count > 0)
+    }
+
+    fn unload_idle_indexes(&self) {
         let closed = self.segments.len() - 1;
         for segment in &self.segments[..closed] {
             segment.unload_idle_index();
         }
-        self.in_operation = false;
-        Ok(Deleted { segments: count, bytes, start: self.start })
     }
 
     /// The first offset that the segments still have. The log starts there again if the checkpoint of its start is lost.

@@ -56,8 +56,8 @@ use tokio::sync::watch;
 use tracing::error;
 
 use super::{
-    ready_set::ReadySet, shard::Shards, stop::PartitionExit, view::PublishedView, CleanerInbox, Partition,
-    PartitionTable,
+    ready_set::ReadySet, shard::Shards, shared_dir::SharedDir, stop::PartitionExit, view::PublishedView,
+    CleanerInbox, Partition, PartitionTable,
 };
 use crate::{
     config::Storage, controller::Controller, data_dirs::DirStalls, effective_config::EffectiveConfig,
@@ -129,6 +129,7 @@ pub(crate) struct PartitionManager {
     opening: FuturesUnordered<LogOpening>,
     open: BTreeMap<PartitionId, OpenPartition>,
     shards: Shards,
+    shared_dirs: Vec<Arc<SharedDir>>,
     /// Open partitions that are neither leader nor follower yet, by their slots in `started`.
     starting: BTreeMap<u32, PartitionId>,
     next_slot: u32,
@@ -159,6 +160,7 @@ impl PartitionManager {
             deletions: Deletions::new(&setup.dirs),
             disk_space: DiskSpace::new(&setup),
             shards: Shards::spawn(setup.workers, &retention),
+            shared_dirs: setup.dirs.iter().cloned().map(SharedDir::new).collect(),
             setup,
             image: Arc::default(),
             table,

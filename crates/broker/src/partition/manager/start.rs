@@ -180,7 +180,7 @@ impl PartitionManager {
         let tier = tier_of(&self.image, id);
         let setup = Box::new(ActorSetup {
             log: opened.log,
-            dir: self.setup.dirs[dir].clone(),
+            dir: self.shared_dirs[dir].clone(),
             queue,
             retention: self.retention.subscribe(),
             assignment: assignment.clone(),

@@ -1,7 +1,7 @@
 //! The operations that are too rare or too slow to run within a shard.
 
-use norn_env::clock::Duration;
 use norn_protocol::types::Offset;
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::partition::{
     control_mailbox::StopReason,
@@ -13,9 +13,8 @@ use crate::partition::{
 /// What a partition needs a task for.
 pub(in crate::partition) enum Operation {
     Order(LogOrder),
-    Retention {
-        producer_ttl: Duration,
-    },
+    /// Deletes expired segments, with a permit of the data directory.
+    Retention(OwnedSemaphorePermit),
     /// Stores the producers' states beside the log, so that a recovery reads only later batches.
     ProducerSnapshot,
     /// Gets the producers that the log lacks before it can take these records.

@@ -94,37 +94,61 @@ async fn serve_during_deletion<T>(
     deleted
 }
 
-/// Deletes expired segments and the states of idle producers.
-pub(in crate::partition) async fn enforce_retention(
+/// Does the part of retention that needs no disk. Returns whether [`delete_expired`] has to follow.
+pub(in crate::partition) fn check_retention(
     log: &mut PartitionLog,
     state: &mut PartitionState,
     producer_ttl: Duration,
-) {
+) -> bool {
     if let Err(cause) = log.check_write_backs() {
         if !state.availability.is_offline() {
-            return state.log_failed(&cause);
+            state.log_failed(&cause);
         }
     }
-
-    // A segment that lacks its newest records seems older than it is.
-    if state.availability.is_offline() || state.repairs.is_restoring() {
-        return;
+    if is_retention_paused(state) {
+        return false;
     }
 
+    expire_producers(log, state, producer_ttl);
+    if needs_discard(log, state) {
+        return true;
+    }
+    renew_snapshot(log, state);
+
+    let limit = retention_limit(log, state);
+    match log.check_retention(clock::wall_ms(), limit) {
+        Ok(has_expired) => has_expired,
+        Err(cause) => {
+            state.log_failed(&cause);
+            false
+        }
+    }
+}
+
+fn expire_producers(log: &mut PartitionLog, state: &mut PartitionState, producer_ttl: Duration) {
     let ttl_ms = i64::try_from(producer_ttl.as_millis()).unwrap_or(i64::MAX);
     let now = clock::wall_ms();
     let expired = state.producers.expire_below(state.expiry.active_from(), Millis(now), ttl_ms);
     if expired > 0 {
         state.context.observe_derived(|| DerivedObservation::Expired(log.end()));
+        norn_env::sometimes!("idle producers expired");
+        // A start after a crash would replay their batches, and count their time anew. A full disk must not fail for this.
+        if state.context.free_space.admits_clients() {
+            log.make_snapshot_due();
+        }
     }
     if state.replica.followed().is_some() && state.producers.has_seemingly_idle(Millis(now), ttl_ms) {
         state.expiry.ask(&state.context, &state.replica);
     }
     state.appender.expire_markers(Millis(now));
+}
 
-    // A deletion from before the topic was tiered leaves the active segment, for which local retention sees no records.
-    let is_emptied = log.start() == log.end() && log.first_stored() < log.start();
-    if state.tiering.is_on() && is_emptied && state.context.free_space.admits_clients() {
+/// Deletes expired segments. The partition may have changed since [`check_retention`].
+pub(in crate::partition) async fn delete_expired(log: &mut PartitionLog, state: &mut PartitionState) {
+    if is_retention_paused(state) {
+        return;
+    }
+    if needs_discard(log, state) {
         let start = log.start();
         if let Err(cause) = discard(log, state, start).await {
             return state.log_failed(&cause);
@@ -132,8 +156,8 @@ pub(in crate::partition) async fn enforce_retention(
     }
     renew_snapshot(log, state);
 
-    // Of a tiered partition only the leader decides what expires, in `crate::tier`.
-    let limit = if state.tiering.is_on() { log.start() } else { state.replica.bounds().high_watermark };
+    let now = clock::wall_ms();
+    let limit = retention_limit(log, state);
     let deleted = serve_during_deletion(state, log.retain(now, limit)).await;
     match deleted {
         Some(Ok(deleted)) if deleted.segments > 0 => {
@@ -146,15 +170,27 @@ pub(in crate::partition) async fn enforce_retention(
             );
             state.log_start_changed(log);
         }
-        Some(Err(cause)) => return state.log_failed(&cause),
-        Some(Ok(_)) => {}
-        None => return,
+        Some(Err(cause)) => state.log_failed(&cause),
+        Some(Ok(_)) | None => {}
     }
-    if expired > 0 {
-        norn_env::sometimes!("idle producers expired");
-        // A start after a crash would replay their batches, and count their time anew. A full disk must not fail for this.
-        if state.context.free_space.admits_clients() {
-            log.make_snapshot_due();
-        }
+}
+
+/// Retention also waits for a restoration, since a segment that lacks its newest records seems older than it is.
+fn is_retention_paused(state: &PartitionState) -> bool {
+    state.availability.is_offline() || state.repairs.is_restoring()
+}
+
+/// A deletion from before the topic was tiered leaves the active segment, for which local retention sees no records.
+fn needs_discard(log: &PartitionLog, state: &PartitionState) -> bool {
+    let is_emptied = log.start() == log.end() && log.first_stored() < log.start();
+    state.tiering.is_on() && is_emptied && state.context.free_space.admits_clients()
+}
+
+/// The offset from which all records stay. Of a tiered partition only the leader decides what expires, in `crate::tier`.
+fn retention_limit(log: &PartitionLog, state: &PartitionState) -> Offset {
+    if state.tiering.is_on() {
+        log.start()
+    } else {
+        state.replica.bounds().high_watermark
     }
 }

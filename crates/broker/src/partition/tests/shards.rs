@@ -6,7 +6,7 @@ use futures::{stream::FuturesUnordered, StreamExt};
 use norn_core::replica::Event;
 
 use super::*;
-use crate::partition::{loan, message::QUEUE_LEN, operations::kind::Operation, shard::Shard};
+use crate::partition::{actor::Next, loan, message::QUEUE_LEN, operations::kind::Operation, shard::Shard};
 
 #[test]
 fn a_partition_with_a_full_queue_lets_another_of_its_shard_answer_first() {
@@ -47,7 +47,7 @@ fn a_partition_appends_while_another_of_its_shard_is_lent() {
         let (setup, lent) = set_up(roots[1].path(), 0).await;
 
         // The loan for the stop lasts until one of these permits is free.
-        let next_permit = || task::unbudgeted(|| setup.dir.permit_close().now_or_never());
+        let next_permit = || task::unbudgeted(|| setup.dir.logs.permit_close().now_or_never());
         let permits: Vec<_> = std::iter::from_fn(next_permit).collect();
         shards.start(Box::new(setup));
         lent.control.stop(StopReason::Shutdown);
@@ -63,6 +63,46 @@ fn a_partition_appends_while_another_of_its_shard_is_lent() {
         let (_, exit) = clock::timeout_at(soon(), shards.next_exit()).await.unwrap().unwrap();
         assert!(matches!(exit, PartitionExit::Closed(Ok(()))), "{exit:?}");
         other.close(shards).await;
+    });
+}
+
+#[test]
+fn a_partition_without_expired_segments_is_not_lent_for_retention() {
+    norn_env::testing::run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let (setup, senders) = set_up(root.path(), 0).await;
+        let mut actor = Actor::new(setup);
+        senders.retention.send_replace(Duration::MAX);
+
+        let next = actor.advance(&mut Context::from_waker(Waker::noop()), clock::now());
+        assert!(matches!(next, Next::Wait(_)));
+    });
+}
+
+#[test]
+fn a_partition_answers_while_its_retention_waits_for_a_permit() {
+    norn_env::testing::run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let (setup, senders) = set_up(root.path(), 5).await;
+        let next_permit = || task::unbudgeted(|| setup.dir.permit_retention().now_or_never());
+        let permits: Vec<_> = std::iter::from_fn(next_permit).collect();
+        let mut shards = Shards::spawn(1, &senders.retention);
+        shards.start(Box::new(setup));
+        let log_start = || {
+            let (reply, start) = oneshot::channel();
+            senders.queue.try_send(Message::DeleteRecords { before: Offset(0), reply }).unwrap();
+            async move { clock::timeout_at(soon(), start).await.unwrap().unwrap().unwrap() }
+        };
+        assert_eq!(log_start().await, Offset(0));
+
+        senders.retention.send_replace(Duration::MAX);
+        assert_eq!(log_start().await, Offset(0));
+
+        // The shard may handle the first message before it notices the permit.
+        drop(permits);
+        log_start().await;
+        assert!(log_start().await > Offset(0));
+        senders.close(shards).await;
     });
 }
 
