@@ -53,6 +53,8 @@ impl EpochCache {
         }
         let kept = self.entries.iter().take_while(|e| e.epoch < epoch && e.start < start).count();
         self.entries.truncate(kept);
+        // Most logs have few epochs, and seldom get another.
+        self.entries.reserve_exact(1);
         self.entries.push(EpochStart { epoch, start });
         true
     }

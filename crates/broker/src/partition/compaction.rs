@@ -27,10 +27,10 @@ pub(super) struct Compaction {
     wanted_for_repair: Option<Offset>,
     /// How often corrupt records were replaced since the log was opened.
     repairs: u64,
-    /// What the latest view shows.
-    shown: CompactionView,
+    /// What the latest view shows. `None` stands for the default, which most logs never leave.
+    shown: Option<Box<CompactionView>>,
     /// The log when the cleaner was last woken for it.
-    woken_at: Option<Milestone>,
+    woken_at: Option<Box<Milestone>>,
     /// The request that takes this replica out of ISR and ELR.
     leaving: Option<BoxFuture<'static, ()>>,
 }
@@ -56,15 +56,17 @@ impl Compaction {
         self.repairs += 1;
     }
 
-    pub fn shown(&self) -> &CompactionView {
-        &self.shown
+    pub fn shown(&self) -> CompactionView {
+        self.shown.as_deref().cloned().unwrap_or_default()
     }
 
     /// Follows the replica. Returns whether the view has to change.
     pub fn update(&mut self, context: &PartitionContext, replica: &Replica, is_repairing: bool) -> bool {
         let config = &context.config;
         let cleaned = replica.cleaned();
-        if !config.cleanup_policy.compact && self.shown.rules.is_none() && self.shown.cleaned == cleaned {
+        let initial = CompactionView::default();
+        let shown = self.shown.as_deref().unwrap_or(&initial);
+        if !config.cleanup_policy.compact && shown.rules.is_none() && shown.cleaned == cleaned {
             return false;
         }
 
@@ -86,8 +88,8 @@ impl Compaction {
             wanted: wanted.unwrap_or(Offset::ZERO),
             awaited: replica.followers_less_cleaned(),
         };
-        let has_changed = current != self.shown;
-        self.shown = current;
+        let has_changed = current != *shown;
+        **self.shown.get_or_insert_default() = current;
         has_changed
     }
 
@@ -110,7 +112,8 @@ impl Compaction {
 
     /// Wakes the cleaner if the milestone is new. Must be called after a view with this milestone was published.
     pub fn published(&mut self, context: &PartitionContext, milestone: Option<Milestone>) {
-        if std::mem::replace(&mut self.woken_at, milestone) != milestone {
+        if self.woken_at.as_deref() != milestone.as_ref() {
+            self.woken_at = milestone.map(Box::new);
             context.cleaner.add(context.id.partition_id());
         }
     }

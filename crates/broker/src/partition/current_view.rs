@@ -55,7 +55,7 @@ pub(super) fn view_with_position(state: &PartitionState, high_watermark_at: File
         record_rules: RecordRules::of(&state.context.config),
         missing: state.repairs.missing(&state.context, &state.replica),
         is_restoring: state.repairs.is_restoring(),
-        compaction: state.compaction.shown().clone(),
+        compaction: state.compaction.shown(),
         log: log.view.clone(),
     }
 }

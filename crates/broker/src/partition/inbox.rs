@@ -25,7 +25,7 @@ pub(super) struct Inbox {
 impl Default for Inbox {
     fn default() -> Self {
         Inbox {
-            messages: Mutex::default(),
+            messages: Mutex::new(VecDeque::with_capacity(1)),
             added: AtomicWaker::new(),
             places: Semaphore::new(QUEUE_LEN),
             closing: Notify::new(),

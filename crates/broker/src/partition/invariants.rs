@@ -71,7 +71,7 @@ impl PartitionState {
         let id = &self.context.id;
         let updates = self.log.updates();
         let replica = self.replica.state();
-        let config = updates.config.as_ref().unwrap_or(log.config());
+        let config = updates.config.as_deref().unwrap_or(log.config());
         assert_eq!(*config, log_config(&self.context.config), "the log of {id} has its topic's settings");
         assert_eq!(replica.flush_mode, self.context.config.flush_mode, "the replica of {id} has them too");
         assert_eq!(replica.is_repairing, self.repairs.is_restoring(), "{id} knows whether it lacks records");

@@ -22,7 +22,7 @@ pub(super) struct LogUpdates {
     pub epoch: Option<(LeaderEpoch, Offset)>,
     pub high_watermark: Option<Offset>,
     pub flushed: Option<Offset>,
-    pub config: Option<LogConfig>,
+    pub config: Option<Box<LogConfig>>,
 }
 
 /// A change of the log that the replica core has ordered. The task executes it between two other operations.
@@ -70,7 +70,7 @@ impl LogState {
             snapshot: log.snapshot(log.start()),
             updates: LogUpdates::default(),
             orders: VecDeque::new(),
-            syncs: VecDeque::new(),
+            syncs: VecDeque::with_capacity(1),
             sync_submitted: log.flushed_offset(),
         }
     }
@@ -96,7 +96,7 @@ impl LogState {
     }
 
     pub fn configure(&mut self, config: LogConfig) {
-        self.updates.config = Some(config);
+        self.updates.config = Some(Box::new(config));
     }
 
     pub fn updates(&self) -> &LogUpdates {
@@ -112,7 +112,11 @@ impl LogState {
     }
 
     pub fn next_order(&mut self) -> Option<LogOrder> {
-        self.orders.pop_front()
+        let order = self.orders.pop_front()?;
+        if self.orders.is_empty() {
+            self.orders.shrink_to_fit();
+        }
+        Some(order)
     }
 
     pub fn order_count(&self) -> usize {

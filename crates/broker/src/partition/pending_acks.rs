@@ -91,6 +91,11 @@ pub(super) fn report_pending_acks(replica: &Replica) -> impl Future<Output = ()>
 impl PendingAcks {
     /// Adds a request to the first phase.
     pub fn add_writing(&mut self, request: WritingRequest) {
+        // A quiet partition has one request at a time, and the first growth would allocate for four.
+        if self.writing.capacity() == 0 {
+            self.writing.reserve_exact(1);
+            self.written.reserve_exact(1);
+        }
         self.writing.push(request);
     }
 

@@ -35,7 +35,7 @@ pub(super) struct Repairs {
     /// The first repaired offset that the producers' states lack. One replay follows all repairs, since each would read the same log.
     unreplayed: Option<Offset>,
     /// What the last repair has left of its range, until the next search.
-    rest: Option<CorruptRange>,
+    rest: Option<Box<CorruptRange>>,
 }
 
 /// What is being done about the corrupt records.
@@ -120,7 +120,7 @@ impl Repairs {
     /// A replacement that ends at `next` is written. It may be for a part of the corrupt range.
     pub fn replaced(&mut self, next: Offset, rest: Option<CorruptRange>) {
         self.records.search_again(next);
-        self.rest = rest;
+        self.rest = rest.map(Box::new);
     }
 
     /// Whether the producers' states may lack the batch at this offset.
@@ -177,7 +177,7 @@ impl Repairs {
 
     /// Searches the other replicas for the next corrupt records, unless a search is in progress.
     pub fn search(&mut self, context: &PartitionContext, replica: &Replica, log: &LogView) -> Restored {
-        let rest = self.rest.take();
+        let rest = self.rest.take().map(|rest| *rest);
         if !matches!(self.stage, Stage::Idle) {
             return Restored::default();
         }

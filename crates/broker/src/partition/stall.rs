@@ -39,7 +39,14 @@ pub(super) enum Stall {
 
 impl StallDetector {
     pub fn new(timeout: Duration, metrics: Arc<Metrics>, dir: DirStalls) -> Self {
-        StallDetector { timeout, metrics, dir, operation: None, syncs: VecDeque::new(), stalled: None }
+        StallDetector {
+            timeout,
+            metrics,
+            dir,
+            operation: None,
+            syncs: VecDeque::with_capacity(1),
+            stalled: None,
+        }
     }
 
     pub fn operation_began(&mut self, now: Instant) {

@@ -78,8 +78,8 @@ pub(super) struct PartitionState {
     pub control: Arc<ControlMailbox>,
     /// Whether the latest view shows suspect transactions.
     has_suspects: bool,
-    /// Orders of the replica, kept as a field to reuse its memory.
-    actions: Vec<Action>,
+    /// Orders of the replica, which are executed before the next event. The shard provides their memory for each visit.
+    pub actions: Vec<Action>,
     /// Reports the partition's pending work.
     pub shown: PendingWork,
     pub duty: Duty,

@@ -21,7 +21,7 @@ const COMMITS_MAX: usize = 64;
 #[derive(Default)]
 pub(super) struct Tiering {
     /// `None` unless the topic is tiered.
-    tier: Option<Tier>,
+    tier: Option<Box<Tier>>,
     /// Whether the view lacks the tier, since a deletion that began without it is still under way.
     pub is_hidden: bool,
     /// The local start that the leader of this epoch is asked for.
@@ -38,7 +38,7 @@ struct AnsweredStart {
 
 impl Tiering {
     pub fn tier(&self) -> Option<Tier> {
-        self.tier
+        self.tier.as_deref().copied()
     }
 
     pub fn is_on(&self) -> bool {
@@ -64,12 +64,13 @@ impl Tiering {
 
     /// Applies the tier of a newer image. The controller's answer to a deletion may have arrived before that image.
     pub fn follow(&mut self, next: Option<Tier>) {
-        self.tier = match (self.tier, next) {
+        let tier = match (self.tier(), next) {
             (Some(known), Some(next)) if known.generation == next.generation => {
                 Some(next.starting_at(known.start))
             }
             _ => next,
         };
+        self.tier = tier.map(Box::new);
     }
 
     /// The log start that clients see.
@@ -113,7 +114,7 @@ impl Tiering {
             return;
         }
 
-        let tier = if self.commit_count() < COMMITS_MAX { self.tier } else { None };
+        let tier = if self.commit_count() < COMMITS_MAX { self.tier() } else { None };
         let Some(tier) = tier else {
             // The sender may have timed out.
             let _ = reply.send(Err(ErrorCode::RequestTimedOut));
@@ -140,9 +141,9 @@ impl Tiering {
     /// Waits for the controller's next answer. Returns the new log start with its request, unless that has failed. Cancel-safe.
     pub async fn start_committed(&mut self) -> Option<(Offset, DeletionReply)> {
         let AnsweredStart { commit, outcome, reply } = self.commits.as_mut()?.next().await?;
-        let error = match (outcome, self.tier.and_then(|tier| tier.committed(&commit))) {
+        let error = match (outcome, self.tier().and_then(|tier| tier.committed(&commit))) {
             (AlterOutcome::Committed, Some(tier)) => {
-                self.tier = Some(tier);
+                self.tier = Some(Box::new(tier));
                 return Some((tier.start, reply));
             }
             (AlterOutcome::Unknown, _) => ErrorCode::RequestTimedOut,

@@ -32,9 +32,13 @@ struct Answer {
     result: Result<Verified, ErrorCode>,
 }
 
-/// The batches that wait for their coordinator. Each producer with waiting batches has one call, or its answer.
+/// The batches that wait for their coordinator. They are boxed, since most partitions never have a transaction.
 #[derive(Default)]
-pub(super) struct Verifications {
+pub(super) struct Verifications(Option<Box<Pending>>);
+
+/// Each producer with waiting batches has one call, or its answer.
+#[derive(Default)]
+struct Pending {
     waiting: Unverified<Produce>,
     calls: FuturesUnordered<BoxFuture<'static, Answer>>,
     answers: Vec<Answer>,
@@ -50,9 +54,10 @@ impl Verifications {
         next_offset: Offset,
     ) -> Option<Released> {
         let Origin::Transaction(claim) = &request.origin else { return Some((request, None)) };
+        let pending = self.0.get_or_insert_default();
         let header = request.batch.header;
         let mut call = None;
-        if !self.waiting.has(header.producer_id) {
+        if !pending.waiting.has(header.producer_id) {
             if claim.verified.is_some_and(|verified| producers.overtakes_first(&header, verified)) {
                 return Some((request, Some(ErrorCode::OutOfOrderSequenceNumber)));
             }
@@ -65,46 +70,48 @@ impl Verifications {
             call =
                 Some(ask(context, claim.question.clone(), claim.verified.is_some(), next_offset, deadline));
         }
-        if let Err(request) = self.waiting.push(header.producer_id, request) {
+        if let Err(request) = pending.waiting.push(header.producer_id, request) {
             return Some((request, Some(ErrorCode::CoordinatorNotAvailable)));
         }
         norn_env::sometimes!("batch waits for its verification");
-        self.calls.extend(call);
+        pending.calls.extend(call);
         None
     }
 
     /// The number of waiting batches.
     pub fn count(&self) -> usize {
-        self.waiting.len()
+        self.0.as_ref().map_or(0, |pending| pending.waiting.len())
     }
 
     pub fn is_asking(&self) -> bool {
-        !self.calls.is_empty()
+        self.0.as_ref().is_some_and(|pending| !pending.calls.is_empty())
     }
 
     /// Waits for the next answer of a coordinator. Pending forever if none is asked. Cancel-safe.
     pub async fn answered(&mut self) {
-        match self.calls.next().await {
-            Some(answer) => self.answers.push(answer),
+        let Some(pending) = &mut self.0 else { return std::future::pending().await };
+        match pending.calls.next().await {
+            Some(answer) => pending.answers.push(answer),
             None => std::future::pending().await,
         }
     }
 
     pub fn has_answers(&self) -> bool {
-        !self.answers.is_empty()
+        self.0.as_ref().is_some_and(|pending| !pending.answers.is_empty())
     }
 
     /// Removes the batches of the producers with an answer. The caller appends them before any other request, or holds them again.
     pub fn release(&mut self, context: &PartitionContext) -> Vec<Released> {
+        let Some(pending) = &mut self.0 else { return vec![] };
         let mut released = vec![];
-        for Answer { producer_id, producer_epoch, result } in self.answers.drain(..) {
+        for Answer { producer_id, producer_epoch, result } in pending.answers.drain(..) {
             if result.is_ok() {
                 norn_env::sometimes!("transaction verified, before its batch is appended");
             } else {
                 norn_env::sometimes!("verification failed");
                 context.metrics.transactions.failed_verifications.inc();
             }
-            for mut request in self.waiting.take(producer_id) {
+            for mut request in pending.waiting.take(producer_id) {
                 let is_meant = request.batch.header.producer_epoch == producer_epoch;
                 if let (true, Origin::Transaction(claim)) = (is_meant, &mut request.origin) {
                     claim.verified = result.ok();
@@ -118,9 +125,8 @@ impl Verifications {
 
     /// Ends all calls, and removes all batches. An answer holds only for the leader that has asked.
     pub fn cancel(&mut self) -> Vec<Produce> {
-        self.calls.clear();
-        self.answers.clear();
-        self.waiting.take_all()
+        let Some(mut pending) = self.0.take() else { return vec![] };
+        pending.waiting.take_all()
     }
 }
 

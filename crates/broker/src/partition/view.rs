@@ -239,7 +239,7 @@ impl PublishedView {
         PublishedView {
             view: RwLock::new(Arc::new(view)),
             has_started: AtomicBool::new(false),
-            watchers: Mutex::default(),
+            watchers: Mutex::new(Vec::with_capacity(1)),
             traffic: TrafficCounter::default(),
         }
     }

@@ -37,6 +37,8 @@ impl Epochs {
             return;
         }
         self.truncate(new.start);
+        // Most logs have few epochs, and seldom get another.
+        self.0.reserve_exact(1);
         self.0.push(new);
     }
 

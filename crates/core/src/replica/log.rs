@@ -53,7 +53,7 @@ impl Log {
             epochs: Epochs::new(epochs),
             cleaned: Cleaned::NONE,
             write: None,
-            flushes: VecDeque::new(),
+            flushes: VecDeque::with_capacity(1),
         }
     }
 

@@ -30,6 +30,12 @@ struct Pending {
 
 impl PendingAcks {
     pub fn push(&mut self, slot: Slot, first: Offset, last: Offset, deadline: Instant) {
+        // A quiet partition has one request at a time, and the first growth would allocate for four.
+        if self.by_last.capacity() == 0 {
+            self.by_last.reserve_exact(1);
+            self.by_deadline.reserve_exact(1);
+        }
+
         let at = self.search(last, slot).expect_err("a slot is used once");
         self.by_last.insert(at, Pending { slot, first, last, deadline });
 

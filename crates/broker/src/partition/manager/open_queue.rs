@@ -87,6 +87,11 @@ impl OpenQueue {
 
     pub fn end(&mut self, dir: usize) {
         self.dirs[dir].opening -= 1;
+        // The sets may have contained all partitions of the node.
+        if self.waiting() == 0 {
+            self.next.shrink_to_fit();
+            self.dirs[dir].waiting.shrink_to_fit();
+        }
     }
 }
 

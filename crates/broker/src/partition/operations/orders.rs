@@ -27,7 +27,7 @@ pub(in crate::partition) fn update_log(
 
     let LogUpdates { epoch, high_watermark, flushed, config } = state.log.take_updates();
     if let Some(config) = config {
-        log.set_config(config);
+        log.set_config(*config);
     }
     if let Some(end) = flushed {
         log.synced(end);

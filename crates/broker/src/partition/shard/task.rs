@@ -11,6 +11,7 @@ use std::{
 };
 
 use futures::FutureExt;
+use norn_core::replica::Action;
 use norn_env::{
     clock::{self, Duration, Instant},
     select,
@@ -59,6 +60,8 @@ pub(in crate::partition) struct Shard {
     ready: Arc<ReadyQueue>,
     deadlines: Deadlines,
     loans: Tasks<Returned>,
+    /// An empty buffer for the partition that is being visited, so that an idle one needs none.
+    actions: Vec<Action>,
     starts: mpsc::Receiver<Box<ActorSetup>>,
     exits: mpsc::Sender<Exit>,
     retention: watch::Receiver<Duration>,
@@ -77,6 +80,7 @@ impl Shard {
             ready: Arc::default(),
             deadlines: Deadlines::default(),
             loans: Tasks::new(),
+            actions: vec![],
             starts,
             exits,
             retention,
@@ -160,7 +164,13 @@ impl Shard {
         let waker = slot.waker.rearm();
         let Some(mut actor) = slot.actor.take() else { return };
         let former = slot.deadline.take();
-        match actor.advance(&mut Context::from_waker(&waker), now) {
+
+        actor.state.actions = std::mem::take(&mut self.actions);
+        let next = actor.advance(&mut Context::from_waker(&waker), now);
+        self.actions = std::mem::take(&mut actor.state.actions);
+        assert!(self.actions.is_empty(), "a partition executes all orders of its replica");
+
+        match next {
             Next::Wait(deadline) => {
                 slot.actor = Some(actor);
                 slot.deadline = deadline;
