@@ -74,10 +74,7 @@ fn look(brokers: &[BrokerHost], log: &FaultLog) -> Result<(), Finding> {
 
 /// Checks the partitions that a broker leads, and returns the gauges that follow from them.
 fn check_led(host: &BrokerHost, image: &Image, must_merge: bool) -> Result<Vec<(&'static str, u64)>, String> {
-    let object_bytes = host
-        .setting("internal.remote.log.object.bytes")
-        .and_then(|bytes| bytes.parse().ok())
-        .unwrap_or(u64::MAX);
+    let object_bytes = object_bytes_max(|name| host.setting(name));
     let mut bytes = 0;
     let mut waiting_bytes = 0;
     let mut is_waiting_known = image.deleted_tiers().next().is_none();
@@ -109,6 +106,12 @@ fn check_led(host: &BrokerHost, image: &Image, must_merge: bool) -> Result<Vec<(
         gauges.push(("norn_tier_waiting_bytes", waiting_bytes));
     }
     Ok(gauges)
+}
+
+/// The size of a broker's largest objects, each of which must fit into its copy buffer.
+fn object_bytes_max(setting: impl Fn(&str) -> Option<String>) -> u64 {
+    let limits = ["internal.remote.log.object.bytes", "remote.log.copy.buffer.bytes"];
+    limits.into_iter().filter_map(|name| setting(name)?.parse::<u64>().ok()).min().unwrap_or(u64::MAX)
 }
 
 fn has_due_merge(committed: &Ledger, tier: &Tier, object_bytes: u64) -> bool {
@@ -170,5 +173,16 @@ mod tests {
 
         committed.annex.defaults.insert("retention.bytes".to_owned(), "1000".to_owned());
         assert!(!is_due(&committed));
+    }
+
+    #[test]
+    fn the_copy_buffer_limits_the_size_of_merged_objects() {
+        let with_buffer = |buffer: u64| {
+            object_bytes_max(|name| {
+                let bytes = if name == "remote.log.copy.buffer.bytes" { buffer } else { 32_768 };
+                Some(bytes.to_string())
+            })
+        };
+        assert_eq!([16_384, 65_536].map(with_buffer), [16_384, 32_768]);
     }
 }
