@@ -22,6 +22,8 @@ pub struct Answer<'a> {
     pub version: i16,
     /// When the request was queued.
     pub sent: Instant,
+    /// How many earlier requests of this API the broker may still have been handling on the connection at that time.
+    pub pipelined: usize,
     /// The response, as its type in `kafka-protocol`.
     pub response: &'a dyn Any,
     request: &'a Bytes,
@@ -32,6 +34,7 @@ pub(super) struct Asked {
     pub broker: IpAddr,
     pub client: SocketAddr,
     pub sent: Instant,
+    pub pipelined: usize,
     /// The frame with its size.
     pub frame: Bytes,
 }
@@ -60,6 +63,7 @@ impl Asked {
             key,
             version,
             sent: self.sent,
+            pipelined: self.pipelined,
             response,
             request: &self.frame,
         };
@@ -83,8 +87,16 @@ mod tests {
                 let request = &encode_request(1, version, "client", &asked).unwrap();
                 let broker = IpAddr::from([10, 0, 0, 1]);
                 let client = SocketAddr::new(broker, 1);
-                let answer =
-                    Answer { broker, client, key: 2, version, sent: clock::now(), response: &(), request };
+                let answer = Answer {
+                    broker,
+                    client,
+                    key: 2,
+                    version,
+                    sent: clock::now(),
+                    pipelined: 0,
+                    response: &(),
+                    request,
+                };
                 assert_eq!(answer.request::<ListOffsetsRequest>().as_ref() == Some(&asked), is_decoded);
             }
         });

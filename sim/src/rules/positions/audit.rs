@@ -46,17 +46,19 @@ impl AuditLog {
         let own = recent.filter(|line| line.client == answer.client && line.text.contains(verb));
         let lines: Vec<&str> = own.map(|line| line.text.as_str()).collect();
         let has_repeats = lines.len() > confirmed.len() && REPEATED.contains(&answer.key);
-        (!has_repeats && !agree(&confirmed, &lines))
+        (!has_repeats && !agree(&confirmed, &lines, answer.pipelined))
             .then(|| format!("the changes {confirmed:?}, but has logged {lines:?}"))
     }
 }
 
-fn agree(confirmed: &[Vec<String>], lines: &[&str]) -> bool {
+/// A line names only its connection, so one line may belong to each of the `pipelined` requests before this one.
+fn agree(confirmed: &[Vec<String>], lines: &[&str], pipelined: usize) -> bool {
     let is_logged = |words: &Vec<String>| {
         let starts = || words.iter().map(|word| &word[..word.floor_char_boundary(WORD_BYTES_MAX)]);
         lines.iter().any(|line| starts().all(|start| line.contains(start)))
     };
-    confirmed.len() == lines.len() && confirmed.iter().all(is_logged)
+    let expected = confirmed.len()..=confirmed.len() + pipelined;
+    expected.contains(&lines.len()) && confirmed.iter().all(is_logged)
 }
 
 /// The words that all lines of the API have, and the changes of this answer.
@@ -232,12 +234,21 @@ mod tests {
         let line = "create topic orders, set retention.ms=5";
 
         let created = created_topics(&request, &response);
-        assert!(agree(&created, &[line]));
-        assert!(!agree(&created, &["create topic orders"]));
-        assert!(!agree(&created, &[]));
+        assert!(agree(&created, &[line], 0));
+        assert!(!agree(&created, &["create topic orders"], 0));
+        assert!(!agree(&created, &[], 0));
 
         let validated = created_topics(&request.with_validate_only(true), &response);
-        assert!(agree(&validated, &[]));
-        assert!(!agree(&validated, &[line]));
+        assert!(agree(&validated, &[], 0));
+        assert!(!agree(&validated, &[line], 0));
+    }
+
+    #[test]
+    fn a_pipelined_request_explains_one_more_line_and_no_missing_one() {
+        let line = "delete group readers";
+        assert!(agree(&[], &[line], 1));
+        assert!(!agree(&[], &[line], 0));
+        assert!(!agree(&[], &[line, line], 1));
+        assert!(!agree(&[vec!["writers".to_owned()]], &[line], 1));
     }
 }

@@ -78,6 +78,8 @@ struct Waiting {
     fetched: BTreeSet<Subject>,
     /// What the requests have needed since the connection last had none in flight.
     queued: BTreeSet<Subject>,
+    /// The number of those requests, by the key of their API.
+    counts: BTreeMap<i16, usize>,
     closed: bool,
     has_lost_response: bool,
 }
@@ -204,7 +206,14 @@ impl Connection {
     ) -> Result<Pending<'_, R>, CallError> {
         let correlation = self.next_correlation();
         let bytes = encode(correlation)?;
-        let asked = Asked { broker: self.ip, client: self.local, sent: clock::now(), frame: bytes.clone() };
+        let pipelined = self.waiting().count_request(R::KEY, self.outgoing.capacity() == QUEUE);
+        let asked = Asked {
+            broker: self.ip,
+            client: self.local,
+            sent: clock::now(),
+            pipelined,
+            frame: bytes.clone(),
+        };
         let (to, reply) = oneshot::channel();
         let sent = self.who.history.now();
         let mut needs = needs::of_request(request);
@@ -282,6 +291,16 @@ impl Waiting {
     fn next_correlation(&mut self) -> i32 {
         self.next_correlation += 1;
         self.next_correlation
+    }
+
+    /// Returns how many requests of this API precede the new one, since the connection last had none in flight.
+    fn count_request(&mut self, key: i16, is_all_sent: bool) -> usize {
+        if is_all_sent && self.replies.is_empty() {
+            self.counts.clear();
+        }
+        let count = self.counts.entry(key).or_default();
+        *count += 1;
+        *count - 1
     }
 
     fn note_queued(&mut self, needs: &[Subject], is_all_sent: bool) {
@@ -411,5 +430,19 @@ fn note_errors(
             let what = name(key, version);
             who.history.record(Event::Errored { client: who.client, what, error, span, route });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_of_one_api_count_as_pipelined_until_none_is_in_flight() {
+        let mut waiting = Waiting::default();
+        assert_eq!(waiting.count_request(42, true), 0);
+        assert_eq!(waiting.count_request(11, false), 0);
+        assert_eq!(waiting.count_request(42, false), 1);
+        assert_eq!(waiting.count_request(42, true), 0);
     }
 }
