@@ -1,12 +1,14 @@
 //! Answers the calls of other nodes to the partitions of this broker.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use futures::future::join;
 use norn_core::{
+    cleaner::SegmentFacts,
     repair::{caller_can_clean, leader_sends_dirty},
     replica::EpochEnd,
+    Millis,
 };
 use norn_env::{
     clock::{self, Instant},
@@ -16,7 +18,7 @@ use norn_protocol::types::{LeaderEpoch, Offset, TopicId};
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::{readiness::wait_until_topics_led, LeaderQuestion, Partition, PartitionTable};
+use super::{readiness::wait_until_topics_led, LeaderQuestion, Partition, PartitionTable, View};
 use crate::{
     controller::Controller,
     replication::{read_batches, Records},
@@ -107,7 +109,8 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
     let is_leader = view.epoch != LeaderEpoch::NONE;
     let is_cleanable =
         offset >= dirty_from || (is_leader && caller_can_clean(offset, view.compaction.cleaned));
-    let sends_dirty = (view.compaction.is_paused && is_cleanable)
+    let is_held_back = view.compaction.is_paused || (is_less_cleaned && waits_for_lag(&view, cleaned));
+    let sends_dirty = (is_held_back && is_cleanable)
         || (is_leader
             && leader_sends_dirty(offset, cleaned, view.compaction.cleaned, bases, view.last_stable));
     if view.compaction.rules.is_some() && is_less_cleaned && !sends_dirty {
@@ -135,5 +138,49 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
             partition.log_read_error(&cause);
             Some(answer(Bytes::new()))
         }
+    }
+}
+
+/// Whether `min.compaction.lag.ms` keeps this log from being cleaned up to `wanted`. Another replica may have cleaned that far with a
+/// faster clock, with other segments, or before the setting was raised.
+fn waits_for_lag(view: &View, wanted: Offset) -> bool {
+    let Some(rules) = view.compaction.rules else { return false };
+    let dirty = view.compaction.cleaned.offset..wanted;
+    let now = Millis(clock::wall_ms());
+    view.log.segments.iter().any(|segment| {
+        let facts = SegmentFacts {
+            base: segment.base(),
+            next: segment.next_offset(),
+            bytes: segment.size(),
+            max_timestamp: Millis(segment.newest_time()),
+        };
+        delays_pass(&facts, &dirty, rules.min_lag_ms, now)
+    })
+}
+
+fn delays_pass(segment: &SegmentFacts, dirty: &Range<Offset>, min_lag_ms: i64, now: Millis) -> bool {
+    let is_needed = dirty.start < segment.next && segment.base < dirty.end;
+    is_needed && min_lag_ms > 0 && now.since(segment.max_timestamp) < min_lag_ms
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_young_segment_with_wanted_dirty_records_delays_a_pass() {
+        let segment =
+            SegmentFacts { base: Offset(10), next: Offset(20), bytes: 100, max_timestamp: Millis(1_000) };
+        let delays = |dirty: Range<i64>, min_lag_ms, now| {
+            delays_pass(&segment, &(Offset(dirty.start)..Offset(dirty.end)), min_lag_ms, Millis(now))
+        };
+        assert!(delays(0..11, 50, 1_049));
+        assert!(!delays(0..11, 50, 1_050));
+        assert!(!delays(0..10, 50, 1_049));
+        assert!(!delays(20..30, 50, 1_049));
+
+        // The clock is behind the records' timestamps.
+        assert!(delays(0..20, 50, 0));
+        assert!(!delays(0..20, 0, 0));
     }
 }
