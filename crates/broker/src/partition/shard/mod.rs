@@ -4,6 +4,7 @@
 //! and a partition without work costs no task and no timer.
 
 mod deadlines;
+mod gathering;
 mod ready;
 mod task;
 

@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::{
     deadlines::Deadlines,
+    gathering::{gather, yield_to_others, READY_PER_YIELD},
     ready::{ReadyQueue, SlotWaker},
     Exit,
 };
@@ -35,11 +36,7 @@ use crate::partition::{
 /// The visits of one round, after which all other tasks and the sockets get their turn.
 const VISITS_PER_ROUND: usize = 1024;
 
-/// A round is preceded by one yield for this many ready partitions, up to [`YIELDS_MAX`].
-const READY_PER_YIELD: usize = 32;
-const YIELDS_MAX: usize = 8;
-
-/// A round with large batches ends after this time, and so does the gathering before it.
+/// A round with large batches ends after this time.
 const ROUND_TIME_MAX: Duration = Duration::from_millis(10);
 /// The visits between two readings of the clock.
 const VISITS_PER_READING: usize = 8;
@@ -93,7 +90,7 @@ impl Shard {
         let mut members = wait_report::members();
         loop {
             task::idle(|| "work for its partitions".into(), self.wait(&mut members)).await;
-            self.gather().await;
+            gather(&self.ready, self.ready_per_yield).await;
             let is_full = task::unbudgeted(|| self.round());
             if is_full {
                 yield_to_others().await;
@@ -114,18 +111,6 @@ impl Shard {
             Some((_, Ok(returned))) = self.loans.join_next(), if !self.loans.is_empty() => self.take_back(returned),
             () = self.ready.wait() => {}
             () = self.deadlines.wait() => {}
-        }
-    }
-
-    /// Lets connections pass on what they have received, if the round will be long anyway. Most of a visit's cost is cold memory
-    /// and a system call, so a second batch for the same partition is nearly free.
-    async fn gather(&mut self) {
-        let began = clock::now();
-        for yields in 1..=YIELDS_MAX {
-            if self.ready.count() < yields * self.ready_per_yield || clock::now() - began >= ROUND_TIME_MAX {
-                return;
-            }
-            yield_to_others().await;
         }
     }
 
@@ -219,8 +204,4 @@ impl Shard {
         let waits = self.slots.iter().filter_map(|(_, slot)| Some(slot.actor.as_ref()?.wait()));
         waits.collect()
     }
-}
-
-async fn yield_to_others() {
-    task::idle(|| "the other tasks that are ready".into(), tokio::task::yield_now()).await;
 }
