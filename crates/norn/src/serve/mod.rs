@@ -15,6 +15,7 @@ mod panics;
 mod runtime;
 mod signals;
 mod status_page;
+mod topics;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -162,8 +163,9 @@ fn load(args: &ServeArgs) -> Result<(Config, Vec<String>), Vec<String>> {
     config.set_platform(crate::stores::PLATFORM);
     let unread = review_variables(&config, &variables)?;
     let overridden = review_overridden(&config, &layers)?;
+    let of_topics = topics::review(&config)?;
     let of_variables = overridden.into_iter().chain(unread).chain(review_escapes(&variables));
-    Ok((config, warnings.iter().map(ToString::to_string).chain(of_variables).collect()))
+    Ok((config, warnings.iter().map(ToString::to_string).chain(of_variables).chain(of_topics).collect()))
 }
 
 fn layers(args: &ServeArgs) -> Result<Vec<Layer>, SettingsError> {

@@ -15,6 +15,7 @@ use super::host::{self, ResolveError};
 use super::http::{HttpError, HttpServer, Measurement, Monitor, Obstacles, Stage};
 use super::http_listener::Https;
 use super::signals::Signals;
+use super::topics::Creation;
 use crate::client::host_port;
 
 /// Why a node did not start or did not end cleanly.
@@ -62,6 +63,7 @@ pub async fn run(mut config: Config, loggers: Loggers) -> Result<(), NodeError> 
         data = data.join(","),
         "starting"
     );
+    let creation = Creation::of(&config);
     let broker =
         match norn_broker::start_with_loggers(config, shutdown.clone(), progress, Some(loggers)).await {
             Err(stopped @ BrokerError::StartCancelled) => {
@@ -70,6 +72,13 @@ pub async fn run(mut config: Config, loggers: Loggers) -> Result<(), NodeError> 
             }
             started => started?,
         };
+    if let Some(creation) = creation {
+        norn_env::select! {
+            _ = shutdown.signaled() => {}
+            () = creation.run(broker.listeners()) => {}
+        }
+    }
+
     let monitor = Arc::new(broker.monitor());
     if let Some(https) = &https {
         monitor.report_http_keys(https.keys.clone());

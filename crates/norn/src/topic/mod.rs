@@ -3,6 +3,7 @@
 mod change;
 mod consume;
 mod describe;
+pub(crate) mod initial;
 mod produce;
 mod separator;
 mod trim;

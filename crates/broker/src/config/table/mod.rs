@@ -262,7 +262,7 @@ const NETWORK: [ConfigDef; 8] = [
     ),
 ];
 
-const TOPICS: [ConfigDef; 7] = [
+const TOPICS: [ConfigDef; 8] = [
     with_default(
         "num.partitions",
         Int,
@@ -283,6 +283,13 @@ const TOPICS: [ConfigDef; 7] = [
         "true",
         Allowed::Any,
         "Create a missing topic when a client requests its metadata.",
+    ),
+    nullable(
+        "create.topics",
+        String,
+        Allowed::Any,
+        "Topics that each start creates if they are missing, as NAME[:PARTITIONS[:REPLICAS[:POLICY]]] with commas between them. Needs a \
+         listener with the protocol PLAINTEXT. Not a setting of Kafka.",
     ),
     with_default("delete.topic.enable", Boolean, "true", Allowed::Any, "Allow DeleteTopics."),
     with_default(
