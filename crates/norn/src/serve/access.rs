@@ -30,9 +30,14 @@ pub(super) fn advice(dir: &Path) -> Option<String> {
     } else {
         format!("install -d -o {user} {}", dir.display())
     };
+    // Kafka's images run as user 1000, so the host's directories for them belong to that user.
+    let alternative = match found.uid() {
+        owner if owner == 0 || owner == user => String::new(),
+        owner => format!("; or run the node as that owner, in a Compose file with `user: \"{owner}\"`"),
+    };
     Some(format!(
         "{} belongs to user {} and has mode {:o}, and this node runs as user {user}: run `{remedy}` as root, for a container with the \
-         host's path",
+         host's path{alternative}",
         denied.display(),
         found.uid(),
         found.mode() & 0o777
