@@ -1,0 +1,358 @@
+//! Reads a request with its response, and enters their facts into the ledger. Pure.
+//!
+//! Requests go through the broker's own checked decoders. A malformed one is ignored, because no node executes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use kafka_protocol::messages::{
+    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, ConsumerGroupHeartbeatRequest, DeleteGroupsRequest,
+    DeleteTopicsRequest, EndTxnRequest, FetchRequest, InitProducerIdRequest, JoinGroupRequest,
+    ListOffsetsRequest, OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest, ProduceRequest,
+    TxnOffsetCommitRequest,
+};
+use kafka_protocol::protocol::Request;
+use norn_protocol::batch::{produced_batch, Batch, BatchHeader, BatchIter};
+use norn_protocol::client::decode_response;
+use norn_protocol::request::{RequestError, RequestHead};
+use norn_protocol::{ApiKey, ErrorCode};
+use uuid::Uuid;
+
+use super::findings::Omission;
+use super::ledger::{Attempt, Commit, Ledger, Moment, Outcome, ProducerKind, TopicKey};
+use super::log::{records_of, Fingerprint};
+
+/// The first version of OffsetFetch with a list of groups.
+const GROUP_LISTS_FROM: i16 = 8;
+
+/// A request that has ended. Frames are without their size prefix.
+pub struct Exchange {
+    pub request: Bytes,
+    pub response: Option<Bytes>,
+    pub is_delivered: bool,
+    pub sent_at: Moment,
+    pub ended_at: Moment,
+}
+
+enum Undecodable {
+    Request,
+    Response,
+}
+
+impl From<RequestError> for Undecodable {
+    fn from(_: RequestError) -> Undecodable {
+        Undecodable::Request
+    }
+}
+
+type Decoded<T = ()> = Result<T, Undecodable>;
+type Handler = fn(&Call, &mut Ledger) -> Decoded;
+
+/// An exchange whose request header has been read.
+struct Call {
+    head: RequestHead,
+    exchange: Exchange,
+}
+
+impl Call {
+    fn client(&self) -> &str {
+        self.head.client_id.as_deref().unwrap_or_default()
+    }
+
+    fn response<R: Request>(&self) -> Decoded<Option<R::Response>> {
+        let Some(frame) = self.exchange.response.clone() else { return Ok(None) };
+        let (_, response) =
+            decode_response::<R>(self.head.version, frame).map_err(|_| Undecodable::Response)?;
+        Ok(Some(response))
+    }
+
+    fn delivered_response<R: Request>(&self) -> Decoded<Option<R::Response>> {
+        if self.exchange.is_delivered {
+            self.response::<R>()
+        } else {
+            Ok(None)
+        }
+    }
+}
+
+fn handler(api: ApiKey) -> Option<Handler> {
+    let handler: Handler = match api {
+        ApiKey::Produce => produce,
+        ApiKey::Fetch => fetch,
+        ApiKey::ListOffsets => list_offsets,
+        ApiKey::OffsetCommit => offset_commit,
+        ApiKey::TxnOffsetCommit => txn_offset_commit,
+        ApiKey::OffsetFetch => offset_fetch,
+        ApiKey::JoinGroup => join_group,
+        ApiKey::ConsumerGroupHeartbeat => consumer_group_heartbeat,
+        ApiKey::OffsetDelete => offset_delete,
+        ApiKey::DeleteGroups => delete_groups,
+        ApiKey::DeleteTopics => delete_topics,
+        ApiKey::AddPartitionsToTxn => add_partitions_to_txn,
+        ApiKey::AddOffsetsToTxn => add_offsets_to_txn,
+        ApiKey::EndTxn => end_txn,
+        ApiKey::InitProducerId => init_producer_id,
+        _ => return None,
+    };
+    Some(handler)
+}
+
+/// The API of a request, if the report needs such requests.
+pub fn recorded_api(request: &[u8]) -> Option<ApiKey> {
+    let key = i16::from_be_bytes(*request.first_chunk()?);
+    ApiKey::try_from(key).ok().filter(|api| handler(*api).is_some())
+}
+
+pub fn enter(exchange: Exchange, ledger: &mut Ledger) {
+    let Ok(head) = RequestHead::parse(exchange.request.clone()) else { return };
+    let Ok(api) = head.api() else { return };
+    let Some(handle) = handler(api.key) else { return };
+    if head.version < api.codec_min {
+        ledger.missed(api.key, Omission::OldProtocol);
+    } else if let Err(Undecodable::Response) = handle(&Call { head, exchange }, ledger) {
+        ledger.missed(api.key, Omission::Undecodable);
+    }
+}
+
+fn produce(call: &Call, ledger: &mut Ledger) -> Decoded {
+    let request = call.head.decode_produce()?;
+    if let Some(id) = &request.transactional_id {
+        ledger.transaction_continued(id, call.exchange.sent_at);
+    }
+
+    let outcomes = outcomes(call)?;
+    for topic in request.topics {
+        let (name, id) = topic.topic.name_or_id();
+        let key = TopicKey::new(name.unwrap_or_default(), id.0);
+        for partition in topic.partitions {
+            let index = partition.index.0;
+            let outcome = match outcomes.get(&(key.clone(), index)).map(Vec::as_slice) {
+                None => Outcome::Unanswered,
+                Some([outcome]) => *outcome,
+                // The request names the partition twice, so the results cannot be told apart.
+                Some(_) => return Err(Undecodable::Response),
+            };
+            let Ok(batch) = produced_batch(partition.records, call.head.version) else { continue };
+            if !ledger.admits(usize::try_from(batch.header.record_count).unwrap_or(0)) {
+                return Ok(());
+            }
+            let producer = producer_kind(&batch.header);
+            let Some(records) = fingerprints(batch) else {
+                ledger.missed(ApiKey::Produce, Omission::Undecodable);
+                continue;
+            };
+            let attempt = Attempt {
+                client: call.client().to_owned(),
+                partition: index,
+                producer,
+                acks: request.acks,
+                sent_at: call.exchange.sent_at,
+                ended_at: call.exchange.ended_at,
+                outcome,
+                records,
+            };
+            ledger.produced(&key, attempt);
+        }
+    }
+    Ok(())
+}
+
+/// The results of a Produce request that have reached the client, by topic and partition.
+type Outcomes = BTreeMap<(TopicKey, i32), Vec<Outcome>>;
+
+fn outcomes(call: &Call) -> Decoded<Outcomes> {
+    let mut outcomes = Outcomes::new();
+    for topic in call.delivered_response::<ProduceRequest>()?.unwrap_or_default().responses {
+        let key = TopicKey::new(&topic.name, topic.topic_id);
+        for partition in topic.partition_responses {
+            let outcome = match partition.error_code {
+                0 => Outcome::Acknowledged { base_offset: partition.base_offset },
+                code => Outcome::Rejected { code },
+            };
+            outcomes.entry((key.clone(), partition.index)).or_default().push(outcome);
+        }
+    }
+    Ok(outcomes)
+}
+
+fn producer_kind(header: &BatchHeader) -> ProducerKind {
+    if header.is_transactional() {
+        ProducerKind::Transactional
+    } else if header.producer_id.is_some() {
+        ProducerKind::Idempotent
+    } else {
+        ProducerKind::Plain
+    }
+}
+
+fn fingerprints(batch: Batch) -> Option<Box<[Fingerprint]>> {
+    records_of(batch).ok()?.map(|record| record.as_ref().ok().map(Fingerprint::of)).collect()
+}
+
+fn fetch(call: &Call, ledger: &mut Ledger) -> Decoded {
+    let mut requested = BTreeMap::new();
+    for topic in call.head.decode_body::<FetchRequest>()?.topics {
+        let key = TopicKey::new(&topic.topic, topic.topic_id);
+        for partition in topic.partitions {
+            requested.insert((key.clone(), partition.partition), partition.fetch_offset);
+        }
+    }
+
+    for topic in call.delivered_response::<FetchRequest>()?.unwrap_or_default().responses {
+        let key = TopicKey::new(&topic.topic, topic.topic_id);
+        for partition in topic.partitions {
+            let index = partition.partition_index;
+            let records = partition.records.unwrap_or_default();
+
+            // A client discards a partial batch at the end, and the records before its offset. In a fetch session the
+            // request may omit that offset.
+            let mut headers = BatchIter::new(&records).map_while(Result::ok).map(|(header, _)| header);
+            let Some(first) = headers.next() else { continue };
+            let end = headers.last().unwrap_or(first).next_offset().0;
+            let start = requested.get(&(key.clone(), index)).copied().unwrap_or(first.base_offset.0);
+            ledger.delivered(&key, index, call.client(), start..end);
+        }
+    }
+    Ok(())
+}
+
+fn list_offsets(call: &Call, ledger: &mut Ledger) -> Decoded {
+    for topic in call.delivered_response::<ListOffsetsRequest>()?.unwrap_or_default().topics {
+        let key = TopicKey::new(&topic.name, Uuid::nil());
+        for partition in topic.partitions {
+            if partition.error_code == 0 && partition.offset >= 0 {
+                ledger.listed(&key, partition.partition_index, partition.offset, call.exchange.sent_at);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn offset_commit(call: &Call, ledger: &mut Ledger) -> Decoded {
+    let request: OffsetCommitRequest = call.head.decode_body()?;
+    ledger.group_named(call.client(), &request.group_id);
+    let mut accepted = BTreeSet::new();
+    for topic in call.response::<OffsetCommitRequest>()?.unwrap_or_default().topics {
+        for partition in topic.partitions.iter().filter(|partition| partition.error_code == 0) {
+            accepted.insert((TopicKey::new(&topic.name, topic.topic_id), partition.partition_index));
+        }
+    }
+
+    // A reset only excuses a group, so it counts even if its outcome is unknown.
+    let is_reset = request.generation_id_or_member_epoch < 0;
+    for topic in &request.topics {
+        let key = TopicKey::new(&topic.name, topic.topic_id);
+        for partition in &topic.partitions {
+            if is_reset || accepted.contains(&(key.clone(), partition.partition_index)) {
+                let commit =
+                    Commit { sent_at: call.exchange.sent_at, offset: partition.committed_offset, is_reset };
+                ledger.committed(&key, partition.partition_index, &request.group_id, commit);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn txn_offset_commit(call: &Call, ledger: &mut Ledger) -> Decoded {
+    let request: TxnOffsetCommitRequest = call.head.decode_body()?;
+    let sent_at = call.exchange.sent_at;
+    ledger.transaction_continued(&request.transactional_id, sent_at);
+    ledger.group_named(call.client(), &request.group_id);
+    let Some(response) = call.response::<TxnOffsetCommitRequest>()? else { return Ok(()) };
+    if response.topics.iter().flat_map(|topic| &topic.partitions).any(|partition| partition.error_code != 0) {
+        return Ok(());
+    }
+
+    for topic in &request.topics {
+        let key = TopicKey::new(&topic.name, topic.topic_id);
+        for partition in &topic.partitions {
+            let commit = Commit { sent_at, offset: partition.committed_offset, is_reset: false };
+            ledger.committed(&key, partition.partition_index, &request.group_id, commit);
+        }
+    }
+    Ok(())
+}
+
+fn offset_fetch(call: &Call, ledger: &mut Ledger) -> Decoded {
+    let request: OffsetFetchRequest = call.head.decode_body()?;
+    if call.head.version < GROUP_LISTS_FROM {
+        ledger.group_named(call.client(), &request.group_id);
+    }
+    for group in &request.groups {
+        ledger.group_named(call.client(), &group.group_id);
+    }
+    Ok(())
+}
+
+fn join_group(call: &Call, ledger: &mut Ledger) -> Decoded {
+    let request: JoinGroupRequest = call.head.decode_body()?;
+    ledger.group_named(call.client(), &request.group_id);
+    Ok(())
+}
+
+fn consumer_group_heartbeat(call: &Call, ledger: &mut Ledger) -> Decoded {
+    let request: ConsumerGroupHeartbeatRequest = call.head.decode_body()?;
+    ledger.group_named(call.client(), &request.group_id);
+    Ok(())
+}
+
+fn offset_delete(call: &Call, ledger: &mut Ledger) -> Decoded {
+    let request: OffsetDeleteRequest = call.head.decode_body()?;
+    ledger.offsets_deleted(&request.group_id);
+    Ok(())
+}
+
+fn delete_groups(call: &Call, ledger: &mut Ledger) -> Decoded {
+    for group in call.head.decode_body::<DeleteGroupsRequest>()?.groups_names {
+        ledger.offsets_deleted(&group);
+    }
+    Ok(())
+}
+
+fn delete_topics(call: &Call, ledger: &mut Ledger) -> Decoded {
+    let request: DeleteTopicsRequest = call.head.decode_body()?;
+    let names: Vec<_> = match call.response::<DeleteTopicsRequest>()? {
+        // After any other error, such as a timeout, the topic may still be deleted.
+        Some(response) => {
+            let absent = [ErrorCode::UnknownTopicOrPartition.code(), ErrorCode::UnknownTopicId.code()];
+            let existing = response.responses.into_iter().filter(|topic| !absent.contains(&topic.error_code));
+            existing.map(|topic| topic.name).collect()
+        }
+        None if request.topics.is_empty() => request.topic_names.into_iter().map(Some).collect(),
+        None => request.topics.into_iter().map(|topic| topic.name).collect(),
+    };
+    for name in names {
+        ledger.topic_deleted(name.as_ref().map(|name| name.0.as_str()));
+    }
+    Ok(())
+}
+
+fn add_partitions_to_txn(call: &Call, ledger: &mut Ledger) -> Decoded {
+    // Only brokers send the later versions.
+    let request: AddPartitionsToTxnRequest = call.head.decode_body()?;
+    ledger.transaction_continued(&request.v3_and_below_transactional_id, call.exchange.sent_at);
+    Ok(())
+}
+
+fn add_offsets_to_txn(call: &Call, ledger: &mut Ledger) -> Decoded {
+    let request: AddOffsetsToTxnRequest = call.head.decode_body()?;
+    ledger.transaction_continued(&request.transactional_id, call.exchange.sent_at);
+    Ok(())
+}
+
+fn end_txn(call: &Call, ledger: &mut Ledger) -> Decoded {
+    let request: EndTxnRequest = call.head.decode_body()?;
+    if call.response::<EndTxnRequest>()?.is_some_and(|response| response.error_code == 0) {
+        ledger.transaction_ended(&request.transactional_id, call.exchange.sent_at);
+    }
+    Ok(())
+}
+
+fn init_producer_id(call: &Call, ledger: &mut Ledger) -> Decoded {
+    let request: InitProducerIdRequest = call.head.decode_body()?;
+    let Some(id) = request.transactional_id else { return Ok(()) };
+    if call.response::<InitProducerIdRequest>()?.is_some_and(|response| response.error_code == 0) {
+        ledger.transaction_ended(&id, call.exchange.sent_at);
+    }
+    Ok(())
+}

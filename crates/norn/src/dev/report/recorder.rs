@@ -1,0 +1,191 @@
+//! Takes frames from the relays without ever making them wait.
+//!
+//! One task owns the ledger, and decodes the queued frames on a thread for blocking work. The queue is bounded in
+//! length and in bytes. An exchange that does not fit is dropped, and the report says so. The task ends when the report
+//! takes the ledger, or with the last [`Recorder`]. Later frames are ignored.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use norn_env::clock::{self, Duration};
+use norn_env::sync::Mutex;
+use norn_env::task::{self, Handle};
+use norn_protocol::ApiKey;
+use tokio::sync::{mpsc, oneshot, OwnedSemaphorePermit, Semaphore};
+
+use super::decode::{self, Exchange};
+use super::findings::Omission;
+use super::ledger::{EarlierEnds, Ledger, Moment};
+use super::reader;
+use crate::client::{retrying, Client, ClientError};
+
+const QUEUE_LEN_MAX: usize = 1 << 17;
+const QUEUE_BYTES_MAX: usize = 128 << 20;
+/// Frames up to this size are copied, so that they do not keep a connection's whole buffer alive.
+const COPIED_BYTES_MAX: usize = 16 << 10;
+/// Exchanges gather for this time, so that a request does not wake a thread of its own.
+const GATHER_TIME: Duration = Duration::from_millis(5);
+/// How long the task may take for the rest of its queue.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
+
+enum Message {
+    Exchange(Exchange, OwnedSemaphorePermit),
+    Finish(oneshot::Sender<Ledger>),
+}
+
+/// Records the traffic of one run. Frames are without their size prefix.
+#[derive(Clone)]
+pub struct Recorder(Arc<Shared>);
+
+struct Shared {
+    queue: mpsc::Sender<Message>,
+    free_bytes: Arc<Semaphore>,
+    next_moment: AtomicU64,
+    /// The APIs of the dropped exchanges, each once.
+    dropped: Mutex<Vec<ApiKey>>,
+    earlier_ends: Mutex<EarlierEnds>,
+    _task: Handle<()>,
+}
+
+impl Recorder {
+    /// Starts the recorder's task on the current runtime.
+    pub fn new() -> Recorder {
+        let (queue, messages) = mpsc::channel(QUEUE_LEN_MAX);
+        Recorder(Arc::new(Shared {
+            queue,
+            free_bytes: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)),
+            next_moment: AtomicU64::new(0),
+            dropped: Mutex::new(Vec::new()),
+            earlier_ends: Mutex::new(EarlierEnds::new()),
+            _task: task::spawn("dev-recorder", keep_ledger(messages)),
+        }))
+    }
+
+    /// Excludes the records that the cluster already has from the report.
+    pub async fn skip_earlier_data(&self, client: &mut Client) -> Result<(), ClientError> {
+        let ends = retrying(reader::TIMEOUT, async || reader::ends(client).await).await?;
+        *self.0.earlier_ends.lock() = ends;
+        Ok(())
+    }
+
+    /// Records a request that a client has sent, whether or not it will reach a node.
+    pub fn request(&self, frame: &Bytes) -> Pending {
+        let request =
+            decode::recorded_api(frame).map(|api| Sent { api, frame: retained(frame), at: self.now() });
+        Pending { recorder: self.clone(), request }
+    }
+
+    /// Ends the recording. Returns the ledger once, after all exchanges that have ended so far.
+    pub(super) async fn finish(&self) -> Option<Ledger> {
+        let (reply, replied) = oneshot::channel();
+        let handover = async {
+            self.0.queue.send(Message::Finish(reply)).await.ok()?;
+            replied.await.ok()
+        };
+        let mut ledger = clock::timeout_at(clock::now() + FINISH_TIMEOUT, handover).await.ok()??;
+        ledger.earlier_ends = std::mem::take(&mut *self.0.earlier_ends.lock());
+        let dropped = std::mem::take(&mut *self.0.dropped.lock());
+        for api in dropped {
+            ledger.missed(api, Omission::TooFast);
+        }
+        Some(ledger)
+    }
+
+    fn now(&self) -> Moment {
+        Moment(self.0.next_moment.fetch_add(1, Ordering::Relaxed))
+    }
+
+    fn enqueue(&self, api: ApiKey, exchange: Exchange) {
+        let bytes = exchange.request.len() + exchange.response.as_ref().map_or(0, Bytes::len);
+        let permit =
+            Arc::clone(&self.0.free_bytes).try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
+        let is_queued =
+            permit.is_ok_and(|permit| self.0.queue.try_send(Message::Exchange(exchange, permit)).is_ok());
+        if is_queued || self.0.queue.is_closed() {
+            return;
+        }
+        let mut dropped = self.0.dropped.lock();
+        if !dropped.contains(&api) {
+            dropped.push(api);
+        }
+    }
+}
+
+struct Sent {
+    api: ApiKey,
+    frame: Bytes,
+    at: Moment,
+}
+
+/// A request that awaits its response. Dropping it records that none has come.
+pub struct Pending {
+    recorder: Recorder,
+    request: Option<Sent>,
+}
+
+impl Pending {
+    /// Records the response. Call this before the client can read the response, so that its reaction comes later.
+    pub fn response(mut self, frame: &Bytes, is_delivered: bool) {
+        self.end(Some(frame), is_delivered);
+    }
+
+    fn end(&mut self, response: Option<&Bytes>, is_delivered: bool) {
+        let Some(sent) = self.request.take() else { return };
+        let exchange = Exchange {
+            request: sent.frame,
+            response: response.map(retained),
+            is_delivered,
+            sent_at: sent.at,
+            ended_at: self.recorder.now(),
+        };
+        self.recorder.enqueue(sent.api, exchange);
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        self.end(None, false);
+    }
+}
+
+fn retained(frame: &Bytes) -> Bytes {
+    if frame.len() <= COPIED_BYTES_MAX {
+        Bytes::copy_from_slice(frame)
+    } else {
+        frame.clone()
+    }
+}
+
+async fn keep_ledger(mut queue: mpsc::Receiver<Message>) {
+    let mut ledger = Ledger::default();
+    loop {
+        let mut messages = Vec::new();
+        let received = queue.recv_many(&mut messages, QUEUE_LEN_MAX);
+        if task::idle(|| "traffic to record".to_owned(), received).await == 0 {
+            return;
+        }
+        let Some(updated) = task::blocking("dev-recorder", move || apply(ledger, messages)).await else {
+            return;
+        };
+        ledger = updated;
+        clock::sleep(GATHER_TIME).await;
+    }
+}
+
+/// Returns the ledger, unless the report has taken it.
+fn apply(mut ledger: Ledger, messages: Vec<Message>) -> Option<Ledger> {
+    for message in messages {
+        match message {
+            Message::Exchange(exchange, permit) => {
+                decode::enter(exchange, &mut ledger);
+                drop(permit);
+            }
+            Message::Finish(reply) => {
+                let _ = reply.send(ledger);
+                return None;
+            }
+        }
+    }
+    Some(ledger)
+}

@@ -1,0 +1,168 @@
+//! The findings about groups. Fetches name the topic by its id, and commits by its name.
+
+use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::offset_commit_response::{
+    OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+};
+use kafka_protocol::messages::{
+    FetchRequest, FetchResponse, GroupId, OffsetCommitRequest, OffsetCommitResponse,
+};
+use norn_protocol::batch::EndMarker;
+use norn_protocol::{ProducerEpoch, ProducerId};
+
+use super::writes::idempotent;
+use super::*;
+use crate::client::str_bytes;
+use crate::dev::report::ledger::TopicKey;
+
+const MEMBER: i32 = 1;
+const ADMIN: i32 = -1;
+
+fn fetch(run: &mut Run, client: &str, records: &Bytes) {
+    let partition = PartitionData::default().with_records(Some(records.clone()));
+    let topic = FetchableTopicResponse::default().with_topic_id(TOPIC_ID).with_partitions(vec![partition]);
+    run.call(
+        13,
+        client,
+        &FetchRequest::default(),
+        Some(FetchResponse::default().with_responses(vec![topic])),
+    );
+}
+
+fn commit(run: &mut Run, generation: i32, offset: i64) {
+    let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
+    let topic =
+        OffsetCommitRequestTopic::default().with_name(topic_name("t")).with_partitions(vec![partition]);
+    let request = OffsetCommitRequest::default()
+        .with_group_id(GroupId(str_bytes("g")))
+        .with_generation_id_or_member_epoch(generation)
+        .with_topics(vec![topic]);
+    let accepted = OffsetCommitResponseTopic::default()
+        .with_name(topic_name("t"))
+        .with_partitions(vec![OffsetCommitResponsePartition::default()]);
+    run.call(8, "c", &request, Some(OffsetCommitResponse::default().with_topics(vec![accepted])));
+    run.committed = offset;
+}
+
+/// A run in which the group has fetched two of five records, and the batch with the other three.
+fn partly_fetched() -> (Run, Bytes) {
+    let mut run = Run::default();
+    let first = run.write(&batch(b"ab", 1));
+    let rest = run.write(&batch(b"cde", 1));
+    fetch(&mut run, "c", &first);
+    (run, rest)
+}
+
+#[test]
+fn a_partial_batch_is_not_received() {
+    let (mut run, rest) = partly_fetched();
+    fetch(&mut run, "c", &rest.slice(..rest.len() - 1));
+    commit(&mut run, MEMBER, 5);
+    assert_eq!(run.findings(), ["skipped 3"]);
+}
+
+#[test]
+fn a_fetch_counts_unless_its_client_belongs_to_other_groups() {
+    for (client, expected) in [("c", vec![]), ("unknown", vec![]), ("other", vec!["skipped 3"])] {
+        let (mut run, rest) = partly_fetched();
+        run.ledger.group_named("other", "h");
+        commit(&mut run, MEMBER, 5);
+        fetch(&mut run, client, &rest);
+        assert_eq!(run.findings(), expected);
+    }
+}
+
+#[test]
+fn a_reset_excuses_only_the_records_that_it_passes() {
+    let (mut run, _) = partly_fetched();
+    commit(&mut run, MEMBER, 2);
+    commit(&mut run, ADMIN, 4);
+    commit(&mut run, MEMBER, 5);
+    assert_eq!(run.findings(), ["skipped 1"]);
+}
+
+#[test]
+fn a_group_without_offsets_may_start_at_the_end() {
+    let (mut run, _) = partly_fetched();
+    commit(&mut run, MEMBER, 2);
+    run.ledger.offsets_deleted("g");
+    run.ledger.listed(&TopicKey::Id(TOPIC_ID), 0, 5, Moment(run.moment));
+    commit(&mut run, MEMBER, 5);
+    assert_eq!(run.findings(), NOTHING);
+}
+
+#[test]
+fn a_commit_that_has_not_lasted_skips_nothing() {
+    let (mut run, _) = partly_fetched();
+    commit(&mut run, MEMBER, 5);
+    run.committed = 2;
+    assert_eq!(run.findings(), NOTHING);
+}
+
+#[test]
+fn markers_and_aborted_records_need_not_be_fetched() {
+    for (is_commit, expected) in [(false, vec![]), (true, vec!["skipped 2"])] {
+        let mut run = Run::default();
+        commit(&mut run, MEMBER, 0);
+        run.write(&batch_with(b"ab", 1, idempotent(true)));
+        let marker = EndMarker {
+            producer_id: ProducerId(1),
+            producer_epoch: ProducerEpoch(0),
+            is_commit,
+            coordinator_epoch: LeaderEpoch(0),
+        };
+        run.store(&marker.batch(1).bytes);
+        commit(&mut run, MEMBER, 3);
+        assert_eq!(run.findings(), expected);
+    }
+}
+
+#[test]
+fn records_that_are_fetched_again_are_listed_without_a_finding() {
+    let (mut run, rest) = partly_fetched();
+    fetch(&mut run, "c", &rest);
+    fetch(&mut run, "c", &rest);
+    commit(&mut run, MEMBER, 5);
+    let refetched = json!({"group": "g", "topic": "t", "partition": 0, "records": 3, "offsets": [2, 3, 4]});
+    let report = run.report();
+    assert_eq!(json!(report), json!({"findings": [], "refetched": [refetched], "incomplete": []}));
+}
+
+#[test]
+fn an_undecodable_fetch_disables_the_check_of_groups() {
+    let mut run = Run::default();
+    run.exchange(frame(13, "c", &FetchRequest::default()), Some(Bytes::new()));
+    assert!(!run.ledger.knows_consumers);
+}
+
+proptest! {
+    #![proptest_config(seeded())]
+
+    #[test]
+    fn a_group_that_commits_its_position_skips_nothing(start in 0..10usize, steps in vec((0..6u8, 0..10usize), 0..30)) {
+        let mut run = Run::default();
+        let stored: Vec<Bytes> = (0..40).map(|value| run.store(&batch(&[value], 1))).collect();
+        let mut position = start;
+        for (step, target) in steps {
+            match step {
+                0 => {
+                    position = target;
+                    commit(&mut run, ADMIN, position as i64);
+                }
+                1 => commit(&mut run, MEMBER, position as i64),
+                2 => {
+                    run.ledger.group_named("other", "h");
+                    fetch(&mut run, "other", &stored[target]);
+                }
+                _ => {
+                    fetch(&mut run, "c", &stored[position]);
+                    position += 1;
+                }
+            }
+        }
+        prop_assert_eq!(run.findings(), NOTHING);
+    }
+}
