@@ -1,0 +1,223 @@
+//! The faults of groups. No error is made up: the coordinator really removes a member, or a guest really joins and leaves.
+
+use std::collections::BTreeSet;
+
+use kafka_protocol::messages::consumer_group_describe_response::DescribedGroup;
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::messages::leave_group_request::MemberIdentity;
+use kafka_protocol::messages::{
+    ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, DescribeGroupsRequest, GroupId,
+    JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest, TopicName,
+};
+use kafka_protocol::protocol::Request;
+use norn_core::acl::Operation;
+use norn_env::clock::{self, Duration};
+use norn_env::select;
+use norn_protocol::{ErrorCode, StrBytes};
+
+use super::strike::{Strike, POLL_INTERVAL};
+use super::{Api, FaultError, Member};
+use crate::client::{assignment, str_bytes, Client, ClientError};
+
+/// How long a member may take to hear of a fault. By default, heartbeats are at most 5 s apart.
+const REACTION_TIMEOUT: Duration = Duration::from_secs(8);
+/// The time in which fetched records reach the application. A client discards them if it loses their partition first.
+const HEAD_START: Duration = Duration::from_millis(100);
+/// How long a request is repeated while another fault moves the coordinator.
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(15);
+/// The session timeout and the rebalance timeout of a guest.
+const GUEST_TIMEOUT_MS: i32 = 10_000;
+/// The members of a classic group with this assignor give up only the partitions that another member gets.
+const COOPERATIVE_ASSIGNOR: &str = "cooperative-sticky";
+
+pub async fn expire_member(strike: &Strike) -> Result<(), FaultError> {
+    let member = member_at_work(strike).await;
+    let mut group = Group::connect(strike, member).await?;
+    group.remove(str_bytes(&member.id)).await?;
+    strike.struck(format!("client {} lost its session in group {}", member.client, member.group));
+
+    // A commit or a heartbeat has waited for the removal, and tells the member itself.
+    if strike.fault.spec.request == Some(Api::Fetch) {
+        strike.until_client_is_reached(REACTION_TIMEOUT).await;
+    }
+    Ok(())
+}
+
+pub async fn rebalance(strike: &Strike) -> Result<(), FaultError> {
+    let member = member_at_work(strike).await;
+    let mut group = Group::connect(strike, member).await?;
+    let effect = format!("another member joined group {}, and left again", member.group);
+    if member.is_classic {
+        visit_classic_group(strike, &mut group, effect).await
+    } else {
+        visit_consumer_group(strike, &mut group, effect).await
+    }
+}
+
+async fn member_at_work(strike: &Strike) -> &Member {
+    if strike.fault.spec.request == Some(Api::Fetch) {
+        strike.pause(HEAD_START).await;
+    }
+    strike.fault.member.as_ref().expect("a fault of a group counts only the requests of members")
+}
+
+async fn visit_classic_group(strike: &Strike, group: &mut Group, effect: String) -> Result<(), FaultError> {
+    let mut join = group.classic_join().await?;
+    join.member_id = group.call(&join, |response| response.error_code).await?.member_id;
+
+    let is_cooperative = join.protocols.iter().any(|protocol| protocol.name.as_str() == COOPERATIVE_ASSIGNOR);
+    if !is_cooperative {
+        // A guest that leaves before it has fully joined starts one rebalance, and no assignor has to understand its subscription.
+        group.remove(join.member_id).await?;
+        strike.struck(effect);
+        strike.until_client_is_reached(REACTION_TIMEOUT).await;
+        return Ok(());
+    }
+
+    strike.struck(effect);
+    select! {
+        // The guest must leave whatever the outcome.
+        _ = group.join_and_sync(&join) => {}
+        () = strike.pause(REACTION_TIMEOUT) => {}
+    }
+    Ok(group.remove(join.member_id).await?)
+}
+
+async fn visit_consumer_group(strike: &Strike, group: &mut Group, effect: String) -> Result<(), FaultError> {
+    let described = group.describe_consumers().await?;
+    let guest = str_bytes(&format!("norn-dev-guest-{}", strike.fault.id));
+    let join = ConsumerGroupHeartbeatRequest::default()
+        .with_group_id(group.id.clone())
+        .with_member_id(guest.clone())
+        .with_rebalance_timeout_ms(GUEST_TIMEOUT_MS)
+        .with_subscribed_topic_names(Some(assigned_topics(&described)))
+        .with_topic_partitions(Some(Vec::new()));
+    group.call(&join, |response| response.error_code).await?;
+
+    strike.struck(effect);
+    select! {
+        // The guest must leave whatever the outcome.
+        _ = group.until_reconciled(&guest) => {}
+        () = strike.pause(REACTION_TIMEOUT) => {}
+    }
+    Ok(group.remove(guest).await?)
+}
+
+fn assigned_topics(group: &DescribedGroup) -> Vec<TopicName> {
+    let assigned = group.members.iter().flat_map(|member| &member.target_assignment.topic_partitions);
+    let names: BTreeSet<_> = assigned.map(|topic| topic.topic_name.clone()).collect();
+    names.into_iter().collect()
+}
+
+/// A member gets the group's epoch only after it has given up the partitions that go to others.
+fn is_reconciled(group: &DescribedGroup, guest: &StrBytes) -> bool {
+    group.members.iter().all(|member| member.member_id == *guest || member.member_epoch == group.group_epoch)
+}
+
+/// Requests to the coordinator of one group.
+struct Group {
+    id: GroupId,
+    client: Client,
+}
+
+impl Group {
+    async fn connect(strike: &Strike, member: &Member) -> Result<Group, ClientError> {
+        Ok(Group { id: GroupId(str_bytes(&member.group)), client: strike.nodes.client().await? })
+    }
+
+    /// Removes a member of either protocol.
+    async fn remove(&mut self, member_id: StrBytes) -> Result<(), ClientError> {
+        let member = MemberIdentity::default().with_member_id(member_id);
+        let request = LeaveGroupRequest::default().with_group_id(self.id.clone()).with_members(vec![member]);
+        let response = self.call(&request, |response| response.error_code).await?;
+        self.check(response.members.first().map_or(0, |member| member.error_code))
+    }
+
+    /// The request of a guest with the assignor and the topics of the present members.
+    async fn classic_join(&mut self) -> Result<JoinGroupRequest, FaultError> {
+        let request = DescribeGroupsRequest::default().with_groups(vec![self.id.clone()]);
+        let mut response = self
+            .call(&request, |response| response.groups.first().map_or(0, |group| group.error_code))
+            .await?;
+        let described = response.groups.pop().unwrap_or_default();
+        if described.protocol_data.is_empty() {
+            return Err(FaultError::UnstableGroup);
+        }
+
+        let topics = described
+            .members
+            .iter()
+            .flat_map(|member| assignment::subscribed_topics(&member.member_metadata));
+        let subscription = assignment::encode_subscription(&topics.collect());
+        let protocol = JoinGroupRequestProtocol::default()
+            .with_name(described.protocol_data)
+            .with_metadata(subscription);
+        Ok(JoinGroupRequest::default()
+            .with_group_id(self.id.clone())
+            .with_session_timeout_ms(GUEST_TIMEOUT_MS)
+            .with_rebalance_timeout_ms(GUEST_TIMEOUT_MS)
+            .with_protocol_type(described.protocol_type)
+            .with_protocols(vec![protocol]))
+    }
+
+    async fn join_and_sync(&mut self, join: &JoinGroupRequest) -> Result<(), ClientError> {
+        let joined = self.call(join, |response| response.error_code).await?;
+        if joined.leader == joined.member_id {
+            // The application's leader has left, and the guest must not assign partitions in its place.
+            return Ok(());
+        }
+        let sync = SyncGroupRequest::default()
+            .with_group_id(self.id.clone())
+            .with_generation_id(joined.generation_id)
+            .with_member_id(joined.member_id)
+            .with_protocol_type(joined.protocol_type)
+            .with_protocol_name(joined.protocol_name);
+        self.call(&sync, |response| response.error_code).await?;
+        Ok(())
+    }
+
+    async fn describe_consumers(&mut self) -> Result<DescribedGroup, ClientError> {
+        let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![self.id.clone()]);
+        let mut response = self
+            .call(&request, |response| response.groups.first().map_or(0, |group| group.error_code))
+            .await?;
+        Ok(response.groups.pop().unwrap_or_default())
+    }
+
+    async fn until_reconciled(&mut self, guest: &StrBytes) -> Result<(), ClientError> {
+        while !is_reconciled(&self.describe_consumers().await?, guest) {
+            clock::idle_for(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Sends a request, and repeats it after transient errors.
+    async fn call<R: Request>(
+        &mut self,
+        request: &R,
+        error_code: fn(&R::Response) -> i16,
+    ) -> Result<R::Response, ClientError> {
+        let deadline = clock::now() + COORDINATOR_TIMEOUT;
+        loop {
+            let answer = Box::pin(self.call_once(request)).await;
+            match answer.and_then(|response| self.check(error_code(&response)).map(|()| response)) {
+                Err(error) if error.is_transient() && clock::now() < deadline => {}
+                outcome => return outcome,
+            }
+            clock::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn call_once<R: Request>(&mut self, request: &R) -> Result<R::Response, ClientError> {
+        let coordinator = self.client.coordinator(self.id.as_str(), Operation::Read).await?;
+        self.client.broker(coordinator).await?.call(request).await
+    }
+
+    fn check(&self, code: i16) -> Result<(), ClientError> {
+        // This is how a first JoinGroup succeeds (KIP-394).
+        if code == ErrorCode::MemberIdRequired.code() {
+            return Ok(());
+        }
+        ClientError::check(|| format!("group {}", self.id.as_str()), code, None)
+    }
+}

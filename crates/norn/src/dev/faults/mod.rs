@@ -1,0 +1,112 @@
+//! The faults of `norn dev`. Each is something that a Kafka cluster may do to a correct application, and each heals by itself.
+//!
+//! A seed or the control port arms a fault in the schedule. The relays report requests to the schedule until the fault is due.
+//! A task then executes it, with signals and with ordinary requests: the nodes have no hook for faults.
+
+mod board;
+mod groups;
+mod leaders;
+mod members;
+mod plan;
+mod processes;
+mod schedule;
+mod sighting;
+mod spec;
+mod strike;
+#[cfg(test)]
+mod tests;
+
+use norn_env::clock::{self, Duration};
+use norn_env::net::Listener;
+use norn_env::task::Tasks;
+
+pub use self::board::Board;
+pub use self::members::Member;
+pub use self::schedule::{Fault, FaultId, Moment, Rejection, Schedule, State, Verdict, FAULTS_MAX};
+pub use self::sighting::{Content, Sighting};
+pub use self::spec::{Api, Kind, Spec, SpecError};
+use super::cluster::{NodeError, Nodes};
+use super::report::Recorder;
+use super::{control, relay};
+use crate::client::ClientError;
+
+/// How long the cluster may take to become healthy after a fault.
+const HEALING_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A fault that has had its effect.
+pub type Struck = Fault;
+
+/// Why a fault has not struck, or has not healed.
+#[derive(Debug, thiserror::Error)]
+pub enum FaultError {
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("nothing could move: no such partition has a second replica in sync")]
+    NothingToMove,
+    #[error("the group is empty, or is rebalancing already")]
+    UnstableGroup,
+    #[error("the cluster has not responded in time")]
+    TimedOut,
+}
+
+pub struct Listeners {
+    pub relays: Vec<NodeListeners>,
+    pub control: Listener,
+    /// A name under which the control port may be reached.
+    pub advertised_host: String,
+}
+
+/// The ports that a node advertises.
+pub struct NodeListeners {
+    pub id: i32,
+    pub client: Listener,
+    pub peer: Listener,
+}
+
+/// Owns the relays, the control port and the tasks of faults. Dropping it ends them.
+pub struct Faults {
+    board: Board,
+    nodes: Nodes,
+    _tasks: Tasks<()>,
+}
+
+impl Faults {
+    /// Call this before the nodes start, since they find each other through the relays.
+    pub fn start(listeners: Listeners, nodes: Nodes, seed: Option<u64>, recorder: Recorder) -> Faults {
+        let mut schedule = Schedule::default();
+        if let Some(seed) = seed {
+            for spec in plan::of_seed(seed, nodes.ids().len()) {
+                schedule.arm(spec);
+            }
+        }
+        let board = Board::new(schedule);
+
+        let mut tasks = Tasks::new();
+        for ports in listeners.relays {
+            let name = format!("relays of node {}", ports.id);
+            tasks.spawn(name, relay::serve(ports, nodes.clone(), board.clone(), recorder.clone()));
+        }
+        tasks.spawn(
+            "control port",
+            control::serve(listeners.control, listeners.advertised_host, nodes.clone(), board.clone()),
+        );
+        tasks.spawn("faults", strike::run(board.clone(), nodes.clone()));
+        Faults { board, nodes, _tasks: tasks }
+    }
+
+    /// Ends all faults, and waits for a healthy cluster. Returns the faults that have struck, in that order.
+    pub async fn finish(&mut self) -> Result<Vec<Struck>, FaultError> {
+        self.board.update(Schedule::end);
+        self.board
+            .wait(strike::STRIKE_TIMEOUT, |schedule| !schedule.faults().iter().any(Fault::is_active))
+            .await;
+        self.nodes.until_healthy(clock::now() + HEALING_TIMEOUT).await?;
+
+        Ok(self.board.read(|schedule| {
+            let due = schedule.due().iter().map(|id| schedule.fault(*id));
+            due.filter(|fault| fault.effect.is_some()).cloned().collect()
+        }))
+    }
+}

@@ -1,0 +1,79 @@
+//! The faults that stop, kill or freeze a node's process.
+
+use norn_env::clock::{self, Duration};
+
+use super::strike::{Strike, POLL_INTERVAL};
+use super::{FaultError, HEALING_TIMEOUT};
+use crate::client::ClientError;
+use crate::dev::cluster::Nodes;
+
+/// How long a leader may take to acknowledge records with `acks=1`.
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a leader goes on taking records that it cannot replicate.
+const UNREPLICATED_PERIOD: Duration = Duration::from_millis(100);
+const FENCING_TIMEOUT: Duration = Duration::from_secs(15);
+/// A smaller cluster has no controller while one of its nodes is down.
+const FAILOVER_NODES_MIN: usize = 3;
+
+pub async fn restart(strike: &Strike) -> Result<(), FaultError> {
+    let node = strike.fault.target.node;
+    strike.nodes.stop(node).await?;
+    strike.board.update(|schedule| schedule.stopped_node = Some(node));
+    strike.persist(format!("node {node} was restarted")).await;
+    start_again(strike).await
+}
+
+pub async fn kill(strike: &Strike) -> Result<(), FaultError> {
+    kill_with_effect(strike, format!("node {} was killed", strike.fault.target.node)).await
+}
+
+/// The relays hold back all replication from the moment when this fault is due, and drop it once the fault has struck.
+pub async fn kill_leader(strike: &Strike) -> Result<(), FaultError> {
+    let target = &strike.fault.target;
+    if target.acks() == Some(1) {
+        strike.until_client_is_reached(ACKNOWLEDGEMENT_TIMEOUT).await;
+    }
+    clock::idle_for(UNREPLICATED_PERIOD).await;
+    kill_with_effect(
+        strike,
+        format!("node {} was killed before it had replicated its last records", target.node),
+    )
+    .await
+}
+
+async fn kill_with_effect(strike: &Strike, effect: String) -> Result<(), FaultError> {
+    let node = strike.fault.target.node;
+    // The controller dials a node as soon as its connection ends, and fences it at once only if that is refused.
+    strike.board.update(|schedule| schedule.stopped_node = Some(node));
+    strike.nodes.kill(node).await?;
+    strike.persist(effect).await;
+
+    if strike.nodes.ids().len() >= FAILOVER_NODES_MIN {
+        // A leader that returned before its failover would keep its records. It must return in any case.
+        let _either =
+            clock::wait_until(clock::now() + FENCING_TIMEOUT, until_fenced(&strike.nodes, node)).await;
+    }
+    start_again(strike).await
+}
+
+async fn until_fenced(nodes: &Nodes, node: i32) -> Result<(), ClientError> {
+    let mut client = nodes.client().await?;
+    while client.brokers().await?.contains(&node) {
+        clock::idle_for(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn start_again(strike: &Strike) -> Result<(), FaultError> {
+    strike.board.update(|schedule| schedule.stopped_node = None);
+    strike.nodes.start(strike.fault.target.node).await?;
+    Ok(strike.nodes.until_healthy(clock::now() + HEALING_TIMEOUT).await?)
+}
+
+pub async fn freeze(strike: &Strike) -> Result<(), FaultError> {
+    let node = strike.fault.target.node;
+    strike.nodes.freeze(node).await?;
+    strike.persist(format!("node {node} was frozen")).await;
+    strike.nodes.thaw(node).await?;
+    Ok(strike.nodes.until_healthy(clock::now() + HEALING_TIMEOUT).await?)
+}

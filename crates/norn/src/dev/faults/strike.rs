@@ -1,0 +1,102 @@
+//! Executes faults. Each has a task from the moment when it is due until it has healed.
+
+use norn_env::clock::{self, Duration};
+use norn_env::select;
+use norn_env::task::Tasks;
+
+use super::{groups, leaders, processes, Board, Fault, FaultError, Kind};
+use crate::dev::cluster::Nodes;
+
+/// How long a fault may take to strike and to heal, beside its duration.
+pub const STRIKE_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long a failed transaction waits for its abort. This is the default of `transaction.timeout.ms`.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause between two questions to the cluster.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Owns the tasks of the faults, until it is dropped.
+pub async fn run(board: Board, nodes: Nodes) {
+    let mut strikes = Tasks::<()>::new();
+    let mut started = 0;
+    loop {
+        select! {
+            Some(_) = strikes.join_next(), if !strikes.is_empty() => continue,
+            () = board.until(move |schedule| schedule.due().len() > started) => {}
+        }
+        let fault = board.read(|schedule| schedule.fault(schedule.due()[started]).clone());
+        started += 1;
+        let name = format!("fault {}", fault.id);
+        strikes.spawn(name, Strike { fault, nodes: nodes.clone(), board: board.clone() }.run());
+    }
+}
+
+pub struct Strike {
+    /// The fault as it was when it became due.
+    pub fault: Fault,
+    pub nodes: Nodes,
+    pub board: Board,
+}
+
+impl Strike {
+    async fn run(self) {
+        let deadline = clock::now() + self.fault.spec.duration() + STRIKE_TIMEOUT;
+        let outcome = clock::timeout_at(deadline, Box::pin(self.execute())).await;
+        let error = outcome.unwrap_or(Err(FaultError::TimedOut)).err();
+        self.board.update(|schedule| schedule.ended(self.fault.id, error.map(|error| error.to_string())));
+    }
+
+    async fn execute(&self) -> Result<(), FaultError> {
+        let target = &self.fault.target;
+        let delay = self.fault.spec.delay();
+        match self.fault.spec.fault {
+            Kind::MoveLeader | Kind::MoveCoordinator => leaders::move_all(self).await?,
+            Kind::RestartNode => processes::restart(self).await?,
+            Kind::KillNode => processes::kill(self).await?,
+            Kind::KillLeader => processes::kill_leader(self).await?,
+            Kind::FreezeNode => processes::freeze(self).await?,
+            Kind::ExpireMember => groups::expire_member(self).await?,
+            Kind::Rebalance => groups::rebalance(self).await?,
+            Kind::LoseResponse => {
+                self.struck(format!(
+                    "the response of node {} to client {} was lost",
+                    target.node, target.client
+                ));
+            }
+            Kind::FailTransaction => {
+                let id = target.transactional_id().unwrap_or_default();
+                self.struck(format!("a transaction of {id} got an error that requires an abort"));
+                self.until_client_is_reached(ABORT_TIMEOUT).await;
+            }
+            Kind::SlowResponses => self.persist(format!("responses took {delay:?}")).await,
+            Kind::Throttle => self.persist(format!("clients were throttled by {delay:?}")).await,
+            Kind::TooFewReplicas => self.persist("records with acks=all were rejected".to_owned()).await,
+        }
+        Ok(())
+    }
+
+    /// Publishes the effect, which also releases a request that waits for the fault.
+    pub fn struck(&self, effect: String) {
+        self.board.update(|schedule| schedule.struck(self.fault.id, effect));
+    }
+
+    /// Publishes the effect, and waits for the fault's duration.
+    pub async fn persist(&self, effect: String) {
+        self.struck(effect);
+        self.pause(self.fault.spec.duration()).await;
+    }
+
+    /// Waits, unless the fault is lifted.
+    pub async fn pause(&self, duration: Duration) {
+        let id = self.fault.id;
+        self.board.wait(duration, move |schedule| !schedule.fault(id).is_in_force).await;
+    }
+
+    pub async fn until_client_is_reached(&self, limit: Duration) {
+        let id = self.fault.id;
+        let reached = self.board.wait(limit, move |schedule| {
+            let fault = schedule.fault(id);
+            fault.has_reached_client || !fault.is_in_force
+        });
+        reached.await;
+    }
+}

@@ -1,0 +1,91 @@
+//! Reduces a request to what faults need to know of it. A request that cannot be decoded is left to the node. Pure.
+
+use kafka_protocol::messages::{
+    ConsumerGroupHeartbeatRequest, EndTxnRequest, GroupId, HeartbeatRequest, InitProducerIdRequest,
+    JoinGroupRequest, LeaveGroupRequest, OffsetCommitRequest, SyncGroupRequest, TxnOffsetCommitRequest,
+};
+use norn_protocol::batch::BatchHeader;
+use norn_protocol::produce::ProduceRequest;
+use norn_protocol::request::RequestHead;
+use norn_protocol::{ApiKey, StrBytes};
+
+use crate::dev::faults::{Api, Content, Member, Sighting};
+
+/// Returns `None` for a request that concerns no fault.
+pub fn sighting(node: i32, head: &RequestHead) -> Option<Sighting> {
+    let key = ApiKey::try_from(head.key).ok()?;
+    let client = head.client_id.as_deref().unwrap_or_default();
+    let content = content(key, head, client)?;
+    let api = match (key, &content) {
+        (ApiKey::Produce, _) => Some(Api::Produce),
+        (ApiKey::Fetch, _) => Some(Api::Fetch),
+        (ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit, _) => Some(Api::OffsetCommit),
+        (ApiKey::EndTxn, _) => Some(Api::EndTxn),
+        (ApiKey::Heartbeat | ApiKey::ConsumerGroupHeartbeat, Content::Membership(_)) => Some(Api::Heartbeat),
+        _ => None,
+    };
+    Some(Sighting { node, client: client.to_owned(), api, content })
+}
+
+fn content(key: ApiKey, head: &RequestHead, client: &str) -> Option<Content> {
+    let is_classic = key != ApiKey::ConsumerGroupHeartbeat;
+    let membership = |group: GroupId, id: StrBytes| {
+        Content::Membership(Member {
+            group: group.0.to_string(),
+            id: id.to_string(),
+            client: client.to_owned(),
+            is_classic,
+        })
+    };
+    let change = |group: GroupId| Content::MembershipChange { group: group.0.to_string() };
+    let commit = |group: GroupId, id: StrBytes| Content::Commit {
+        group: group.0.to_string(),
+        member_id: id.to_string(),
+    };
+    let end = |id: StrBytes| Content::TransactionEnd { transactional_id: id.to_string() };
+
+    Some(match key {
+        ApiKey::Produce => records(&head.decode_produce().ok()?),
+        ApiKey::Fetch => Content::Other,
+        ApiKey::OffsetCommit => {
+            let request: OffsetCommitRequest = head.decode_body().ok()?;
+            commit(request.group_id, request.member_id)
+        }
+        ApiKey::TxnOffsetCommit => {
+            let request: TxnOffsetCommitRequest = head.decode_body().ok()?;
+            commit(request.group_id, request.member_id)
+        }
+        ApiKey::SyncGroup => {
+            let request: SyncGroupRequest = head.decode_body().ok()?;
+            membership(request.group_id, request.member_id)
+        }
+        ApiKey::Heartbeat => {
+            let request: HeartbeatRequest = head.decode_body().ok()?;
+            membership(request.group_id, request.member_id)
+        }
+        ApiKey::ConsumerGroupHeartbeat => {
+            let request: ConsumerGroupHeartbeatRequest = head.decode_body().ok()?;
+            if request.member_epoch > 0 {
+                membership(request.group_id, request.member_id)
+            } else {
+                change(request.group_id)
+            }
+        }
+        ApiKey::JoinGroup => change(head.decode_body::<JoinGroupRequest>().ok()?.group_id),
+        ApiKey::LeaveGroup => change(head.decode_body::<LeaveGroupRequest>().ok()?.group_id),
+        ApiKey::EndTxn => end(head.decode_body::<EndTxnRequest>().ok()?.transactional_id.0),
+        ApiKey::InitProducerId => end(head.decode_body::<InitProducerIdRequest>().ok()?.transactional_id?.0),
+        _ => return None,
+    })
+}
+
+fn records(request: &ProduceRequest) -> Content {
+    let mut partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
+    let header = partitions.find_map(|partition| BatchHeader::parse(partition.records.as_ref()?).ok());
+    let transactional_id = request.transactional_id.as_deref().filter(|id| !id.is_empty());
+    Content::Records {
+        acks: request.acks,
+        is_idempotent: header.is_some_and(|header| header.producer_id.is_some()),
+        transactional_id: transactional_id.map(str::to_owned),
+    }
+}

@@ -1,0 +1,136 @@
+//! Reads and rewrites the responses of nodes, and makes the few that a relay sends itself. Pure.
+
+use bytes::Bytes;
+use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
+use kafka_protocol::messages::{
+    EndTxnRequest, FetchRequest, OffsetCommitRequest, ProduceRequest, ProduceResponse, TxnOffsetCommitRequest,
+};
+use kafka_protocol::protocol::{Encodable, Request};
+use norn_env::clock::Duration;
+use norn_protocol::batch::BatchHeader;
+use norn_protocol::client::{decode_response, topic_name};
+use norn_protocol::request::RequestHead;
+use norn_protocol::throttle::with_throttle_time;
+use norn_protocol::{response, ApiKey, ErrorCode};
+
+use super::frames::{prefix, PREFIX_LEN};
+use crate::dev::faults::Rejection;
+
+/// The first version of Produce whose clients know TRANSACTION_ABORTABLE (KIP-890).
+const ABORTABLE_SINCE: i16 = 11;
+
+/// How many of its records a Fetch response keeps.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kept {
+    Nothing,
+    /// The first half of the batches of one partition.
+    Beginning,
+}
+
+/// The part of a request's header on which the form of its response depends.
+#[derive(Clone, Copy)]
+pub struct Format {
+    key: ApiKey,
+    version: i16,
+    correlation: i32,
+}
+
+impl Format {
+    pub fn of(head: &RequestHead) -> Option<Format> {
+        Some(Format {
+            key: ApiKey::try_from(head.key).ok()?,
+            version: head.version,
+            correlation: head.correlation,
+        })
+    }
+
+    /// Whether the request has had an effect, or has fetched records. Versions that Kafka 4 has removed always count.
+    pub fn is_success(self, frame: &Bytes) -> bool {
+        let decoded = match self.key {
+            ApiKey::Produce => self.decode::<ProduceRequest>(frame).map(|response| {
+                let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+                partitions.any(|partition| partition.error_code == 0)
+            }),
+            ApiKey::Fetch => self.decode::<FetchRequest>(frame).map(|response| {
+                let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+                partitions
+                    .any(|partition| partition.records.as_ref().is_some_and(|records| !records.is_empty()))
+            }),
+            ApiKey::OffsetCommit => self.decode::<OffsetCommitRequest>(frame).map(|response| {
+                let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+                partitions.any(|partition| partition.error_code == 0)
+            }),
+            ApiKey::TxnOffsetCommit => self.decode::<TxnOffsetCommitRequest>(frame).map(|response| {
+                let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+                partitions.any(|partition| partition.error_code == 0)
+            }),
+            ApiKey::EndTxn => self.decode::<EndTxnRequest>(frame).map(|response| response.error_code == 0),
+            _ => None,
+        };
+        decoded.unwrap_or(true)
+    }
+
+    /// A Fetch response with fewer records. Any broker may return less than it has, and the client then asks again.
+    pub fn shortened(self, frame: Bytes, mut kept: Kept) -> Bytes {
+        let Some(mut response) = self.decode::<FetchRequest>(&frame) else { return frame };
+        let partitions = response.responses.iter_mut().flat_map(|topic| &mut topic.partitions);
+        for records in partitions.filter_map(|partition| partition.records.as_mut()) {
+            if kept == Kept::Nothing {
+                records.clear();
+            } else if !records.is_empty() {
+                let len = first_half_len(records);
+                records.truncate(len);
+                kept = Kept::Nothing;
+            }
+        }
+        self.encode(&response).unwrap_or(frame)
+    }
+
+    pub fn throttled(self, frame: Bytes, time: Duration) -> Bytes {
+        let whole = Bytes::from([prefix(&frame), frame].concat());
+        with_throttle_time(whole, self.key, self.version, time.as_millis() as i32).slice(PREFIX_LEN..)
+    }
+
+    fn decode<R: Request>(self, frame: &Bytes) -> Option<R::Response> {
+        let (_, response) = decode_response::<R>(self.version, frame.clone()).ok()?;
+        Some(response)
+    }
+
+    fn encode(self, body: &impl Encodable) -> Option<Bytes> {
+        let whole = response::encode(self.correlation, self.key, self.version, body).ok()?;
+        Some(whole.slice(PREFIX_LEN..))
+    }
+}
+
+/// The length of the whole batches that begin in the first half of `records`.
+fn first_half_len(records: &[u8]) -> usize {
+    let mut len = 0;
+    while len < records.len() / 2 {
+        let Ok(header) = BatchHeader::parse(&records[len..]) else { return records.len() };
+        len += header.total_len();
+    }
+    len
+}
+
+/// The response of a broker that appends none of the records of a Produce request.
+pub fn rejected(head: &RequestHead, rejection: Rejection) -> Option<Bytes> {
+    let error = match rejection {
+        Rejection::TooFewReplicas => ErrorCode::NotEnoughReplicas,
+        Rejection::FailedTransaction if head.version >= ABORTABLE_SINCE => ErrorCode::TransactionAbortable,
+        Rejection::FailedTransaction => ErrorCode::InvalidTxnState,
+    };
+    let failed = PartitionProduceResponse::default().with_error_code(error.code()).with_base_offset(-1);
+
+    let mut response = ProduceResponse::default();
+    for topic in head.decode_produce().ok()?.topics {
+        let (name, id) = topic.topic.name_or_id();
+        let partitions =
+            topic.partitions.iter().map(|partition| failed.clone().with_index(partition.index.0));
+        let answer = TopicProduceResponse::default()
+            .with_name(topic_name(name.unwrap_or_default()))
+            .with_topic_id(id.0)
+            .with_partition_responses(partitions.collect());
+        response.responses.push(answer);
+    }
+    Format::of(head)?.encode(&response)
+}
