@@ -16,6 +16,7 @@ use crate::cluster;
 use crate::columns::{Columns, Format};
 use crate::configs::{ConfigArgs, Resource};
 use crate::debug::{self, WaitsError};
+use crate::dev::{self, DevArgs};
 pub(crate) use crate::failed::Failed;
 use crate::group::{self, GroupCommand};
 use crate::log::{self, LogCommand};
@@ -37,6 +38,7 @@ const EXAMPLES: &str = "\
 Examples:
   norn serve                               127.0.0.1:9092, data in ./norn-data
   norn serve --config server.properties    with Kafka's configuration file
+  norn dev --nodes 3 -- pytest             a cluster for the time of a command
   norn topic create orders --partitions 6
   echo hello | norn topic produce orders   a record for each line
   norn topic consume orders -e             print the records, and then exit
@@ -104,6 +106,9 @@ enum Command {
     /// Run a broker
     #[command(after_help = SERVE_HELP)]
     Serve(ServeArgs),
+    /// Run a throwaway cluster, and test an application against its faults
+    #[command(after_help = dev::HELP)]
+    Dev(Box<DevArgs>),
     /// Manage topics, and produce and consume their records
     #[command(subcommand)]
     Topic(TopicCommand),
@@ -274,6 +279,7 @@ fn without_secret(mut error: clap::Error) -> clap::Error {
 pub fn main() -> ExitCode {
     match Cli::try_parse().unwrap_or_else(|error| without_secret(error).exit()).command {
         Command::Serve(args) => serve::run(&args),
+        Command::Dev(args) => dev::main(*args),
         Command::Topic(command) => run(topic::run(command)),
         Command::Group(command) => run(group::run(command)),
         Command::Transaction(command) => run(transaction::run(command)),

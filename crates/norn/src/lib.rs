@@ -15,6 +15,8 @@ mod configs;
 #[cfg(not(madsim))]
 mod debug;
 #[cfg(not(madsim))]
+mod dev;
+#[cfg(not(madsim))]
 mod failed;
 #[cfg(not(madsim))]
 pub mod group;

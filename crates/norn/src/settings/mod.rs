@@ -58,8 +58,15 @@ pub fn from_file(path: &str, content: &[u8]) -> Result<Vec<Layer>, SettingsError
 }
 
 /// `NORN_*` variables that are not settings: options of the command line, and variables of tests.
-const NOT_SETTINGS: [&str; 5] =
-    ["NORN_LOG", "NORN_LOG_FORMAT", "NORN_CONFIG", "NORN_BOOTSTRAP_SERVER", "NORN_COMMAND_CONFIG"];
+const NOT_SETTINGS: [&str; 7] = [
+    "NORN_LOG",
+    "NORN_LOG_FORMAT",
+    "NORN_CONFIG",
+    "NORN_BOOTSTRAP_SERVER",
+    "NORN_COMMAND_CONFIG",
+    "NORN_DEV_HOST",
+    "NORN_DEV_URL",
+];
 const TEST_PREFIX: &str = "NORN_TEST_";
 
 /// The settings in the environment, sorted by name. Empty variables are ignored.

@@ -1,0 +1,96 @@
+//! `norn dev`: a throwaway cluster for the tests of an application, with faults and a report on how the application met them.
+//!
+//! The nodes in `cluster` are child processes. Clients and peers reach them through `relay`, where `faults` strike and `report`
+//! observes. `run` is the life of one cluster, and `process` sees to it that nothing outlives the command.
+
+mod application;
+mod args;
+mod cluster;
+mod control;
+mod error;
+mod faults;
+mod outcome;
+mod ports;
+mod process;
+mod relay;
+mod report;
+mod run;
+mod seeds;
+
+use std::path::Path;
+use std::process::ExitCode;
+
+pub(crate) use args::{DevArgs, HELP};
+use args::{DevCommand, RunArgs};
+use error::DevError;
+use process::{Children, Interrupts};
+use run::Runner;
+
+use crate::cli;
+use crate::columns::count;
+use crate::output::{note, print_error};
+
+/// Runs the command. The process must not have started a thread yet.
+pub(crate) fn main(args: DevArgs) -> ExitCode {
+    match args.subcommand {
+        Some(DevCommand::Fault(fault)) => cli::run(control::request_fault(fault)),
+        None => ExitCode::from(status_of(supervise(args.run))),
+    }
+}
+
+fn status_of(result: Result<u8, DevError>) -> u8 {
+    result.unwrap_or_else(|error| {
+        print_error(&error.to_string());
+        error.status()
+    })
+}
+
+fn supervise(mut args: RunArgs) -> Result<u8, DevError> {
+    args.add_topics_of_environment()?;
+    args.check()?;
+    cluster::check_settings(args.nodes, &args.set)?;
+
+    let scratch = std::env::temp_dir().join(format!("norn-dev-{:016x}", norn_env::rand::u64()));
+    let worker = |user_group| status_of(work(&args, &scratch, user_group));
+    process::supervise(&scratch, worker).map_err(DevError::System)
+}
+
+/// The worker process. It has one thread for tasks, since the kernel ties the life of a child to the thread that has spawned it.
+fn work(args: &RunArgs, scratch: &Path, user_group: i32) -> Result<u8, DevError> {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(DevError::System)?;
+    let result = runtime.block_on(async {
+        let mut orphaned = process::catch_orphaning().map_err(DevError::System)?;
+        let interrupts = Interrupts::catch().map_err(DevError::System)?;
+        let (children, _reaper) = Children::start().map_err(DevError::System)?;
+        let program = std::env::current_exe().map_err(DevError::System)?;
+        let runner = Runner { args, scratch, program, user_group, children, interrupts };
+        norn_env::select! {
+            _ = orphaned.recv() => Ok(outcome::FAILED),
+            status = Box::pin(run_all(runner)) => status,
+        }
+    });
+    runtime.shutdown_background();
+    result
+}
+
+async fn run_all(mut runner: Runner<'_>) -> Result<u8, DevError> {
+    let Some(range) = runner.args.seeds.clone() else {
+        let seed = runner.args.single_seed();
+        return runner.run(seed).await;
+    };
+
+    let mut passed = 0;
+    for seed in range {
+        if let Some(signal) = runner.interrupts.received() {
+            return Err(DevError::Interrupted(signal));
+        }
+        let status = runner.run(Some(seed)).await?;
+        if status != 0 {
+            return Ok(status);
+        }
+        passed += 1;
+    }
+    note(&format!("norn dev: {} passed", count(passed, "seed")));
+    Ok(0)
+}

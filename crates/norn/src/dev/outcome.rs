@@ -1,0 +1,60 @@
+//! The result of one run, as text and as JSON.
+
+use std::fmt;
+
+use serde::Serialize;
+
+use super::faults::Struck;
+use super::report::Report;
+use crate::columns::count;
+use crate::output::{note, print};
+
+/// The exit status after a finding with `--strict`, or a failure of the cluster.
+pub(super) const FAILED: u8 = 1;
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Outcome {
+    pub seed: Option<u64>,
+    /// The exit status of `norn dev` for this run.
+    pub status: u8,
+    pub command_status: Option<u8>,
+    /// The command line that repeats a seed that has failed.
+    pub repeat: Option<String>,
+    pub faults: Vec<Struck>,
+    #[serde(flatten)]
+    pub report: Report,
+}
+
+impl Outcome {
+    /// Text goes to standard error, since standard output belongs to the command.
+    pub fn print(&self, as_json: bool) {
+        if as_json {
+            // The command's last line may lack its end.
+            let separator = if self.command_status.is_some() { "\n" } else { "" };
+            let json = serde_json::to_string(self).expect("all keys of a report are strings");
+            print(&format!("{separator}{json}\n"));
+        } else {
+            note(self.to_string().trim_end());
+        }
+
+        if let (Some(seed), Some(repeat)) = (self.seed, &self.repeat) {
+            note(&format!(
+                "norn dev: seed {seed} failed with status {}. Repeat it with:\n  {repeat}",
+                self.status
+            ));
+        }
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.seed.is_some() || !self.faults.is_empty() {
+            writeln!(f, "norn dev: {} struck", count(self.faults.len(), "fault"))?;
+        }
+        for fault in &self.faults {
+            writeln!(f, "  {fault}")?;
+        }
+        write!(f, "{}", self.report)
+    }
+}

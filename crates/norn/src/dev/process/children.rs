@@ -1,0 +1,101 @@
+//! The worker's child processes. One task reaps them all, with the orphans that the worker adopts.
+//!
+//! All of this runs on one thread. A child is therefore never reaped between the check that it runs and a signal to it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitStatus};
+use std::sync::Arc;
+
+use norn_env::clock;
+use norn_env::sync::Mutex;
+use norn_env::task::{self, Handle};
+use tokio::signal::unix::{signal, Signal, SignalKind};
+use tokio::sync::watch;
+
+use super::{system, KILL_PAUSE, KILL_TIMEOUT};
+
+type Exit = watch::Sender<Option<ExitStatus>>;
+
+/// The spawned processes that have not ended, by their ids.
+#[derive(Clone)]
+pub struct Children(Arc<Mutex<BTreeMap<i32, Exit>>>);
+
+impl Children {
+    /// Starts the task that reaps.
+    pub fn start() -> io::Result<(Children, Handle<()>)> {
+        let exits = signal(SignalKind::child())?;
+        let children = Children(Arc::default());
+        let reaper = task::spawn("reaper", children.clone().reap(exits));
+        Ok((children, reaper))
+    }
+
+    async fn reap(self, mut exits: Signal) {
+        while exits.recv().await.is_some() {
+            while let Some((pid, status)) = system::reap() {
+                if let Some(exit) = self.0.lock().remove(&pid) {
+                    exit.send_replace(Some(status));
+                }
+            }
+        }
+    }
+
+    /// Starts a process that the kernel kills when the worker ends.
+    pub fn spawn(&self, mut command: Command) -> io::Result<Child> {
+        let worker = std::process::id();
+        let prepare = move || {
+            system::set_ignored(libc::SIGTTOU, false);
+            system::signal_at_end_of(worker, libc::SIGKILL)
+        };
+        // SAFETY: the closure only makes system calls, and allocates nothing.
+        unsafe { command.pre_exec(prepare) };
+
+        let pid = command.spawn().map(|child| child.id().cast_signed())?;
+        let exit = Exit::new(None);
+        self.0.lock().insert(pid, exit.clone());
+        Ok(Child { pid, exit })
+    }
+
+    /// Kills all descendants but the `spared` children, and waits for their end. A fault may restart a spared node meanwhile.
+    pub async fn kill_all_except(&self, spared: impl Fn() -> Vec<i32>) {
+        let deadline = clock::now() + KILL_TIMEOUT;
+        while system::kill_children(&spared()) && clock::now() < deadline {
+            clock::sleep(KILL_PAUSE).await;
+        }
+    }
+}
+
+/// A spawned process, which may have ended.
+#[derive(Clone)]
+pub struct Child {
+    pid: i32,
+    exit: Exit,
+}
+
+impl Child {
+    /// The id of the process, unless it has ended.
+    pub fn pid(&self) -> Option<i32> {
+        self.status().is_none().then_some(self.pid)
+    }
+
+    pub fn status(&self) -> Option<ExitStatus> {
+        *self.exit.borrow()
+    }
+
+    pub fn signal(&self, signal: i32) {
+        if let Some(pid) = self.pid() {
+            system::send(pid, signal);
+        }
+    }
+
+    pub async fn exited(&self) -> ExitStatus {
+        let mut changes = self.exit.subscribe();
+        loop {
+            if let Some(status) = self.status() {
+                return status;
+            }
+            changes.changed().await.expect("this child holds a sender");
+        }
+    }
+}

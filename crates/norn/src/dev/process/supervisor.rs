@@ -1,0 +1,103 @@
+//! Splits `norn dev` into a supervisor and a worker, since a process cannot clean up after its own SIGKILL.
+
+use std::io;
+use std::path::Path;
+use std::process::ExitStatus;
+
+use libc::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTTOU};
+use norn_env::clock;
+
+use super::interrupts::{KEYBOARD, ORPHANED};
+use super::system::{self, Blocked};
+use super::{shell_status, KILL_PAUSE, KILL_TIMEOUT};
+use crate::output::{print_error, warn};
+
+/// Runs `work` in a new process, and passes it the user's process group. Returns its status in both processes, once its
+/// descendants and the directory `scratch` are gone. The caller must be the only thread.
+pub fn supervise(scratch: &Path, work: impl FnOnce(i32) -> u8) -> io::Result<u8> {
+    // A shell may have started children before it became this program, as for `> >(tee log)`.
+    let inherited = system::children();
+    let supervisor = std::process::id();
+    system::adopt_orphans();
+    let blocked = block_signals();
+
+    // SAFETY: the process has no other thread, so the child finds no lock held.
+    let worker = system::checked(unsafe { libc::fork() })?;
+    if worker == 0 {
+        let user_group = become_worker(supervisor)?;
+        drop(blocked);
+        let status = work(user_group);
+        clean_up(scratch, &[]);
+        return Ok(status);
+    }
+
+    let status = forward_signals(&blocked, worker);
+    clean_up(scratch, &inherited);
+    if status.code().is_none() {
+        print_error(&format!("the worker process of norn dev has ended with {status}"));
+    }
+    // A late signal must not replace the status.
+    std::mem::forget(blocked);
+    Ok(shell_status(status))
+}
+
+fn block_signals() -> Blocked {
+    // While SIGCHLD is ignored, the kernel discards the statuses of children.
+    system::set_ignored(SIGCHLD, false);
+    let mut signals = vec![SIGCHLD, SIGINT, SIGQUIT, SIGTERM];
+
+    let is_under_nohup = system::set_ignored(SIGHUP, true);
+    if !is_under_nohup {
+        system::set_ignored(SIGHUP, false);
+        signals.push(SIGHUP);
+    }
+    Blocked::new(&signals)
+}
+
+/// Leaves the user's process group, and returns it.
+fn become_worker(supervisor: u32) -> io::Result<i32> {
+    // SAFETY: a call without arguments.
+    let user_group = unsafe { libc::getpgrp() };
+    // SAFETY: a call without pointers.
+    system::checked(unsafe { libc::setpgid(0, 0) })?;
+    // A terminal may otherwise stop a process that prints from outside its foreground group.
+    system::set_ignored(SIGTTOU, true);
+    system::adopt_orphans();
+    system::signal_at_end_of(supervisor, ORPHANED)?;
+    Ok(user_group)
+}
+
+/// Passes signals on to the worker until it ends.
+fn forward_signals(blocked: &Blocked, worker: i32) -> ExitStatus {
+    loop {
+        while let Some((pid, status)) = system::reap() {
+            if pid == worker {
+                return status;
+            }
+        }
+
+        let Some(info) = blocked.take() else { continue };
+        let forwarded = match info.si_signo {
+            SIGCHLD => continue,
+            SIGINT | SIGQUIT if info.si_code == libc::SI_KERNEL => KEYBOARD,
+            SIGINT => SIGINT,
+            _ => SIGTERM,
+        };
+        system::send(worker, forwarded);
+    }
+}
+
+/// Processes end first, since they could create files again.
+fn clean_up(scratch: &Path, spared: &[i32]) {
+    let deadline = clock::now() + KILL_TIMEOUT;
+    while system::kill_children(spared) && clock::now() < deadline {
+        std::thread::sleep(KILL_PAUSE);
+        while system::reap().is_some() {}
+    }
+
+    if scratch.exists() {
+        if let Err(error) = std::fs::remove_dir_all(scratch) {
+            warn(&format!("could not remove {}: {error}", scratch.display()));
+        }
+    }
+}
