@@ -223,6 +223,16 @@ default_listeners() {
   echo PLAINTEXT://:9092
 }
 
+case $command in
+  # Kafka's images have no entry point, so Testcontainers and Compose files give a whole command line.
+  */* | sh | bash | env | sleep | tail | curl | nc | norn | kafka-*) exec "$@" ;;
+  # A published port does not reach the loopback address. The other defaults are not for a throwaway cluster.
+  dev)
+    export NORN_DEV_HOST="${NORN_DEV_HOST:-0.0.0.0}"
+    exec /usr/local/bin/norn "$@"
+    ;;
+esac
+
 read_arguments "$@"
 if [ -z "$settings_file" ]; then
   find_settings_file

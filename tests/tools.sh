@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs what the tests drive: Python clients into .venv, the Java client by Maven, the chart library by npm, and by apt kcat, a browser
+# Installs what the tests drive: Python clients into .venv, the Java client by Maven, the chart library by npm, and by apt kcat, curl, a browser
 # and the tools for link faults. Installs only what is missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -13,7 +13,7 @@ if [ "$(cat $stamp 2>/dev/null)" != "$want" ]; then
 fi
 
 packages=()
-for pair in kcat:kcat chromium:chromium chromedriver:chromium-driver tc:iproute2 nft:nftables; do
+for pair in kcat:kcat curl:curl chromium:chromium chromedriver:chromium-driver tc:iproute2 nft:nftables; do
   PATH=$PATH:/usr/sbin command -v "${pair%:*}" > /dev/null || packages+=("${pair#*:}")
 done
 if [[ ${packages[*]} == *chromium* ]] && grep -qsx ID=ubuntu /etc/os-release; then
