@@ -80,7 +80,7 @@ build-old: ## build earlier releases from git's history, for the tests of upgrad
 	done
 
 ##@ Test
-.PHONY: test test-ci test-all check fmt clippy lint-standalone lint-docs lint-python semver deny unit unit-sim tools blackbox blackbox-full kafka-libs old-kafka-libs mirror-test monitoring-test minio-test page-test sweep-short corpus deadlocks
+.PHONY: test test-ci test-all check fmt clippy lint-standalone lint-docs lint-python semver deny unit unit-sim tools blackbox blackbox-full kafka-libs old-kafka-libs mirror-test monitoring-test minio-test image-test examples-test page-test sweep-short corpus deadlocks
 test: ## run the Rust tests, with a cluster of real processes, and 20 seeds; needs only Rust and a C compiler
 	@tests/all.sh test
 
@@ -97,6 +97,8 @@ test-all: ## run both, then the API check, fresh seeds, all known bugs, coverage
 	$(MAKE) mirror-test
 	$(MAKE) monitoring-test
 	$(MAKE) minio-test
+	$(MAKE) image-test
+	$(MAKE) examples-test
 	$(MAKE) chaos-real
 	$(MAKE) model-mutants
 	$(MAKE) sim-coverage
@@ -162,6 +164,12 @@ monitoring-test: build-quick tools ## let Debian's Prometheus scrape three nodes
 
 minio-test: build tools ## read and restore a tiered topic of MB=2000 from MinIO, while nodes and the store are killed
 	program=$$(tests/minio.sh target/minio) && MINIO=$$program NORN_TEST_TIERED_MB=$(MB) $(PYTEST) tests/blackbox/storage/test_tier_s3*.py
+
+image-test: build-quick tools ## build the image, and run it with podman and Testcontainers (needs Go, and root or sudo)
+	tests/image/run.sh $(QUICK) $(ARGS)
+
+examples-test: build tools ## check that seeds of `norn dev` expose five mistakes, and pass their corrections (needs Go)
+	$(VENV)/bin/python examples/check.py $(ARGS)
 
 page-test: build-quick build-sim tools ## test the status page and the simulator's report page in a browser
 	NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/page

@@ -128,6 +128,13 @@ jobs:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/toolchain
       - run: make demo
+  image:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/toolchain
+      - run: make image-test
   real-processes:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
@@ -141,6 +148,18 @@ jobs:
       - run: make monitoring-test
       - run: make minio-test
       - run: make chaos-real MINUTES=30
+  examples:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/toolchain
+      - run: make examples-test
+      - uses: actions/upload-artifact@v6
+        if: failure()
+        with:
+          name: examples
+          path: target/examples/logs
   summary:
     needs: sweep
     if: always()
