@@ -1,0 +1,48 @@
+import java.util.HashSet;
+import java.util.List;
+import java.util.Map;
+import org.apache.kafka.common.KafkaException;
+
+/** Turns each order into one invoice, in a transaction. The mistake: after an error it tries again without aborting. */
+class Invoices {
+    static void run(Scenario scenario) throws Exception {
+        scenario.writeInput();
+        var output = scenario.name() + "-out";
+        var invoiced = new HashSet<Integer>();
+        try (var producer = scenario.producer(Map.of("transactional.id", scenario.name())); var consumer = scenario.consumer()) {
+            producer.initTransactions();
+            consumer.subscribe(List.of(scenario.name()));
+            while (invoiced.size() < Scenario.RECORDS) {
+                var orders = consumer.poll(Scenario.POLL);
+                if (orders.isEmpty()) {
+                    continue;
+                }
+                var membership = consumer.groupMetadata();
+                producer.beginTransaction();
+                try {
+                    for (var order : orders) {
+                        producer.send(Scenario.recordOf(output, order.value()));
+                        Scenario.work();
+                    }
+                    producer.sendOffsetsToTransaction(orders.nextOffsets(), membership);
+                    producer.commitTransaction();
+                    orders.forEach(order -> invoiced.add(order.value()));
+                } catch (KafkaException error) {
+                    System.out.println(scenario.name() + ": will try again: " + error);
+                    if (!scenario.hasMistake()) {
+                        producer.abortTransaction();
+                    }
+                    for (var partition : orders.partitions()) {
+                        try {
+                            consumer.seek(partition, orders.records(partition).get(0).offset());
+                        } catch (IllegalStateException lost) {
+                            // With KIP-848 the client can lose a partition between polls. Its next owner starts at the committed offset.
+                        }
+                    }
+                }
+            }
+        }
+
+        Scenario.checkExactlyOnce(scenario.readAll(output));
+    }
+}
