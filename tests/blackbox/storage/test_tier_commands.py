@@ -96,11 +96,11 @@ def test_the_commands_of_the_first_release_with_tiers_work_against_its_broker(tm
     with released:
         cli = released.cli
         assert listed(released, "t")["offsets"] == 1
-        assert "later release" in cli.failed("tier", "restore", "--from", old.id, "t", "--as", "other")
+        assert "Norn 0.5 or later" in cli.failed("tier", "restore", "--from", old.id, "t", "--as", "other")
         cli.done("tier", "restore", "--from", old.id, "--take-over")
         assert [row["objects"] for row in cli.json("tier", "verify")] == [1]
         assert [(row["tieredEnd"], row["waitingBytes"]) for row in cli.json("tier", "status")] == [(1, None)]
-        assert "later release" in cli.failed("tier", "purge", "t")
+        assert "Norn 0.5 or later" in cli.failed("tier", "purge", "t")
 
 
 def test_a_store_that_is_down_stops_no_producer_shows_in_health_and_loses_nothing(cluster):

@@ -80,7 +80,7 @@ pub(super) async fn ask_extended<T: DeserializeOwned>(
 
 /// The error for a command that has no fallback.
 pub(super) fn too_old(what: &str) -> ClientError {
-    let message = Some("that needs brokers of a later release than Norn 0.4".to_owned());
+    let message = Some("that needs brokers of Norn 0.5 or later".to_owned());
     ClientError::Rejected { what: format!("could not {what}"), code: ErrorCode::UnsupportedVersion, message }
 }
 
