@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::consumer_group_describe_response::DescribedGroup;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::leave_group_request::MemberIdentity;
 use kafka_protocol::messages::{
-    ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, DescribeGroupsRequest, GroupId,
-    JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest, TopicName,
+    ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, ConsumerProtocolSubscription,
+    DescribeGroupsRequest, GroupId, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest, TopicName,
 };
-use kafka_protocol::protocol::Request;
+use kafka_protocol::protocol::{Encodable, Request};
 use norn_core::acl::Operation;
 use norn_env::clock::{self, Duration};
 use norn_env::select;
@@ -29,6 +30,8 @@ const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(15);
 const GUEST_TIMEOUT_MS: i32 = 10_000;
 /// The members of a classic group with this assignor give up only the partitions that another member gets.
 const COOPERATIVE_ASSIGNOR: &str = "cooperative-sticky";
+/// A cooperative leader in librdkafka crashes on a subscription of version 0, which has no list of owned partitions.
+const SUBSCRIPTION_VERSION: i16 = 3;
 
 pub async fn expire_member(strike: &Strike) -> Result<(), FaultError> {
     let member = member_at_work(strike).await;
@@ -103,6 +106,15 @@ async fn visit_consumer_group(strike: &Strike, group: &mut Group, effect: String
     Ok(group.remove(guest).await?)
 }
 
+fn guest_subscription(topics: &BTreeSet<String>) -> Bytes {
+    let topics = topics.iter().map(|topic| str_bytes(topic)).collect();
+    let subscription = ConsumerProtocolSubscription::default().with_topics(topics);
+    let mut bytes = BytesMut::new();
+    bytes.put_i16(SUBSCRIPTION_VERSION);
+    subscription.encode(&mut bytes, SUBSCRIPTION_VERSION).expect("the names come from other subscriptions");
+    bytes.freeze()
+}
+
 fn assigned_topics(group: &DescribedGroup) -> Vec<TopicName> {
     let assigned = group.members.iter().flat_map(|member| &member.target_assignment.topic_partitions);
     let names: BTreeSet<_> = assigned.map(|topic| topic.topic_name.clone()).collect();
@@ -148,7 +160,7 @@ impl Group {
             .members
             .iter()
             .flat_map(|member| assignment::subscribed_topics(&member.member_metadata));
-        let subscription = assignment::encode_subscription(&topics.collect());
+        let subscription = guest_subscription(&topics.collect());
         let protocol = JoinGroupRequestProtocol::default()
             .with_name(described.protocol_data)
             .with_metadata(subscription);
