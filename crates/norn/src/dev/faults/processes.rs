@@ -1,5 +1,6 @@
 //! The faults that stop, kill or freeze a node's process.
 
+use kafka_protocol::messages::DescribeClusterRequest;
 use norn_env::clock::{self, Duration};
 
 use super::strike::{Strike, POLL_INTERVAL};
@@ -58,7 +59,9 @@ async fn kill_with_effect(strike: &Strike, effect: String) -> Result<(), FaultEr
 
 async fn until_fenced(nodes: &Nodes, node: i32) -> Result<(), ClientError> {
     let mut client = nodes.client().await?;
-    while client.brokers().await?.contains(&node) {
+    // Metadata goes on listing a fenced broker for some seconds.
+    let request = DescribeClusterRequest::default();
+    while client.call(&request).await?.brokers.iter().any(|broker| broker.broker_id.0 == node) {
         clock::idle_for(POLL_INTERVAL).await;
     }
     Ok(())
