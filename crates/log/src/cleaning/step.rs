@@ -53,7 +53,7 @@ impl CleaningStep {
         CleaningStep::new(basis, Change::Begin { reach })
     }
 
-    /// Records the outcome of a pass that has swapped all its segments.
+    /// Records the outcome of a pass that has swapped all its segments, or lowers the cleaned offset before a repair with dirty records.
     pub fn finish(basis: &LogView, cleaned: Offset, first_removable: Option<Offset>) -> CleaningStep {
         CleaningStep::new(basis, Change::Finish { cleaned, first_removable })
     }

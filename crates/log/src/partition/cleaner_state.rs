@@ -28,8 +28,10 @@ impl CleanerState {
         &self.checkpoint
     }
 
-    pub fn is_pass_undone(&self) -> bool {
-        self.is_pass_undone
+    /// Whether `cleaned` may become the cleaned offset. An undone pass must not record its outcome. But a further repair may lower
+    /// the offset, which no pass does.
+    pub fn may_finish_at(&self, cleaned: Offset) -> bool {
+        !self.is_pass_undone || cleaned < self.checkpoint.cleaned
     }
 
     /// Begins a pass that may rewrite the records below `reach`.

@@ -67,7 +67,9 @@ impl PartitionLog {
             // The log was cleaned further since the replica to repair from was chosen.
             Change::Repair(_) if basis.cleaned < self.cleaning().cleaned => return Ok(Applied::Cancelled),
             Change::Repair(swap) => return self.swap_repaired(swap).await,
-            Change::Finish { .. } if self.cleaner.is_pass_undone() => return Ok(Applied::Cancelled),
+            Change::Finish { cleaned, .. } if !self.cleaner.may_finish_at(cleaned) => {
+                return Ok(Applied::Cancelled)
+            }
             Change::Finish { cleaned, first_removable } => {
                 assert!(cleaned <= self.cleaning().reach, "a pass over {} ends within its reach", self.id());
                 let left = self.segments.iter().take_while(|segment| segment.base() < cleaned);

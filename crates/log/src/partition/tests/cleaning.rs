@@ -341,6 +341,35 @@ fn lost_and_corrupt_cleaned_segments_get_the_batches_of_a_replica_that_differs()
 }
 
 #[test]
+fn each_repair_lowers_the_cleaned_offset_and_an_undone_pass_cannot_finish() {
+    run(|root| async move {
+        let source = filled(&root.join("source")).await;
+        let mut log = filled(&root).await;
+        clean(&mut log, |offset| offset % 7 != 1).await;
+        let names = files(&root, ".log").await;
+        let pass = begin(&mut log).await;
+        for (name, first) in [(&names[2], Offset(30)), (&names[1], Offset(15))] {
+            open_raw(&root, name).await.write_at(100, vec![vec![0; 9].into()]).await.unwrap();
+            let view = log.view();
+            let range = view.corrupt_range(first).await.unwrap().unwrap();
+            let mut repaired = view.repair_by_rewrite(&range).await.unwrap();
+            while let Some(from) = repaired.wanted() {
+                let batch = fetch(&source.view(), from.0, 1, limit(&source)).await.unwrap().remove(0);
+                assert!(repaired.add(&batch.bytes).await.unwrap());
+            }
+            apply(&mut log, CleaningStep::finish(&view, first, None)).await.unwrap();
+            apply(&mut log, repaired.finish().await.unwrap()).await.unwrap();
+
+            for end in [first, Offset(60)] {
+                let finished = apply(&mut log, CleaningStep::finish(&pass, end, None)).await;
+                assert!(matches!(finished, Err(RewriteError::Cancelled)));
+            }
+            assert_eq!(log.cleaning().cleaned, first);
+        }
+    });
+}
+
+#[test]
 fn the_journal_restores_nothing_into_cleaned_segments_and_the_format_rises_with_the_first_checkpoint() {
     run(|root| async move {
         let config =
