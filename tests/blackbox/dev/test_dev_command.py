@@ -178,6 +178,36 @@ def test_a_node_that_dies_fails_the_run_with_its_log(scratch):
     assert "The log of node 1 ends with" in errors
 
 
+def test_a_seed_whose_node_dies_has_a_report_and_can_be_repeated(scratch):
+    with running(TREE, "--seed", "1", "--json") as process:
+        os.kill(nodes_in(scratch)[0], signal.SIGKILL)
+        output, _ = process.communicate(timeout=TIMEOUT_S)
+    [report] = reports_in(output)
+    assert "--seed 1" in report["repeat"]
+    assert report["incomplete"]
+
+
+def test_an_interrupted_seed_has_not_failed():
+    with running(TREE, "--seeds", "1..4") as process:
+        process.terminate()
+        _, errors = process.communicate(timeout=TIMEOUT_S)
+    assert "interrupted" in errors
+    assert "Repeat it" not in errors
+
+
+@pytest.mark.parametrize(("script", "warnings"), [("true", 2), ("norn topic list", 0)])
+def test_seeds_that_can_test_little_get_warnings(script, warnings):
+    errors = run_dev("--seeds", "1..3", *shell(script)).stderr
+    assert errors.count("no client has connected") == warnings
+    assert errors.count("fewer than three nodes") == 1
+
+
+def test_a_quota_that_throttles_the_report_is_named():
+    script = "norn quota set --default-client-id consumer_byte_rate=100; seq 10000 | norn topic produce t"
+    [report] = reports_in(output_of("--topic", "t", "--json", *shell(script)))
+    assert "a quota throttled" in report["incomplete"][0]
+
+
 def test_data_are_used_again_on_other_ports(tmp_path):
     data = tmp_path / "data"
     flags = ["--nodes", 3, "--data", data, "--topic", "t:1"]
@@ -217,6 +247,7 @@ def test_seeds_stop_at_a_failure_and_print_a_command_that_repeats_it(tmp_path):
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
+        ("pytest", "put -- before the command"),
         ("--nodes 6", "1..=5"),
         ("--topic t:0", "PARTITIONS must be"),
         ("--topic t:1:3", "cannot have 3 replicas with --nodes 1"),

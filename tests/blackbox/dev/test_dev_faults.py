@@ -246,6 +246,35 @@ def test_a_member_that_expires_at_its_commit_cannot_commit(one, group):
             consumer.commit(record, asynchronous=False)
 
 
+def test_a_commit_that_fails_for_the_application_has_taken_effect(one):
+    one.arm("expire-after-commit")
+    with consumer_of(one, {}) as consumer:
+        consumer.subscribe([TOPIC])
+        record = next_record(consumer)
+        with pytest.raises(KafkaException):
+            consumer.commit(record, asynchronous=False)
+        assert consumer.committed([TopicPartition(TOPIC, 0)], TIMEOUT_S)[0].offset == 1
+
+
+def test_a_sudden_rebalance_strikes_where_sessions_must_be_long(tmp_path):
+    with Dev(tmp_path, "--topic", TOPIC, "--set", "group.min.session.timeout.ms=20000") as dev:
+        dev.append()
+        fault = dev.arm("rebalance", request="Fetch", sudden=True)
+        revoked = []
+        with consumer_of(dev, GROUPS["eager"]) as consumer:
+            consumer.subscribe([TOPIC], on_revoke=lambda _, partitions: revoked.extend(partitions))
+            wait_for(lambda: consumer.poll(0.1), lambda _: revoked)
+            dev.until("healed", fault)
+
+
+def test_the_report_names_the_faults_that_did_not_strike(tmp_path):
+    with Dev(tmp_path, "--nodes", 2) as dev:
+        assert dev.control(f"/faults?{WAIT}", {"fault": "move-leader"})[1]["state"] == "failed"
+        dev.arm("rebalance")
+        dev.http("DELETE", dev.arm("lose-response"))
+        assert [fault["fault"] for fault in dev.stop()["missedFaults"]] == ["move-leader", "rebalance"]
+
+
 def test_a_failed_transaction_requires_an_abort_and_the_next_one_commits(one):
     producer = Producer({"bootstrap.servers": one.address, "transactional.id": "t"})
     producer.init_transactions(TIMEOUT_S)
@@ -281,6 +310,7 @@ def test_a_bad_request_gets_an_error_that_says_what_to_do(one):
         ({"fault": "rebalance", "duration_ms": 1}, "leave it out"),
         ({"fault": "kill-node", "node": 2}, "use one of [1]"),
         ({"fault": "kill-node", "after": 2}, "needs `request`"),
+        ({"fault": "rebalance", "sudden": True}, "to be Fetch"),
         ({"fault": "kill-leader"}, "--nodes 3"),
         ({"fault": "throttle", "duration_ms": 2**64 - 1}, "at most 600000"),
     ]:

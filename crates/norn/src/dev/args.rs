@@ -48,7 +48,7 @@ pub(super) struct RunArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = value_parser!(u16).range(1..=5))]
     pub nodes: u16,
     /// Create a topic, in addition to those in KAFKA_CREATE_TOPICS; may be repeated
-    #[arg(long = "topic", value_name = "NAME[:PARTITIONS[:REPLICAS]]", value_delimiter = ',')]
+    #[arg(long = "topic", value_name = "NAME[:PARTITIONS[:REPLICAS[:POLICY]]]", value_delimiter = ',')]
     pub topics: Vec<InitialTopic>,
     /// Port of the first node, which the others follow; 0 takes free ports [default: 9092, or 0 with a command]
     #[arg(long)]
@@ -86,6 +86,9 @@ pub(super) struct RunArgs {
     /// End each run of the command after this time, and fail
     #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u32).range(1..), requires = "command")]
     pub timeout: Option<u32>,
+    /// A command that lacks its `--`, which gets an error of its own
+    #[arg(hide = true, value_name = "COMMAND", value_parser = misplaced_command)]
+    _misplaced: Option<String>,
     /// The program to run against the cluster, with its arguments
     #[arg(last = true)]
     pub command: Vec<OsString>,
@@ -130,6 +133,10 @@ impl RunArgs {
         }
     }
 
+    pub fn is_seeded(&self) -> bool {
+        self.faults || self.seed.is_some() || self.seeds.is_some()
+    }
+
     /// The seed of a run without `--seeds`, if that run has scheduled faults.
     pub fn single_seed(&self) -> Option<u64> {
         if self.faults && self.seed.is_none() {
@@ -137,6 +144,10 @@ impl RunArgs {
         }
         self.seed
     }
+}
+
+fn misplaced_command(_word: &str) -> Result<String, &'static str> {
+    Err("put -- before the command, as in `norn dev -- pytest`")
 }
 
 fn ip_address(text: &str) -> Result<IpAddr, &'static str> {

@@ -28,7 +28,7 @@ use run::Runner;
 
 use crate::cli;
 use crate::columns::count;
-use crate::output::{note, print_error};
+use crate::output::{note, print_error, warn};
 
 /// Runs the command. The process must not have started a thread yet.
 pub(crate) fn main(args: DevArgs) -> ExitCode {
@@ -49,6 +49,9 @@ fn supervise(mut args: RunArgs) -> Result<u8, DevError> {
     args.add_topics_of_environment()?;
     args.check()?;
     cluster::check_settings(args.nodes, &args.set)?;
+    if args.is_seeded() && usize::from(args.nodes) < faults::FAILOVER_NODES_MIN {
+        warn("no leader fails over with fewer than three nodes: use --nodes 3 to test that too");
+    }
 
     let scratch = std::env::temp_dir().join(format!("norn-dev-{:016x}", norn_env::rand::u64()));
     let worker = |user_group| status_of(work(&args, &scratch, user_group));

@@ -4,10 +4,10 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::faults::Struck;
+use super::faults::Fault;
 use super::report::Report;
 use crate::columns::count;
-use crate::output::{note, print};
+use crate::output::{note, print, printable};
 
 /// The exit status after a finding with `--strict`, or a failure of the cluster.
 pub(super) const FAILED: u8 = 1;
@@ -21,7 +21,8 @@ pub(super) struct Outcome {
     pub command_status: Option<u8>,
     /// The command line that repeats a seed that has failed.
     pub repeat: Option<String>,
-    pub faults: Vec<Struck>,
+    pub faults: Vec<Fault>,
+    pub missed_faults: Vec<Fault>,
     #[serde(flatten)]
     pub report: Report,
 }
@@ -31,7 +32,7 @@ impl Outcome {
     pub fn print(&self, as_json: bool) {
         if as_json {
             // The command's last line may lack its end.
-            let separator = if self.command_status.is_some() { "\n" } else { "" };
+            let separator = if self.command_status.is_some() || self.status != 0 { "\n" } else { "" };
             let json = serde_json::to_string(self).expect("all keys of a report are strings");
             print(&format!("{separator}{json}\n"));
         } else {
@@ -54,6 +55,10 @@ impl fmt::Display for Outcome {
         }
         for fault in &self.faults {
             writeln!(f, "  {fault}")?;
+        }
+        for fault in &self.missed_faults {
+            let reason = printable(fault.error.as_deref().unwrap_or_default());
+            writeln!(f, "norn dev: {} did not strike: {reason}", fault.spec.fault)?;
         }
         write!(f, "{}", self.report)
     }

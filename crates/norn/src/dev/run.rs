@@ -9,7 +9,7 @@ use norn_env::clock::{self, Duration};
 use super::args::RunArgs;
 use super::cluster::{DataDir, Launcher, Nodes};
 use super::error::DevError;
-use super::faults::{Faults, Struck};
+use super::faults::Faults;
 use super::outcome::{Outcome, FAILED};
 use super::ports::{self, Ports};
 use super::process::{Children, Interrupts};
@@ -17,7 +17,7 @@ use super::report::{self, Recorder, Report};
 use super::{application, seeds};
 use crate::client::through_failover;
 use crate::columns::count;
-use crate::output::{note, print};
+use crate::output::{note, print, warn};
 use crate::topic::initial;
 
 /// How long a cluster may take to become healthy at its start. That may include the recovery of `--data` on a busy machine.
@@ -68,6 +68,12 @@ impl Runner<'_> {
             result = self.test(&mut cluster, seed) => result,
         };
 
+        if seed.is_some()
+            && matches!(result, Err(DevError::Node(_) | DevError::Fault(_) | DevError::Client(_)))
+        {
+            self.print(cluster.outcome(seed, FAILED, None, Report::of_failed_cluster()));
+        }
+
         // Only data that are kept need a clean shutdown, for which the nodes still need their relays.
         if result.is_ok() && self.args.data.is_some() {
             nodes.stop_all().await?;
@@ -89,7 +95,10 @@ impl Runner<'_> {
         note(&format!("norn dev: {} ready in {seconds:.1} s{of_seed}", count(args.nodes.into(), "node")));
 
         let command_status = self.serve(cluster).await?;
-        let (faults, report) = norn_env::select! {
+        if (seed.is_some() || args.strict) && !cluster.recorder.has_seen_client() {
+            warn("no client has connected, so nothing was tested: read the address from KAFKA_BOOTSTRAP_SERVERS");
+        }
+        let report = norn_env::select! {
             signal = self.interrupts.repeated() => return Err(DevError::Interrupted(signal)),
             finished = cluster.finish() => finished?,
         };
@@ -98,13 +107,19 @@ impl Runner<'_> {
         if status == 0 && args.strict && report.has_findings() {
             status = FAILED;
         }
-        let mut outcome = Outcome { seed, status, command_status, repeat: None, faults, report };
-        if status != 0 {
-            let arguments = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
-            outcome.repeat = seed.map(|seed| seeds::repeating(arguments, seed));
+        self.print(cluster.outcome(seed, status, command_status, report));
+        if status != 0 && self.interrupts.received().is_some() {
+            note("norn dev: interrupted");
         }
-        outcome.print(args.json);
         Ok(status)
+    }
+
+    fn print(&self, mut outcome: Outcome) {
+        if outcome.status != 0 && self.interrupts.received().is_none() {
+            let arguments = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
+            outcome.repeat = outcome.seed.map(|seed| seeds::repeating(arguments, seed));
+        }
+        outcome.print(self.args.json);
     }
 
     /// Runs the command and returns its status. Without a command, waits for a signal.
@@ -151,9 +166,15 @@ impl Cluster {
         Ok(())
     }
 
-    async fn finish(&mut self) -> Result<(Vec<Struck>, Report), DevError> {
-        let struck = self.faults.finish().await?;
+    async fn finish(&mut self) -> Result<Report, DevError> {
+        self.faults.finish().await?;
         let mut client = self.nodes.client().await?;
-        Ok((struck, report::compare(&self.recorder, &mut client).await))
+        Ok(report::compare(&self.recorder, &mut client).await)
+    }
+
+    fn outcome(&self, seed: Option<u64>, status: u8, command_status: Option<u8>, report: Report) -> Outcome {
+        let faults = self.faults.struck();
+        let missed_faults = self.faults.missed();
+        Outcome { seed, status, command_status, repeat: None, faults, missed_faults, report }
     }
 }

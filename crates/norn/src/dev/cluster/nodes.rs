@@ -21,7 +21,7 @@ use crate::dev::process::Child;
 /// How long a node may take to end after a signal.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two checks of the cluster's health, and between two checks for nodes that have died.
-const HEALTH_PAUSE: Duration = Duration::from_millis(15);
+const HEALTH_PAUSE: Duration = Duration::from_millis(50);
 const EXIT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]

@@ -30,7 +30,7 @@ pub struct FaultArgs {
     wait: Option<u64>,
     /// The control port, as `norn dev` prints it
     #[arg(long, env = "NORN_DEV_URL")]
-    url: Uri,
+    url: Option<Uri>,
 }
 
 /// The fields of a fault or of a refusal that the command prints.
@@ -42,7 +42,11 @@ struct Answer {
 }
 
 pub async fn request_fault(args: FaultArgs) -> Result<String, Failed> {
-    let url = &args.url;
+    let Some(url) = &args.url else {
+        return Err(Failed::because(
+            "set NORN_DEV_URL or --url: `norn dev` prints that variable, or gives it to its command",
+        ));
+    };
     let (None | Some("http"), Some(host), Some(port)) = (url.scheme_str(), url.host(), url.port_u16()) else {
         return Err(Failed::because(format!(
             "{url} is not the address of a control port: use http://HOST:PORT"

@@ -44,7 +44,7 @@ enum Refusal {
     Json(#[from] serde_json::Error),
     #[error(transparent)]
     Invalid(#[from] SpecError),
-    #[error("the query may have wait=SECONDS, up to {WAIT_SECONDS_MAX}, and until=struck or until=healed")]
+    #[error("the query may have wait=SECONDS, a whole number up to {WAIT_SECONDS_MAX}, and until=struck or until=healed")]
     Query,
     #[error("the cluster is ending, or has had its {FAULTS_MAX} faults: start another")]
     Closed,

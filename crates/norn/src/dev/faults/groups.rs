@@ -16,17 +16,22 @@ use norn_env::clock::{self, Duration};
 use norn_env::select;
 use norn_protocol::{ErrorCode, StrBytes};
 
+use super::schedule::LastRecords;
 use super::strike::{Strike, POLL_INTERVAL};
-use super::{Api, FaultError, Member};
+use super::{Api, FaultError, Kind, Member};
 use crate::client::{assignment, str_bytes, Client, ClientError};
 
 /// How long a member may take to hear of a fault. By default, heartbeats are at most 5 s apart.
 const REACTION_TIMEOUT: Duration = Duration::from_secs(8);
 /// The time in which fetched records reach the application. A client discards them if it loses their partition first.
 const HEAD_START: Duration = Duration::from_millis(100);
+/// How long a heartbeat waits for a fetch. A client with one connection sends none meanwhile.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the node of a member's last records is the only one to send any.
+const REPEAT_PERIOD: Duration = Duration::from_secs(1);
 /// How long a request is repeated while another fault moves the coordinator.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(15);
-/// The session timeout and the rebalance timeout of a guest.
+/// The rebalance timeout of a guest, and its session timeout if no member's is known.
 const GUEST_TIMEOUT_MS: i32 = 10_000;
 /// The members of a classic group with this assignor give up only the partitions that another member gets.
 const COOPERATIVE_ASSIGNOR: &str = "cooperative-sticky";
@@ -37,12 +42,17 @@ pub async fn expire_member(strike: &Strike) -> Result<(), FaultError> {
     let member = member_at_work(strike).await;
     let mut group = Group::connect(strike, member).await?;
     group.remove(str_bytes(&member.id)).await?;
-    strike.struck(format!("client {} lost its session in group {}", member.client, member.group));
+    let mut effect = format!("client {} lost its session in group {}", member.client, member.group);
+    if strike.fault.spec.fault == Kind::ExpireAfterCommit {
+        effect.push_str(", and the response to a commit that took effect");
+    }
+    strike.struck(effect);
 
     // A commit or a heartbeat has waited for the removal, and tells the member itself.
     if strike.fault.spec.request == Some(Api::Fetch) {
         strike.until_client_is_reached(REACTION_TIMEOUT).await;
     }
+    repeat_last_records(strike).await;
     Ok(())
 }
 
@@ -51,21 +61,45 @@ pub async fn rebalance(strike: &Strike) -> Result<(), FaultError> {
     let mut group = Group::connect(strike, member).await?;
     let effect = format!("another member joined group {}, and left again", member.group);
     if member.is_classic {
-        visit_classic_group(strike, &mut group, effect).await
+        visit_classic_group(strike, &mut group, effect).await?;
     } else {
-        visit_consumer_group(strike, &mut group, effect).await
+        visit_consumer_group(strike, &mut group, effect).await?;
+    }
+    repeat_last_records(strike).await;
+    Ok(())
+}
+
+/// Lets repeated records arrive first. A test that ends once it has seen each record would otherwise meet them only by chance.
+async fn repeat_last_records(strike: &Strike) {
+    if strike.fault.spec.request == Some(Api::Fetch) {
+        strike.board.update(|schedule| schedule.repeat_last_records(strike.fault.id));
+        strike.pause(REPEAT_PERIOD).await;
     }
 }
 
 async fn member_at_work(strike: &Strike) -> &Member {
+    if strike.fault.spec.sudden {
+        until_step(strike, LastRecords::AwaitFetch, REACTION_TIMEOUT).await;
+        until_step(strike, LastRecords::Sent, FETCH_TIMEOUT).await;
+    }
     if strike.fault.spec.request == Some(Api::Fetch) {
         strike.pause(HEAD_START).await;
     }
     strike.fault.member.as_ref().expect("a fault of a group counts only the requests of members")
 }
 
+async fn until_step(strike: &Strike, step: LastRecords, limit: Duration) {
+    let reached = strike.board.wait(limit, |schedule| {
+        let fault = schedule.fault(strike.fault.id);
+        fault.last_records >= step || fault.has_reached_client || !fault.is_in_force
+    });
+    reached.await;
+}
+
 async fn visit_classic_group(strike: &Strike, group: &mut Group, effect: String) -> Result<(), FaultError> {
     let mut join = group.classic_join().await?;
+    join.session_timeout_ms =
+        strike.board.read(|schedule| schedule.session_timeout_ms).unwrap_or(GUEST_TIMEOUT_MS);
     join.member_id = group.call(&join, |response| response.error_code).await?.member_id;
 
     let is_cooperative = join.protocols.iter().any(|protocol| protocol.name.as_str() == COOPERATIVE_ASSIGNOR);
@@ -166,7 +200,6 @@ impl Group {
             .with_metadata(subscription);
         Ok(JoinGroupRequest::default()
             .with_group_id(self.id.clone())
-            .with_session_timeout_ms(GUEST_TIMEOUT_MS)
             .with_rebalance_timeout_ms(GUEST_TIMEOUT_MS)
             .with_protocol_type(described.protocol_type)
             .with_protocols(vec![protocol]))

@@ -9,6 +9,7 @@ mod leaders;
 mod members;
 mod plan;
 mod processes;
+mod rotation;
 mod schedule;
 mod sighting;
 mod spec;
@@ -22,6 +23,7 @@ use norn_env::task::Tasks;
 
 pub use self::board::Board;
 pub use self::members::Member;
+pub use self::processes::FAILOVER_NODES_MIN;
 pub use self::schedule::{Fault, FaultId, Moment, Rejection, Schedule, State, Verdict, FAULTS_MAX};
 pub use self::sighting::{Content, Sighting};
 pub use self::spec::{Api, Kind, Spec, SpecError};
@@ -32,9 +34,6 @@ use crate::client::ClientError;
 
 /// How long the cluster may take to become healthy after a fault.
 const HEALING_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A fault that has had its effect.
-pub type Struck = Fault;
 
 /// Why a fault has not struck, or has not healed.
 #[derive(Debug, thiserror::Error)]
@@ -75,12 +74,7 @@ pub struct Faults {
 impl Faults {
     /// Call this before the nodes start, since they find each other through the relays.
     pub fn start(listeners: Listeners, nodes: Nodes, seed: Option<u64>, recorder: Recorder) -> Faults {
-        let mut schedule = Schedule::default();
-        if let Some(seed) = seed {
-            for spec in plan::of_seed(seed, nodes.ids().len()) {
-                schedule.arm(spec);
-            }
-        }
+        let schedule = seed.map(|seed| Schedule::of_seed(seed, nodes.ids().len())).unwrap_or_default();
         let board = Board::new(schedule);
 
         let mut tasks = Tasks::new();
@@ -96,17 +90,30 @@ impl Faults {
         Faults { board, nodes, _tasks: tasks }
     }
 
-    /// Ends all faults, and waits for a healthy cluster. Returns the faults that have struck, in that order.
-    pub async fn finish(&mut self) -> Result<Vec<Struck>, FaultError> {
+    /// Ends all faults, and waits for a healthy cluster.
+    pub async fn finish(&mut self) -> Result<(), FaultError> {
         self.board.update(Schedule::end);
         self.board
             .wait(strike::STRIKE_TIMEOUT, |schedule| !schedule.faults().iter().any(Fault::is_active))
             .await;
         self.nodes.until_healthy(clock::now() + HEALING_TIMEOUT).await?;
+        Ok(())
+    }
 
-        Ok(self.board.read(|schedule| {
+    /// The faults that have struck, in that order.
+    pub fn struck(&self) -> Vec<Fault> {
+        self.board.read(|schedule| {
             let due = schedule.due().iter().map(|id| schedule.fault(*id));
             due.filter(|fault| fault.effect.is_some()).cloned().collect()
-        }))
+        })
+    }
+
+    /// The faults that could not strike, and the requested ones that never became due.
+    pub fn missed(&self) -> Vec<Fault> {
+        self.board.read(|schedule| {
+            let missed =
+                schedule.faults().iter().filter(|fault| fault.effect.is_none() && fault.error.is_some());
+            missed.cloned().collect()
+        })
     }
 }

@@ -14,7 +14,7 @@ const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 const UNREPLICATED_PERIOD: Duration = Duration::from_millis(100);
 const FENCING_TIMEOUT: Duration = Duration::from_secs(15);
 /// A smaller cluster has no controller while one of its nodes is down.
-const FAILOVER_NODES_MIN: usize = 3;
+pub const FAILOVER_NODES_MIN: usize = 3;
 
 pub async fn restart(strike: &Strike) -> Result<(), FaultError> {
     let node = strike.fault.target.node;

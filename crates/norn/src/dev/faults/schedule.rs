@@ -6,6 +6,8 @@ use norn_env::clock::Duration;
 use serde::Serialize;
 
 use super::members::{Member, Members};
+use super::plan;
+use super::rotation::{Rotation, Subject};
 use super::sighting::{Content, Sighting};
 use super::spec::{Api, Kind, Spec};
 use crate::output::printable;
@@ -38,6 +40,24 @@ pub enum Moment {
     Success,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Origin {
+    Requested,
+    Drawn,
+    Rotating(Subject),
+}
+
+/// The steps by which a member gets its last records before it hears of its group's fault. Only a sudden fault takes the first two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LastRecords {
+    AwaitHeartbeat,
+    /// The relay keeps back the heartbeat meanwhile.
+    AwaitFetch,
+    Sent,
+    /// The member has reacted, and only the node that sent those records may send more.
+    Repeating,
+}
+
 #[derive(Clone, Debug, Serialize)]
 pub struct Fault {
     pub id: FaultId,
@@ -59,6 +79,10 @@ pub struct Fault {
     /// Whether the client has got its acknowledgement, joined again, or ended its transaction.
     #[serde(skip)]
     pub has_reached_client: bool,
+    #[serde(skip)]
+    pub last_records: LastRecords,
+    #[serde(skip)]
+    origin: Origin,
 }
 
 impl Fault {
@@ -68,13 +92,18 @@ impl Fault {
 
     fn counts(&self, sighting: &Sighting, moment: Moment) -> bool {
         let spec = &self.spec;
-        let needs_success = spec.fault == Kind::LoseResponse || spec.request == Some(Api::Fetch);
+        let needs_success = spec.fault.loses_response() || spec.request == Some(Api::Fetch);
         let suits = match spec.fault {
             Kind::FailTransaction => sighting.transactional_id().is_some(),
             Kind::TooFewReplicas => sighting.acks().is_none_or(|acks| acks == ACKS_ALL),
             _ => true,
         };
+        let is_of_subject = match &self.origin {
+            Origin::Rotating(subject) => subject.may_have_sent(sighting),
+            Origin::Requested | Origin::Drawn => true,
+        };
         self.state == State::Armed
+            && is_of_subject
             && spec.request.is_some()
             && spec.request == sighting.api
             && needs_success == (moment == Moment::Success)
@@ -82,6 +111,31 @@ impl Fault {
             && spec.covers(sighting.node)
             && spec.client.as_ref().is_none_or(|client| *client == sighting.client)
             && spec.producers.is_none_or(|producers| sighting.is_from_any(producers))
+    }
+
+    fn is_aimed_at(&self, sighting: &Sighting) -> bool {
+        self.member.as_ref().is_some_and(|member| sighting.is_from(member))
+    }
+
+    fn withholds_records(&self, sighting: &Sighting) -> bool {
+        let may_repeat = self.last_records == LastRecords::Repeating && sighting.node == self.target.node;
+        self.spec.fault.is_of_group() && self.is_aimed_at(sighting) && !may_repeat
+    }
+
+    fn advance_last_records(&mut self, sighting: &Sighting, moment: Moment, verdict: &mut Verdict) {
+        match (self.last_records, sighting.api, moment) {
+            (LastRecords::AwaitHeartbeat, Some(Api::Heartbeat), Moment::Request) => {
+                self.last_records = LastRecords::AwaitFetch;
+                verdict.awaited.push(self.id);
+            }
+            (LastRecords::AwaitFetch, Some(Api::Fetch), Moment::Success) => {
+                self.last_records = LastRecords::Sent;
+                self.target.node = sighting.node;
+                verdict.shortens_fetch = true;
+            }
+            _ => return,
+        }
+        verdict.has_news = true;
     }
 
     fn reaches_client_with(&self, sighting: &Sighting, moment: Moment) -> bool {
@@ -94,7 +148,7 @@ impl Fault {
             (Content::TransactionEnd { transactional_id }, Kind::FailTransaction) => {
                 moment == Moment::Request && self.target.transactional_id() == Some(transactional_id.as_str())
             }
-            (Content::MembershipChange { group }, _) => {
+            (Content::MembershipChange { group, .. }, _) => {
                 self.member.as_ref().is_some_and(|member| member.is_of(group, &sighting.client))
             }
             _ => false,
@@ -135,6 +189,8 @@ pub struct Verdict {
     pub loses_response: bool,
     /// The fetch returns only its first records, so that the member has work left when it loses its partitions.
     pub shortens_fetch: bool,
+    /// The fetch returns no records, since they must wait for the member's heartbeat.
+    pub empties_fetch: bool,
 }
 
 /// Why a relay rejects records.
@@ -150,14 +206,30 @@ pub struct Schedule {
     /// The faults that have become due, in that order.
     due: Vec<FaultId>,
     members: Members,
+    rotations: Vec<Rotation>,
+    /// The session timeout of the latest JoinGroup. The nodes may refuse any other.
+    pub session_timeout_ms: Option<i32>,
     is_ending: bool,
     /// The node whose relays refuse connections, as its own ports do.
     pub stopped_node: Option<i32>,
 }
 
 impl Schedule {
+    pub fn of_seed(seed: u64, node_count: usize) -> Schedule {
+        let mut schedule =
+            Schedule { rotations: Rotation::of_seed(seed, node_count).into(), ..Schedule::default() };
+        for spec in plan::of_seed(seed, node_count) {
+            schedule.add(spec, Origin::Drawn);
+        }
+        schedule
+    }
+
     /// Adds a valid fault. Returns `None` if the schedule is full, or is ending.
     pub fn arm(&mut self, spec: Spec) -> Option<FaultId> {
+        self.add(spec, Origin::Requested)
+    }
+
+    fn add(&mut self, spec: Spec, origin: Origin) -> Option<FaultId> {
         if self.is_ending || self.faults.len() >= FAULTS_MAX {
             return None;
         }
@@ -165,7 +237,9 @@ impl Schedule {
         self.faults.push(Fault {
             id,
             target: Sighting { node: spec.node.unwrap_or(FIRST_NODE), ..Sighting::default() },
+            last_records: if spec.sudden { LastRecords::AwaitHeartbeat } else { LastRecords::Sent },
             spec,
+            origin,
             state: State::Armed,
             counted: 0,
             effect: None,
@@ -178,22 +252,48 @@ impl Schedule {
         Some(id)
     }
 
+    fn arm_rotating(&mut self, sighting: &Sighting) {
+        for index in 0..self.rotations.len() {
+            if let Some(subject) = self.rotations[index].newcomer(sighting) {
+                let spec = self.rotations[index].admit(&subject);
+                self.add(spec, Origin::Rotating(subject));
+            }
+        }
+    }
+
+    /// Whether a producer's first request should wait for the cluster to heal. A short test would otherwise pass its own fault.
+    pub fn defers(&self, sighting: &Sighting) -> bool {
+        self.rotations.iter().any(|rotation| {
+            let kind = rotation.spec.fault;
+            kind.is_of_cluster() && self.is_excluded(kind, None) && rotation.newcomer(sighting).is_some()
+        })
+    }
+
     /// Counts a request or its response.
     pub fn observe(&mut self, sighting: &Sighting, moment: Moment) -> Verdict {
         match (&sighting.content, moment) {
             (Content::Membership(member), Moment::Request) => self.members.insert(member.clone()),
-            (Content::MembershipChange { group }, Moment::Request) => {
-                self.members.remove(group, &sighting.client)
+            (Content::MembershipChange { group, session_timeout_ms }, Moment::Request) => {
+                self.members.remove(group, &sighting.client);
+                self.session_timeout_ms = session_timeout_ms.or(self.session_timeout_ms);
             }
             _ => {}
         }
+        self.arm_rotating(sighting);
+
+        // A rotating fault comes first, since a drawn one could take the only response of a short test.
+        let mut ids: Vec<FaultId> = (1..=self.faults.len()).collect();
+        ids.sort_by_key(|id| self.fault(*id).origin == Origin::Drawn);
 
         let mut verdict = Verdict::default();
-        for id in 1..=self.faults.len() {
+        for id in ids {
             let fault = self.fault_mut(id);
             if fault.is_in_force && fault.reaches_client_with(sighting, moment) {
                 fault.has_reached_client = true;
                 verdict.has_news = true;
+            }
+            if fault.is_in_force && fault.is_aimed_at(sighting) {
+                fault.advance_last_records(sighting, moment, &mut verdict);
             }
             if fault.counts(sighting, moment) {
                 self.count(id, sighting, &mut verdict);
@@ -208,12 +308,15 @@ impl Schedule {
         let is_selected = |member: &Member| spec.group.as_ref().is_none_or(|group| *group == member.group);
         let member =
             self.members.iter().find(|member| sighting.is_from(member) && is_selected(member)).cloned();
-        if member.is_none() && (kind.is_of_group() || spec.group.is_some()) {
+        // A consumer that assigns its own partitions commits without being a member.
+        let needs_member =
+            kind.is_of_group() || (spec.group.is_some() && spec.group.as_deref() != sighting.group());
+        if needs_member && member.is_none() {
             return;
         }
 
         // A response that is lost can serve no second fault.
-        let must_wait = self.is_excluded(kind) || verdict.loses_response;
+        let must_wait = self.is_excluded(kind, member.as_ref()) || verdict.loses_response;
         let fault = self.fault_mut(id);
         fault.counted += 1;
         if fault.counted <= fault.spec.after || must_wait {
@@ -226,13 +329,17 @@ impl Schedule {
             verdict.awaited.push(id);
         }
         verdict.has_news = true;
-        verdict.loses_response |= kind == Kind::LoseResponse;
+        verdict.loses_response |= kind.loses_response();
+        verdict.empties_fetch |= fault.spec.sudden;
         verdict.shortens_fetch |= kind.is_of_group() && sighting.api == Some(Api::Fetch);
         self.begin(id);
     }
 
-    fn is_excluded(&self, kind: Kind) -> bool {
-        self.faults.iter().any(|fault| fault.is_active() && fault.spec.fault.excludes(kind))
+    fn is_excluded(&self, kind: Kind, member: Option<&Member>) -> bool {
+        let group = member.map(|member| &member.group);
+        let mut rivals =
+            self.faults.iter().filter(|fault| fault.is_active() && fault.spec.fault.excludes(kind));
+        rivals.any(|rival| kind.is_of_cluster() || rival.member.as_ref().map(|member| &member.group) == group)
     }
 
     fn begin_unconditional(&mut self) {
@@ -240,7 +347,7 @@ impl Schedule {
             let fault = self.fault(id);
             if fault.state == State::Armed
                 && fault.spec.request.is_none()
-                && !self.is_excluded(fault.spec.fault)
+                && !self.is_excluded(fault.spec.fault, None)
             {
                 self.begin(id);
             }
@@ -260,6 +367,10 @@ impl Schedule {
         assert_eq!(fault.state, State::Striking, "only a due fault strikes");
         fault.state = State::Struck;
         fault.effect = Some(effect);
+    }
+
+    pub fn repeat_last_records(&mut self, id: FaultId) {
+        self.fault_mut(id).last_records = LastRecords::Repeating;
     }
 
     pub fn ended(&mut self, id: FaultId, error: Option<String>) {
@@ -284,6 +395,10 @@ impl Schedule {
     pub fn end(&mut self) {
         self.is_ending = true;
         for id in 1..=self.faults.len() {
+            let fault = self.fault_mut(id);
+            if fault.state == State::Armed && fault.origin == Origin::Requested {
+                fault.error = Some("it was still armed when the run ended".to_owned());
+            }
             self.lift(id);
         }
     }
@@ -311,7 +426,14 @@ impl Schedule {
 
     /// Whether a fault depends on the response to this request. Otherwise the relay need not decode it.
     pub fn awaits_success(&self, sighting: &Sighting) -> bool {
-        self.holds_replication() || self.faults.iter().any(|fault| fault.counts(sighting, Moment::Success))
+        self.holds_replication()
+            || self.owes_last_records(sighting)
+            || self.faults.iter().any(|fault| fault.counts(sighting, Moment::Success))
+    }
+
+    fn owes_last_records(&self, sighting: &Sighting) -> bool {
+        self.in_force()
+            .any(|fault| fault.last_records == LastRecords::AwaitFetch && fault.is_aimed_at(sighting))
     }
 
     /// Lasts until the leader is dead, even if the fault is lifted: an application may end right after its acknowledgement.
@@ -321,9 +443,9 @@ impl Schedule {
 
     /// Whether a fetch returns no records, since its member could finish its work before it hears of its group's fault.
     pub fn withholds_records(&self, sighting: &Sighting) -> bool {
-        let of_groups = self.in_force().filter(|fault| fault.spec.fault.is_of_group());
-        let mut members = of_groups.filter_map(|fault| fault.member.as_ref());
-        sighting.api == Some(Api::Fetch) && members.any(|member| sighting.is_from(member))
+        sighting.api == Some(Api::Fetch)
+            && self.in_force().any(|fault| fault.withholds_records(sighting))
+            && !self.owes_last_records(sighting)
     }
 
     pub fn rejection(&self, sighting: &Sighting) -> Option<Rejection> {

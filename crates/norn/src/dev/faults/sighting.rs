@@ -17,6 +17,8 @@ pub enum Content {
     #[default]
     Other,
     Records {
+        /// The name or the id of the request's first topic.
+        first_topic: String,
         acks: i16,
         is_idempotent: bool,
         transactional_id: Option<String>,
@@ -30,6 +32,8 @@ pub enum Content {
     /// The sender joins or leaves.
     MembershipChange {
         group: String,
+        /// Only a JoinGroup has one.
+        session_timeout_ms: Option<i32>,
     },
     TransactionEnd {
         transactional_id: String,
@@ -48,6 +52,14 @@ impl Sighting {
     pub fn transactional_id(&self) -> Option<&str> {
         match &self.content {
             Content::Records { transactional_id, .. } => transactional_id.as_deref(),
+            _ => None,
+        }
+    }
+
+    /// The group in which the sender takes part, or for which it commits.
+    pub fn group(&self) -> Option<&str> {
+        match &self.content {
+            Content::Membership(Member { group, .. }) | Content::Commit { group, .. } => Some(group),
             _ => None,
         }
     }

@@ -29,6 +29,8 @@ pub enum Kind {
     FreezeNode,
     /// A member of a group loses its session
     ExpireMember,
+    /// A commit takes effect, but its response is lost and its member expires
+    ExpireAfterCommit,
     /// Another member joins a group, and leaves again
     Rebalance,
     /// A transaction's records are rejected until it is aborted
@@ -48,7 +50,11 @@ impl Kind {
     }
 
     pub fn is_of_group(self) -> bool {
-        matches!(self, Kind::ExpireMember | Kind::Rebalance)
+        matches!(self, Kind::ExpireMember | Kind::ExpireAfterCommit | Kind::Rebalance)
+    }
+
+    pub fn loses_response(self) -> bool {
+        matches!(self, Kind::LoseResponse | Kind::ExpireAfterCommit)
     }
 
     /// Whether one of two faults must wait for the other to heal. Two nodes down would be an outage, and not a failover.
@@ -63,12 +69,22 @@ impl Kind {
         }
     }
 
+    /// The fault that a seed uses in the place of this one.
+    pub fn fitted_to(self, node_count: usize) -> Kind {
+        if node_count < self.nodes_min() {
+            Kind::KillNode
+        } else {
+            self
+        }
+    }
+
     /// The requests that suit the fault, with the default first. Empty if it needs no request, and suits all.
     fn requests(self) -> &'static [Api] {
         match self {
             Kind::LoseResponse => Api::value_variants(),
             Kind::KillLeader | Kind::FailTransaction => &[Api::Produce],
             Kind::ExpireMember | Kind::Rebalance => &[Api::Heartbeat, Api::Fetch, Api::OffsetCommit],
+            Kind::ExpireAfterCommit => &[Api::OffsetCommit],
             _ => &[],
         }
     }
@@ -137,6 +153,10 @@ pub struct Spec {
     /// Count only the Produce requests of such producers
     #[arg(long)]
     pub producers: Option<Producers>,
+    /// Let the member hear of its group's fault right after it has got records
+    #[arg(long)]
+    #[serde(default)]
+    pub sudden: bool,
     /// How long the fault lasts
     #[arg(long, value_name = "MS")]
     pub duration_ms: Option<u64>,
@@ -173,6 +193,7 @@ impl Spec {
             client: None,
             group: None,
             producers: None,
+            sudden: false,
             duration_ms: None,
             delay_ms: None,
         }
@@ -210,6 +231,12 @@ impl Spec {
         }
         if self.group.is_some() && matches!(self.request, None | Some(Api::Produce | Api::EndTxn)) {
             return needs("group", "Heartbeat, Fetch or OffsetCommit");
+        }
+        if self.sudden && !matches!(self.fault, Kind::ExpireMember | Kind::Rebalance) {
+            return Err(SpecError::UnusedField { fault: self.fault, field: "sudden" });
+        }
+        if self.sudden && self.request != Some(Api::Fetch) {
+            return needs("sudden", "Fetch");
         }
         if self.producers.is_some() && self.request != Some(Api::Produce) {
             return needs("producers", "Produce");

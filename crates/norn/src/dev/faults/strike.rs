@@ -12,7 +12,7 @@ pub const STRIKE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a failed transaction waits for its abort. This is the default of `transaction.timeout.ms`.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between two questions to the cluster.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Owns the tasks of the faults, until it is dropped.
 pub async fn run(board: Board, nodes: Nodes) {
@@ -54,7 +54,7 @@ impl Strike {
             Kind::KillNode => processes::kill(self).await?,
             Kind::KillLeader => processes::kill_leader(self).await?,
             Kind::FreezeNode => processes::freeze(self).await?,
-            Kind::ExpireMember => groups::expire_member(self).await?,
+            Kind::ExpireMember | Kind::ExpireAfterCommit => groups::expire_member(self).await?,
             Kind::Rebalance => groups::rebalance(self).await?,
             Kind::LoseResponse => {
                 self.struck(format!(

@@ -12,13 +12,22 @@ fn records(acks: i16, transactional_id: Option<&str>) -> Sighting {
     let transactional_id = transactional_id.map(str::to_owned);
     request(
         Api::Produce,
-        Content::Records { acks, is_idempotent: transactional_id.is_some(), transactional_id },
+        Content::Records {
+            first_topic: "t".to_owned(),
+            acks,
+            is_idempotent: transactional_id.is_some(),
+            transactional_id,
+        },
     )
 }
 
 fn heartbeat() -> Sighting {
+    heartbeat_in("g")
+}
+
+fn heartbeat_in(group: &str) -> Sighting {
     let member =
-        Member { group: "g".to_owned(), id: "m".to_owned(), client: "app".to_owned(), is_classic: true };
+        Member { group: group.to_owned(), id: "m".to_owned(), client: "app".to_owned(), is_classic: true };
     request(Api::Heartbeat, Content::Membership(member))
 }
 
@@ -45,7 +54,8 @@ fn a_seed_has_the_same_valid_faults_each_time_for_any_number_of_nodes() {
         for nodes in [&[1][..], &[1, 2], &[1, 2, 3]] {
             let specs = plan::of_seed(seed, nodes.len());
             assert_eq!(specs, plan::of_seed(seed, nodes.len()));
-            for spec in specs {
+            let rotating = rotation::Rotation::of_seed(seed, nodes.len()).map(|rotation| rotation.spec);
+            for spec in specs.into_iter().chain(rotating) {
                 assert_eq!(spec.clone().validated(nodes), Ok(spec));
             }
         }
@@ -62,10 +72,13 @@ fn any_twenty_seeds_strike_an_application_with_a_single_request() {
         (records(-1, Some("t")), Kind::FailTransaction),
         (fetch(), Kind::Rebalance),
         (fetch(), Kind::ExpireMember),
+        (records(-1, Some("t")), Kind::LoseResponse),
+        (records(-1, Some("t")), Kind::KillLeader),
+        (commit.clone(), Kind::ExpireAfterCommit),
         (commit, Kind::ExpireMember),
     ] {
         let strikes = |seed| {
-            let mut schedule = armed(plan::of_seed(seed, 3));
+            let mut schedule = Schedule::of_seed(seed, 3);
             schedule.observe(&heartbeat(), Moment::Request);
             exchange(&mut schedule, &sighting);
             schedule.faults().iter().any(|fault| fault.is_active() && fault.spec.fault == kind)
@@ -133,4 +146,67 @@ fn a_rebalance_withholds_records_only_from_its_member() {
     assert!(schedule.observe(&fetch(), Moment::Success).shortens_fetch);
     assert!(schedule.withholds_records(&fetch()));
     assert!(!schedule.withholds_records(&Sighting { client: "other".to_owned(), ..fetch() }));
+}
+
+fn due_count(schedule: &Schedule, kind: Kind) -> usize {
+    schedule.due().iter().filter(|id| schedule.fault(**id).spec.fault == kind).count()
+}
+
+#[test]
+fn each_group_gets_the_rotating_fault_once_up_to_a_limit() {
+    let mut schedule = Schedule::of_seed(1, 3);
+    for number in 0..4 * rotation::SUBJECTS_MAX {
+        exchange(&mut schedule, &heartbeat_in(&format!("g{}", number / 2)));
+    }
+    exchange(&mut schedule, &fetch());
+    assert_eq!(due_count(&schedule, Kind::ExpireMember), rotation::SUBJECTS_MAX);
+}
+
+#[test]
+fn each_transactional_id_gets_the_rotating_fault_once() {
+    let mut schedule = Schedule::of_seed(3, 3);
+    for id in 1..=schedule.faults().len() {
+        schedule.lift(id);
+    }
+    for id in ["a", "a", "b"] {
+        exchange(&mut schedule, &records(-1, Some(id)));
+    }
+    assert_eq!(due_count(&schedule, Kind::FailTransaction), 2);
+}
+
+#[test]
+fn a_producer_with_acks_1_waits_for_its_own_fault_after_another_producer() {
+    let mut schedule = Schedule::of_seed(2, 3);
+    exchange(&mut schedule, &records(-1, None));
+    assert!(!schedule.defers(&records(-1, None)));
+    assert!(schedule.defers(&records(1, None)));
+
+    schedule.ended(schedule.due()[0], None);
+    assert!(!schedule.defers(&records(1, None)));
+    exchange(&mut schedule, &records(1, None));
+    assert_eq!(due_count(&schedule, Kind::KillLeader), 2);
+}
+
+#[test]
+fn a_sudden_fault_releases_one_fetch_while_it_holds_a_heartbeat() {
+    let mut schedule = armed([Spec { sudden: true, ..Spec::at(Kind::Rebalance, Api::Fetch, 0) }]);
+    exchange(&mut schedule, &heartbeat());
+    assert!(schedule.observe(&fetch(), Moment::Success).empties_fetch);
+    assert!(schedule.withholds_records(&fetch()));
+
+    assert_eq!(schedule.observe(&heartbeat(), Moment::Request).awaited, [1]);
+    assert!(!schedule.withholds_records(&fetch()));
+    assert!(schedule.awaits_success(&fetch()));
+    assert!(schedule.observe(&fetch(), Moment::Success).shortens_fetch);
+    assert!(schedule.withholds_records(&fetch()));
+}
+
+#[test]
+fn the_node_of_the_last_records_is_the_first_to_send_again() {
+    let mut schedule = armed([Spec::at(Kind::ExpireMember, Api::Fetch, 0)]);
+    exchange(&mut schedule, &heartbeat());
+    exchange(&mut schedule, &fetch());
+    schedule.repeat_last_records(1);
+    assert!(!schedule.withholds_records(&fetch()));
+    assert!(schedule.withholds_records(&Sighting { node: 2, ..fetch() }));
 }

@@ -121,6 +121,9 @@ impl ClientRelay {
         let Ok(head) = RequestHead::parse(frame.clone()) else { return exchange };
         let Some(sighting) = requests::sighting(self.node, &head) else { return exchange };
 
+        if self.board.read(|schedule| schedule.defers(&sighting)) {
+            self.board.wait(HOLD_TIMEOUT, |schedule| !schedule.defers(&sighting)).await;
+        }
         self.observe(&sighting, Moment::Request).await;
         if let Some(rejection) = self.board.read(|schedule| schedule.rejection(&sighting)) {
             exchange.rejection = responses::rejected(&head, rejection);
@@ -183,7 +186,9 @@ impl ClientRelay {
         {
             let verdict = self.observe(sighting, Moment::Success).await;
             delivery.is_lost = verdict.loses_response;
-            if verdict.shortens_fetch {
+            if verdict.empties_fetch {
+                delivery.frame = format.shortened(delivery.frame, Kept::Nothing);
+            } else if verdict.shortens_fetch {
                 delivery.frame = format.shortened(delivery.frame, Kept::Beginning);
             }
         }

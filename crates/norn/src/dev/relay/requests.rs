@@ -37,7 +37,8 @@ fn content(key: ApiKey, head: &RequestHead, client: &str) -> Option<Content> {
             is_classic,
         })
     };
-    let change = |group: GroupId| Content::MembershipChange { group: group.0.to_string() };
+    let change =
+        |group: GroupId| Content::MembershipChange { group: group.0.to_string(), session_timeout_ms: None };
     let commit = |group: GroupId, id: StrBytes| Content::Commit {
         group: group.0.to_string(),
         member_id: id.to_string(),
@@ -71,7 +72,13 @@ fn content(key: ApiKey, head: &RequestHead, client: &str) -> Option<Content> {
                 change(request.group_id)
             }
         }
-        ApiKey::JoinGroup => change(head.decode_body::<JoinGroupRequest>().ok()?.group_id),
+        ApiKey::JoinGroup => {
+            let request: JoinGroupRequest = head.decode_body().ok()?;
+            Content::MembershipChange {
+                group: request.group_id.0.to_string(),
+                session_timeout_ms: Some(request.session_timeout_ms),
+            }
+        }
         ApiKey::LeaveGroup => change(head.decode_body::<LeaveGroupRequest>().ok()?.group_id),
         ApiKey::EndTxn => end(head.decode_body::<EndTxnRequest>().ok()?.transactional_id.0),
         ApiKey::InitProducerId => end(head.decode_body::<InitProducerIdRequest>().ok()?.transactional_id?.0),
@@ -83,7 +90,12 @@ fn records(request: &ProduceRequest) -> Content {
     let mut partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
     let header = partitions.find_map(|partition| BatchHeader::parse(partition.records.as_ref()?).ok());
     let transactional_id = request.transactional_id.as_deref().filter(|id| !id.is_empty());
+    let first_topic = request.topics.first().map(|topic| {
+        let (name, id) = topic.topic.name_or_id();
+        name.map_or_else(|| id.0.to_string(), str::to_owned)
+    });
     Content::Records {
+        first_topic: first_topic.unwrap_or_default(),
         acks: request.acks,
         is_idempotent: header.is_some_and(|header| header.producer_id.is_some()),
         transactional_id: transactional_id.map(str::to_owned),

@@ -22,7 +22,7 @@ pub fn check(
     for (partition, log) in logs {
         let traffic = ledger.traffic(topic, *partition);
         let deliveries = deliveries_to(group, &traffic, ledger);
-        let mut passed = passed_offsets(group, &traffic, &deliveries.all);
+        let mut passed = passed_offsets(group, &traffic, &deliveries);
 
         // The commit of an aborted transaction has never taken effect.
         passed.truncate(committed.get(&(topic.name.clone(), *partition)).copied().unwrap_or(0));
@@ -55,6 +55,7 @@ fn deliveries_to(group: &str, traffic: &[&Traffic], ledger: &Ledger) -> Deliveri
         if groups.is_some_and(|groups| !groups.contains(group)) {
             continue;
         }
+        merged.starts.extend(&deliveries.starts);
         merged.all.insert_all(deliveries.all.iter());
         if groups.is_some_and(|groups| groups.len() == 1) {
             merged.repeated.insert_all(deliveries.repeated.iter());
@@ -67,7 +68,7 @@ fn deliveries_to(group: &str, traffic: &[&Traffic], ledger: &Ledger) -> Deliveri
 }
 
 /// The offsets over which the group's own commits have moved it.
-fn passed_offsets(group: &str, traffic: &[&Traffic], received: &Ranges) -> Ranges {
+fn passed_offsets(group: &str, traffic: &[&Traffic], received: &Deliveries) -> Ranges {
     let mut commits: Vec<&Commit> =
         traffic.iter().filter_map(|traffic| traffic.commits.get(group)).flatten().collect();
     commits.sort_by_key(|commit| commit.sent_at);
@@ -92,9 +93,13 @@ fn passed_offsets(group: &str, traffic: &[&Traffic], received: &Ranges) -> Range
 }
 
 /// The latest offset at which a group with this first commit may have started, as with `auto.offset.reset=latest`.
-fn latest_start(first: &Commit, traffic: &[&Traffic], received: &Ranges) -> i64 {
+fn latest_start(first: &Commit, traffic: &[&Traffic], received: &Deliveries) -> i64 {
     let listed = traffic.iter().flat_map(|traffic| traffic.listed.range(..=first.offset));
     let listed = listed.filter(|(_, at)| **at < first.sent_at).map(|(offset, _)| *offset).max();
-    let fetched = received.last_from(first.offset).map(|range| range.start);
+
+    // A later fetch continues from the commit, so it says nothing about the start.
+    let starts = received.starts.iter().filter(|(offset, at)| *offset <= first.offset && *at < first.sent_at);
+    let start = starts.map(|(offset, _)| *offset).max();
+    let fetched = start.and_then(|offset| received.all.last_from(offset)).map(|range| range.start);
     listed.max(fetched).unwrap_or(first.offset)
 }

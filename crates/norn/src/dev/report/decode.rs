@@ -210,7 +210,7 @@ fn fetch(call: &Call, ledger: &mut Ledger) -> Decoded {
             let Some(first) = headers.next() else { continue };
             let end = headers.last().unwrap_or(first).next_offset().0;
             let start = requested.get(&(key.clone(), index)).copied().unwrap_or(first.base_offset.0);
-            ledger.delivered(&key, index, call.client(), start..end);
+            ledger.delivered(&key, index, call.client(), start..end, call.exchange.sent_at);
         }
     }
     Ok(())

@@ -58,8 +58,11 @@ impl Cause {
     fn cure(self) -> &'static str {
         match self {
             Cause::NoIdempotence => "Set enable.idempotence=true, and leave retries to the client.",
-            Cause::LeaderOnly | Cause::NoAcks => "Set acks=all.",
+            Cause::LeaderOnly | Cause::NoAcks => "Set acks=all and enable.idempotence=true.",
             Cause::TooFewReplicas => "Use three replicas, min.insync.replicas=2 and unclean.leader.election.enable=false.",
+            Cause::Rejected { code } if ErrorCode::try_from_code(code).is_some_and(|error| !error.is_retriable()) => {
+                "Check the result of each send. No retry cures this error: change the record or the settings."
+            }
             Cause::Rejected { .. } | Cause::Unanswered => {
                 "Check the result of each send, leave time for retries (delivery.timeout.ms), and flush before the end."
             }
@@ -92,6 +95,10 @@ pub enum Omission {
     Removed(String),
     #[error("topic {0} was not read to its end")]
     PartlyRead(String),
+    #[error("a quota throttled the report from topic {0} on: give client id norn-cli a high one")]
+    Throttled(String),
+    #[error("the cluster has failed, so nothing was checked")]
+    FailedCluster,
     #[error("the cluster could not be read: {0}")]
     Unreadable(String),
 }
@@ -212,6 +219,12 @@ pub struct Report {
 }
 
 impl Report {
+    pub fn of_failed_cluster() -> Report {
+        let mut report = Report::default();
+        report.omit(Omission::FailedCluster);
+        report
+    }
+
     pub fn has_findings(&self) -> bool {
         !self.findings.is_empty()
     }

@@ -82,6 +82,8 @@ pub struct Commit {
 pub struct Deliveries {
     pub all: Ranges,
     pub repeated: Ranges,
+    /// The offsets at which the client has begun a new range, each with the moment of its request.
+    pub starts: Vec<(i64, Moment)>,
 }
 
 /// The traffic of a partition under one form of its topic's key.
@@ -175,15 +177,25 @@ impl Ledger {
         self.bytes += bytes;
     }
 
-    pub fn delivered(&mut self, topic: &TopicKey, partition: i32, client: &str, offsets: Range<i64>) {
+    pub fn delivered(
+        &mut self,
+        topic: &TopicKey,
+        partition: i32,
+        client: &str,
+        offsets: Range<i64>,
+        sent_at: Moment,
+    ) {
         if offsets.is_empty() {
             return;
         }
         let Some(traffic) = self.traffic_mut(topic, partition) else { return };
-        let Deliveries { all, repeated } = traffic.deliveries.entry(client.to_owned()).or_default();
-        let before = all.range_count() + repeated.range_count();
+        let Deliveries { all, repeated, starts } = traffic.deliveries.entry(client.to_owned()).or_default();
+        let before = all.range_count() + repeated.range_count() + starts.len();
+        if all.last_from(offsets.start).is_none_or(|known| known.end < offsets.start) {
+            starts.push((offsets.start, sent_at));
+        }
         repeated.insert_all(all.insert(offsets));
-        let after = all.range_count() + repeated.range_count();
+        let after = all.range_count() + repeated.range_count() + starts.len();
         self.bytes += after.saturating_sub(before) * (ENTRY_BYTES + client.len());
     }
 

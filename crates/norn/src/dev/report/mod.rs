@@ -22,6 +22,7 @@ pub use self::findings::Report;
 use self::findings::{Finding, Omission};
 use self::ledger::Ledger;
 use self::log::Topic;
+use self::reader::ReadError;
 pub use self::recorder::{Pending, Recorder};
 use crate::client::{retrying, Client, ClientError};
 
@@ -45,8 +46,10 @@ pub async fn compare(recorder: &Recorder, client: &mut Client) -> Report {
     if let Err(error) = check_transactions(&ledger, client, &mut report).await {
         report.omit(Omission::Unreadable(error.to_string()));
     }
-    if let Err(error) = check_topics(&ledger, client, &mut report).await {
-        report.omit(Omission::Unreadable(error.to_string()));
+    match check_topics(&ledger, client, &mut report).await {
+        Ok(()) => {}
+        Err(ReadError::Throttled(topic)) => report.omit(Omission::Throttled(topic)),
+        Err(ReadError::Client(error)) => report.omit(Omission::Unreadable(error.to_string())),
     }
     report
 }
@@ -67,7 +70,7 @@ async fn check_transactions(
     Ok(())
 }
 
-async fn check_topics(ledger: &Ledger, client: &mut Client, report: &mut Report) -> Result<(), ClientError> {
+async fn check_topics(ledger: &Ledger, client: &mut Client, report: &mut Report) -> Result<(), ReadError> {
     if ledger.topics.is_empty() {
         return Ok(());
     }
@@ -86,7 +89,7 @@ async fn check_topic(
     client: &mut Client,
     deadline: Instant,
     report: &mut Report,
-) -> Result<(), ClientError> {
+) -> Result<(), ReadError> {
     let attempts = ledger.attempts(topic);
     let mut logs = ledger.empty_logs(topic);
     reader::read_on(client, topic, &mut logs, deadline).await?;

@@ -23,6 +23,16 @@ const FETCH_BYTES_MAX: i32 = 4 << 20;
 /// How long a high watermark may take to reach the log end offset, and the pause between two queries.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
+/// How long the application's quotas may delay the reading of a topic.
+const THROTTLE_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("a quota throttles the reading of topic {0}")]
+    Throttled(String),
+}
 
 /// The topics of the application, by name.
 pub async fn topics(client: &mut Client) -> Result<Vec<Topic>, ClientError> {
@@ -74,9 +84,9 @@ pub async fn read_on(
     topic: &Topic,
     logs: &mut Logs,
     deadline: Instant,
-) -> Result<(), ClientError> {
+) -> Result<(), ReadError> {
     let mut spare = RECORDS_MAX - record_count(logs);
-    let mut reader = LogReader { client, leaders: None, deadline };
+    let mut reader = LogReader { client, leaders: None, deadline, throttled: Duration::ZERO };
     for (index, log) in logs {
         let records_max = log.records.len() + spare;
         log.is_at_end = reader.read(&(topic.name.clone(), *index), log, records_max).await?;
@@ -90,6 +100,8 @@ struct LogReader<'a> {
     /// The leaders of the topic, unless the last request has failed.
     leaders: Option<Leaders>,
     deadline: Instant,
+    /// The sum of the throttle times in all responses.
+    throttled: Duration,
 }
 
 impl LogReader<'_> {
@@ -99,7 +111,7 @@ impl LogReader<'_> {
         partition: &Partition,
         log: &mut Log,
         records_max: usize,
-    ) -> Result<bool, ClientError> {
+    ) -> Result<bool, ReadError> {
         let mut deadline = self.deadline;
         while clock::now() < deadline {
             let before = log.next;
@@ -137,8 +149,12 @@ impl LogReader<'_> {
         &mut self,
         partition: &Partition,
         offset: i64,
-    ) -> Result<Option<PartitionData>, ClientError> {
-        retrying(TIMEOUT, async || self.fetch_once(partition, offset).await).await
+    ) -> Result<Option<PartitionData>, ReadError> {
+        let data = retrying(TIMEOUT, async || self.fetch_once(partition, offset).await).await?;
+        if self.throttled > THROTTLE_MAX {
+            return Err(ReadError::Throttled(partition.0.clone()));
+        }
+        Ok(data)
     }
 
     async fn fetch_once(
@@ -167,6 +183,7 @@ impl LogReader<'_> {
         let request = FetchRequest::default().with_max_bytes(FETCH_BYTES_MAX).with_topics(topics.collect());
         let response = self.client.broker(leader).await?.call(&request).await?;
         ClientError::check(what, response.error_code, None)?;
+        self.throttled += Duration::from_millis(u64::try_from(response.throttle_time_ms).unwrap_or(0));
 
         let data = response
             .responses

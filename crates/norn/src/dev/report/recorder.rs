@@ -4,7 +4,7 @@
 //! length and in bytes. An exchange that does not fit is dropped, and the report says so. The task ends when the report
 //! takes the ledger, or with the last [`Recorder`]. Later frames are ignored.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -42,6 +42,7 @@ struct Shared {
     queue: mpsc::Sender<Message>,
     free_bytes: Arc<Semaphore>,
     next_moment: AtomicU64,
+    has_seen_client: AtomicBool,
     /// The APIs of the dropped exchanges, each once.
     dropped: Mutex<Vec<ApiKey>>,
     earlier_ends: Mutex<EarlierEnds>,
@@ -56,6 +57,7 @@ impl Recorder {
             queue,
             free_bytes: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)),
             next_moment: AtomicU64::new(0),
+            has_seen_client: AtomicBool::new(false),
             dropped: Mutex::new(Vec::new()),
             earlier_ends: Mutex::new(EarlierEnds::new()),
             _task: task::spawn("dev-recorder", keep_ledger(messages)),
@@ -71,9 +73,14 @@ impl Recorder {
 
     /// Records a request that a client has sent, whether or not it will reach a node.
     pub fn request(&self, frame: &Bytes) -> Pending {
+        self.0.has_seen_client.store(true, Ordering::Relaxed);
         let request =
             decode::recorded_api(frame).map(|api| Sent { api, frame: retained(frame), at: self.now() });
         Pending { recorder: self.clone(), request }
+    }
+
+    pub fn has_seen_client(&self) -> bool {
+        self.0.has_seen_client.load(Ordering::Relaxed)
     }
 
     /// Ends the recording. Returns the ledger once, after all exchanges that have ended so far.

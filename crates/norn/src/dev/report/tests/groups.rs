@@ -76,6 +76,15 @@ fn a_fetch_counts_unless_its_client_belongs_to_other_groups() {
 }
 
 #[test]
+fn a_later_fetch_does_not_excuse_a_wrong_first_commit() {
+    let (mut run, _) = partly_fetched();
+    commit(&mut run, MEMBER, 5);
+    let later = run.write(&batch(b"f", 1));
+    fetch(&mut run, "c", &later);
+    assert_eq!(run.findings(), ["skipped 3"]);
+}
+
+#[test]
 fn a_reset_excuses_only_the_records_that_it_passes() {
     let (mut run, _) = partly_fetched();
     commit(&mut run, MEMBER, 2);
