@@ -11,6 +11,7 @@ pub fn config_file(input: &[u8]) {
     let listed = ThrottledReplicas::parse(&format!("{},3:4", String::from_utf8_lossy(input)));
     assert!(listed.contains(PartitionIndex(3), NodeId(4)));
     image_variables(input);
+    initial_topics(input);
     for path in ["server.properties", "norn.toml", "norn.conf"] {
         let layers = match from_file(path, input) {
             Ok(layers) => layers,
@@ -22,6 +23,20 @@ pub fn config_file(input: &[u8]) {
         if let Err(errors) = Config::from_layers(layers) {
             assert!(!errors.is_empty(), "a refusal has a reason");
         }
+    }
+}
+
+/// The input as the value of `create.topics`.
+fn initial_topics(input: &[u8]) {
+    match norn::topic::initial::parse_list(&String::from_utf8_lossy(input)) {
+        Ok(topics) => {
+            for topic in topics {
+                assert!(norn_protocol::topic::validate(&topic.name).is_ok());
+                assert!(topic.partitions.is_none_or(|count| count > 0));
+                assert!(topic.replicas.is_none_or(|count| count > 0));
+            }
+        }
+        Err(error) => assert!(!error.to_string().contains(char::is_control), "{error:?}"),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::client::{Client, ClientError};
 
 /// A topic as `NAME[:PARTITIONS[:REPLICAS[:POLICY]]]`. A part that is empty or missing has the cluster's default.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct InitialTopic {
+pub struct InitialTopic {
     pub name: String,
     pub partitions: Option<i32>,
     pub replicas: Option<i16>,
@@ -18,7 +18,7 @@ pub(crate) struct InitialTopic {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not NAME[:PARTITIONS[:REPLICAS[:POLICY]]], such as orders:6:1: {flaw}")]
-pub(crate) struct InitialTopicError {
+pub struct InitialTopicError {
     text: String,
     flaw: Flaw,
 }
@@ -67,7 +67,7 @@ fn count<T: FromStr + Default + PartialOrd>(part: Option<&str>, flaw: Flaw) -> R
 }
 
 /// Parses topics that commas or white space separate. Compose leaves the quotes in a variable of the form `- NAME="VALUE"`.
-pub(crate) fn parse_list(text: &str) -> Result<Vec<InitialTopic>, InitialTopicError> {
+pub fn parse_list(text: &str) -> Result<Vec<InitialTopic>, InitialTopicError> {
     let items = text.trim().trim_matches(['"', '\'']).split(|c: char| c == ',' || c.is_whitespace());
     items.filter(|item| !item.is_empty()).map(str::parse).collect()
 }

@@ -3,7 +3,9 @@
 mod change;
 mod consume;
 mod describe;
-pub(crate) mod initial;
+// The module is public only for the fuzz target of its parser.
+#[doc(hidden)]
+pub mod initial;
 mod produce;
 mod separator;
 mod trim;
