@@ -59,6 +59,10 @@ fn read(path: &Path) -> Option<Value> {
 fn in_no_time(tape: &mut Value) {
     tape["world"]["phases"]["heal_ms_max"] = json!(0);
     tape["world"]["phases"]["read_back_ms_max"] = json!(0);
+    // A group has no time for its last commits either, so some schedules would fail `group-progress` too.
+    if let Some(clients) = tape["clients"]["clients"].as_array_mut() {
+        clients.retain(|client| client["role"] != "member");
+    }
 }
 
 #[test]
