@@ -82,8 +82,9 @@ class Dev(DevCluster):
         return wait_for(offsets)[0]
 
 
-def produce_request(acks=-1, partition=0, client="c"):
-    builder = DefaultRecordBatchBuilder(2, 0, False, -1, -1, -1, 1 << 20)
+def produce_request(acks=-1, partition=0, client="c", sequence=None):
+    producer = (-1, -1, -1) if sequence is None else (7, 0, sequence)
+    builder = DefaultRecordBatchBuilder(2, 0, False, *producer, 1 << 20)
     builder.append(0, int(time.time() * 1000), None, b"record", [])
     records = struct.pack(">ii", 1, partition) + sized(bytes(builder.build()))
     return sized(head(PRODUCE, 3, client=client) + struct.pack(">hhii", -1, acks, 30_000, 1) + text(TOPIC) + records)
@@ -140,6 +141,20 @@ def test_too_few_replicas_reject_only_records_with_acks_all(one):
     assert one.produce(acks=1).offset == 1
     one.heal(fault)
     assert one.produce().offset == 2
+
+
+def test_no_batch_overtakes_one_that_found_too_few_replicas(one):
+    fault = one.arm("too-few-replicas", duration_ms=LONG_MS)
+    with one.connect() as connection, connection.makefile("rb") as responses:
+        def send(sequence):
+            connection.sendall(produce_request(sequence=sequence))
+            body = responses.read(int.from_bytes(responses.read(4), "big"))
+            return Produced(*struct.unpack(">hqqi", body[-22:]))
+
+        assert send(0).error == NOT_ENOUGH_REPLICAS
+        one.heal(fault)
+        assert [send(sequence).error for sequence in [1, 2]] == [NOT_ENOUGH_REPLICAS] * 2
+        assert [send(sequence).offset for sequence in [0, 1, 2]] == [1, 2, 3]
 
 
 def test_responses_keep_their_order_among_rejected_and_unanswered_requests(one):

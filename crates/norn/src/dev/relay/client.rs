@@ -11,6 +11,7 @@ use norn_protocol::request::RequestHead;
 use tokio::sync::mpsc;
 
 use super::frames::{self, Frames};
+use super::gaps::Gaps;
 use super::responses::{self, Format, Kept};
 use super::{requests, CONNECT_TIMEOUT, RETRY_PAUSE};
 use crate::dev::faults::{Api, Board, Kind, Moment, Sighting, State, Verdict};
@@ -99,11 +100,12 @@ impl ClientRelay {
         mut to_node: WriteHalf,
         queue: mpsc::Sender<Exchange>,
     ) {
+        let mut gaps = Gaps::default();
         while let Some(frame) = from_client.read().await {
             let pending = self.recorder.request(&frame);
             // The queue closes when a response is lost.
             let Ok(slot) = queue.reserve().await else { return };
-            let exchange = self.admit(&frame, pending).await;
+            let exchange = self.admit(&frame, pending, &mut gaps).await;
             let is_for_node = exchange.rejection.is_none();
             if exchange.sighting.acks() != Some(0) {
                 slot.send(exchange);
@@ -114,7 +116,7 @@ impl ClientRelay {
         }
     }
 
-    async fn admit(&self, frame: &Bytes, pending: Pending) -> Exchange {
+    async fn admit(&self, frame: &Bytes, pending: Pending, gaps: &mut Gaps) -> Exchange {
         let received_at = clock::now();
         let mut exchange =
             Exchange { pending, received_at, sighting: Sighting::default(), format: None, rejection: None };
@@ -125,8 +127,10 @@ impl ClientRelay {
             self.board.wait(HOLD_TIMEOUT, |schedule| !schedule.defers(&sighting)).await;
         }
         self.observe(&sighting, Moment::Request).await;
-        if let Some(rejection) = self.board.read(|schedule| schedule.rejection(&sighting)) {
-            exchange.rejection = responses::rejected(&head, rejection);
+        if sighting.api == Some(Api::Produce) {
+            let of_fault = self.board.read(|schedule| schedule.rejection(&sighting));
+            let rejection = gaps.rejection(&head, of_fault);
+            exchange.rejection = rejection.and_then(|rejection| responses::rejected(&head, rejection));
         }
         exchange.format = Format::of(&head);
         exchange.sighting = sighting;

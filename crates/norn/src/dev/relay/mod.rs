@@ -4,6 +4,7 @@
 
 mod client;
 mod frames;
+mod gaps;
 mod peer;
 mod requests;
 mod responses;

@@ -5,7 +5,7 @@ use kafka_protocol::messages::{
     JoinGroupRequest, LeaveGroupRequest, OffsetCommitRequest, SyncGroupRequest, TxnOffsetCommitRequest,
 };
 use norn_protocol::batch::BatchHeader;
-use norn_protocol::produce::ProduceRequest;
+use norn_protocol::produce::{ProduceRequest, TopicRef};
 use norn_protocol::request::RequestHead;
 use norn_protocol::{ApiKey, StrBytes};
 
@@ -86,14 +86,17 @@ fn content(key: ApiKey, head: &RequestHead, client: &str) -> Option<Content> {
     })
 }
 
+/// The name or the id of a topic, whichever the request has.
+pub fn topic_key(topic: &TopicRef) -> String {
+    let (name, id) = topic.name_or_id();
+    name.map_or_else(|| id.0.to_string(), str::to_owned)
+}
+
 fn records(request: &ProduceRequest) -> Content {
     let mut partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
     let header = partitions.find_map(|partition| BatchHeader::parse(partition.records.as_ref()?).ok());
     let transactional_id = request.transactional_id.as_deref().filter(|id| !id.is_empty());
-    let first_topic = request.topics.first().map(|topic| {
-        let (name, id) = topic.topic.name_or_id();
-        name.map_or_else(|| id.0.to_string(), str::to_owned)
-    });
+    let first_topic = request.topics.first().map(|topic| topic_key(&topic.topic));
     Content::Records {
         first_topic: first_topic.unwrap_or_default(),
         acks: request.acks,
