@@ -20,7 +20,8 @@ def complete(step: Callable[..., None], *arguments: Any) -> None:
 def run(scenario: Scenario) -> None:
     scenario.write_input()
     output = f"{scenario.name}-out"
-    producer = scenario.producer({"transactional.id": scenario.name})
+    # librdkafka waits for a group coordinator that has left the metadata until any connection closes (its issue 5511).
+    producer = scenario.producer({"transactional.id": scenario.name, "connections.max.idle.ms": 10_000})
     complete(producer.init_transactions)
 
     invoiced: set[int] = set()
