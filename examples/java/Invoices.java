@@ -1,6 +1,7 @@
 import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.ExecutionException;
 import org.apache.kafka.common.KafkaException;
 
 /** Turns each order into one invoice, in a transaction. The mistake: after an error it tries again without aborting. */
@@ -21,13 +22,15 @@ class Invoices {
                 producer.beginTransaction();
                 try {
                     for (var order : orders) {
-                        producer.send(Scenario.recordOf(output, order.value()));
+                        var result = producer.send(Scenario.recordOf(output, order.value()));
                         Scenario.work();
+                        // If a record failed while offsets were queued, the client would commit them with its next transaction.
+                        result.get();
                     }
                     producer.sendOffsetsToTransaction(orders.nextOffsets(), membership);
                     producer.commitTransaction();
                     orders.forEach(order -> invoiced.add(order.value()));
-                } catch (KafkaException error) {
+                } catch (KafkaException | ExecutionException error) {
                     System.out.println(scenario.name() + ": will try again: " + error);
                     if (!scenario.hasMistake()) {
                         producer.abortTransaction();
