@@ -37,8 +37,8 @@ impl Gaps {
 
         let rejection = of_fault.or(overtakes.then_some(Rejection::TooFewReplicas));
         if matches!(rejection, Some(Rejection::TooFewReplicas)) {
-            let room = PARTITIONS_MAX - self.0.len();
-            for (partition, batch) in batches.into_iter().take(room) {
+            let space = PARTITIONS_MAX - self.0.len();
+            for (partition, batch) in batches.into_iter().take(space) {
                 let next = (batch.producer_id, batch.producer_epoch, batch.last_sequence().plus(1));
                 self.0.insert(partition, next);
             }
