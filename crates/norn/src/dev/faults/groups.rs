@@ -155,7 +155,7 @@ fn assigned_topics(group: &DescribedGroup) -> Vec<TopicName> {
     names.into_iter().collect()
 }
 
-/// A member gets the group's epoch only after it has given up the partitions that go to others.
+/// A member gets the group's epoch only after it has revoked the partitions that go to others.
 fn is_reconciled(group: &DescribedGroup, guest: &StrBytes) -> bool {
     group.members.iter().all(|member| member.member_id == *guest || member.member_epoch == group.group_epoch)
 }
