@@ -2,11 +2,12 @@
 
 use futures::{future::BoxFuture, FutureExt};
 use norn_core::{
-    cleaner::Rules,
+    cleaner::{Rules, SegmentFacts},
     metadata::is_internal,
     replica::{Cleaned, Replica},
+    Millis,
 };
-use norn_log::PartitionLog;
+use norn_log::{PartitionLog, Segment};
 use norn_protocol::types::Offset;
 
 use super::{
@@ -18,6 +19,16 @@ use super::{
 /// cleaner at this size, unless the rest of the log is larger.
 pub(crate) fn internal_active_bytes() -> u64 {
     norn_env::limit!("bytes of an internal topic's active segment", 8 << 20, 4_096..32_768) as u64
+}
+
+/// Describes a segment for the rules of compaction.
+pub(crate) fn segment_facts(segment: &Segment) -> SegmentFacts {
+    SegmentFacts {
+        base: segment.base(),
+        next: segment.next_offset(),
+        bytes: segment.size(),
+        max_timestamp: Millis(segment.newest_time()),
+    }
 }
 
 /// The state of compaction that a partition shows to its cleaner.

@@ -70,7 +70,7 @@ mod view;
 mod write;
 
 pub(crate) use cleaner_inbox::CleanerInbox;
-pub(crate) use compaction::internal_active_bytes;
+pub(crate) use compaction::{internal_active_bytes, segment_facts};
 pub(crate) use control_mailbox::ControlMailbox;
 pub(crate) use handle::Partition;
 pub(crate) use manager::{identify_logs, CloseReport, ManagerSetup, PartitionManager};

@@ -18,7 +18,10 @@ use norn_protocol::types::{LeaderEpoch, Offset, TopicId};
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::{readiness::wait_until_topics_led, LeaderQuestion, Partition, PartitionTable, View};
+use super::{
+    compaction::segment_facts, readiness::wait_until_topics_led, LeaderQuestion, Partition, PartitionTable,
+    View,
+};
 use crate::{
     controller::Controller,
     replication::{read_batches, Records},
@@ -147,20 +150,15 @@ fn waits_for_lag(view: &View, wanted: Offset) -> bool {
     let Some(rules) = view.compaction.rules else { return false };
     let dirty = view.compaction.cleaned.offset..wanted;
     let now = Millis(clock::wall_ms());
-    view.log.segments.iter().any(|segment| {
-        let facts = SegmentFacts {
-            base: segment.base(),
-            next: segment.next_offset(),
-            bytes: segment.size(),
-            max_timestamp: Millis(segment.newest_time()),
-        };
-        delays_pass(&facts, &dirty, rules.min_lag_ms, now)
-    })
+    view.log
+        .segments
+        .iter()
+        .any(|segment| delays_pass(&segment_facts(segment), &dirty, rules.min_lag_ms, now))
 }
 
 fn delays_pass(segment: &SegmentFacts, dirty: &Range<Offset>, min_lag_ms: i64, now: Millis) -> bool {
     let is_needed = dirty.start < segment.next && segment.base < dirty.end;
-    is_needed && min_lag_ms > 0 && now.since(segment.max_timestamp) < min_lag_ms
+    is_needed && !segment.is_old_enough(min_lag_ms, now)
 }
 
 #[cfg(test)]

@@ -32,6 +32,13 @@ pub struct SegmentFacts {
     pub max_timestamp: Millis,
 }
 
+impl SegmentFacts {
+    /// Whether `min.compaction.lag.ms` lets a pass clean this segment. Without a lag, timestamps in the future delay nothing.
+    pub fn is_old_enough(&self, min_lag_ms: i64, now: Millis) -> bool {
+        min_lag_ms == 0 || now.since(self.max_timestamp) >= min_lag_ms
+    }
+}
+
 /// The facts about a log from which the cleaner plans a pass.
 #[derive(Clone, Copy, Debug)]
 pub struct LogFacts<'a> {
@@ -108,9 +115,7 @@ pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
     let first_dirty = log.cleaned.max(log.closed.first().unwrap_or(&log.active).base);
     let clean_count = log.closed.partition_point(|segment| segment.next <= first_dirty);
     let (clean, rest) = log.closed.split_at(clean_count);
-    let is_old = |segment: &SegmentFacts| {
-        rules.min_lag_ms == 0 || now.since(segment.max_timestamp) >= rules.min_lag_ms
-    };
+    let is_old = |segment: &SegmentFacts| segment.is_old_enough(rules.min_lag_ms, now);
     let cleanable = rest.iter().take_while(|segment| segment.next <= log.stable && is_old(segment)).count();
     let (dirty, uncleanable) = rest.split_at(cleanable);
     let bytes = |segments: &[SegmentFacts]| segments.iter().map(|segment| segment.bytes).sum::<u64>();

@@ -1,11 +1,13 @@
 //! Collects the facts by which the core decides whether a log is due.
 
 use norn_core::{
-    cleaner::{self, LogFacts, Rules, SegmentFacts, Survey},
+    cleaner::{self, LogFacts, Rules, Survey},
     Millis,
 };
 use norn_log::LogView;
 use norn_protocol::types::Offset;
+
+use crate::partition::segment_facts;
 
 /// A compacted log at one moment.
 #[derive(Clone, Debug)]
@@ -26,17 +28,14 @@ pub(crate) async fn survey(target: &Target, now: Millis) -> Survey {
     let segments: Vec<_> = log
         .segments
         .iter()
-        .map(|segment| SegmentFacts {
-            base: segment.base(),
-            next: segment.next_offset(),
-            bytes: segment.size(),
+        .map(|segment| {
+            let mut facts = segment_facts(segment);
             // Records without a timestamp look younger on a replica that copied them later. Below `wanted`, another replica has
             // already found them old enough.
-            max_timestamp: Millis(if segment.next_offset() <= *wanted {
-                segment.max_timestamp()
-            } else {
-                segment.newest_time()
-            }),
+            if facts.next <= *wanted {
+                facts.max_timestamp = Millis(segment.max_timestamp());
+            }
+            facts
         })
         .collect();
     let Some((active, closed)) = segments.split_last() else { return Survey::default() };
