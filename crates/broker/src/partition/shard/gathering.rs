@@ -19,9 +19,11 @@ const TIME_MAX: Duration = Duration::from_millis(25);
 pub(super) async fn gather(ready: &ReadyQueue, ready_per_yield: usize) {
     let began = clock::now();
     let mut yields = 0;
-    while yields_again(ready.count() / ready_per_yield, yields, clock::now() - began) {
+    let mut elapsed = Duration::ZERO;
+    while yields_again(ready.count() / ready_per_yield, yields, elapsed) {
         yield_to_others().await;
         yields += 1;
+        elapsed = clock::now() - began;
     }
 }
 

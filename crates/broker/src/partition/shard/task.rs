@@ -205,3 +205,36 @@ impl Shard {
         waits.collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+
+    #[test]
+    fn a_shard_yields_before_a_round_only_if_enough_partitions_are_ready() {
+        norn_env::testing::run(|| async {
+            let retention = watch::Sender::new(Duration::MAX);
+            let (_starts, started) = mpsc::channel(1);
+            let mut shard = Shard::new(started, mpsc::channel(1).0, retention.subscribe());
+            shard.ready_per_yield = 2;
+            let ready = shard.ready.clone();
+            // A round also takes a slot without a partition from the queue.
+            let wake = |slot| SlotWaker::new(slot, ready.clone()).wake();
+            let mut running = pin!(shard.run());
+            let mut ready_after_poll = || {
+                assert_eq!(running.as_mut().now_or_never(), None);
+                ready.count()
+            };
+
+            wake(0);
+            assert_eq!(ready_after_poll(), 0, "a short round begins at once");
+
+            wake(0);
+            wake(1);
+            assert_eq!(ready_after_poll(), 2, "a long round waits for the other tasks");
+            assert_eq!(ready_after_poll(), 0, "the round follows the yield");
+        });
+    }
+}
