@@ -35,6 +35,7 @@ mod permits;
 mod real_time;
 mod record_facts;
 mod retention;
+mod rewinds;
 mod settings;
 mod share;
 mod stats;

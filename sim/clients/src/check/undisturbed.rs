@@ -11,6 +11,7 @@ use kafka_protocol::ResponseError;
 use super::context::CheckContext;
 use super::event::{Event, MemberStep, Span};
 use super::log::Log;
+use super::rewinds::Rewinds;
 use super::troubles::{Route, Subject, OUTAGE};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
@@ -18,6 +19,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut groups: BTreeMap<&str, Group> = BTreeMap::new();
     // When each stream of an idempotent producer began.
     let mut streams = BTreeMap::new();
+    let mut rewinds = Rewinds::default();
     let mut found = vec![];
     for event in log.events {
         let unexplained = match event {
@@ -35,8 +37,9 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 None
             }
             Event::Errored { client, what, error, span, route } => {
-                let is_unexplained = meanings(what, *error)
+                let lacks_fault = meanings(what, *error)
                     .all(|error| is_error_unexplained(ctx, *client, route, error, *span));
+                let is_unexplained = lacks_fault && !rewinds.excuse(log, ctx, event);
                 is_unexplained.then(|| (*client, span.done, format!("got {} for {what}", name(*error))))
             }
             Event::Disconnected { client, broker, sent_unanswered, span } => {
@@ -72,6 +75,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             }
             _ => None,
         };
+        rewinds.note(event);
         found.extend(unexplained.map(|(client, at, what)| {
             format!(
                 "client {client} {what} at {:.3} s, and no fault or other client explains it",

@@ -9,7 +9,7 @@ use norn_env::clock::{self, Instant};
 
 use super::common::list_offset;
 use super::groups::{commit, commit_request, group_id};
-use super::records::{plain, produce, sequenced};
+use super::records::{plain, produce, produce_unchecked, sequenced};
 use super::session::{ensure, Session, Stop, CLUSTER, KNOWN_WITHIN};
 use crate::client::{encode_batch, topic_name, BatchSpec};
 use crate::workload::reading::EARLIEST;
@@ -59,7 +59,7 @@ pub async fn producers(session: &mut Session) -> Result<(), Stop> {
         }
     }
     // The producer knows nothing of its expiry, and goes on (KIP-360).
-    produce(session, None, sequenced(idle, 0, 1)).await.map(drop)
+    produce_unchecked(session, sequenced(idle, 0, 1)).await
 }
 
 /// An offset expires after the retention time of its commit, and one of the same group with the default stays.

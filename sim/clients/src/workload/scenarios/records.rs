@@ -45,6 +45,24 @@ pub async fn produce_to(
     Ok(response.responses[0].partition_responses[0].base_offset)
 }
 
+/// Produces a batch whose sequence the leader of partition 0 cannot check. Any leader but the first may ask for one retry.
+pub async fn produce_unchecked(session: &mut Session, batch: BatchSpec) -> Result<(), Stop> {
+    let batches = vec![(0, encode_batch(&batch))];
+    let request = produce_request(9, ACKS_ALL, TIMEOUT_MS, (&session.name, Uuid::nil()), batches);
+    let response = session.call(9, &request).await?;
+    let error = response.responses[0].partition_responses[0].error_code;
+    if error == 0 {
+        return Ok(());
+    }
+    ensure(error == NotLeaderOrFollower.code(), format!("an unknown producer got error {error}"))?;
+    produce(session, None, batch).await?;
+
+    session.cluster.forget(&session.name);
+    session.cluster.leader(&session.name, 0).await;
+    let epoch = session.cluster.leader_epoch(&session.name, 0);
+    ensure(epoch != 0, "a partition's first leader has rejected an unknown producer")
+}
+
 /// Gaps, former epochs, old timestamps and missing keys are rejected, and use up no offset.
 pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
     for (epoch, sequence, expected) in [
