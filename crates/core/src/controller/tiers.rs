@@ -287,9 +287,10 @@ pub(super) fn check_configs(
     name: &str,
     layers: &ConfigLayers<'_>,
 ) -> Result<(), ControllerError> {
-    check_tier_change(image.topic_by_name(name).is_some_and(|topic| topic.is_tiered()), layers)?;
+    let was_tiered = image.topic_by_name(name).is_some_and(|topic| topic.is_tiered());
+    check_tier_change(was_tiered, layers)?;
     if !is_tiered(layers.topic) {
-        return Ok(());
+        return if was_tiered { check_switch_off(image) } else { Ok(()) };
     }
     let reason = match image.require_level(FeatureLevel::TIERS_AND_MIRRORS, "tiered storage") {
         Err(too_low) => too_low.to_string(),
@@ -301,6 +302,20 @@ pub(super) fn check_configs(
     };
     let allowed = format!("false, since {reason}");
     Err(ConfigError::Value { name: TIERED_SETTING, value: "true".to_owned(), allowed }.into())
+}
+
+/// Rejects a switch-off between a recovery and its take-over. No leader could put a tombstone, so the deleted records would return
+/// once the topic is tiered again. A clone may switch off, since the deletions of a drill are meant to spare the store.
+fn check_switch_off(image: &Image) -> Result<(), ControllerError> {
+    let is_superseded = image.tier_store().is_some_and(|store| store.is_superseded);
+    let is_recovering = is_superseded && !image.tier_owner().has_yielded;
+    if !is_recovering || !image.has_level(FeatureLevel::GUARDED_STORE) {
+        return Ok(());
+    }
+
+    let allowed = "true, until this recovered cluster owns the remote storage again and can delete records there. That takes about \
+                   six minutes by default: try again then, or see `norn cluster health`";
+    Err(ConfigError::Value { name: TIERED_SETTING, value: "false".into(), allowed: allowed.into() }.into())
 }
 
 /// Rejects a broker's setting of tiered storage below its level. The default is accepted, and not stored.

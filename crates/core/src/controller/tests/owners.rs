@@ -52,6 +52,14 @@ fn purge(topic: u128, before_ms: i64) -> TierRequest {
     TierRequest::Purge { topic: id(topic), before_ms }
 }
 
+fn switch_off(topic: &str) -> Request {
+    let off = [
+        edit(TIERED_SETTING, ConfigOp::Set, Some("false")),
+        edit("remote.log.delete.on.disable", ConfigOp::Set, Some("true")),
+    ];
+    alter_topic(topic, &off)
+}
+
 fn tier(cluster: &Cluster, topic: u128) -> Tier {
     cluster.image().topic(id(topic)).unwrap().tier(PartitionIndex(0)).unwrap()
 }
@@ -103,11 +111,7 @@ fn a_take_over_outdates_all_tiers_again_and_forgets_deleted_topics() {
     let mut cluster = owner();
     cluster.item(delete(2)).unwrap();
     assert!(writes(&mut cluster, purge(2, 1)));
-    let off = [
-        edit(TIERED_SETTING, ConfigOp::Set, Some("false")),
-        edit("remote.log.delete.on.disable", ConfigOp::Set, Some("true")),
-    ];
-    cluster.item(alter_topic("t3", &off)).unwrap();
+    cluster.item(switch_off("t3")).unwrap();
     assert!(writes(&mut cluster, TierRequest::Resign(epoch(1))));
     let resigned = tier(&cluster, 1);
     assert!(resigned.is_outdated && cluster.image().tier_store().unwrap().is_superseded);
@@ -154,13 +158,48 @@ fn a_deletion_is_resumed_only_for_an_unknown_topic_and_leaves_nothing_behind() {
 fn a_deletion_or_a_switch_off_that_overtakes_a_purge_keeps_its_delay() {
     let mut cluster = owner();
     cluster.item(delete(2)).unwrap();
-    let off = [
-        edit(TIERED_SETTING, ConfigOp::Set, Some("false")),
-        edit("remote.log.delete.on.disable", ConfigOp::Set, Some("true")),
-    ];
-    cluster.item(alter_topic("t3", &off)).unwrap();
+    cluster.item(switch_off("t3")).unwrap();
     for (topic, is_purged) in [(1, true), (2, false), (3, false)] {
         let request = TierRequest::PurgeWithin { topic: id(topic), before_ms: 1, is_tiered: true };
         assert_eq!(writes(&mut cluster, request), is_purged, "topic {topic}");
+    }
+}
+
+#[test]
+fn a_recovered_cluster_switches_tiering_off_only_after_its_take_over() {
+    let mut cluster = owner();
+    cluster.item(switch_off("t2")).unwrap();
+    // This request writes the same records as a recovery.
+    assert!(writes(&mut cluster, TierRequest::Yield(Claim(7))));
+    let recovered = tier(&cluster, 1);
+
+    let consent = [edit("remote.log.delete.on.disable", ConfigOp::Set, Some("true"))];
+    for topic in ["t1", "t2"] {
+        cluster.item(alter_topic(topic, &consent)).unwrap();
+    }
+    let unset = alter_topic("t1", &[edit(TIERED_SETTING, ConfigOp::Delete, None)]);
+    for request in [switch_off("t1"), unset] {
+        let failure = cluster.item(request).unwrap_err();
+        assert_eq!(failure.code, ErrorCode::InvalidConfig);
+        assert!(failure.message.contains("recovered cluster"), "{failure:?}");
+    }
+    assert_eq!(tier(&cluster, 1), recovered);
+
+    assert!(writes(&mut cluster, acquire(1, epoch(2), true)));
+    cluster.item(switch_off("t1")).unwrap();
+    assert!(tier(&cluster, 1).is_switched_off());
+    assert!(!tier(&cluster, 1).is_outdated, "no leader adopts the old manifest");
+}
+
+#[test]
+fn a_clone_and_a_cluster_without_owner_epochs_switch_tiering_off_at_once() {
+    let cases = [
+        (owner(), TierRequest::Resign(epoch(1))),
+        (tiered(FeatureLevel::TIERS_AND_MIRRORS), TierRequest::Yield(Claim(7))),
+    ];
+    for (mut cluster, request) in cases {
+        assert!(writes(&mut cluster, request));
+        cluster.item(switch_off("t1")).unwrap();
+        assert!(tier(&cluster, 1).is_switched_off());
     }
 }
