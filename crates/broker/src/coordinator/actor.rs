@@ -349,7 +349,7 @@ impl<M: Machine> Actor<M> {
                         Origin::CoordinatorMarker { epoch, incarnation, ending }
                     }
                 };
-                let produce = Produce { batch, acks: Acks::All, deadline, origin, reply };
+                let produce = Produce { batch, acks: Acks::All, deadline, origin, follows_gap: false, reply };
                 self.setup.partition.produce(produce, deadline).await
             }
             Err(error) => Err(error),

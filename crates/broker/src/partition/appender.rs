@@ -9,6 +9,7 @@ use norn_core::{
     replica::{Replica, Service},
     Millis,
 };
+use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::{
     batch::{Batch, BatchHeader, EndMarker},
     types::{LeaderEpoch, Offset},
@@ -21,6 +22,9 @@ use super::{
     pending_acks::{reject, PendingResponse, WritingRequest},
 };
 use crate::ReplicaObservation;
+
+/// How long clients may still send batches to the previous leader. By default, they keep metadata for five minutes, and a batch for five more.
+const PREVIOUS_LEADER_IN_USE: Duration = Duration::from_secs(600);
 
 /// The batches of one write, with their offsets.
 pub(super) struct Write {
@@ -51,6 +55,8 @@ pub(super) struct Appender {
     /// The offset of the next record, after those of the write in progress.
     next_offset: Offset,
     rejections: Rejections,
+    /// Until then, the batch before a client's may have gone to the previous leader.
+    new_leader_until: Option<Instant>,
     markers: Markers,
     suspects: Suspects,
     /// The end of the log after a loss of power that may have taken acknowledged markers.
@@ -64,6 +70,7 @@ impl Appender {
         Appender {
             next_offset: log_end,
             rejections: Rejections::default(),
+            new_leader_until: None,
             markers: Markers::default(),
             suspects: Suspects::default(),
             end_after_power_loss: Offset::ZERO,
@@ -76,7 +83,13 @@ impl Appender {
     }
 
     /// The replica leads in another epoch, or in none. Copies of the markers so far name an earlier one.
-    pub fn leader_changed(&mut self, replica: &Replica) {
+    pub fn leader_changed(&mut self, context: &PartitionContext, replica: &Replica) {
+        let is_later_leader = replica.leads_in() > Some(LeaderEpoch(0));
+        if is_later_leader && context.controller.image().brokers().count() > 1 {
+            // Producers have gone on elsewhere since these rejections.
+            self.rejections = Rejections::default();
+            self.new_leader_until = Some(clock::now() + PREVIOUS_LEADER_IN_USE);
+        }
         self.markers = Markers::default();
         self.suspects = match replica.leads_in() {
             Some(_) => Suspects::new(replica.end_before_unclean_election().max(self.end_after_power_loss)),
@@ -155,6 +168,7 @@ impl Appender {
             return self.assign_marker(producers, request, ending, verdict, write);
         }
 
+        self.note_predecessor(producers, &request);
         let Produce { batch, acks, deadline, reply, .. } = request;
         let log_append_time = write.log_append_time;
         let verdict = admission.verdict(&batch, producers, &mut self.rejections);
@@ -173,6 +187,7 @@ impl Appender {
                     Sender::Client => ErrorCode::CoordinatorNotAvailable,
                     _ => ErrorCode::ConcurrentTransactions,
                 };
+                self.rejections.add(producers, &batch.header, error);
                 reject(reply, error);
                 return None;
             }
@@ -184,6 +199,16 @@ impl Appender {
         };
         let response = PendingResponse { reply, log_append_time, is_duplicate: verdict != Verdict::New };
         Some(WritingRequest { acks, first, last, deadline, response })
+    }
+
+    /// Tells the rejections of an earlier batch that this partition has not seen.
+    fn note_predecessor(&mut self, producers: &ProducerTable, request: &Produce) {
+        self.new_leader_until.take_if(|until| *until <= clock::now());
+        if request.follows_gap {
+            self.rejections.add_predecessor(producers, &request.batch.header);
+        } else if self.new_leader_until.is_some() {
+            self.rejections.suspect_predecessor(producers, &request.batch.header);
+        }
     }
 
     /// As [`Appender::assign_offsets`], for a request whose batch is a marker.

@@ -240,7 +240,8 @@ impl Partition {
         let (reply, receiver) = oneshot::channel();
         let batch = ending.marker.batch(clock::wall_ms());
         let origin = Origin::Marker(ending);
-        self.produce(Produce { batch, acks: Acks::All, deadline, origin, reply }, deadline).await?;
+        let produce = Produce { batch, acks: Acks::All, deadline, origin, follows_gap: false, reply };
+        self.produce(produce, deadline).await?;
         let name = || format!("a marker in {}-{}", self.topic, self.index);
         let work = Work::new("commit a marker", awaits_partition(self.id()));
         match task::wait(name, work.timeout_at(deadline, receiver)).await {

@@ -75,6 +75,8 @@ pub(crate) struct Produce {
     pub acks: Acks,
     pub deadline: Instant,
     pub origin: Origin,
+    /// An earlier batch of this producer was rejected before it reached the partition.
+    pub follows_gap: bool,
     pub reply: oneshot::Sender<Result<Produced, ErrorCode>>,
 }
 

@@ -145,7 +145,7 @@ impl PartitionState {
         self.step(Event::Assigned(partition));
         if self.replica.leads_in() != previous {
             self.acks.reject_writing(ErrorCode::NotLeaderOrFollower, |_| true);
-            self.appender.leader_changed(&self.replica);
+            self.appender.leader_changed(&self.context, &self.replica);
             self.reject_unverified(ErrorCode::NotLeaderOrFollower);
         }
     }
@@ -238,7 +238,7 @@ impl PartitionState {
                 debug!(log = %self.context.id, %epoch, %start, "leader epoch started");
                 self.log.start_epoch(epoch, start);
                 // The epoch may have waited for a truncation since its assignment.
-                self.appender.leader_changed(&self.replica);
+                self.appender.leader_changed(&self.context, &self.replica);
                 self.publisher.invalidate();
             }
             Action::AdvanceHighWatermark(to) => {

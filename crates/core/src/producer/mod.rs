@@ -10,7 +10,10 @@ mod earlier;
 mod entry;
 mod expiry;
 mod foreign;
+mod gaps;
 mod markers;
+#[cfg(test)]
+mod order_tests;
 mod rejections;
 mod reload;
 mod rewind;
@@ -32,6 +35,7 @@ mod verification;
 
 pub use aborted::{Aborted, AbortedByProducer, AbortedTransaction};
 pub(crate) use entry::{BatchSpan, ProducerEntry};
+pub use gaps::Gaps;
 pub use markers::{Cause, Ending, MarkerVerdict, Markers};
 pub use rejections::Rejections;
 pub use rewind::Rewind;

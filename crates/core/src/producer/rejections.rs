@@ -1,8 +1,8 @@
-//! Keeps the first batches of a producer in order when the first of them is rejected with a transient error.
+//! Keeps a producer's batches in order while the table cannot check their sequences.
 //!
-//! A producer without a state may begin with any sequence (KIP-360). If its first batch finds too few replicas, and its second finds
-//! enough, the second would be appended, and the first never could. Apache Kafka does that. Here the second gets the error of the first,
-//! and the client sends both again.
+//! A producer without a state may begin with any sequence (KIP-360). If its first batch is rejected, or has gone to the previous leader,
+//! the second would be appended, and the first never could. Apache Kafka does that. Here the second is rejected too, and so are all
+//! later ones, until the client goes back. A client that goes back resumes with its oldest unacknowledged batch.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +13,17 @@ use norn_protocol::ErrorCode;
 use super::table::ProducerTable;
 
 /// The producers that one partition remembers. The lowest ids, which are the oldest, are forgotten first.
-const PRODUCERS_MAX: usize = 256;
+pub(super) const PRODUCERS_MAX: usize = 256;
 
-/// The last rejected batch of each producer without a state: its epoch, the sequence after it, and its error. Not persisted, since
-/// the batches behind it end with their connection.
+/// The last rejected batch of each producer whose next sequence is unknown. Not persisted, since the batches behind it end with
+/// their connection.
 #[derive(Debug, Default)]
 pub struct Rejections(BTreeMap<ProducerId, Rejected>);
 
 #[derive(Debug)]
 struct Rejected {
     epoch: ProducerEpoch,
+    /// A batch from this sequence on lies behind the rejected one.
     next_sequence: Sequence,
     error: ErrorCode,
 }
@@ -30,24 +31,47 @@ struct Rejected {
 impl Rejections {
     /// Notes that a batch was rejected.
     pub fn add(&mut self, table: &ProducerTable, batch: &BatchHeader, error: ErrorCode) {
-        let is_sequenced = batch.producer_id.is_some() && batch.base_sequence >= Sequence(0);
-        if is_sequenced && error.is_retriable() && !table.knows_sequence(batch.producer_id) {
-            if self.0.len() >= PRODUCERS_MAX {
-                self.0.pop_first();
-            }
-            let next_sequence = batch.last_sequence().plus(1);
-            self.0.insert(batch.producer_id, Rejected { epoch: batch.producer_epoch, next_sequence, error });
+        if is_sequenced(batch) && error.is_retriable() && !table.knows_sequence(batch.producer_id) {
+            self.insert(batch, batch.last_sequence().plus(1), error);
         }
     }
 
-    /// The error for a batch that would overtake a rejected one. The error is returned only once, since the client may have
-    /// abandoned the rejected batch.
+    /// Notes that a batch before this one was rejected on its way to the partition.
+    pub fn add_predecessor(&mut self, table: &ProducerTable, batch: &BatchHeader) {
+        if is_sequenced(batch) && table.may_lack_predecessor(batch) {
+            self.insert(batch, batch.base_sequence, ErrorCode::NotLeaderOrFollower);
+        }
+    }
+
+    /// Notes that a batch before this one may have gone to the previous leader. This costs each producer one retry.
+    pub fn suspect_predecessor(&mut self, table: &ProducerTable, batch: &BatchHeader) {
+        let rejected = self.0.get(&batch.producer_id);
+        let is_noted = rejected.is_some_and(|rejected| rejected.epoch == batch.producer_epoch);
+        // Producers that displaced each other's entries would be rejected forever.
+        if !is_noted && self.0.len() < PRODUCERS_MAX {
+            self.add_predecessor(table, batch);
+        }
+    }
+
+    /// The error for a batch that would overtake a rejected one, which is then forgotten. The caller adds this batch in its place.
     pub fn overtaken_by(&mut self, table: &ProducerTable, batch: &BatchHeader) -> Option<ErrorCode> {
         let rejected = self.0.remove(&batch.producer_id)?;
-        let follows = rejected.epoch == batch.producer_epoch && rejected.next_sequence == batch.base_sequence;
-        if !follows || table.knows_sequence(batch.producer_id) {
+        let goes_back = rejected.next_sequence.is_after(batch.base_sequence);
+        let follows = rejected.epoch == batch.producer_epoch && !goes_back;
+        if !follows || !table.may_lack_predecessor(batch) {
             return None;
         }
         Some(rejected.error)
     }
+
+    fn insert(&mut self, batch: &BatchHeader, next_sequence: Sequence, error: ErrorCode) {
+        if self.0.len() >= PRODUCERS_MAX && !self.0.contains_key(&batch.producer_id) {
+            self.0.pop_first();
+        }
+        self.0.insert(batch.producer_id, Rejected { epoch: batch.producer_epoch, next_sequence, error });
+    }
+}
+
+pub(super) fn is_sequenced(batch: &BatchHeader) -> bool {
+    batch.producer_id.is_some() && batch.base_sequence >= Sequence(0)
 }

@@ -102,7 +102,18 @@ impl ProducerTable {
 
     /// Whether the table can tell that a batch of this producer is out of order.
     pub(super) fn knows_sequence(&self, producer_id: ProducerId) -> bool {
-        self.producers.get(&producer_id).is_some_and(|entry| !entry.has_no_sequence())
+        self.producers.get(&producer_id).is_some_and(|entry| !entry.may_have_gap)
+    }
+
+    /// Whether [`ProducerTable::check`] would accept this batch without knowing that the log has the one before it.
+    pub(super) fn may_lack_predecessor(&self, batch: &BatchHeader) -> bool {
+        match self.producers.get(&batch.producer_id) {
+            Some(entry) if !entry.may_have_gap => false,
+            Some(entry) if entry.epoch == batch.producer_epoch && !entry.has_no_sequence() => {
+                batch.base_sequence.is_after(entry.next_sequence())
+            }
+            _ => batch.base_sequence > Sequence(0),
+        }
     }
 
     /// Checks a client's batch (Kafka's `ProducerAppendInfo`). `log_end` is the log end offset.

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::{ProducerTable, Rejections, Rollback, Verdict, BATCHES_KEPT};
 use crate::Millis;
 
-fn batch(producer: i64, epoch: i16, sequence: i32, records: i32) -> BatchHeader {
+pub(super) fn batch(producer: i64, epoch: i16, sequence: i32, records: i32) -> BatchHeader {
     BatchHeader {
         base_offset: Offset(0),
         length: 49,
@@ -31,13 +31,13 @@ fn at(base: i64, mut header: BatchHeader) -> BatchHeader {
     header
 }
 
-fn append(table: &mut ProducerTable, header: BatchHeader, now: Millis) {
+pub(super) fn append(table: &mut ProducerTable, header: BatchHeader, now: Millis) {
     let header = at(table.end().0, header);
     assert_eq!(table.check(&header, table.end()), Verdict::New);
     table.record(&header, now);
 }
 
-const NOW: Millis = Millis(1_000);
+pub(super) const NOW: Millis = Millis(1_000);
 
 #[test]
 fn a_replica_that_starts_late_gets_the_same_table_from_the_earlier_producers_and_the_later_batches() {

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use norn_core::acl::Principal;
+use norn_core::{acl::Principal, producer::Gaps};
 use norn_env::{
     clock::{self, Duration, Instant},
     sync::Mutex,
@@ -29,6 +29,7 @@ pub(crate) struct Client {
     is_java: OnceLock<bool>,
     /// The ids of the fetch sessions that the client opened most recently, oldest first.
     pub fetch_sessions: Mutex<VecDeque<i32>>,
+    pub produce_gaps: Mutex<Gaps>,
     closing: ShutdownTrigger,
     pub throttle: Arc<Throttle>,
     /// When the client's SASL session ends.
@@ -47,6 +48,7 @@ impl Client {
             anonymous: Principal::anonymous(),
             is_java: OnceLock::new(),
             fetch_sessions: Mutex::default(),
+            produce_gaps: Mutex::default(),
             closing: task::shutdown().0,
             throttle: Arc::default(),
             session_end: Mutex::default(),

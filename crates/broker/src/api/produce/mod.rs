@@ -24,7 +24,10 @@ use norn_env::{
     task,
 };
 use norn_protocol::{
-    batch::{message_set::is_message_set, produced_batch, Batch, BatchError, CLIENT_BUFFER_MAX, HEADER_LEN},
+    batch::{
+        message_set::is_message_set, produced_batch, Batch, BatchError, BatchHeader, CLIENT_BUFFER_MAX,
+        HEADER_LEN,
+    },
     compression::{Compression, Decompressor},
     produce::{ProduceRequest, TopicRef},
     types::TopicId,
@@ -94,16 +97,24 @@ pub(super) async fn handle(
                     Err(Unresolved::StillOpening) => return close_for_unopened(&topic.topic, index),
                 },
             };
+            let gaps = &call.client.produce_gaps;
+            let header = data.records.as_deref().and_then(|records| BatchHeader::parse(records).ok());
+            let follows_gap = header.is_some_and(|header| gaps.lock().take(&topic.topic, index, &header));
             let (partition, enqueued) = match found {
                 Err(error) => (None, Err(error.into())),
                 Ok((partition, acks)) => {
-                    let enqueued = appender.enqueue(&partition, data.records, acks, record_errors_left).await;
+                    let enqueued = appender
+                        .enqueue(&partition, data.records, acks, follows_gap, record_errors_left)
+                        .await;
                     (Some(partition), enqueued)
                 }
             };
             let append = enqueued.map_or_else(Append::Rejected, Append::Enqueued);
             if let Append::Rejected(rejection) = &append {
                 record_errors_left = record_errors_left.saturating_sub(rejection.record_errors());
+                if let Some(header) = header.filter(|_| rejection.is_sent_again()) {
+                    gaps.lock().add(&topic.topic, index, &header);
+                }
             }
             partitions.push(PartitionAppend { index, partition, append });
         }
@@ -228,6 +239,7 @@ impl Appender<'_> {
         partition: &Arc<Partition>,
         records: Option<Bytes>,
         acks: Acks,
+        follows_gap: bool,
         record_errors_max: usize,
     ) -> Result<oneshot::Receiver<Result<Produced, ErrorCode>>, Rejection> {
         let Appender { call, budgets, deadline, .. } = *self;
@@ -264,7 +276,7 @@ impl Appender<'_> {
         };
         let batch = Batch { bytes, ..batch };
         let (reply, answered) = oneshot::channel();
-        let produce = Produce { batch, acks, deadline, origin, reply };
+        let produce = Produce { batch, acks, deadline, origin, follows_gap, reply };
         partition.produce(produce, deadline).await?;
         Ok(answered)
     }
@@ -279,10 +291,7 @@ impl Appender<'_> {
         record_errors_max: usize,
     ) -> Result<Batch, Rejection> {
         let rules = match partition.view() {
-            // Only the partition may reject a producer's first batch. If it did not know of the rejection, it would accept the second.
-            view if view.is_abandoned && batch.header.base_sequence.0 != 0 => {
-                return Err(ErrorCode::NotLeaderOrFollower.into())
-            }
+            view if view.is_abandoned => return Err(ErrorCode::NotLeaderOrFollower.into()),
             view => view.record_rules,
         };
         if batch.bytes.len() > rules.batch_bytes_max {

@@ -48,6 +48,11 @@ impl Rejection {
         }
     }
 
+    /// Whether a client sends these records again, with the same sequences. Java's splits a batch that is too large.
+    pub fn is_sent_again(&self) -> bool {
+        self.code.is_retriable() || self.code == ErrorCode::MessageTooLarge
+    }
+
     /// How many invalid records the response will list.
     pub fn record_errors(&self) -> usize {
         match &self.invalid_records {

@@ -87,7 +87,7 @@ fn content(key: ApiKey, head: &RequestHead, client: &str) -> Option<Content> {
 }
 
 /// The name or the id of a topic, whichever the request has.
-pub fn topic_key(topic: &TopicRef) -> String {
+fn topic_key(topic: &TopicRef) -> String {
     let (name, id) = topic.name_or_id();
     name.map_or_else(|| id.0.to_string(), str::to_owned)
 }

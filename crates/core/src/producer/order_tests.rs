@@ -1,0 +1,116 @@
+//! A producer's batches stay in order while the table cannot check their sequences.
+
+use norn_protocol::batch::BatchHeader;
+use norn_protocol::produce::TopicRef;
+use norn_protocol::ErrorCode;
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::rejections::PRODUCERS_MAX;
+use super::tests::{append, batch, NOW};
+use super::{Gaps, ProducerTable, Rejections, Verdict};
+
+/// What happens to a batch on its way to the log.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Trouble {
+    None,
+    InHandler,
+    InPartition,
+}
+
+/// A leader, with one connection.
+#[derive(Default)]
+struct Leader {
+    is_new: bool,
+    table: ProducerTable,
+    rejections: Rejections,
+    gaps: Gaps,
+}
+
+impl Leader {
+    fn appends(&mut self, header: BatchHeader, trouble: Trouble) -> bool {
+        let topic = TopicRef::Name("orders".into());
+        let follows_gap = self.gaps.take(&topic, 0, &header);
+        if trouble == Trouble::InHandler {
+            self.gaps.add(&topic, 0, &header);
+            return false;
+        }
+        if follows_gap {
+            self.rejections.add_predecessor(&self.table, &header);
+        } else if self.is_new {
+            self.rejections.suspect_predecessor(&self.table, &header);
+        }
+        let error = match self.table.check(&header, self.table.end()) {
+            _ if trouble == Trouble::InPartition => Some(ErrorCode::NotEnoughReplicas),
+            Verdict::Rejected(error) => Some(error),
+            _ => self.rejections.overtaken_by(&self.table, &header),
+        };
+        match error {
+            Some(error) => self.rejections.add(&self.table, &header, error),
+            None => append(&mut self.table, header, NOW),
+        }
+        error.is_none()
+    }
+}
+
+fn troubles() -> impl Strategy<Value = Trouble> {
+    prop_oneof![2 => Just(Trouble::None), 1 => Just(Trouble::InHandler), 1 => Just(Trouble::InPartition)]
+}
+
+proptest! {
+    /// Each round begins with the oldest unacknowledged batch, and may skip batches whose responses the client still awaits.
+    #[test]
+    fn only_the_oldest_batch_is_appended_and_one_retry_suffices(
+        mut oldest in 0..4i32,
+        has_corrupt_batches: bool,
+        mut at_previous_leader in 0..3i32,
+        rounds in vec(vec((troubles(), 1..3i32), 1..6), 0..5),
+    ) {
+        let mut leader = Leader { is_new: at_previous_leader > 0, ..Leader::default() };
+        if has_corrupt_batches && oldest > 0 {
+            append(&mut leader.table, batch(1, 0, 0, 2), NOW);
+            leader.table.accept_gaps();
+        }
+        for round in rounds {
+            let mut number = oldest + std::mem::take(&mut at_previous_leader);
+            for (trouble, step) in round {
+                if leader.appends(batch(1, 0, 2 * number, 2), trouble) {
+                    prop_assert_eq!(number, oldest);
+                    oldest += 1;
+                }
+                number += step;
+            }
+        }
+        let header = batch(1, 0, 2 * oldest, 2);
+        prop_assert!((0..2).any(|_| leader.appends(header, Trouble::None)));
+    }
+}
+
+#[test]
+fn a_producer_may_abandon_its_rejected_batch() {
+    for trouble in [Trouble::InHandler, Trouble::InPartition] {
+        let mut leader = Leader::default();
+        assert!(!leader.appends(batch(1, 0, 0, 2), trouble));
+        assert!(!leader.appends(batch(1, 0, 2, 2), Trouble::None));
+        assert!(leader.appends(batch(1, 0, 2, 2), Trouble::None));
+    }
+}
+
+#[test]
+fn a_new_leader_delays_no_batch_whose_order_is_certain() {
+    let mut leader = Leader { is_new: true, ..Leader::default() };
+    for header in [batch(1, 0, 0, 2), batch(1, 0, 2, 2), batch(1, 1, 0, 2), batch(-1, -1, -1, 2)] {
+        assert!(leader.appends(header, Trouble::None));
+        leader.table.accept_gaps();
+    }
+}
+
+#[test]
+fn any_number_of_expired_producers_continue_after_one_retry() {
+    let mut leader = Leader { is_new: true, ..Leader::default() };
+    let mut waiting: Vec<i64> = (0..10 * PRODUCERS_MAX as i64).collect();
+    for expected in [PRODUCERS_MAX, 0] {
+        waiting.retain(|producer| !leader.appends(batch(*producer, 0, 8, 2), Trouble::None));
+        assert_eq!(waiting.len(), expected);
+    }
+}

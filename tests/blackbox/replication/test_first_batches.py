@@ -1,0 +1,84 @@
+"""No batch overtakes the first one of its producer, wherever that was rejected."""
+
+import time
+
+import pytest
+from acl_server import Connection
+from broker import Broker, Cluster, admin_of, wait_until_healthy
+from confluent_kafka.admin import NewTopic
+from kafka.record.default_records import DefaultRecordBatchBuilder
+from waiting import TIMEOUT_S, wait_for
+
+UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, MESSAGE_TOO_LARGE = 3, 6, 10
+RETRY = (NOT_LEADER_OR_FOLLOWER, -1)
+
+
+def send(connection, sequence, producer=7, value=b"record"):
+    """The error code and the offset."""
+    builder = DefaultRecordBatchBuilder(2, 0, False, producer, 0, sequence, 1 << 20)
+    builder.append(0, int(time.time() * 1000), None, value, [])
+    data = [{"name": "t", "partition_data": [{"index": 0, "records": bytes(builder.build())}]}]
+    response = connection.ask("Produce", 8, acks=-1, timeout_ms=60_000, topic_data=data)
+    answer = response["responses"][0]["partition_responses"][0]
+    return answer["error_code"], answer["base_offset"]
+
+
+def create(node, replicas):
+    admin = admin_of(node.bootstrap)
+    topic = NewTopic("t", 1, replica_assignment=[replicas], config={"max.message.bytes": "1000", "min.insync.replicas": "1"})
+    admin.create_topics([topic])["t"].result(TIMEOUT_S)
+    wait_until_leading(node)
+
+
+def wait_until_leading(node):
+    """Another producer writes the record at offset 0, or repeats it."""
+    with Connection(node.port) as connection:
+        wait_for(lambda: send(connection, 0, producer=1) == (0, 0))
+
+
+def check_order(connection):
+    assert [send(connection, sequence) for sequence in [1, 2]] == [RETRY, RETRY]
+    assert [send(connection, sequence) for sequence in [0, 1, 2]] == [(0, 1), (0, 2), (0, 3)]
+
+
+@pytest.fixture
+def node(tmp_path):
+    with Broker(tmp_path) as started:
+        yield started
+
+
+def test_the_first_batch_came_before_its_topic(node):
+    with Connection(node.port) as connection:
+        assert send(connection, 0) == (UNKNOWN_TOPIC_OR_PARTITION, -1)
+        create(node, [1])
+        check_order(connection)
+
+
+def test_the_first_batch_was_too_large_and_is_split(node):
+    create(node, [1])
+    with Connection(node.port) as connection:
+        assert send(connection, 0, value=bytes(2000)) == (MESSAGE_TOO_LARGE, -1)
+        check_order(connection)
+
+
+def test_the_first_batch_went_to_the_previous_leader(tmp_path):
+    with Cluster(3, tmp_path) as cluster:
+        wait_until_healthy(cluster.bootstrap)
+        previous, successor, _ = cluster.nodes
+        create(previous, [1, 2])
+        wait_until_healthy(cluster.bootstrap)
+        previous.stop()
+        wait_until_leading(successor)
+        with Connection(successor.port) as connection:
+            check_order(connection)
+            # An expired producer has no first batch to send.
+            assert [send(connection, 40, producer=8) for _ in range(2)] == [RETRY, (0, 4)]
+
+
+def test_an_expired_producer_needs_no_retry_on_a_single_node(node):
+    create(node, [1])
+    node.stop()
+    node.start()
+    wait_until_leading(node)
+    with Connection(node.port) as connection:
+        assert send(connection, 40) == (0, 1)
