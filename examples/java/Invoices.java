@@ -1,18 +1,30 @@
+import java.util.Collection;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ExecutionException;
+import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.common.KafkaException;
+import org.apache.kafka.common.TopicPartition;
 
 /** Turns each order into one invoice, in a transaction. The mistake: after an error it tries again without aborting. */
 class Invoices {
+    /** Without a listener, a KIP-848 consumer drops lost partitions on another thread, and a concurrent poll or seek throws. */
+    static class RebalanceInPoll implements ConsumerRebalanceListener {
+        @Override
+        public void onPartitionsRevoked(Collection<TopicPartition> partitions) {}
+
+        @Override
+        public void onPartitionsAssigned(Collection<TopicPartition> partitions) {}
+    }
+
     static void run(Scenario scenario) throws Exception {
         scenario.writeInput();
         var output = scenario.name() + "-out";
         var invoiced = new HashSet<Integer>();
         try (var producer = scenario.producer(Map.of("transactional.id", scenario.name())); var consumer = scenario.consumer()) {
             producer.initTransactions();
-            consumer.subscribe(List.of(scenario.name()));
+            consumer.subscribe(List.of(scenario.name()), new RebalanceInPoll());
             while (invoiced.size() < Scenario.RECORDS) {
                 var orders = consumer.poll(Scenario.POLL);
                 if (orders.isEmpty()) {
@@ -36,11 +48,7 @@ class Invoices {
                         producer.abortTransaction();
                     }
                     for (var partition : orders.partitions()) {
-                        try {
-                            consumer.seek(partition, orders.records(partition).get(0).offset());
-                        } catch (IllegalStateException lost) {
-                            // With KIP-848 the client can lose a partition between polls. Its next owner starts at the committed offset.
-                        }
+                        consumer.seek(partition, orders.records(partition).get(0).offset());
                     }
                 }
             }
