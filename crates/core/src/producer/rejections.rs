@@ -45,6 +45,9 @@ impl Rejections {
 
     /// Notes that a batch before this one may have gone to the previous leader. This costs each producer one retry.
     pub fn suspect_predecessor(&mut self, table: &ProducerTable, batch: &BatchHeader) {
+        if batch.base_sequence == Sequence(0) {
+            return;
+        }
         let rejected = self.0.get(&batch.producer_id);
         let is_noted = rejected.is_some_and(|rejected| rejected.epoch == batch.producer_epoch);
         // Producers that displaced each other's entries would be rejected forever.

@@ -112,7 +112,8 @@ impl ProducerTable {
             Some(entry) if entry.epoch == batch.producer_epoch && !entry.has_no_sequence() => {
                 batch.base_sequence.is_after(entry.next_sequence())
             }
-            _ => batch.base_sequence > Sequence(0),
+            // Even sequence 0 has a predecessor once the sequences wrap around.
+            _ => true,
         }
     }
 

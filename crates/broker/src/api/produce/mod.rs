@@ -112,7 +112,7 @@ pub(super) async fn handle(
             let append = enqueued.map_or_else(Append::Rejected, Append::Enqueued);
             if let Append::Rejected(rejection) = &append {
                 record_errors_left = record_errors_left.saturating_sub(rejection.record_errors());
-                if let Some(header) = header.filter(|_| rejection.is_sent_again()) {
+                if let (Some(header), true) = (header, rejection.is_sent_again()) {
                     gaps.lock().add(&topic.topic, index, &header);
                 }
             }
