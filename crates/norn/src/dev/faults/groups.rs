@@ -171,12 +171,17 @@ impl Group {
         Ok(Group { id: GroupId(str_bytes(&member.group)), client: strike.nodes.client().await? })
     }
 
-    /// Removes a member of either protocol.
+    /// Removes a member of either protocol, unless it is gone already.
     async fn remove(&mut self, member_id: StrBytes) -> Result<(), ClientError> {
         let member = MemberIdentity::default().with_member_id(member_id);
         let request = LeaveGroupRequest::default().with_group_id(self.id.clone()).with_members(vec![member]);
         let response = self.call(&request, |response| response.error_code).await?;
-        self.check(response.members.first().map_or(0, |member| member.error_code))
+        let code = response.members.first().map_or(0, |member| member.error_code);
+        // A new coordinator may never have heard of a guest, and a repeated request finds its member removed.
+        if code == ErrorCode::UnknownMemberId.code() {
+            return Ok(());
+        }
+        self.check(code)
     }
 
     /// The request of a guest with the assignor and the topics of the present members.
