@@ -234,6 +234,25 @@ def test_leaders_and_coordinators_move(three):
     wait_for(lambda: coordinator() != former_coordinator)
 
 
+def test_no_response_stays_delayed_while_leaders_change_again(three):
+    three.until("healed", three.arm("move-leader"))
+    slow = three.arm("slow-responses", request="Produce", delay_ms=LONG_MS, duration_ms=LONG_MS)
+    with three.connect() as connection:
+        connection.sendall(produce_request(acks=1))
+        three.until("struck", slow)
+        outage = three.arm("kill-node", node=2, duration_ms=LONG_MS)
+        assert connection.recv(1)
+
+    # A new delay strikes once the delays have resumed, although the node is still down.
+    three.until("struck", outage)
+    three.until("struck", three.arm("throttle", duration_ms=LONG_MS))
+    with three.connect() as connection:
+        connection.sendall(sized(head(API_VERSIONS, 0)))
+        connection.settimeout(0.3)
+        with pytest.raises(TimeoutError):
+            connection.recv(1)
+
+
 @pytest.mark.parametrize("group", GROUPS)
 @pytest.mark.parametrize("kind", ["rebalance", "expire-member"])
 def test_a_member_loses_partitions_before_it_has_read_all_and_gets_them_back(one, kind, group):

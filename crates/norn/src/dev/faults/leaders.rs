@@ -10,9 +10,10 @@ use kafka_protocol::messages::{
     AlterPartitionReassignmentsRequest, ElectLeadersRequest, ElectLeadersResponse, MetadataRequest,
     MetadataResponse,
 };
+use norn_env::clock;
 
 use super::strike::Strike;
-use super::{FaultError, Kind, Spec};
+use super::{FaultError, Kind, Spec, HEALING_TIMEOUT};
 use crate::client::ClientError;
 
 const REQUEST_TIMEOUT_MS: i32 = 15_000;
@@ -38,7 +39,9 @@ pub async fn move_all(strike: &Strike) -> Result<(), FaultError> {
         count => format!("{count} partitions got other leaders"),
     };
     strike.struck(effect);
-    Ok(())
+
+    // A node that lags would name the former leaders, to clients and to the next move.
+    Ok(strike.nodes.until_healthy(clock::now() + HEALING_TIMEOUT).await?)
 }
 
 fn reassignments(metadata: MetadataResponse, spec: &Spec) -> Vec<ReassignableTopic> {

@@ -12,6 +12,7 @@ mod processes;
 mod rotation;
 mod schedule;
 mod sighting;
+mod spacing;
 mod spec;
 mod strike;
 #[cfg(test)]

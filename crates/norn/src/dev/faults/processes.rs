@@ -3,6 +3,7 @@
 use kafka_protocol::messages::DescribeClusterRequest;
 use norn_env::clock::{self, Duration};
 
+use super::spacing::persist_outage;
 use super::strike::{Strike, POLL_INTERVAL};
 use super::{FaultError, HEALING_TIMEOUT};
 use crate::client::ClientError;
@@ -20,7 +21,7 @@ pub async fn restart(strike: &Strike) -> Result<(), FaultError> {
     let node = strike.fault.target.node;
     strike.nodes.stop(node).await?;
     strike.board.update(|schedule| schedule.stopped_node = Some(node));
-    strike.persist(format!("node {node} was restarted")).await;
+    persist_outage(strike, format!("node {node} was restarted")).await;
     start_again(strike).await
 }
 
@@ -47,7 +48,7 @@ async fn kill_with_effect(strike: &Strike, effect: String) -> Result<(), FaultEr
     // The controller dials a node as soon as its connection ends, and fences it at once only if that is refused.
     strike.board.update(|schedule| schedule.stopped_node = Some(node));
     strike.nodes.kill(node).await?;
-    strike.persist(effect).await;
+    persist_outage(strike, effect).await;
 
     if strike.nodes.ids().len() >= FAILOVER_NODES_MIN {
         // A leader that returned before its failover would keep its records. It must return in any case.
@@ -76,7 +77,7 @@ async fn start_again(strike: &Strike) -> Result<(), FaultError> {
 pub async fn freeze(strike: &Strike) -> Result<(), FaultError> {
     let node = strike.fault.target.node;
     strike.nodes.freeze(node).await?;
-    strike.persist(format!("node {node} was frozen")).await;
+    persist_outage(strike, format!("node {node} was frozen")).await;
     strike.nodes.thaw(node).await?;
     Ok(strike.nodes.until_healthy(clock::now() + HEALING_TIMEOUT).await?)
 }

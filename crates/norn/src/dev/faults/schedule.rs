@@ -212,6 +212,8 @@ pub struct Schedule {
     is_ending: bool,
     /// The node whose relays refuse connections, as its own ports do.
     pub stopped_node: Option<i32>,
+    /// Whether the relays delay no response, since a leader may be moving back.
+    pub suspends_delays: bool,
 }
 
 impl Schedule {
@@ -379,6 +381,9 @@ impl Schedule {
         fault.state = if error.is_some() { State::Failed } else { State::Healed };
         fault.error = error;
         fault.is_in_force = false;
+        if fault.spec.fault.is_of_cluster() {
+            self.suspends_delays = false;
+        }
         self.begin_unconditional();
     }
 
@@ -418,6 +423,12 @@ impl Schedule {
 
     pub fn due(&self) -> &[FaultId] {
         &self.due
+    }
+
+    /// Whether a due fault changes nodes or leaders, and is not the first to do so.
+    pub fn may_move_leaders_back(&self, id: FaultId) -> bool {
+        let is_of_cluster = |id: FaultId| self.fault(id).spec.fault.is_of_cluster();
+        is_of_cluster(id) && self.due.iter().copied().take_while(|due| *due != id).any(is_of_cluster)
     }
 
     fn in_force(&self) -> impl Iterator<Item = &Fault> {
@@ -464,6 +475,9 @@ impl Schedule {
 
     /// The delay that faults of this kind give to a node's responses.
     pub fn delay(&self, kind: Kind, node: i32) -> Option<Duration> {
+        if self.suspends_delays {
+            return None;
+        }
         let applying = self.in_force().filter(|fault| fault.spec.fault == kind && fault.spec.covers(node));
         applying.map(|fault| fault.spec.delay()).max()
     }

@@ -4,7 +4,7 @@ use norn_env::clock::{self, Duration};
 use norn_env::select;
 use norn_env::task::Tasks;
 
-use super::{groups, leaders, processes, Board, Fault, FaultError, Kind};
+use super::{groups, leaders, processes, spacing, Board, Fault, FaultError, Kind};
 use crate::dev::cluster::Nodes;
 
 /// How long a fault may take to strike and to heal, beside its duration.
@@ -46,6 +46,8 @@ impl Strike {
     }
 
     async fn execute(&self) -> Result<(), FaultError> {
+        spacing::let_clients_catch_up(self).await;
+
         let target = &self.fault.target;
         let delay = self.fault.spec.delay();
         match self.fault.spec.fault {
@@ -67,8 +69,10 @@ impl Strike {
                 self.struck(format!("a transaction of {id} got an error that requires an abort"));
                 self.until_client_is_reached(ABORT_TIMEOUT).await;
             }
-            Kind::SlowResponses => self.persist(format!("responses took {delay:?}")).await,
-            Kind::Throttle => self.persist(format!("clients were throttled by {delay:?}")).await,
+            Kind::SlowResponses => spacing::persist_delay(self, format!("responses took {delay:?}")).await,
+            Kind::Throttle => {
+                spacing::persist_delay(self, format!("clients were throttled by {delay:?}")).await
+            }
             Kind::TooFewReplicas => self.persist("records with acks=all were rejected".to_owned()).await,
         }
         Ok(())

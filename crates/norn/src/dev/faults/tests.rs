@@ -148,6 +148,21 @@ fn a_rebalance_withholds_records_only_from_its_member() {
     assert!(!schedule.withholds_records(&Sighting { client: "other".to_owned(), ..fetch() }));
 }
 
+#[test]
+fn only_a_later_fault_of_the_cluster_may_move_leaders_back_and_its_end_resumes_the_delays() {
+    let kinds = [Kind::SlowResponses, Kind::KillNode, Kind::MoveLeader, Kind::Throttle];
+    let mut schedule = armed(kinds.map(|kind| Spec { request: None, ..Spec::at(kind, Api::Produce, 0) }));
+    schedule.ended(2, None);
+    assert_eq!([1, 2, 3, 4].map(|id| schedule.may_move_leaders_back(id)), [false, false, true, false]);
+
+    schedule.suspends_delays = true;
+    assert_eq!(schedule.delay(Kind::Throttle, 1), None);
+    schedule.ended(4, None);
+    assert_eq!(schedule.delay(Kind::SlowResponses, 1), None);
+    schedule.ended(3, Some("nothing could move".to_owned()));
+    assert!(schedule.delay(Kind::SlowResponses, 1).is_some());
+}
+
 fn due_count(schedule: &Schedule, kind: Kind) -> usize {
     schedule.due().iter().filter(|id| schedule.fault(**id).spec.fault == kind).count()
 }

@@ -1,0 +1,47 @@
+//! Keeps two changes of a partition's leader apart, as clients see them.
+//!
+//! librdkafka 2.16 hands a partition from one broker's thread to another's asynchronously. If it hears meanwhile that the first broker
+//! leads again, it ignores that, and takes the second for a preferred replica from then on. A delayed response brings the two changes
+//! together however far apart they were. So the relays delay nothing while a leader may be moving back.
+
+use norn_env::clock::Duration;
+
+use super::strike::Strike;
+use super::HEALING_TIMEOUT;
+
+/// The time in which clients act on the responses that were delayed, before the leaders change again.
+const CATCH_UP_PERIOD: Duration = Duration::from_millis(250);
+/// A node that has been down for this time has lost its leaderships. The controller fences it after two silent seconds.
+const FAILOVER_PERIOD: Duration = Duration::from_secs(5);
+
+/// Suspends the delays if the fault could undo an earlier change of leaders. They resume when the fault ends, at the latest.
+pub async fn let_clients_catch_up(strike: &Strike) {
+    let has_other_nodes = strike.nodes.ids().len() > 1;
+    if has_other_nodes && strike.board.read(|schedule| schedule.may_move_leaders_back(strike.fault.id)) {
+        strike.board.update(|schedule| schedule.suspends_delays = true);
+        strike.pause(CATCH_UP_PERIOD).await;
+    }
+}
+
+/// As [`Strike::persist`], for a node that is down. During a long outage, the other nodes can be slow again.
+pub async fn persist_outage(strike: &Strike, effect: String) {
+    let duration = strike.fault.spec.duration();
+    strike.struck(effect);
+    strike.pause(duration.min(FAILOVER_PERIOD)).await;
+
+    let is_in_force = strike.board.read(|schedule| schedule.fault(strike.fault.id).is_in_force);
+    if is_in_force && duration > FAILOVER_PERIOD {
+        strike.board.update(|schedule| schedule.suspends_delays = false);
+        strike.pause(duration.saturating_sub(FAILOVER_PERIOD)).await;
+    }
+}
+
+/// As [`Strike::persist`], for a fault that delays responses. Its duration must not run out before it has had an effect.
+pub async fn persist_delay(strike: &Strike, effect: String) {
+    let id = strike.fault.id;
+    let resumed = strike
+        .board
+        .wait(HEALING_TIMEOUT, move |schedule| !schedule.suspends_delays || !schedule.fault(id).is_in_force);
+    resumed.await;
+    strike.persist(effect).await;
+}
