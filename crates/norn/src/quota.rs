@@ -92,7 +92,7 @@ pub(crate) struct Whose {
 }
 
 /// The name of each type that an entity has; `None` for the default.
-type Entity = BTreeMap<String, Option<String>>;
+pub(crate) type Entity = BTreeMap<String, Option<String>>;
 
 impl Whose {
     fn entity(&self) -> Entity {
@@ -149,7 +149,7 @@ pub(crate) async fn run(command: QuotaCommand) -> Result<String, Failed> {
     }
 }
 
-async fn alter(client: &mut Client, entity: &Entity, ops: Vec<OpData>) -> Result<(), ClientError> {
+pub(crate) async fn alter(client: &mut Client, entity: &Entity, ops: Vec<OpData>) -> Result<(), ClientError> {
     let parts = entity.iter().map(|(kind, name)| {
         EntityData::default()
             .with_entity_type(str_bytes(kind))
@@ -168,7 +168,7 @@ async fn alter(client: &mut Client, entity: &Entity, ops: Vec<OpData>) -> Result
 }
 
 /// The quotas of all entities that have the parts of `filter`.
-async fn read(
+pub(crate) async fn read(
     client: &mut Client,
     filter: &Entity,
 ) -> Result<BTreeMap<Entity, BTreeMap<String, f64>>, ClientError> {

@@ -1,12 +1,16 @@
 """The report of `norn dev` names what real clients did wrong, and is silent about what they did on purpose."""
 
 import contextlib
+import socket
+import struct
 
 import pytest
-from broker import admin_of
+from broker import admin_of, norn
 from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, Producer, TopicPartition
-from confluent_kafka.admin import NewTopic
+from confluent_kafka.admin import AclBinding, NewTopic
 from dev_cluster import DevCluster
+from kafka.record.default_records import DefaultRecordBatchBuilder
+from raw_requests import PRODUCE, head, sized, text
 from waiting import TIMEOUT_S
 
 
@@ -14,6 +18,26 @@ from waiting import TIMEOUT_S
 def dev(tmp_path):
     with DevCluster(tmp_path, "--topic", "t:1") as cluster:
         yield cluster
+
+
+@pytest.fixture
+def guarded(tmp_path):
+    """A cluster that allows everything on resources without an ACL."""
+    authorizer = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+    with DevCluster(tmp_path, "--topic", "t:1", "--set", authorizer, "--set", "allow.everyone.if.no.acl.found=true") as cluster:
+        yield cluster
+
+
+def allow_only(dev, kind, name, user, operation):
+    admin = admin_of(dev.address)
+    [done] = admin.create_acls([AclBinding(kind, name, "literal", f"User:{user}", "*", operation, "allow")]).values()
+    done.result(TIMEOUT_S)
+
+
+def quota(dev, *args):
+    done = norn("quota", *args, "--bootstrap-server", dev.address)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
 
 
 def producer_of(dev, settings=None):
@@ -157,3 +181,75 @@ def test_the_data_of_an_earlier_run_is_not_reported(tmp_path):
     with DevCluster(tmp_path / "second", "--data", tmp_path / "data") as dev:
         write(producer_of(dev), "ab")
         assert findings(dev.stop()) == []
+
+
+def test_a_retry_after_the_clients_own_timeout_is_a_duplicate(dev):
+    batch = DefaultRecordBatchBuilder(2, 0, False, -1, -1, -1, 1000)
+    batch.append(0, None, None, b"a", [])
+    topics = struct.pack(">i", 1) + text("t") + struct.pack(">ii", 1, 0) + sized(bytes(batch.build()))
+    request = sized(head(PRODUCE, 3) + struct.pack(">hhi", -1, -1, 30_000) + topics)
+    write(producer_of(dev), ["first"])
+    address = tuple(dev.address.split(":"))
+    with socket.create_connection(address, TIMEOUT_S) as first, socket.create_connection(address, TIMEOUT_S) as second:
+        # The relay gets the request and the close in one segment. The open half tells the test when the node has responded.
+        first.sendall(request, socket.MSG_MORE)
+        first.shutdown(socket.SHUT_WR)
+        assert first.recv(1000)
+        second.sendall(request)
+        assert second.recv(1000)
+    assert findings(dev.stop()) == [("duplicated", 1, [2])]
+
+
+def test_a_rejected_reset_does_not_move_a_group(dev):
+    write(producer_of(dev), "ab")
+    admin = admin_of(dev.address)
+    with member(dev, {"auto.offset.reset": "latest"}) as consumer:
+        commit(consumer, 2)
+        reset = admin.alter_consumer_group_offsets([ConsumerGroupTopicPartitions("g", [TopicPartition("t", 0, 0)])])
+        assert reset["g"].result(TIMEOUT_S).topic_partitions[0].error
+        commit(consumer, 2)
+    assert findings(dev.stop()) == []
+
+
+def test_the_report_is_exempt_from_quotas_and_leaves_them_unchanged(tmp_path):
+    with DevCluster(tmp_path / "first", "--data", tmp_path / "data", "--topic", "t:1") as dev:
+        quota(dev, "set", "--default-user", "consumer_byte_rate=100")
+        quota(dev, "set", "--user", "ANONYMOUS", "--client-id", "norn-cli", "request_percentage=90")
+        write(producer_of(dev), ["x" * 100_000])
+        before = quota(dev, "list")
+        assert findings(dev.stop()) == []
+    with DevCluster(tmp_path / "second", "--data", tmp_path / "data") as dev:
+        assert quota(dev, "list") == before
+
+
+def test_a_quota_that_the_report_may_not_lift_is_named(guarded):
+    quota(guarded, "set", "--default-client-id", "consumer_byte_rate=100")
+    write(producer_of(guarded), ["x" * 100_000])
+    allow_only(guarded, "broker", "kafka-cluster", "other", "all")
+    assert "a quota throttled" in guarded.stop()["incomplete"][0]
+
+
+def test_records_that_a_quota_delays_are_not_unwritten(dev):
+    quota(dev, "set", "--client-id", "writer", "producer_byte_rate=1")
+    write(producer_of(dev, {"acks": 0, "batch.num.messages": 1}), [letter * 1000 for letter in "abc"])
+    report = dev.stop()
+    assert report["findings"] == []
+    assert "a quota may still delay" in report["incomplete"][0]
+
+
+def test_what_acls_deny_is_named_and_the_rest_is_checked(guarded):
+    for topic, user in (("denied", "ANONYMOUS"), ("hidden", "other")):
+        create(guarded, topic, {})
+        write(producer_of(guarded), "a", topic)
+        allow_only(guarded, "topic", topic, user, "write")
+    with member(guarded) as consumer:
+        commit(consumer, 0)
+    allow_only(guarded, "group", "g", "other", "read")
+    create(guarded, "tiny", {"max.message.bytes": "200"})
+    write(producer_of(guarded), ["x" * 500], "tiny")
+    report = guarded.stop()
+    assert [found["topic"] for found in report["findings"]] == ["tiny"]
+    hidden, group, denied = report["incomplete"]
+    assert "hidden by an ACL" in hidden
+    assert "group g was not checked" in group
+    assert "topic denied was not checked" in denied

@@ -4,7 +4,7 @@
 //! many consumers may share one. So a record counts as received unless its recipients clearly belong to other groups.
 
 use super::findings::{Finding, Report, Tally};
-use super::ledger::{Commit, Deliveries, Ledger, Traffic};
+use super::ledger::{Commit, CommitKind, Deliveries, Ledger, Traffic};
 use super::log::{Logs, Topic};
 use super::ranges::Ranges;
 use crate::client::offsets::Offsets;
@@ -24,7 +24,7 @@ pub fn check(
         let deliveries = deliveries_to(group, &traffic, ledger);
         let mut passed = passed_offsets(group, &traffic, &deliveries);
 
-        // The commit of an aborted transaction has never taken effect.
+        // The group will still get the records from its final offset on.
         passed.truncate(committed.get(&(topic.name.clone(), *partition)).copied().unwrap_or(0));
 
         let mut skipped = Tally::default();
@@ -75,17 +75,22 @@ fn passed_offsets(group: &str, traffic: &[&Traffic], received: &Deliveries) -> R
 
     let mut passed = Ranges::default();
     let mut position = None;
+    let mut excused_end = 0;
     for commit in commits {
         // A negative offset means that the group has none.
         if commit.offset < 0 {
             position = None;
             continue;
         }
+        if commit.kind == CommitKind::UnconfirmedReset {
+            excused_end = commit.offset.max(excused_end);
+            continue;
+        }
         let from = position.unwrap_or_else(|| latest_start(commit, traffic, received));
         if commit.offset < from {
             passed.truncate(commit.offset);
-        } else if !commit.is_reset {
-            passed.insert(from..commit.offset);
+        } else if commit.kind == CommitKind::Own {
+            passed.insert(from.max(excused_end)..commit.offset);
         }
         position = Some(commit.offset);
     }

@@ -19,7 +19,9 @@ use norn_protocol::{ApiKey, ErrorCode};
 use uuid::Uuid;
 
 use super::findings::Omission;
-use super::ledger::{Attempt, Commit, Ledger, Moment, Outcome, ProducerKind, TopicKey};
+use super::ledger::{
+    Attempt, Commit, CommitKind, GroupPartition, Ledger, Moment, Outcome, ProducerKind, TopicKey,
+};
 use super::log::{records_of, Fingerprint};
 
 /// The first version of OffsetFetch with a list of groups.
@@ -238,16 +240,22 @@ fn offset_commit(call: &Call, ledger: &mut Ledger) -> Decoded {
         }
     }
 
-    // A reset only excuses a group, so it counts even if its outcome is unknown.
     let is_reset = request.generation_id_or_member_epoch < 0;
     for topic in &request.topics {
         let key = TopicKey::new(&topic.name, topic.topic_id);
         for partition in &topic.partitions {
-            if is_reset || accepted.contains(&(key.clone(), partition.partition_index)) {
-                let commit =
-                    Commit { sent_at: call.exchange.sent_at, offset: partition.committed_offset, is_reset };
-                ledger.committed(&key, partition.partition_index, &request.group_id, commit);
-            }
+            let is_accepted = accepted.contains(&(key.clone(), partition.partition_index));
+            let kind = if is_reset && is_accepted {
+                CommitKind::Reset
+            } else if is_reset {
+                CommitKind::UnconfirmedReset
+            } else if is_accepted {
+                CommitKind::Own
+            } else {
+                continue;
+            };
+            let commit = Commit { sent_at: call.exchange.sent_at, offset: partition.committed_offset, kind };
+            ledger.committed(&key, partition.partition_index, &request.group_id, commit);
         }
     }
     Ok(())
@@ -266,8 +274,13 @@ fn txn_offset_commit(call: &Call, ledger: &mut Ledger) -> Decoded {
     for topic in &request.topics {
         let key = TopicKey::new(&topic.name, topic.topic_id);
         for partition in &topic.partitions {
-            let commit = Commit { sent_at, offset: partition.committed_offset, is_reset: false };
-            ledger.committed(&key, partition.partition_index, &request.group_id, commit);
+            let commit = Commit { sent_at, offset: partition.committed_offset, kind: CommitKind::Own };
+            let target = GroupPartition {
+                group: request.group_id.0.to_string(),
+                topic: key.clone(),
+                partition: partition.partition_index,
+            };
+            ledger.committed_in_transaction(&request.transactional_id, target, commit);
         }
     }
     Ok(())
@@ -314,9 +327,15 @@ fn delete_topics(call: &Call, ledger: &mut Ledger) -> Decoded {
     let names: Vec<_> = match call.response::<DeleteTopicsRequest>()? {
         // After any other error, such as a timeout, the topic may still be deleted.
         Some(response) => {
-            let absent = [ErrorCode::UnknownTopicOrPartition.code(), ErrorCode::UnknownTopicId.code()];
-            let existing = response.responses.into_iter().filter(|topic| !absent.contains(&topic.error_code));
-            existing.map(|topic| topic.name).collect()
+            let rejections = [
+                ErrorCode::UnknownTopicOrPartition.code(),
+                ErrorCode::UnknownTopicId.code(),
+                ErrorCode::TopicAuthorizationFailed.code(),
+                ErrorCode::TopicDeletionDisabled.code(),
+            ];
+            let deleted =
+                response.responses.into_iter().filter(|topic| !rejections.contains(&topic.error_code));
+            deleted.map(|topic| topic.name).collect()
         }
         None if request.topics.is_empty() => request.topic_names.into_iter().map(Some).collect(),
         None => request.topics.into_iter().map(|topic| topic.name).collect(),
@@ -342,8 +361,13 @@ fn add_offsets_to_txn(call: &Call, ledger: &mut Ledger) -> Decoded {
 
 fn end_txn(call: &Call, ledger: &mut Ledger) -> Decoded {
     let request: EndTxnRequest = call.head.decode_body()?;
-    if call.response::<EndTxnRequest>()?.is_some_and(|response| response.error_code == 0) {
-        ledger.transaction_ended(&request.transactional_id, call.exchange.sent_at);
+    if call.response::<EndTxnRequest>()?.is_none_or(|response| response.error_code != 0) {
+        return Ok(());
+    }
+    if request.committed {
+        ledger.transaction_committed(&request.transactional_id, call.exchange.sent_at);
+    } else {
+        ledger.transaction_aborted(&request.transactional_id, call.exchange.sent_at);
     }
     Ok(())
 }
@@ -352,7 +376,7 @@ fn init_producer_id(call: &Call, ledger: &mut Ledger) -> Decoded {
     let request: InitProducerIdRequest = call.head.decode_body()?;
     let Some(id) = request.transactional_id else { return Ok(()) };
     if call.response::<InitProducerIdRequest>()?.is_some_and(|response| response.error_code == 0) {
-        ledger.transaction_ended(&id, call.exchange.sent_at);
+        ledger.transaction_aborted(&id, call.exchange.sent_at);
     }
     Ok(())
 }

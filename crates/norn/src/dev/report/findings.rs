@@ -89,13 +89,25 @@ pub enum Omission {
     Deleted(String),
     #[error("an unknown topic may have been deleted, so no topic was checked")]
     UnknownDeletion,
+    #[error("the commits of group {0} before a request to delete its offsets were not checked")]
+    DeletedOffsets(String),
+    #[error(
+        "a topic that the application used was not checked: it is internal, absent, or hidden by an ACL"
+    )]
+    Unlisted,
+    #[error("topic {0} was not checked: allow User:ANONYMOUS to read it")]
+    DeniedTopic(String),
+    #[error("group {0} was not checked: allow User:ANONYMOUS to describe it")]
+    DeniedGroup(String),
+    #[error("a quota may still delay records with acks=0 for topic {0}, so they were not checked")]
+    Delayed(String),
     #[error(
         "retention, compaction or DeleteRecords removed records of topic {0}, so it was checked only in part"
     )]
     Removed(String),
     #[error("topic {0} was not read to its end")]
     PartlyRead(String),
-    #[error("a quota throttled the report from topic {0} on: give client id norn-cli a high one")]
+    #[error("a quota throttled the report from topic {0} on: allow User:ANONYMOUS to change quotas")]
     Throttled(String),
     #[error("the cluster has failed, so nothing was checked")]
     FailedCluster,

@@ -69,12 +69,29 @@ impl Attempt {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum CommitKind {
+    /// An accepted commit of a member, or the commit of a transaction.
+    Own,
+    /// An accepted commit from outside the group, as when an administrator resets its offsets.
+    Reset,
+    /// A reset with an error or without a response. After a timeout it may still have taken effect.
+    UnconfirmedReset,
+}
+
 #[derive(Clone, Copy)]
 pub struct Commit {
     pub sent_at: Moment,
     pub offset: i64,
-    /// The commit comes from outside the group, as when an administrator resets its offsets.
-    pub is_reset: bool,
+    pub kind: CommitKind,
+}
+
+/// A partition for which a group commits offsets.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct GroupPartition {
+    pub group: String,
+    pub topic: TopicKey,
+    pub partition: i32,
 }
 
 /// The offsets of a partition that were sent to a client id.
@@ -102,6 +119,8 @@ pub struct Traffic {
 struct Transaction {
     continued_at: Option<Moment>,
     ended_at: Option<Moment>,
+    /// The commits that await the end of the transaction. The keys stay, so that their memory counts once.
+    commits: BTreeMap<GroupPartition, Option<Commit>>,
 }
 
 /// The log end offsets before the run, by topic id and partition.
@@ -213,7 +232,9 @@ impl Ledger {
         let commits = traffic.commits.entry(group.to_owned()).or_default();
 
         // An idle consumer commits the same offset for ever.
-        if !commit.is_reset && commits.last().is_some_and(|last| last.offset == commit.offset) {
+        let is_repeated =
+            commits.last().is_some_and(|last| last.offset == commit.offset && last.kind == commit.kind);
+        if is_repeated && commit.kind == CommitKind::Own {
             return;
         }
         let bytes = if commits.is_empty() { ENTRY_BYTES + group.len() } else { 2 * size_of::<Commit>() };
@@ -230,7 +251,9 @@ impl Ledger {
     /// Forgets a group's commits: without offsets, it may start anywhere.
     pub fn offsets_deleted(&mut self, group: &str) {
         for traffic in self.topics.values_mut().flat_map(BTreeMap::values_mut) {
-            traffic.commits.remove(group);
+            if traffic.commits.remove(group).is_some() {
+                self.omissions.insert(Omission::DeletedOffsets(group.to_owned()));
+            }
         }
     }
 
@@ -266,10 +289,40 @@ impl Ledger {
         }
     }
 
-    pub fn transaction_ended(&mut self, id: &str, sent_at: Moment) {
-        if let Some(transaction) = self.transaction_mut(id) {
-            transaction.ended_at = transaction.ended_at.max(Some(sent_at));
+    /// Keeps a commit until its transaction ends.
+    pub fn committed_in_transaction(&mut self, id: &str, target: GroupPartition, commit: Commit) {
+        if !self.admits(0) {
+            return;
         }
+        let bytes = 2 * ENTRY_BYTES + target.group.len();
+        let Some(transaction) = self.transaction_mut(id) else { return };
+        if transaction.commits.insert(target, Some(commit)).is_none() {
+            self.bytes += bytes;
+        }
+    }
+
+    pub fn transaction_committed(&mut self, id: &str, sent_at: Moment) {
+        for (target, commit) in self.end_transaction(id, sent_at) {
+            self.committed(&target.topic, target.partition, &target.group, commit);
+        }
+    }
+
+    pub fn transaction_aborted(&mut self, id: &str, sent_at: Moment) {
+        self.end_transaction(id, sent_at);
+    }
+
+    /// Removes and returns the commits that were sent before the end.
+    fn end_transaction(&mut self, id: &str, sent_at: Moment) -> Vec<(GroupPartition, Commit)> {
+        let Some(transaction) = self.transaction_mut(id) else { return Vec::new() };
+        transaction.ended_at = transaction.ended_at.max(Some(sent_at));
+
+        let mut ended = Vec::new();
+        for (target, pending) in &mut transaction.commits {
+            if let Some(commit) = pending.take_if(|commit| commit.sent_at < sent_at) {
+                ended.push((target.clone(), commit));
+            }
+        }
+        ended
     }
 
     /// The transactional ids that were used after their last confirmed end. Any other open transaction stems from an
@@ -287,6 +340,22 @@ impl Ledger {
 
     fn all_traffic(&self, topic: &Topic) -> Vec<&Traffic> {
         topic.partitions.iter().flat_map(|partition| self.traffic(topic, *partition)).collect()
+    }
+
+    /// Whether a topic with traffic is missing from the cluster's list, although no deletion explains that.
+    pub fn has_unlisted_topic(&self, listed: &[Topic]) -> bool {
+        if self.omissions.contains(&Omission::UnknownDeletion) {
+            return false;
+        }
+        let names: BTreeSet<&String> = listed.iter().map(|topic| &topic.name).collect();
+        let ids: BTreeSet<Uuid> = listed.iter().map(|topic| topic.id).collect();
+        let has_deletion = self.omissions.iter().any(|omission| matches!(omission, Omission::Deleted(_)));
+        self.topics.keys().any(|key| match key {
+            TopicKey::Name(name) => {
+                !names.contains(name) && !self.omissions.contains(&Omission::Deleted(name.clone()))
+            }
+            TopicKey::Id(id) => !ids.contains(id) && !has_deletion,
+        })
     }
 
     pub fn is_checked(&self, topic: &Topic) -> bool {

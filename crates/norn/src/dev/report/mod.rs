@@ -10,6 +10,7 @@ mod findings;
 mod ledger;
 mod log;
 mod producers;
+mod quotas;
 mod ranges;
 mod reader;
 mod recorder;
@@ -17,11 +18,13 @@ mod recorder;
 mod tests;
 
 use norn_env::clock::{self, Duration, Instant};
+use norn_protocol::ErrorCode;
 
 pub use self::findings::Report;
 use self::findings::{Finding, Omission};
 use self::ledger::Ledger;
 use self::log::Topic;
+use self::quotas::Quotas;
 use self::reader::ReadError;
 pub use self::recorder::{Pending, Recorder};
 use crate::client::{retrying, Client, ClientError};
@@ -46,11 +49,17 @@ pub async fn compare(recorder: &Recorder, client: &mut Client) -> Report {
     if let Err(error) = check_transactions(&ledger, client, &mut report).await {
         report.omit(Omission::Unreadable(error.to_string()));
     }
-    match check_topics(&ledger, client, &mut report).await {
+    if ledger.topics.is_empty() {
+        return report;
+    }
+
+    let quotas = Quotas::lift(client).await;
+    match check_topics(&ledger, client, &quotas, &mut report).await {
         Ok(()) => {}
         Err(ReadError::Throttled(topic)) => report.omit(Omission::Throttled(topic)),
         Err(ReadError::Client(error)) => report.omit(Omission::Unreadable(error.to_string())),
     }
+    quotas.restore(client).await;
     report
 }
 
@@ -70,14 +79,23 @@ async fn check_transactions(
     Ok(())
 }
 
-async fn check_topics(ledger: &Ledger, client: &mut Client, report: &mut Report) -> Result<(), ReadError> {
-    if ledger.topics.is_empty() {
-        return Ok(());
-    }
+async fn check_topics(
+    ledger: &Ledger,
+    client: &mut Client,
+    quotas: &Quotas,
+    report: &mut Report,
+) -> Result<(), ReadError> {
     let deadline = clock::now() + READ_TIMEOUT;
-    for topic in retrying(reader::TIMEOUT, async || reader::topics(client).await).await? {
-        if ledger.is_checked(&topic) {
-            check_topic(ledger, &topic, client, deadline, report).await?;
+    let topics = retrying(reader::TIMEOUT, async || reader::topics(client).await).await?;
+    if ledger.has_unlisted_topic(&topics) {
+        report.omit(Omission::Unlisted);
+    }
+    for topic in topics.iter().filter(|topic| ledger.is_checked(topic)) {
+        match check_topic(ledger, topic, client, quotas, deadline, report).await {
+            Err(ReadError::Client(error)) if error.code() == Some(ErrorCode::TopicAuthorizationFailed) => {
+                report.omit(Omission::DeniedTopic(topic.name.clone()));
+            }
+            result => result?,
         }
     }
     Ok(())
@@ -87,21 +105,26 @@ async fn check_topic(
     ledger: &Ledger,
     topic: &Topic,
     client: &mut Client,
+    quotas: &Quotas,
     deadline: Instant,
     report: &mut Report,
 ) -> Result<(), ReadError> {
-    let attempts = ledger.attempts(topic);
+    let mut attempts = ledger.attempts(topic);
     let mut logs = ledger.empty_logs(topic);
-    reader::read_on(client, topic, &mut logs, deadline).await?;
+    reader::read_on(client, topic, &mut logs, deadline, quotas.is_lifted).await?;
 
     // Nothing tells when a node has processed a request with `acks=0`.
     while producers::may_be_in_flight(&attempts, &logs) {
         let before = log::record_count(&logs);
         clock::sleep(QUIET_PERIOD).await;
-        reader::read_on(client, topic, &mut logs, deadline).await?;
+        reader::read_on(client, topic, &mut logs, deadline, quotas.is_lifted).await?;
         if log::record_count(&logs) == before {
             break;
         }
+    }
+    if quotas.may_delay_writes() && producers::may_be_in_flight(&attempts, &logs) {
+        attempts.retain(|attempt| attempt.acks != 0);
+        report.omit(Omission::Delayed(topic.name.clone()));
     }
     if logs.values().any(|log| !log.is_at_end) {
         report.omit(Omission::PartlyRead(topic.name.clone()));
@@ -110,8 +133,13 @@ async fn check_topic(
     producers::check(&topic.name, &attempts, &logs, report);
     if ledger.knows_consumers {
         for group in ledger.committing_groups(topic) {
-            let committed = reader::committed(client, group).await?;
-            consumers::check(ledger, group, &committed, topic, &logs, report);
+            match reader::committed(client, group).await {
+                Ok(committed) => consumers::check(ledger, group, &committed, topic, &logs, report),
+                Err(error) if error.code() == Some(ErrorCode::GroupAuthorizationFailed) => {
+                    report.omit(Omission::DeniedGroup(group.to_owned()));
+                }
+                Err(error) => return Err(error.into()),
+            }
         }
     }
     Ok(())

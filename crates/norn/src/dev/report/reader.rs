@@ -20,7 +20,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// The records of one topic that are read, at 32 bytes each.
 const RECORDS_MAX: usize = 4 << 20;
 const FETCH_BYTES_MAX: i32 = 4 << 20;
-/// How long a high watermark may take to reach the log end offset, and the pause between two queries.
+/// How long a high watermark may take to reach the log end offset, or tiered records to load, and the pause between two
+/// queries.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
 /// How long the application's quotas may delay the reading of a topic.
@@ -84,9 +85,11 @@ pub async fn read_on(
     topic: &Topic,
     logs: &mut Logs,
     deadline: Instant,
+    is_quota_lifted: bool,
 ) -> Result<(), ReadError> {
     let mut spare = RECORDS_MAX - record_count(logs);
-    let mut reader = LogReader { client, leaders: None, deadline, throttled: Duration::ZERO };
+    let mut reader =
+        LogReader { client, leaders: None, deadline, throttled: Duration::ZERO, is_quota_lifted };
     for (index, log) in logs {
         let records_max = log.records.len() + spare;
         log.is_at_end = reader.read(&(topic.name.clone(), *index), log, records_max).await?;
@@ -102,6 +105,8 @@ struct LogReader<'a> {
     deadline: Instant,
     /// The sum of the throttle times in all responses.
     throttled: Duration,
+    /// Whether throttle times are harmless: a node ends its pause once it learns of the raised quota.
+    is_quota_lifted: bool,
 }
 
 impl LogReader<'_> {
@@ -113,7 +118,8 @@ impl LogReader<'_> {
         records_max: usize,
     ) -> Result<bool, ReadError> {
         let mut deadline = self.deadline;
-        while clock::now() < deadline {
+        let mut progressed_at = clock::now();
+        while clock::now() < deadline.min(progressed_at + CATCH_UP_TIMEOUT) {
             let before = log.next;
             if let Some(data) = self.fetch(partition, log.next).await? {
                 if !log.append(&data.records.unwrap_or_default(), records_max) {
@@ -131,8 +137,9 @@ impl LogReader<'_> {
                 log.next = log.next.max(self.log_start(partition).await?);
             }
             if log.next == before {
-                deadline = deadline.min(clock::now() + CATCH_UP_TIMEOUT);
                 clock::sleep(CATCH_UP_PAUSE).await;
+            } else {
+                progressed_at = clock::now();
             }
         }
         Ok(false)
@@ -151,7 +158,7 @@ impl LogReader<'_> {
         offset: i64,
     ) -> Result<Option<PartitionData>, ReadError> {
         let data = retrying(TIMEOUT, async || self.fetch_once(partition, offset).await).await?;
-        if self.throttled > THROTTLE_MAX {
+        if self.throttled > THROTTLE_MAX && !self.is_quota_lifted {
             return Err(ReadError::Throttled(partition.0.clone()));
         }
         Ok(data)

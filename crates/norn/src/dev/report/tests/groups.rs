@@ -16,7 +16,7 @@ use norn_protocol::{ProducerEpoch, ProducerId};
 use super::writes::idempotent;
 use super::*;
 use crate::client::str_bytes;
-use crate::dev::report::ledger::TopicKey;
+use crate::dev::report::ledger::{Commit, CommitKind, GroupPartition, TopicKey};
 
 const MEMBER: i32 = 1;
 const ADMIN: i32 = -1;
@@ -98,9 +98,40 @@ fn a_group_without_offsets_may_start_at_the_end() {
     let (mut run, _) = partly_fetched();
     commit(&mut run, MEMBER, 2);
     run.ledger.offsets_deleted("g");
+    assert!(run.ledger.omissions.contains(&Omission::DeletedOffsets("g".to_owned())));
     run.ledger.listed(&TopicKey::Id(TOPIC_ID), 0, 5, Moment(run.moment));
     commit(&mut run, MEMBER, 5);
     assert_eq!(run.findings(), NOTHING);
+}
+
+#[test]
+fn an_unconfirmed_reset_excuses_records_and_never_adds_any() {
+    for (offset, expected) in [(0, "skipped 2"), (4, "skipped 1")] {
+        let mut run = Run::default();
+        run.write(&batch(b"abcde", 1));
+        commit(&mut run, MEMBER, 3);
+        let reset = Commit { sent_at: Moment(run.moment + 1), offset, kind: CommitKind::UnconfirmedReset };
+        run.ledger.committed(&TopicKey::Id(TOPIC_ID), 0, "g", reset);
+        commit(&mut run, MEMBER, 5);
+        assert_eq!(run.findings(), [expected]);
+    }
+}
+
+#[test]
+fn only_a_committed_transaction_gives_a_group_its_start() {
+    for (is_aborted, expected) in [(true, vec![]), (false, vec!["skipped 3"])] {
+        let mut run = Run::default();
+        let target = GroupPartition { group: "g".to_owned(), topic: TopicKey::Id(TOPIC_ID), partition: 0 };
+        let first = Commit { sent_at: Moment(0), offset: 2, kind: CommitKind::Own };
+        run.ledger.committed_in_transaction("x", target, first);
+        if is_aborted {
+            run.ledger.transaction_aborted("x", Moment(1));
+        }
+        run.ledger.transaction_committed("x", Moment(2));
+        run.write(&batch(b"abcde", 1));
+        commit(&mut run, MEMBER, 5);
+        assert_eq!(run.findings(), expected);
+    }
 }
 
 #[test]

@@ -172,7 +172,7 @@ fn a_full_ledger_records_nothing_more_and_says_so() {
 #[test]
 fn a_delayed_request_leaves_no_unfinished_transaction() {
     let mut ledger = Ledger::default();
-    ledger.transaction_ended("x", Moment(2));
+    ledger.transaction_aborted("x", Moment(2));
     ledger.transaction_continued("x", Moment(1));
     assert!(ledger.unfinished_transactions().is_empty());
     ledger.transaction_continued("x", Moment(3));

@@ -101,6 +101,16 @@ fn a_topic_that_is_deleted_after_its_use_is_not_checked() {
     assert!(!run.ledger.is_checked(&topic()));
 }
 
+#[test]
+fn a_used_topic_must_be_listed_unless_it_was_deleted() {
+    let mut run = Run::default();
+    run.write(&batch(b"a", 1));
+    assert!(!run.ledger.has_unlisted_topic(&[topic()]));
+    assert!(run.ledger.has_unlisted_topic(&[]));
+    run.ledger.topic_deleted(Some("t"));
+    assert!(!run.ledger.has_unlisted_topic(&[]));
+}
+
 proptest! {
     #![proptest_config(seeded())]
 
