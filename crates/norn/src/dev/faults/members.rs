@@ -25,7 +25,7 @@ pub struct Members(VecDeque<Member>);
 
 impl Members {
     pub fn insert(&mut self, member: Member) {
-        self.0.retain(|known| *known != member);
+        self.forget(&member);
         self.0.push_front(member);
         self.0.truncate(MEMBERS_MAX);
     }
@@ -33,6 +33,10 @@ impl Members {
     /// A member that joins again may name no id, so all with its client id go. The others return with their next heartbeats.
     pub fn remove(&mut self, group: &str, client: &str) {
         self.0.retain(|member| !member.is_of(group, client));
+    }
+
+    pub fn forget(&mut self, member: &Member) {
+        self.0.retain(|known| known != member);
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Member> {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use norn_env::clock::Duration;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::members::{Member, Members};
 use super::plan;
@@ -22,7 +22,7 @@ const ACKS_ALL: i16 = -1;
 pub type FaultId = usize;
 
 /// The states of a fault, in their order. The last three are final.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
     Armed,
@@ -369,6 +369,13 @@ impl Schedule {
         assert_eq!(fault.state, State::Striking, "only a due fault strikes");
         fault.state = State::Struck;
         fault.effect = Some(effect);
+
+        // An expired member may go on committing, and a second fault would be wasted on it.
+        if let (Kind::ExpireMember | Kind::ExpireAfterCommit, Some(member)) =
+            (fault.spec.fault, fault.member.clone())
+        {
+            self.members.forget(&member);
+        }
     }
 
     pub fn repeat_last_records(&mut self, id: FaultId) {

@@ -163,6 +163,23 @@ fn only_a_later_fault_of_the_cluster_may_move_leaders_back_and_its_end_resumes_t
     assert!(schedule.delay(Kind::SlowResponses, 1).is_some());
 }
 
+#[test]
+fn an_expired_member_gets_its_next_fault_only_after_it_has_returned() {
+    let commit =
+        request(Api::OffsetCommit, Content::Commit { group: "g".to_owned(), member_id: "m".to_owned() });
+    let mut schedule = armed(vec![Spec::at(Kind::ExpireMember, Api::OffsetCommit, 0); 2]);
+    exchange(&mut schedule, &heartbeat());
+    exchange(&mut schedule, &commit);
+    schedule.struck(1, "expired".to_owned());
+    schedule.ended(1, None);
+    exchange(&mut schedule, &commit);
+    assert_eq!(schedule.due(), [1]);
+
+    exchange(&mut schedule, &heartbeat());
+    exchange(&mut schedule, &commit);
+    assert_eq!(schedule.due(), [1, 2]);
+}
+
 fn due_count(schedule: &Schedule, kind: Kind) -> usize {
     schedule.due().iter().filter(|id| schedule.fault(**id).spec.fault == kind).count()
 }
