@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use norn_env::clock::{self, Duration, Instant};
@@ -19,7 +20,7 @@ use crate::dev::report::{Pending, Recorder};
 
 /// With this number of unanswered requests, the relay stops reading from the client.
 const IN_FLIGHT_MAX: usize = 256;
-/// How long a message waits for its fault to strike. Clients' default timeouts are longer.
+/// How long a message waits for all its faults to strike. Clients' default timeouts are longer.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the responses may take after the last request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -86,10 +87,12 @@ impl ClientRelay {
     async fn relay(&self, from_client: &mut Frames, to_client: WriteHalf, node: Stream) {
         let (from_node, to_node) = node.split();
         let (queue, exchanges) = mpsc::channel(IN_FLIGHT_MAX);
-        let mut responding = pin!(self.relay_responses(Frames::new(from_node), to_client, exchanges));
+        let has_client_left = AtomicBool::new(false);
+        let mut responding =
+            pin!(self.relay_responses(Frames::new(from_node), to_client, exchanges, &has_client_left));
         select! {
             () = &mut responding => return,
-            () = self.relay_requests(from_client, to_node, queue) => {}
+            () = self.relay_requests(from_client, to_node, queue, &has_client_left) => {}
         }
         let _either = clock::wait_until(clock::now() + DRAIN_TIMEOUT, responding).await;
     }
@@ -99,6 +102,7 @@ impl ClientRelay {
         from_client: &mut Frames,
         mut to_node: WriteHalf,
         queue: mpsc::Sender<Exchange>,
+        has_client_left: &AtomicBool,
     ) {
         let mut gaps = Gaps::default();
         while let Some(frame) = from_client.read().await {
@@ -114,6 +118,7 @@ impl ClientRelay {
                 return;
             }
         }
+        has_client_left.store(true, Ordering::Relaxed);
     }
 
     async fn admit(&self, frame: &Bytes, pending: Pending, gaps: &mut Gaps) -> Exchange {
@@ -126,7 +131,7 @@ impl ClientRelay {
         if self.board.read(|schedule| schedule.defers(&sighting)) {
             self.board.wait(HOLD_TIMEOUT, |schedule| !schedule.defers(&sighting)).await;
         }
-        self.observe(&sighting, Moment::Request).await;
+        self.observe(&sighting, Moment::Request, received_at + HOLD_TIMEOUT).await;
         if sighting.api == Some(Api::Produce) {
             let of_fault = self.board.read(|schedule| schedule.rejection(&sighting));
             let rejection = gaps.rejection(&head, of_fault);
@@ -138,10 +143,11 @@ impl ClientRelay {
     }
 
     /// Counts a message, and waits for the faults that must strike before it passes.
-    async fn observe(&self, sighting: &Sighting, moment: Moment) -> Verdict {
+    async fn observe(&self, sighting: &Sighting, moment: Moment, deadline: Instant) -> Verdict {
         let verdict = self.board.observe(sighting, moment);
         for &id in &verdict.awaited {
-            self.board.wait(HOLD_TIMEOUT, move |schedule| schedule.fault(id).state >= State::Struck).await;
+            let struck = self.board.until(move |schedule| schedule.fault(id).state >= State::Struck);
+            let _either = clock::wait_until(deadline, struck).await;
         }
         verdict
     }
@@ -151,6 +157,7 @@ impl ClientRelay {
         mut from_node: Frames,
         mut to_client: WriteHalf,
         mut exchanges: mpsc::Receiver<Exchange>,
+        has_client_left: &AtomicBool,
     ) {
         while let Some((exchange, frame)) = next_response(&mut from_node, &mut exchanges).await {
             let Exchange { pending, received_at, sighting, format, .. } = exchange;
@@ -159,7 +166,9 @@ impl ClientRelay {
                 self.delay(Kind::SlowResponses, received_at + delay).await;
             }
 
-            pending.response(&delivery.frame, !delivery.is_lost);
+            // A client that has timed out or ended reads no response, although the write still succeeds.
+            let is_delivered = !delivery.is_lost && !has_client_left.load(Ordering::Relaxed);
+            pending.response(&delivery.frame, is_delivered);
             if delivery.is_lost || frames::write(&mut to_client, delivery.frame).await.is_err() {
                 break;
             }
@@ -188,7 +197,7 @@ impl ClientRelay {
         } else if self.board.read(|schedule| schedule.awaits_success(sighting))
             && format.is_success(&delivery.frame)
         {
-            let verdict = self.observe(sighting, Moment::Success).await;
+            let verdict = self.observe(sighting, Moment::Success, clock::now() + HOLD_TIMEOUT).await;
             delivery.is_lost = verdict.loses_response;
             if verdict.empties_fetch {
                 delivery.frame = format.shortened(delivery.frame, Kept::Nothing);
