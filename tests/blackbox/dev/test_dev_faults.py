@@ -7,6 +7,7 @@ import socket
 import struct
 import time
 from collections import namedtuple
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from broker import norn
@@ -345,6 +346,7 @@ def test_a_bad_request_gets_an_error_that_says_what_to_do(one):
         ({"fault": "kill-node", "node": 2}, "use one of [1]"),
         ({"fault": "kill-node", "after": 2}, "needs `request`"),
         ({"fault": "rebalance", "sudden": True}, "to be Fetch"),
+        ({"fault": "too-few-replicas", "request": "Produce", "producers": "acks-one"}, "acks=all"),
         ({"fault": "kill-leader"}, "--nodes 3"),
         ({"fault": "throttle", "duration_ms": 2**64 - 1}, "at most 600000"),
     ]:
@@ -356,6 +358,7 @@ def test_a_bad_request_gets_an_error_that_says_what_to_do(one):
         ("POST", "/faults?wait=601", '{"fault": "throttle"}', 400),
         ("POST", "/faults", " " * (16 * 1024 + 1), 413),
         ("GET", "/faults/0", None, 404),
+        ("GET", "/faults/%ff", None, 404),
         ("DELETE", "/faults/1", None, 404),
         ("GET", "/", None, 404),
         ("PUT", "/faults", None, 405),
@@ -388,3 +391,11 @@ def test_the_command_arms_a_fault_or_says_why_it_has_not_struck(one):
     ]:
         failed = fault(*args)
         assert failed.returncode != 0 and advice in failed.stderr, args
+
+
+def test_a_waiting_command_says_that_its_fault_was_disarmed(one):
+    with ThreadPoolExecutor() as threads:
+        command = threads.submit(norn, "dev", "fault", "rebalance", "--wait", "600", "--url", one.url)
+        wait_for(lambda: one.http("DELETE", "/faults/1")[0] == 200)
+        failed = command.result()
+    assert failed.returncode != 0 and "was disarmed" in failed.stderr

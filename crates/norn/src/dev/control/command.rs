@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{EXCHANGE_TIMEOUT, WAIT_SECONDS_MAX};
-use crate::dev::faults::{FaultId, Spec};
+use crate::dev::faults::{FaultId, Spec, State};
 use crate::failed::Failed;
 use crate::output::printable;
 
@@ -37,6 +37,7 @@ pub struct FaultArgs {
 #[derive(Default, Deserialize)]
 struct Answer {
     id: Option<FaultId>,
+    state: Option<State>,
     effect: Option<String>,
     error: Option<String>,
 }
@@ -66,6 +67,9 @@ pub async fn request_fault(args: FaultArgs) -> Result<String, Failed> {
         Answer { id: Some(id), .. } if args.wait.is_none() => Ok(format!("fault {id} is armed\n")),
         Answer { id: Some(id), effect: Some(effect), .. } => {
             Ok(format!("fault {id} has struck: {}\n", printable(&effect)))
+        }
+        Answer { id: Some(id), state: Some(State::Cancelled), .. } => {
+            Err(Failed::because(format!("fault {id} was disarmed before it struck")))
         }
         Answer { id: Some(id), .. } => Err(Failed::because(format!(
             "fault {id} has not struck within {seconds} s, and may still strike"

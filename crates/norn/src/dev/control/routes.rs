@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::{to_bytes, Body};
+use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request, State};
 use axum::http::{header, StatusCode, Uri};
 use axum::middleware::{self, Next};
@@ -17,6 +18,9 @@ use crate::dev::cluster::Nodes;
 use crate::dev::faults::{self, Board, FaultId, Spec, SpecError, FAULTS_MAX};
 
 const ROUTES: &str = "POST /faults, GET /faults, GET /faults/ID, DELETE /faults/ID or GET /cluster";
+
+/// A handler takes the rejection too, since axum would send it as plain text.
+type IdInPath = Result<Path<FaultId>, PathRejection>;
 
 pub struct Control {
     pub advertised_host: String,
@@ -105,15 +109,15 @@ async fn arm(control: State<Arc<Control>>, uri: Uri, body: bytes::Bytes) -> Resu
     Ok(control.describe(id, wait).await)
 }
 
-async fn show(control: State<Arc<Control>>, id: Path<String>, uri: Uri) -> Result<Response, Refusal> {
+async fn show(control: State<Arc<Control>>, id: IdInPath, uri: Uri) -> Result<Response, Refusal> {
     let wait = Wait::in_query(&uri)?;
-    let id = control.find(&id)?;
+    let id = control.find(id)?;
     Ok(control.describe(id, wait).await)
 }
 
-async fn lift(control: State<Arc<Control>>, id: Path<String>, uri: Uri) -> Result<Response, Refusal> {
+async fn lift(control: State<Arc<Control>>, id: IdInPath, uri: Uri) -> Result<Response, Refusal> {
     let wait = Wait::in_query(&uri)?;
-    let id = control.find(&id)?;
+    let id = control.find(id)?;
     control.board.update(|schedule| schedule.lift(id));
     Ok(control.describe(id, wait).await)
 }
@@ -132,9 +136,12 @@ fn respond(body: &Value) -> Response {
 }
 
 impl Control {
-    fn find(&self, id: &str) -> Result<FaultId, Refusal> {
+    fn find(&self, id: IdInPath) -> Result<FaultId, Refusal> {
         let ids = 1..=self.board.read(|schedule| schedule.faults().len());
-        id.parse::<FaultId>().ok().filter(|id| ids.contains(id)).ok_or(Refusal::UnknownFault)
+        match id {
+            Ok(Path(id)) if ids.contains(&id) => Ok(id),
+            _ => Err(Refusal::UnknownFault),
+        }
     }
 
     async fn describe(&self, id: FaultId, wait: Wait) -> Response {

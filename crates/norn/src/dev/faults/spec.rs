@@ -180,6 +180,8 @@ pub enum SpecError {
     UnusedField { fault: Kind, field: &'static str },
     #[error("`duration_ms` and `delay_ms` may be at most {MILLIS_MAX}")]
     TooLong,
+    #[error("too-few-replicas rejects only records with acks=all: leave `producers` out")]
+    UnaffectedProducers,
 }
 
 impl Spec {
@@ -243,6 +245,9 @@ impl Spec {
         }
         if self.producers.is_some() && self.fault == Kind::FailTransaction {
             return Err(SpecError::UnusedField { fault: self.fault, field: "producers" });
+        }
+        if self.producers == Some(Producers::AcksOne) && self.fault == Kind::TooFewReplicas {
+            return Err(SpecError::UnaffectedProducers);
         }
         Ok(())
     }
