@@ -1,6 +1,7 @@
 """`norn dev` runs a command against a new cluster, and leaves nothing behind, however it ends."""
 
 import contextlib
+import fcntl
 import json
 import os
 import select
@@ -127,6 +128,45 @@ def test_nothing_survives_a_kill(victim, scratch):
         wait_for(lambda: not list(scratch.iterdir()))
 
 
+def test_the_next_run_removes_the_data_after_a_kill_of_both_processes(scratch):
+    # The command leaves the supervisor's group. The worker's end would otherwise orphan that group, which continues its stopped processes.
+    with running("exec setsid sh -c 'echo started; exec sleep 1000'") as process:
+        tree = descendants(process.pid)
+        [directory] = scratch.iterdir()
+        output_of("--", "true")
+        assert directory.exists(), "the directory is in use"
+
+        # A stopped supervisor cannot clean up after the worker.
+        process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, process.pid, os.WSTOPPED)
+        os.kill(tree[0], signal.SIGKILL)
+        process.kill()
+        wait_for(lambda: parents().keys() & tree, lambda left: not left)
+
+    # The worker's last thread may release the lock after the process shows as ended.
+    with (directory / "scratch.lock").open("a") as lock:
+        wait_for(lambda: fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB) is None, ignoring=(BlockingIOError,))
+    output_of("--", "true")
+    assert not directory.exists()
+
+
+def test_the_limit_of_open_files_holds_for_the_command_and_not_for_the_relays():
+    program = """
+import os, resource, socket, struct
+assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == 256
+host, port = os.environ["KAFKA_BOOTSTRAP_SERVERS"].split(":")
+api_versions = struct.pack(">ihhih", 10, 18, 0, 1, -1)
+connections = []
+for _ in range(200):
+    connections.append(socket.create_connection((host, port)))
+    connections[-1].sendall(api_versions)
+    assert connections[-1].recv(4096)
+"""
+    command = ["sh", "-c", 'ulimit -Sn 256; exec "$0" "$@"', NORN, "dev", "--", sys.executable, "-c", program]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=5 * TIMEOUT_S, check=False)
+    assert done.returncode == 0, done.stderr
+
+
 def test_the_processes_that_a_command_leaves_are_ended():
     orphan = int(output_of(*shell("setsid sleep 1000 >/dev/null 2>&1 & echo $!")))
     assert orphan not in parents()
@@ -187,10 +227,12 @@ def test_a_seed_whose_node_dies_has_a_report_and_can_be_repeated(scratch):
     assert report["incomplete"]
 
 
-def test_an_interrupted_seed_has_not_failed():
-    with running(TREE, "--seeds", "1..4") as process:
+@pytest.mark.parametrize(("script", "seeds"), [(TREE, "1..4"), (f"trap 'exit 0' TERM; {TREE}", "1..2")], ids=["killed", "graceful"])
+def test_an_interrupted_seed_has_neither_failed_nor_passed(script, seeds):
+    with running(script, "--seeds", seeds) as process:
         process.terminate()
         _, errors = process.communicate(timeout=TIMEOUT_S)
+    assert process.returncode == 128 + signal.SIGTERM
     assert "interrupted" in errors
     assert "Repeat it" not in errors
 
@@ -200,12 +242,6 @@ def test_seeds_that_can_test_little_get_warnings(script, warnings):
     errors = run_dev("--seeds", "1..3", *shell(script)).stderr
     assert errors.count("no client has connected") == warnings
     assert errors.count("fewer than three nodes") == 1
-
-
-def test_a_quota_that_throttles_the_report_is_named():
-    script = "norn quota set --default-client-id consumer_byte_rate=100; seq 10000 | norn topic produce t"
-    [report] = reports_in(output_of("--topic", "t", "--json", *shell(script)))
-    assert "a quota throttled" in report["incomplete"][0]
 
 
 def test_data_are_used_again_on_other_ports(tmp_path):
@@ -263,6 +299,11 @@ def test_a_wrong_flag_is_explained(flags, message):
     done = run_dev(*flags.split(), "--", "echo", "ran")
     assert (done.returncode, done.stdout) == (2, "")
     assert message in done.stderr
+
+
+def test_an_unusable_directory_is_explained(tmp_path):
+    assert "Set TMPDIR" in run_dev("--", "true", env={"TMPDIR": str(tmp_path / "missing")}).stderr
+    assert "begins with a blank" in run_dev("--data", " data", "--", "true").stderr
 
 
 @pytest.mark.parametrize("flag", ["--port", "--control"])

@@ -22,6 +22,7 @@ use std::process::ExitCode;
 
 pub(crate) use args::{DevArgs, HELP};
 use args::{DevCommand, RunArgs};
+use cluster::DataError;
 use error::DevError;
 use process::{Children, Interrupts};
 use run::Runner;
@@ -53,19 +54,29 @@ fn supervise(mut args: RunArgs) -> Result<u8, DevError> {
         warn("no leader fails over with fewer than three nodes: use --nodes 3 to test that too");
     }
 
-    let scratch = std::env::temp_dir().join(format!("norn-dev-{:016x}", norn_env::rand::u64()));
+    let scratch = cluster::scratch::random_path();
     let worker = |user_group| status_of(work(&args, &scratch, user_group));
     process::supervise(&scratch, worker).map_err(DevError::System)
 }
 
 /// The worker process. It has one thread for tasks, since the kernel ties the life of a child to the thread that has spawned it.
 fn work(args: &RunArgs, scratch: &Path, user_group: i32) -> Result<u8, DevError> {
+    let _scratch_lock = if args.data.is_none() {
+        let unusable = |source| DataError::Scratch { path: scratch.to_owned(), source };
+        Some(cluster::scratch::create(scratch).map_err(unusable)?)
+    } else {
+        None
+    };
+
+    // Each relayed connection takes two descriptors, and the usual limit is 1,024. A smaller test still runs if this fails.
+    let user_limit = norn_env::descriptors::raise_limit().ok().map(|raised| raised.from);
+
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(DevError::System)?;
     let result = runtime.block_on(async {
         let mut orphaned = process::catch_orphaning().map_err(DevError::System)?;
         let interrupts = Interrupts::catch().map_err(DevError::System)?;
-        let (children, _reaper) = Children::start().map_err(DevError::System)?;
+        let (children, _reaper) = Children::start(user_limit).map_err(DevError::System)?;
         let program = std::env::current_exe().map_err(DevError::System)?;
         let runner = Runner { args, scratch, program, user_group, children, interrupts };
         norn_env::select! {
@@ -85,12 +96,13 @@ async fn run_all(mut runner: Runner<'_>) -> Result<u8, DevError> {
 
     let mut passed = 0;
     for seed in range {
-        if let Some(signal) = runner.interrupts.received() {
-            return Err(DevError::Interrupted(signal));
-        }
         let status = runner.run(Some(seed)).await?;
         if status != 0 {
             return Ok(status);
+        }
+        // A command may answer a signal with status 0, although it has not finished its test.
+        if let Some(signal) = runner.interrupts.received() {
+            return Err(DevError::Interrupted(signal));
         }
         passed += 1;
     }

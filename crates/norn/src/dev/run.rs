@@ -26,7 +26,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Runs clusters, one after the other.
 pub(super) struct Runner<'a> {
     pub args: &'a RunArgs,
-    /// The place for temporary data. It exists only during a run.
+    /// The directory for temporary data, which exists only without `--data`.
     pub scratch: &'a Path,
     /// This binary, which the nodes run too.
     pub program: PathBuf,

@@ -1,15 +1,16 @@
 //! The directory of a cluster, with a data directory and a log file for each node.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {
     #[error("could not use {path:?} for the data: {source}. Name another directory with --data")]
     Unusable { path: PathBuf, source: io::Error },
-    #[error("the path {0:?} has a comma or is not UTF-8, which log.dirs does not allow: name another directory with --data")]
+    #[error("could not create {path:?} for temporary data: {source}. Set TMPDIR to a writable directory")]
+    Scratch { path: PathBuf, source: io::Error },
+    #[error("log.dirs does not allow {0:?}, which has a comma, begins with a blank or is not UTF-8: choose another directory")]
     Name(PathBuf),
     #[error("another norn dev uses {0:?}: end it, or name another directory with --data")]
     InUse(PathBuf),
@@ -29,12 +30,12 @@ pub enum DataDir {
 }
 
 impl DataDir {
-    /// Creates a new directory that only this user can read.
-    pub fn temporary(path: &Path) -> Result<DataDir, DataError> {
-        check_name(path)?;
-        let unusable = |source| DataError::Unusable { path: path.to_owned(), source };
-        DirBuilder::new().mode(0o700).create(path).map_err(unusable)?;
-        Ok(DataDir::Temporary(path.to_owned()))
+    /// Creates a new directory in `scratch`.
+    pub fn temporary(scratch: &Path) -> Result<DataDir, DataError> {
+        let path = scratch.join("cluster");
+        check_name(&path)?;
+        fs::create_dir(&path).map_err(|source| DataError::Scratch { path: path.clone(), source })?;
+        Ok(DataDir::Temporary(path))
     }
 
     /// Creates or opens the directory of `--data`.
@@ -81,7 +82,7 @@ pub(super) fn of_node(directory: &Path, id: i32) -> PathBuf {
 }
 
 fn check_name(path: &Path) -> Result<(), DataError> {
-    if path.to_str().is_none_or(|name| name.contains(',')) {
+    if path.to_str().is_none_or(|name| name.contains(',') || name.starts_with(char::is_whitespace)) {
         return Err(DataError::Name(path.to_owned()));
     }
     Ok(())

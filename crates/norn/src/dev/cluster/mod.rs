@@ -6,6 +6,7 @@ mod data;
 mod health;
 mod launcher;
 mod nodes;
+pub(super) mod scratch;
 mod settings;
 
 pub(super) use data::{DataDir, DataError};

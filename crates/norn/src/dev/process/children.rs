@@ -18,15 +18,19 @@ use super::{system, KILL_PAUSE, KILL_TIMEOUT};
 
 type Exit = watch::Sender<Option<ExitStatus>>;
 
-/// The spawned processes that have not ended, by their ids.
 #[derive(Clone)]
-pub struct Children(Arc<Mutex<BTreeMap<i32, Exit>>>);
+pub struct Children {
+    /// The spawned processes that have not ended, by their ids.
+    running: Arc<Mutex<BTreeMap<i32, Exit>>>,
+    /// The user's limit of open files, if the worker has raised its own. A command that calls `select` relies on a low one.
+    descriptor_limit: Option<u64>,
+}
 
 impl Children {
-    /// Starts the task that reaps.
-    pub fn start() -> io::Result<(Children, Handle<()>)> {
+    /// Starts the task that reaps. Each child gets `descriptor_limit` as its limit of open files.
+    pub fn start(descriptor_limit: Option<u64>) -> io::Result<(Children, Handle<()>)> {
         let exits = signal(SignalKind::child())?;
-        let children = Children(Arc::default());
+        let children = Children { running: Arc::default(), descriptor_limit };
         let reaper = task::spawn("reaper", children.clone().reap(exits));
         Ok((children, reaper))
     }
@@ -34,7 +38,7 @@ impl Children {
     async fn reap(self, mut exits: Signal) {
         while exits.recv().await.is_some() {
             while let Some((pid, status)) = system::reap() {
-                if let Some(exit) = self.0.lock().remove(&pid) {
+                if let Some(exit) = self.running.lock().remove(&pid) {
                     exit.send_replace(Some(status));
                 }
             }
@@ -44,7 +48,11 @@ impl Children {
     /// Starts a process that the kernel kills when the worker ends.
     pub fn spawn(&self, mut command: Command) -> io::Result<Child> {
         let worker = std::process::id();
+        let descriptor_limit = self.descriptor_limit;
         let prepare = move || {
+            if let Some(limit) = descriptor_limit {
+                system::set_descriptor_limit(limit)?;
+            }
             system::set_ignored(libc::SIGTTOU, false);
             system::signal_at_end_of(worker, libc::SIGKILL)
         };
@@ -53,7 +61,7 @@ impl Children {
 
         let pid = command.spawn().map(|child| child.id().cast_signed())?;
         let exit = Exit::new(None);
-        self.0.lock().insert(pid, exit.clone());
+        self.running.lock().insert(pid, exit.clone());
         Ok(Child { pid, exit })
     }
 

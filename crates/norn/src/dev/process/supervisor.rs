@@ -95,8 +95,9 @@ fn clean_up(scratch: &Path, spared: &[i32]) {
         while system::reap().is_some() {}
     }
 
-    if scratch.exists() {
-        if let Err(error) = std::fs::remove_dir_all(scratch) {
+    if let Err(error) = std::fs::remove_dir_all(scratch) {
+        // The directory may never have existed, or another process may have removed it.
+        if scratch.exists() {
             warn(&format!("could not remove {}: {error}", scratch.display()));
         }
     }

@@ -42,6 +42,17 @@ pub(super) fn set_ignored(signal: i32, is_ignored: bool) -> bool {
     unsafe { libc::signal(signal, action) == libc::SIG_IGN }
 }
 
+/// Sets the soft limit of open files. Safe between fork and exec.
+pub(super) fn set_descriptor_limit(limit: u64) -> io::Result<()> {
+    let mut limits = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the pointer is to a local.
+    checked(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limits) })?;
+    limits.rlim_cur = limit;
+    // SAFETY: the pointer is to a local.
+    checked(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limits) })?;
+    Ok(())
+}
+
 /// Reaps a child that has ended, if there is one.
 pub(super) fn reap() -> Option<(i32, ExitStatus)> {
     let mut status = 0;
