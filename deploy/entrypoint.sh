@@ -225,7 +225,7 @@ default_listeners() {
 
 case $command in
   # Kafka's images have no entry point, so Testcontainers and Compose files give a whole command line.
-  */* | sh | bash | env | sleep | tail | curl | nc | norn | kafka-*) exec "$@" ;;
+  */* | sh | bash | env | sleep | tail | curl | nc | norn | kafka-* | zookeeper-server-start*) exec "$@" ;;
   # A published port does not reach the loopback address. The other defaults are not for a throwaway cluster.
   dev)
     export NORN_DEV_HOST="${NORN_DEV_HOST:-0.0.0.0}"

@@ -76,6 +76,12 @@ def test_the_steps_before_the_launch_accept_the_edits_of_testcontainers(root):
     assert "at its first start" in printed(steps)
 
 
+@pytest.mark.usefixtures("root")
+@pytest.mark.parametrize("line", ["kafka-storage format", "zookeeper-server-start.sh zookeeper.properties"])
+def test_a_script_may_be_the_command_of_a_container(line):
+    assert printed(f"{DEPLOY}/entrypoint.sh {line}").startswith("Norn ")
+
+
 def launched_by_script(root, node):
     node.binary = root / "launch"
     node.binary.write_text(f'#!/bin/sh\nshift\nexec {root}/etc/kafka/docker/run "$@"\n')
