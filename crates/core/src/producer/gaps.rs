@@ -7,18 +7,16 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::produce::TopicRef;
-use norn_protocol::types::Sequence;
 
-use super::rejections::is_sequenced;
+use super::rejections::{is_sequenced, Gap};
 
 /// The gaps that one connection remembers.
 const GAPS_MAX: usize = 4096;
 
-/// The first sequence of the last rejected batch, for each partition, producer and epoch. The key is a hash of those, since a client
-/// chooses the length of a name.
+/// The last rejected batch for each partition and producer. The key is a hash of those, since a client chooses the length of a name.
 #[derive(Debug, Default)]
 #[non_exhaustive]
-pub struct Gaps(BTreeMap<u64, Sequence>);
+pub struct Gaps(BTreeMap<u64, Gap>);
 
 impl Gaps {
     pub fn is_empty(&self) -> bool {
@@ -33,7 +31,7 @@ impl Gaps {
         if self.0.len() >= GAPS_MAX {
             self.0.pop_first();
         }
-        self.0.insert(key(topic, index, batch), batch.base_sequence);
+        self.0.insert(key(topic, index, batch), Gap::of(batch));
     }
 
     /// Forgets the gap of a batch's producer in this partition. Returns whether the batch lies behind it.
@@ -41,13 +39,13 @@ impl Gaps {
         if self.is_empty() {
             return false;
         }
-        let rejected = self.0.remove(&key(topic, index, batch));
-        rejected.is_some_and(|rejected| batch.base_sequence.is_after(rejected))
+        let gap = self.0.remove(&key(topic, index, batch));
+        gap.is_some_and(|gap| gap.precedes(batch))
     }
 }
 
 fn key(topic: &TopicRef, index: i32, batch: &BatchHeader) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (topic.name_or_id(), index, batch.producer_id, batch.producer_epoch).hash(&mut hasher);
+    (topic.name_or_id(), index, batch.producer_id).hash(&mut hasher);
     hasher.finish()
 }

@@ -107,6 +107,16 @@ fn sequence_zero_does_not_overtake_the_highest_sequence() {
 }
 
 #[test]
+fn a_fresh_batch_does_not_overtake_rejected_ones_that_were_renumbered() {
+    for trouble in [Trouble::InHandler, Trouble::InPartition] {
+        let mut leader = Leader::default();
+        assert!(!leader.appends(batch(1, 0, 6, 2), trouble));
+        assert!(!leader.appends(batch(1, 1, 2, 2), Trouble::None));
+        assert!(leader.appends(batch(1, 1, 0, 2), Trouble::None));
+    }
+}
+
+#[test]
 fn a_new_leader_delays_no_batch_whose_order_is_certain() {
     let mut leader = Leader { is_new: true, ..Leader::default() };
     for header in [batch(1, 0, 0, 2), batch(1, 0, 2, 2), batch(1, 1, 0, 2), batch(-1, -1, -1, 2)] {

@@ -4,6 +4,7 @@
 //! the second would be appended, and the first never could. Apache Kafka does that. Here the second is rejected too, and so are all
 //! later ones, until the client goes back. A client that goes back resumes with its oldest unacknowledged batch.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use norn_protocol::batch::BatchHeader;
@@ -22,24 +23,49 @@ pub struct Rejections(BTreeMap<ProducerId, Rejected>);
 
 #[derive(Debug)]
 struct Rejected {
-    epoch: ProducerEpoch,
-    /// A batch from this sequence on lies behind the rejected one.
-    next_sequence: Sequence,
+    gap: Gap,
     error: ErrorCode,
+}
+
+/// The end of a batch that the log lacks.
+#[derive(Debug)]
+pub(super) struct Gap {
+    epoch: ProducerEpoch,
+    next_sequence: Sequence,
+}
+
+impl Gap {
+    pub fn of(batch: &BatchHeader) -> Gap {
+        Gap { epoch: batch.producer_epoch, next_sequence: batch.last_sequence().plus(1) }
+    }
+
+    fn before(batch: &BatchHeader) -> Gap {
+        Gap { epoch: batch.producer_epoch, next_sequence: batch.base_sequence }
+    }
+
+    /// Whether a batch of the same producer lies behind the gap.
+    pub fn precedes(&self, batch: &BatchHeader) -> bool {
+        match batch.producer_epoch.cmp(&self.epoch) {
+            Ordering::Less => false,
+            Ordering::Equal => !self.next_sequence.is_after(batch.base_sequence),
+            // In a new epoch, Java's client numbers its batches in flight from 0, and sends a fresh one before it repeats them.
+            Ordering::Greater => batch.base_sequence != Sequence(0),
+        }
+    }
 }
 
 impl Rejections {
     /// Notes that a batch was rejected.
     pub fn add(&mut self, table: &ProducerTable, batch: &BatchHeader, error: ErrorCode) {
         if is_sequenced(batch) && error.is_retriable() && !table.knows_sequence(batch.producer_id) {
-            self.insert(batch, batch.last_sequence().plus(1), error);
+            self.insert(batch.producer_id, Gap::of(batch), error);
         }
     }
 
     /// Notes that a batch before this one was rejected on its way to the partition.
     pub fn add_predecessor(&mut self, table: &ProducerTable, batch: &BatchHeader) {
         if is_sequenced(batch) && table.may_lack_predecessor(batch) {
-            self.insert(batch, batch.base_sequence, ErrorCode::NotLeaderOrFollower);
+            self.insert(batch.producer_id, Gap::before(batch), ErrorCode::NotLeaderOrFollower);
         }
     }
 
@@ -49,7 +75,7 @@ impl Rejections {
             return;
         }
         let rejected = self.0.get(&batch.producer_id);
-        let is_noted = rejected.is_some_and(|rejected| rejected.epoch == batch.producer_epoch);
+        let is_noted = rejected.is_some_and(|rejected| rejected.gap.epoch == batch.producer_epoch);
         // Producers that displaced each other's entries would be rejected forever.
         if !is_noted && self.0.len() < PRODUCERS_MAX {
             self.add_predecessor(table, batch);
@@ -59,19 +85,17 @@ impl Rejections {
     /// The error for a batch that would overtake a rejected one, which is then forgotten. The caller adds this batch in its place.
     pub fn overtaken_by(&mut self, table: &ProducerTable, batch: &BatchHeader) -> Option<ErrorCode> {
         let rejected = self.0.remove(&batch.producer_id)?;
-        let goes_back = rejected.next_sequence.is_after(batch.base_sequence);
-        let follows = rejected.epoch == batch.producer_epoch && !goes_back;
-        if !follows || !table.may_lack_predecessor(batch) {
+        if !rejected.gap.precedes(batch) || !table.may_lack_predecessor(batch) {
             return None;
         }
         Some(rejected.error)
     }
 
-    fn insert(&mut self, batch: &BatchHeader, next_sequence: Sequence, error: ErrorCode) {
-        if self.0.len() >= PRODUCERS_MAX && !self.0.contains_key(&batch.producer_id) {
+    fn insert(&mut self, producer_id: ProducerId, gap: Gap, error: ErrorCode) {
+        if self.0.len() >= PRODUCERS_MAX && !self.0.contains_key(&producer_id) {
             self.0.pop_first();
         }
-        self.0.insert(batch.producer_id, Rejected { epoch: batch.producer_epoch, next_sequence, error });
+        self.0.insert(producer_id, Rejected { gap, error });
     }
 }
 

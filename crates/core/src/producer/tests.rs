@@ -72,7 +72,7 @@ fn the_batches_behind_a_rejected_first_one_get_its_error_once() {
         [(); 2].map(|()| rejections.overtaken_by(table, &next))
     };
     assert_eq!(twice_after(&table, error, second), [Some(error), None]);
-    for unrelated in [batch(2, 0, 2, 2), batch(1, 1, 2, 2), first] {
+    for unrelated in [batch(2, 0, 2, 2), batch(1, 1, 0, 2), first] {
         assert_eq!(twice_after(&table, error, unrelated), [None; 2]);
     }
     assert_eq!(twice_after(&table, ErrorCode::MessageTooLarge, second), [None; 2]);
