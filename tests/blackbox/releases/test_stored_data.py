@@ -18,7 +18,7 @@ from waiting import wait_for
 NAMES = sorted(path.name.removesuffix(".tar.xz") for path in FIXTURES.glob("*.tar.xz"))
 FIRST_RELEASE, LAST_RELEASE = "04bff83", "44a976b9"
 # The feature level of each release's data, which no start raises.
-LEVELS = {FIRST_RELEASE: 1, "d347db8": 1, LAST_RELEASE: 5, "1b733355": 6}
+LEVELS = {FIRST_RELEASE: 1, "d347db8": 1, LAST_RELEASE: 5, "1b733355": 6, "f45f816e": 7}
 
 
 def files(directory):

@@ -1,6 +1,6 @@
-"""The nodes and the store of the first release with tiered storage are read, upgraded and restored.
+"""The nodes and the store of the releases with tiered storage are read, upgraded and restored.
 
-The tests that are marked `full` run that release, whose binary NORN_TEST_TIERED_BINARY names.
+The tests that are marked `full` run the first of them, whose binary NORN_TEST_TIERED_BINARY names.
 """
 
 import os
@@ -79,6 +79,15 @@ def test_the_nodes_go_on_and_can_be_restored_before_and_after_their_level_is_rai
         tiers.go_on("after a crash")
         tiers.check_group()
     take_over(stored, tiers, tmp_path / "new")
+
+
+def test_the_nodes_of_level_7_own_their_store_again_and_go_on(tmp_path):
+    with Fixture("f45f816e-tiers-killed", tmp_path).cluster() as nodes:
+        wait_for(lambda: all(node.metric("norn_tier_owner") == 1 for node in nodes))
+        tiers = Tiers(nodes)
+        tiers.check()
+        tiers.check_group()
+        tiers.go_on("after the crash")
 
 
 @pytest.mark.full
