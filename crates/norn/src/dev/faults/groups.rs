@@ -168,7 +168,15 @@ struct Group {
 
 impl Group {
     async fn connect(strike: &Strike, member: &Member) -> Result<Group, ClientError> {
-        Ok(Group { id: GroupId(str_bytes(&member.group)), client: strike.nodes.client().await? })
+        // Another fault may have stopped the only node.
+        let deadline = clock::now() + COORDINATOR_TIMEOUT;
+        loop {
+            match strike.nodes.client().await {
+                Ok(client) => return Ok(Group { id: GroupId(str_bytes(&member.group)), client }),
+                Err(error) if clock::now() >= deadline => return Err(error),
+                Err(_) => clock::sleep(POLL_INTERVAL).await,
+            }
+        }
     }
 
     /// Removes a member of either protocol, unless it is gone already.
