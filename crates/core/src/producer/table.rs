@@ -141,6 +141,10 @@ impl ProducerTable {
         let expected = if batch.producer_epoch > entry.epoch {
             Sequence(0)
         } else {
+            if self.reuses_aborted_sequence(entry, batch) {
+                // Clients abort and get a new epoch after this error. OUT_OF_ORDER_SEQUENCE_NUMBER would be fatal to librdkafka.
+                return Verdict::Rejected(ErrorCode::UnknownProducerId);
+            }
             if let Some(original) = entry.duplicate(batch) {
                 assert!(original.last_offset < log_end, "a recorded batch is in the log");
                 return Verdict::Duplicate {
@@ -162,6 +166,19 @@ impl ProducerTable {
         } else {
             Verdict::Rejected(ErrorCode::OutOfOrderSequenceNumber)
         }
+    }
+
+    /// Whether a batch begins with the same sequence as an aborted one. If librdkafka aborts before it has a batch's response, it gives
+    /// those sequences to its next records. They would be acknowledged as a duplicate, and lost.
+    fn reuses_aborted_sequence(&self, entry: &ProducerEntry, batch: &BatchHeader) -> bool {
+        if !batch.is_transactional() {
+            return false;
+        }
+        let earlier = entry.batches.iter().find(|kept| kept.first_sequence == batch.base_sequence);
+        let Some(earlier) = earlier else { return false };
+        let end = Offset(earlier.last_offset.0 + 1);
+        let mut aborted = self.transactions.aborted().overlapping(earlier.first_offset, end);
+        aborted.any(|transaction| transaction.producer_id == batch.producer_id)
     }
 
     /// Records an appended batch, which has its final base offset. Batches without a producer id move the end too.

@@ -57,6 +57,25 @@ fn sequences_continue_after_a_marker_unless_it_raises_the_epoch() {
 }
 
 #[test]
+fn no_batch_is_acknowledged_as_the_duplicate_of_an_aborted_one() {
+    let mut table = ProducerTable::new();
+    write(&mut table, batch(1, 3, 0));
+    end(&mut table, marker(1, 3, true));
+    let aborted = write(&mut table, batch(1, 3, 1));
+    write(&mut table, batch(2, 3, 0));
+    end(&mut table, marker(1, 3, false));
+    write(&mut table, batch(1, 3, 2));
+
+    let longer = BatchHeader { last_offset_delta: 2, record_count: 3, ..aborted };
+    for reused in [aborted, longer] {
+        assert_eq!(table.check(&reused, table.end()), Verdict::Rejected(ErrorCode::UnknownProducerId));
+    }
+    for repeated in [batch(1, 3, 0), batch(2, 3, 0), batch(1, 3, 2)] {
+        assert!(matches!(table.check(&repeated, table.end()), Verdict::Duplicate { .. }));
+    }
+}
+
+#[test]
 fn a_producer_with_only_a_marker_is_fenced_but_may_start_anywhere() {
     let mut table = ProducerTable::new();
     end(&mut table, marker(1, 3, true));
