@@ -27,6 +27,7 @@ mod linearizable;
 mod liveness;
 mod log;
 mod log_start;
+mod lost_assignments;
 mod metadata;
 mod offset_commits;
 mod offset_lookup;

@@ -11,6 +11,7 @@ use kafka_protocol::ResponseError;
 use super::context::CheckContext;
 use super::event::{Event, MemberStep, Span};
 use super::log::Log;
+use super::lost_assignments;
 use super::rewinds::Rewinds;
 use super::troubles::{Route, Subject, OUTAGE};
 
@@ -21,7 +22,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut streams = BTreeMap::new();
     let mut rewinds = Rewinds::default();
     let mut found = vec![];
-    for event in log.events {
+    for (index, event) in log.events.iter().enumerate() {
         let unexplained = match event {
             // A follower's answer in place of OFFSET_OUT_OF_RANGE.
             Event::Errored { what, error, .. }
@@ -65,6 +66,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let is_unexplained = !ctx.may_fail(None, &route, Span { sent, done: *at });
                 is_unexplained.then(|| (first.client, *at, format!("got {error} for its next batch to {tp}")))
             }
+            Event::Member { .. } if lost_assignments::excuse(log, ctx, index) => None,
             Event::Member { client, group, generation, step, span } => {
                 let route = Route::new(None, Subject::Group(group.to_string()));
                 // The fault of another client may delay a join.
