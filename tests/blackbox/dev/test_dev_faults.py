@@ -20,7 +20,10 @@ from waiting import TIMEOUT_S, wait_for
 
 TOPIC = "orders"
 FIND_COORDINATOR = 10
+ADD_OFFSETS_TO_TXN = 25
+END_TXN = 26
 NOT_ENOUGH_REPLICAS = 19
+INVALID_TXN_STATE = 48
 # Such a fault lasts until the test lifts it.
 LONG_MS = 600_000
 WAIT = f"wait={int(TIMEOUT_S)}"
@@ -83,12 +86,28 @@ class Dev(DevCluster):
         return wait_for(offsets)[0]
 
 
-def produce_request(acks=-1, partition=0, client="c", sequence=None):
+def produce_request(acks=-1, partition=0, client="c", sequence=None, transactional_id=None):
     producer = (-1, -1, -1) if sequence is None else (7, 0, sequence)
     builder = DefaultRecordBatchBuilder(2, 0, False, *producer, 1 << 20)
     builder.append(0, int(time.time() * 1000), None, b"record", [])
     records = struct.pack(">ii", 1, partition) + sized(bytes(builder.build()))
-    return sized(head(PRODUCE, 3, client=client) + struct.pack(">hhii", -1, acks, 30_000, 1) + text(TOPIC) + records)
+    transaction = text(transactional_id) if transactional_id else struct.pack(">h", -1)
+    return sized(head(PRODUCE, 3, client=client) + transaction + struct.pack(">hii", acks, 30_000, 1) + text(TOPIC) + records)
+
+
+def receive(connection):
+    """The next response, which is empty if the connection closes first."""
+    def read(size):
+        data = b""
+        while len(data) < size and (part := connection.recv(size - len(data))):
+            data += part
+        return data
+
+    return read(int.from_bytes(read(4), "big"))
+
+
+def produce_error(connection):
+    return Produced(*struct.unpack(">hqqi", receive(connection)[-22:])).error
 
 
 @contextlib.contextmanager
@@ -319,6 +338,8 @@ def test_a_failed_transaction_requires_an_abort_and_the_next_one_commits(one):
         producer.produce(TOPIC, value, partition=1)
         producer.commit_transaction(TIMEOUT_S)
 
+    # The partition then knows the producer, and would refuse a skipped sequence.
+    transact(b"earlier")
     fault = one.arm("fail-transaction")
     with pytest.raises(KafkaException) as raised:
         transact(b"failed")
@@ -328,7 +349,46 @@ def test_a_failed_transaction_requires_an_abort_and_the_next_one_commits(one):
     one.until("healed", fault)
     with consumer_of(one, {}) as consumer:
         consumer.assign([TopicPartition(TOPIC, 1, 0)])
-        assert next_record(consumer).value() == b"committed"
+        assert [next_record(consumer).value() for _ in range(2)] == [b"earlier", b"committed"]
+
+
+def test_the_error_that_fails_a_transaction_waits_for_its_records_at_another_node(three):
+    three.arm("fail-transaction")
+    slow = three.arm("slow-responses", request="Produce", node=2, delay_ms=1000, duration_ms=LONG_MS)
+    with three.connect(2) as other:
+        began = time.monotonic()
+        other.sendall(produce_request(transactional_id="t"))
+        three.until("struck", slow)
+        assert three.produce(1, transactional_id="t").error == INVALID_TXN_STATE
+        assert time.monotonic() - began >= 1
+        assert produce_error(other) == INVALID_TXN_STATE
+
+
+@pytest.mark.parametrize("fault", [{"fault": "lose-response"}, {"fault": "too-few-replicas", "duration_ms": LONG_MS}])
+def test_the_error_that_fails_a_transaction_is_lost_if_a_request_behind_it_needs_a_retry(one, fault):
+    one.arm("fail-transaction")
+    requests = produce_request(transactional_id="t") + produce_request()
+    with one.connect() as connection:
+        connection.sendall(requests)
+        assert [produce_error(connection), produce_error(connection)] == [INVALID_TXN_STATE, 0]
+        one.arm(**fault)
+        connection.sendall(requests)
+        assert not receive(connection)
+    assert one.produce(transactional_id="t").error == INVALID_TXN_STATE
+
+
+def test_after_a_fault_an_idle_connection_closes_only_between_added_offsets_and_the_end_of_their_transaction(one):
+    producer = text("t") + struct.pack(">qh", 7, 0)
+    add_offsets = sized(head(ADD_OFFSETS_TO_TXN, 0) + producer + text("g"))
+    abort = sized(head(END_TXN, 0) + producer + struct.pack(">?", False))
+    with one.connect() as ended, one.connect() as stalled:
+        for connection, request in [(ended, add_offsets), (ended, abort), (stalled, add_offsets)]:
+            connection.sendall(request)
+            assert receive(connection)
+        one.arm("throttle")
+        assert not receive(stalled)
+        ended.sendall(sized(head(API_VERSIONS, 0)))
+        assert receive(ended)
 
 
 def test_the_end_of_the_cluster_heals_a_lasting_fault(one):

@@ -78,10 +78,13 @@ impl Faults {
         let schedule = seed.map(|seed| Schedule::of_seed(seed, nodes.ids().len())).unwrap_or_default();
         let board = Board::new(schedule);
 
+        let transactions = relay::Transactions::default();
         let mut tasks = Tasks::new();
         for ports in listeners.relays {
             let name = format!("relays of node {}", ports.id);
-            tasks.spawn(name, relay::serve(ports, nodes.clone(), board.clone(), recorder.clone()));
+            let relays =
+                relay::serve(ports, nodes.clone(), board.clone(), recorder.clone(), transactions.clone());
+            tasks.spawn(name, relays);
         }
         tasks.spawn(
             "control port",

@@ -9,11 +9,13 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_env::net::{Stream, WriteHalf};
 use norn_env::select;
 use norn_protocol::request::RequestHead;
+use norn_protocol::{ApiKey, ErrorCode};
 use tokio::sync::mpsc;
 
 use super::frames::{self, Frames};
 use super::gaps::Gaps;
 use super::responses::{self, Format, Kept};
+use super::transactions::{InFlight, Transactions};
 use super::{requests, CONNECT_TIMEOUT, RETRY_PAUSE};
 use crate::dev::faults::{Api, Board, Kind, Moment, Sighting, State, Verdict};
 use crate::dev::report::{Pending, Recorder};
@@ -28,6 +30,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Keeps a consumer whose records are withheld from fetching in a busy loop.
 const EMPTY_FETCH_DELAY: Duration = Duration::from_millis(50);
+/// How long a producer with offsets in its transaction may be idle after a fault. librdkafka seeks a coordinator at most once a second.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub struct ClientRelay {
@@ -36,6 +40,14 @@ pub struct ClientRelay {
     pub address: SocketAddr,
     pub board: Board,
     pub recorder: Recorder,
+    pub transactions: Transactions,
+}
+
+/// What a connection's earlier requests mean for its next one.
+#[derive(Default)]
+struct History {
+    gaps: Gaps,
+    is_librdkafka: bool,
 }
 
 /// A request that awaits its response.
@@ -46,14 +58,38 @@ struct Exchange {
     format: Option<Format>,
     /// The relay's own response to a request that the node does not get.
     rejection: Option<Bytes>,
+    key: Option<ApiKey>,
+    /// Only a Produce or a TxnOffsetCommit has one.
+    transactional_id: Option<String>,
+    in_flight: Option<InFlight>,
 }
 
 /// A response after the faults have been applied to it.
 struct Delivery {
+    exchange: Exchange,
     frame: Bytes,
     is_lost: bool,
     /// How long the connection is muted after the response (KIP-219).
     throttle: Option<Duration>,
+}
+
+impl Delivery {
+    fn errors(&self) -> Vec<ErrorCode> {
+        self.exchange.format.map(|format| format.errors(&self.frame)).unwrap_or_default()
+    }
+
+    /// The id of the transaction that cannot commit after this response.
+    fn failed_transaction(&self) -> Option<String> {
+        let id = self.exchange.transactional_id.as_ref()?;
+        if self.is_lost || self.errors().iter().all(ErrorCode::is_retriable) {
+            return None;
+        }
+        Some(id.clone())
+    }
+
+    fn causes_retry(&self) -> bool {
+        self.is_lost || self.errors().iter().any(ErrorCode::is_retriable)
+    }
 }
 
 impl ClientRelay {
@@ -88,8 +124,8 @@ impl ClientRelay {
         let (from_node, to_node) = node.split();
         let (queue, exchanges) = mpsc::channel(IN_FLIGHT_MAX);
         let has_client_left = AtomicBool::new(false);
-        let mut responding =
-            pin!(self.relay_responses(Frames::new(from_node), to_client, exchanges, &has_client_left));
+        let unanswered = Unanswered { from_node: Frames::new(from_node), exchanges };
+        let mut responding = pin!(self.relay_responses(unanswered, to_client, &has_client_left));
         select! {
             () = &mut responding => return,
             () = self.relay_requests(from_client, to_node, queue, &has_client_left) => {}
@@ -104,12 +140,12 @@ impl ClientRelay {
         queue: mpsc::Sender<Exchange>,
         has_client_left: &AtomicBool,
     ) {
-        let mut gaps = Gaps::default();
+        let mut history = History::default();
         while let Some(frame) = from_client.read().await {
             let pending = self.recorder.request(&frame);
             // The queue closes when a response is lost.
             let Ok(slot) = queue.reserve().await else { return };
-            let exchange = self.admit(&frame, pending, &mut gaps).await;
+            let exchange = self.admit(&frame, pending, &mut history).await;
             let is_for_node = exchange.rejection.is_none();
             if exchange.sighting.acks() != Some(0) {
                 slot.send(exchange);
@@ -121,12 +157,29 @@ impl ClientRelay {
         has_client_left.store(true, Ordering::Relaxed);
     }
 
-    async fn admit(&self, frame: &Bytes, pending: Pending, gaps: &mut Gaps) -> Exchange {
+    async fn admit(&self, frame: &Bytes, pending: Pending, history: &mut History) -> Exchange {
         let received_at = clock::now();
-        let mut exchange =
-            Exchange { pending, received_at, sighting: Sighting::default(), format: None, rejection: None };
+        let mut exchange = Exchange {
+            pending,
+            received_at,
+            sighting: Sighting::default(),
+            format: None,
+            rejection: None,
+            key: None,
+            transactional_id: None,
+            in_flight: None,
+        };
         let Ok(head) = RequestHead::parse(frame.clone()) else { return exchange };
+        history.is_librdkafka |= requests::names_librdkafka(&head);
+        exchange.key = ApiKey::try_from(head.key).ok();
         let Some(sighting) = requests::sighting(self.node, &head) else { return exchange };
+
+        if let Some(id) = sighting.transactional_id() {
+            exchange.in_flight = Some(self.transactions.track(id));
+            exchange.transactional_id = Some(id.to_owned());
+        } else {
+            exchange.transactional_id = requests::committing_transaction(&head);
+        }
 
         if self.board.read(|schedule| schedule.defers(&sighting)) {
             self.board.wait(HOLD_TIMEOUT, |schedule| !schedule.defers(&sighting)).await;
@@ -134,8 +187,9 @@ impl ClientRelay {
         self.observe(&sighting, Moment::Request, received_at + HOLD_TIMEOUT).await;
         if sighting.api == Some(Api::Produce) {
             let of_fault = self.board.read(|schedule| schedule.rejection(&sighting));
-            let rejection = gaps.rejection(&head, of_fault);
-            exchange.rejection = rejection.and_then(|rejection| responses::rejected(&head, rejection));
+            let rejection = history.gaps.rejection(&head, of_fault);
+            exchange.rejection =
+                rejection.and_then(|rejection| responses::rejected(&head, rejection, history.is_librdkafka));
         }
         exchange.format = Format::of(&head);
         exchange.sighting = sighting;
@@ -154,41 +208,104 @@ impl ClientRelay {
 
     async fn relay_responses(
         &self,
-        mut from_node: Frames,
+        mut unanswered: Unanswered,
         mut to_client: WriteHalf,
-        mut exchanges: mpsc::Receiver<Exchange>,
         has_client_left: &AtomicBool,
     ) {
-        while let Some((exchange, frame)) = next_response(&mut from_node, &mut exchanges).await {
-            let Exchange { pending, received_at, sighting, format, .. } = exchange;
-            let delivery = self.apply_faults(&sighting, format, frame).await;
-            if let Some(delay) = self.board.read(|schedule| schedule.delay(Kind::SlowResponses, self.node)) {
-                self.delay(Kind::SlowResponses, received_at + delay).await;
-            }
+        let mut is_open = true;
+        let mut has_added_offsets = false;
+        while is_open {
+            let exchange = select! {
+                exchange = unanswered.oldest() => exchange,
+                () = self.until_stalled(), if has_added_offsets => None,
+            };
+            let Some(exchange) = exchange else { break };
+            let Some(first) = self.prepare(exchange, &mut unanswered).await else { break };
 
-            // A client that has timed out or ended reads no response, although the write still succeeds.
-            let is_delivered = !delivery.is_lost && !has_client_left.load(Ordering::Relaxed);
-            pending.response(&delivery.frame, is_delivered);
-            if delivery.is_lost || frames::write(&mut to_client, delivery.frame).await.is_err() {
-                break;
-            }
-            if let Some(time) = delivery.throttle {
-                self.delay(Kind::Throttle, clock::now() + time).await;
+            for delivery in self.hold_if_failed(first, &mut unanswered).await {
+                match delivery.exchange.key {
+                    Some(ApiKey::AddOffsetsToTxn) => has_added_offsets = true,
+                    Some(ApiKey::EndTxn | ApiKey::InitProducerId) => has_added_offsets = false,
+                    _ => {}
+                }
+                is_open &= !delivery.is_lost;
+                // A client that has timed out or ended reads no response, although the write still succeeds.
+                let is_delivered = is_open && !has_client_left.load(Ordering::Relaxed);
+                delivery.exchange.pending.response(&delivery.frame, is_delivered);
+                if !is_open || frames::write(&mut to_client, delivery.frame).await.is_err() {
+                    is_open = false;
+                } else if let Some(time) = delivery.throttle {
+                    self.delay(Kind::Throttle, clock::now() + time).await;
+                }
             }
         }
 
         // The requests behind a lost response take effect too, which the report must know.
         drop(to_client);
-        exchanges.close();
-        while let Some((exchange, frame)) = next_response(&mut from_node, &mut exchanges).await {
+        unanswered.exchanges.close();
+        while let Some(mut exchange) = unanswered.oldest().await {
+            let Some(frame) = unanswered.response(&mut exchange).await else { break };
             let is_delivered = false;
             exchange.pending.response(&frame, is_delivered);
         }
     }
 
-    async fn apply_faults(&self, sighting: &Sighting, format: Option<Format>, frame: Bytes) -> Delivery {
-        let mut delivery = Delivery { frame, is_lost: false, throttle: None };
-        let Some(format) = format else { return delivery };
+    /// Returns when an idle connection should close, on which a producer has added offsets to its open transaction.
+    ///
+    /// librdkafka 2.16 waits for a group coordinator that it has discarded, until any connection opens or closes (its issue 5511).
+    /// The loss of this connection, unlike that of its others, never makes it discard its brokers again.
+    async fn until_stalled(&self) {
+        self.board.until(|schedule| !schedule.due().is_empty()).await;
+        let healed = self.board.wait(HOLD_TIMEOUT, |schedule| {
+            !schedule.faults().iter().any(|fault| fault.is_active() && fault.spec.fault.is_of_cluster())
+        });
+        healed.await;
+        clock::idle_for(STALL_TIMEOUT).await;
+    }
+
+    /// Holds back a response that fails a transaction, until that transaction has no records in flight. Returns it with those behind it.
+    ///
+    /// The responses behind it cannot overtake it. If one of them causes a retry, all are lost, and the client repeats their requests.
+    async fn hold_if_failed(&self, mut first: Delivery, unanswered: &mut Unanswered) -> Vec<Delivery> {
+        if self.board.read(|schedule| schedule.due().is_empty()) {
+            return vec![first];
+        }
+        let Some(id) = first.failed_transaction() else { return vec![first] };
+
+        let deadline = clock::now() + HOLD_TIMEOUT;
+        let mut held = Vec::new();
+        while !first.is_lost && held.len() < IN_FLIGHT_MAX && clock::now() < deadline {
+            let exchange = select! {
+                exchange = unanswered.oldest() => exchange,
+                _either = clock::wait_until(deadline, self.transactions.until_quiet(&id)) => break,
+            };
+            let next = match exchange {
+                Some(exchange) => self.prepare(exchange, unanswered).await,
+                None => None,
+            };
+            first.is_lost = next.as_ref().is_none_or(Delivery::causes_retry);
+            held.extend(next);
+        }
+        held.insert(0, first);
+        held
+    }
+
+    /// Waits until a response is ready for the client. `None` if the node closes the connection first.
+    async fn prepare(&self, mut exchange: Exchange, unanswered: &mut Unanswered) -> Option<Delivery> {
+        let frame = unanswered.response(&mut exchange).await?;
+        let mut delivery = self.apply_faults(exchange, frame).await;
+        if let Some(delay) = self.board.read(|schedule| schedule.delay(Kind::SlowResponses, self.node)) {
+            self.delay(Kind::SlowResponses, delivery.exchange.received_at + delay).await;
+        }
+        // Two responses that are held back must not wait for each other.
+        drop(delivery.exchange.in_flight.take());
+        Some(delivery)
+    }
+
+    async fn apply_faults(&self, exchange: Exchange, frame: Bytes) -> Delivery {
+        let mut delivery = Delivery { exchange, frame, is_lost: false, throttle: None };
+        let Some(format) = delivery.exchange.format else { return delivery };
+        let sighting = &delivery.exchange.sighting;
 
         if self.board.read(|schedule| schedule.withholds_records(sighting)) {
             // A delay of the whole response would also block the heartbeats of a client with one connection.
@@ -223,18 +340,26 @@ impl ClientRelay {
     }
 }
 
-/// The oldest request with its response. `None` once the requests have ended, or the node has closed the connection.
-async fn next_response(
-    from_node: &mut Frames,
-    exchanges: &mut mpsc::Receiver<Exchange>,
-) -> Option<(Exchange, Bytes)> {
-    let mut exchange = select! {
-        exchange = exchanges.recv() => exchange?,
-        () = from_node.until_ended() => return None,
-    };
-    let frame = match exchange.rejection.take() {
-        Some(rejection) => rejection,
-        None => from_node.read().await?,
-    };
-    Some((exchange, frame))
+/// The requests of a connection that await their responses.
+struct Unanswered {
+    from_node: Frames,
+    exchanges: mpsc::Receiver<Exchange>,
+}
+
+impl Unanswered {
+    /// `None` once the requests have ended, or the node has closed the connection. Dropping the future loses nothing.
+    async fn oldest(&mut self) -> Option<Exchange> {
+        select! {
+            exchange = self.exchanges.recv() => exchange,
+            () = self.from_node.until_ended() => None,
+        }
+    }
+
+    /// The response to the request that [`Unanswered::oldest`] has returned last.
+    async fn response(&mut self, exchange: &mut Exchange) -> Option<Bytes> {
+        match exchange.rejection.take() {
+            Some(rejection) => Some(rejection),
+            None => self.from_node.read().await,
+        }
+    }
 }

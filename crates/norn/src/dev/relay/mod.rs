@@ -8,6 +8,7 @@ mod gaps;
 mod peer;
 mod requests;
 mod responses;
+mod transactions;
 
 use std::future::Future;
 use std::io;
@@ -19,6 +20,7 @@ use norn_env::select;
 use norn_env::task::Tasks;
 
 use self::client::ClientRelay;
+pub use self::transactions::Transactions;
 use super::cluster::Nodes;
 use super::faults::{Board, NodeListeners};
 use super::report::Recorder;
@@ -32,9 +34,21 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Runs both relays of a node, until it is dropped.
-pub async fn serve(listeners: NodeListeners, nodes: Nodes, board: Board, recorder: Recorder) {
+pub async fn serve(
+    listeners: NodeListeners,
+    nodes: Nodes,
+    board: Board,
+    recorder: Recorder,
+    transactions: Transactions,
+) {
     let node = listeners.id;
-    let relay = ClientRelay { node, address: nodes.client_address(node), board: board.clone(), recorder };
+    let relay = ClientRelay {
+        node,
+        address: nodes.client_address(node),
+        board: board.clone(),
+        recorder,
+        transactions,
+    };
     let serving = listen(listeners.client, node, &board, move |stream| relay.clone().serve(stream));
     let clients = async {
         nodes.until_clients_admitted().await;

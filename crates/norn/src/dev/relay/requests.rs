@@ -1,8 +1,9 @@
 //! Reduces a request to what faults need to know of it. A request that cannot be decoded is left to the node. Pure.
 
 use kafka_protocol::messages::{
-    ConsumerGroupHeartbeatRequest, EndTxnRequest, GroupId, HeartbeatRequest, InitProducerIdRequest,
-    JoinGroupRequest, LeaveGroupRequest, OffsetCommitRequest, SyncGroupRequest, TxnOffsetCommitRequest,
+    ApiVersionsRequest, ConsumerGroupHeartbeatRequest, EndTxnRequest, GroupId, HeartbeatRequest,
+    InitProducerIdRequest, JoinGroupRequest, LeaveGroupRequest, OffsetCommitRequest, SyncGroupRequest,
+    TxnOffsetCommitRequest,
 };
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::produce::{ProduceRequest, TopicRef};
@@ -25,6 +26,25 @@ pub fn sighting(node: i32, head: &RequestHead) -> Option<Sighting> {
         _ => None,
     };
     Some(Sighting { node, client: client.to_owned(), api, content })
+}
+
+/// The transactional id of a TxnOffsetCommit.
+pub fn committing_transaction(head: &RequestHead) -> Option<String> {
+    if head.key != ApiKey::TxnOffsetCommit as i16 {
+        return None;
+    }
+    let request: TxnOffsetCommitRequest = head.decode_body().ok()?;
+    Some(request.transactional_id.0.to_string())
+}
+
+/// Whether the request is an ApiVersions that names librdkafka, or a client that is built on it.
+pub fn names_librdkafka(head: &RequestHead) -> bool {
+    if head.key != ApiKey::ApiVersions as i16 {
+        return false;
+    }
+    let Ok(request) = head.decode_body::<ApiVersionsRequest>() else { return false };
+    let name = request.client_software_name;
+    name.contains("rdkafka") || name.starts_with("confluent-kafka")
 }
 
 fn content(key: ApiKey, head: &RequestHead, client: &str) -> Option<Content> {

@@ -70,6 +70,22 @@ impl Format {
         decoded.unwrap_or(true)
     }
 
+    /// The errors of the partitions in a response to Produce or TxnOffsetCommit.
+    pub fn errors(self, frame: &Bytes) -> Vec<ErrorCode> {
+        let decoded = match self.key {
+            ApiKey::Produce => self.decode::<ProduceRequest>(frame).map(|response| {
+                let partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+                partitions.filter_map(|partition| ErrorCode::try_from_code(partition.error_code)).collect()
+            }),
+            ApiKey::TxnOffsetCommit => self.decode::<TxnOffsetCommitRequest>(frame).map(|response| {
+                let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+                partitions.filter_map(|partition| ErrorCode::try_from_code(partition.error_code)).collect()
+            }),
+            _ => None,
+        };
+        decoded.unwrap_or_default()
+    }
+
     /// A Fetch response with fewer records. Any broker may return less than it has, and the client then asks again.
     pub fn shortened(self, frame: Bytes, mut kept: Kept) -> Bytes {
         let Some(mut response) = self.decode::<FetchRequest>(&frame) else { return frame };
@@ -113,10 +129,12 @@ fn first_half_len(records: &[u8]) -> usize {
 }
 
 /// The response of a broker that appends none of the records of a Produce request.
-pub fn rejected(head: &RequestHead, rejection: Rejection) -> Option<Bytes> {
+pub fn rejected(head: &RequestHead, rejection: Rejection, is_librdkafka: bool) -> Option<Bytes> {
     let error = match rejection {
         Rejection::TooFewReplicas => ErrorCode::NotEnoughReplicas,
         Rejection::FailedTransaction if head.version >= ABORTABLE_SINCE => ErrorCode::TransactionAbortable,
+        // This error makes librdkafka bump its epoch. Otherwise its next transaction skips sequences, and can hang.
+        Rejection::FailedTransaction if is_librdkafka => ErrorCode::UnknownProducerId,
         Rejection::FailedTransaction => ErrorCode::InvalidTxnState,
     };
     let failed = PartitionProduceResponse::default().with_error_code(error.code()).with_base_offset(-1);
