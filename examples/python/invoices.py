@@ -6,6 +6,9 @@ from typing import Any
 from confluent_kafka import KafkaException, TopicPartition
 from scenario import RECORDS, Scenario, check_exactly_once, poll, work
 
+# Without a timeout, librdkafka can wait for a batch of a failed transaction that it never sends.
+STEP_TIMEOUT_S = 5
+
 
 def complete(step: Callable[..., None], *arguments: Any) -> None:
     """Repeats a step of a transaction while its outcome is unknown, as librdkafka requires."""
@@ -38,12 +41,12 @@ def run(scenario: Scenario) -> None:
                 work()
                 offsets = [TopicPartition(scenario.name, order.partition, order.offset + 1)]
                 complete(producer.send_offsets_to_transaction, offsets, membership)
-                complete(producer.commit_transaction)
+                complete(producer.commit_transaction, STEP_TIMEOUT_S)
                 invoiced.add(order.number)
             except KafkaException as error:
                 print(f"{scenario.name}: will try order {order.number} again: {error}")
                 if not scenario.has_mistake:
-                    complete(producer.abort_transaction)
+                    complete(producer.abort_transaction, STEP_TIMEOUT_S)
                 consumer.seek(TopicPartition(scenario.name, order.partition, order.offset))
 
     check_exactly_once(scenario.read_all(output))
