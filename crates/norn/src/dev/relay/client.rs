@@ -9,13 +9,14 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_env::net::{Stream, WriteHalf};
 use norn_env::select;
 use norn_protocol::request::RequestHead;
-use norn_protocol::{ApiKey, ErrorCode};
+use norn_protocol::ApiKey;
 use tokio::sync::mpsc;
 
+use super::exchange::{Delivery, Exchange, Unanswered};
 use super::frames::{self, Frames};
 use super::gaps::Gaps;
 use super::responses::{self, Format, Kept};
-use super::transactions::{InFlight, Transactions};
+use super::transactions::Transactions;
 use super::{requests, CONNECT_TIMEOUT, RETRY_PAUSE};
 use crate::dev::faults::{Api, Board, Kind, Moment, Sighting, State, Verdict};
 use crate::dev::report::{Pending, Recorder};
@@ -48,48 +49,6 @@ pub struct ClientRelay {
 struct History {
     gaps: Gaps,
     is_librdkafka: bool,
-}
-
-/// A request that awaits its response.
-struct Exchange {
-    pending: Pending,
-    received_at: Instant,
-    sighting: Sighting,
-    format: Option<Format>,
-    /// The relay's own response to a request that the node does not get.
-    rejection: Option<Bytes>,
-    key: Option<ApiKey>,
-    /// Only a Produce or a TxnOffsetCommit has one.
-    transactional_id: Option<String>,
-    in_flight: Option<InFlight>,
-}
-
-/// A response after the faults have been applied to it.
-struct Delivery {
-    exchange: Exchange,
-    frame: Bytes,
-    is_lost: bool,
-    /// How long the connection is muted after the response (KIP-219).
-    throttle: Option<Duration>,
-}
-
-impl Delivery {
-    fn errors(&self) -> Vec<ErrorCode> {
-        self.exchange.format.map(|format| format.errors(&self.frame)).unwrap_or_default()
-    }
-
-    /// The id of the transaction that cannot commit after this response.
-    fn failed_transaction(&self) -> Option<String> {
-        let id = self.exchange.transactional_id.as_ref()?;
-        if self.is_lost || self.errors().iter().all(ErrorCode::is_retriable) {
-            return None;
-        }
-        Some(id.clone())
-    }
-
-    fn causes_retry(&self) -> bool {
-        self.is_lost || self.errors().iter().any(ErrorCode::is_retriable)
-    }
 }
 
 impl ClientRelay {
@@ -337,29 +296,5 @@ impl ClientRelay {
         let node = self.node;
         let healed = self.board.until(move |schedule| schedule.delay(kind, node).is_none());
         let _either = clock::wait_until(end, healed).await;
-    }
-}
-
-/// The requests of a connection that await their responses.
-struct Unanswered {
-    from_node: Frames,
-    exchanges: mpsc::Receiver<Exchange>,
-}
-
-impl Unanswered {
-    /// `None` once the requests have ended, or the node has closed the connection. Dropping the future loses nothing.
-    async fn oldest(&mut self) -> Option<Exchange> {
-        select! {
-            exchange = self.exchanges.recv() => exchange,
-            () = self.from_node.until_ended() => None,
-        }
-    }
-
-    /// The response to the request that [`Unanswered::oldest`] has returned last.
-    async fn response(&mut self, exchange: &mut Exchange) -> Option<Bytes> {
-        match exchange.rejection.take() {
-            Some(rejection) => Some(rejection),
-            None => self.from_node.read().await,
-        }
     }
 }

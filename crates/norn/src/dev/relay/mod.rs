@@ -3,6 +3,7 @@
 //! Each relay owns the tasks of its connections. While its node is down it refuses new ones, as the node's own port does.
 
 mod client;
+mod exchange;
 mod frames;
 mod gaps;
 mod peer;
