@@ -129,7 +129,8 @@ def test_nothing_survives_a_kill(victim, scratch):
 
 
 def test_the_next_run_removes_the_data_after_a_kill_of_both_processes(scratch):
-    # The command leaves the supervisor's group. The worker's end would otherwise orphan that group, which continues its stopped processes.
+    # With a terminal, the command must leave the supervisor's group. The worker's end would orphan that group,
+    # which continues its stopped processes.
     with running("exec setsid sh -c 'echo started; exec sleep 1000'") as process:
         tree = descendants(process.pid)
         [directory] = scratch.iterdir()
@@ -322,3 +323,18 @@ def test_a_command_that_cannot_start_is_named(name, status, tmp_path):
     done = run_dev("--", tmp_path / name)
     assert done.returncode == status
     assert f'could not start the command "{tmp_path / name}"' in done.stderr
+
+
+def test_the_end_of_a_command_does_not_hang_up_the_other_processes_of_a_job():
+    job = """
+import os, signal, subprocess, sys
+stopped = subprocess.Popen(["sleep", "1000"])
+try:
+    stopped.send_signal(signal.SIGSTOP)
+    os.waitpid(stopped.pid, os.WUNTRACED)
+    subprocess.run([sys.argv[1], "dev", "--", "true"], check=True)
+    assert os.waitpid(stopped.pid, os.WNOHANG | os.WCONTINUED) == (0, 0)
+finally:
+    stopped.kill()
+"""
+    assert subprocess.run([sys.executable, "-c", job, NORN], start_new_session=True, timeout=TIMEOUT_S).returncode == 0

@@ -55,12 +55,12 @@ fn supervise(mut args: RunArgs) -> Result<u8, DevError> {
     }
 
     let scratch = cluster::scratch::random_path();
-    let worker = |user_group| status_of(work(&args, &scratch, user_group));
+    let worker = |command_group| status_of(work(&args, &scratch, command_group));
     process::supervise(&scratch, worker).map_err(DevError::System)
 }
 
 /// The worker process. It has one thread for tasks, since the kernel ties the life of a child to the thread that has spawned it.
-fn work(args: &RunArgs, scratch: &Path, user_group: i32) -> Result<u8, DevError> {
+fn work(args: &RunArgs, scratch: &Path, command_group: i32) -> Result<u8, DevError> {
     let _scratch_lock = if args.data.is_none() {
         let unusable = |source| DataError::Scratch { path: scratch.to_owned(), source };
         Some(cluster::scratch::create(scratch).map_err(unusable)?)
@@ -78,7 +78,7 @@ fn work(args: &RunArgs, scratch: &Path, user_group: i32) -> Result<u8, DevError>
         let interrupts = Interrupts::catch().map_err(DevError::System)?;
         let (children, _reaper) = Children::start(user_limit).map_err(DevError::System)?;
         let program = std::env::current_exe().map_err(DevError::System)?;
-        let runner = Runner { args, scratch, program, user_group, children, interrupts };
+        let runner = Runner { args, scratch, program, command_group, children, interrupts };
         norn_env::select! {
             _ = orphaned.recv() => Ok(outcome::FAILED),
             status = Box::pin(run_all(runner)) => status,

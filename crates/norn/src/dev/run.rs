@@ -30,8 +30,8 @@ pub(super) struct Runner<'a> {
     pub scratch: &'a Path,
     /// This binary, which the nodes run too.
     pub program: PathBuf,
-    /// The process group in which the user has started `norn dev`. It may own a terminal.
-    pub user_group: i32,
+    /// The process group that the command joins.
+    pub command_group: i32,
     pub children: Children,
     pub interrupts: Interrupts,
 }
@@ -132,7 +132,7 @@ impl Runner<'_> {
         };
 
         let mut command = Command::new(program);
-        command.args(arguments).process_group(self.user_group);
+        command.args(arguments).process_group(self.command_group);
         command.env("KAFKA_BOOTSTRAP_SERVERS", &servers);
         command.env("NORN_BOOTSTRAP_SERVER", &servers);
         command.env("NORN_DEV_URL", &cluster.control_url);

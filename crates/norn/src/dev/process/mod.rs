@@ -4,7 +4,7 @@
 //! supervisor       the process that the user has started, in the user's process group
 //!   worker         relays, faults and report, in a group of its own
 //!     nodes        each in a group of its own, so that Ctrl-C does not reach them
-//!     command      in the user's group, so that it has the terminal
+//!     command      in the user's group if that has a terminal, and otherwise in the worker's
 //! ```
 //!
 //! The supervisor and the worker both adopt orphans, and each cleans up if the other is killed.

@@ -1,5 +1,6 @@
 //! Splits `norn dev` into a supervisor and a worker, since a process cannot clean up after its own SIGKILL.
 
+use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::process::ExitStatus;
@@ -12,7 +13,7 @@ use super::system::{self, Blocked};
 use super::{shell_status, KILL_PAUSE, KILL_TIMEOUT};
 use crate::output::{print_error, warn};
 
-/// Runs `work` in a new process, and passes it the user's process group. Returns its status in both processes, once its
+/// Runs `work` in a new process, and passes it the command's process group. Returns its status in both processes, once its
 /// descendants and the directory `scratch` are gone. The caller must be the only thread.
 pub fn supervise(scratch: &Path, work: impl FnOnce(i32) -> u8) -> io::Result<u8> {
     // A shell may have started children before it became this program, as for `> >(tee log)`.
@@ -24,9 +25,10 @@ pub fn supervise(scratch: &Path, work: impl FnOnce(i32) -> u8) -> io::Result<u8>
     // SAFETY: the process has no other thread, so the child finds no lock held.
     let worker = system::checked(unsafe { libc::fork() })?;
     if worker == 0 {
-        let user_group = become_worker(supervisor)?;
+        let command_group = group_for_command();
+        become_worker(supervisor)?;
         drop(blocked);
-        let status = work(user_group);
+        let status = work(command_group);
         clean_up(scratch, &[]);
         return Ok(status);
     }
@@ -54,17 +56,26 @@ fn block_signals() -> Blocked {
     Blocked::new(&signals)
 }
 
-/// Leaves the user's process group, and returns it.
-fn become_worker(supervisor: u32) -> io::Result<i32> {
+/// The user's process group if there is a terminal to share. Otherwise the one that the worker is about to lead.
+///
+/// In a CI job, the user's group is often orphaned. Whenever a child of the worker ended in it, the kernel would send SIGHUP to that
+/// group if it had a stopped process.
+fn group_for_command() -> i32 {
+    if File::open("/dev/tty").is_err() {
+        return std::process::id().cast_signed();
+    }
     // SAFETY: a call without arguments.
-    let user_group = unsafe { libc::getpgrp() };
+    unsafe { libc::getpgrp() }
+}
+
+/// Leaves the user's process group.
+fn become_worker(supervisor: u32) -> io::Result<()> {
     // SAFETY: a call without pointers.
     system::checked(unsafe { libc::setpgid(0, 0) })?;
     // A terminal may otherwise stop a process that prints from outside its foreground group.
     system::set_ignored(SIGTTOU, true);
     system::adopt_orphans();
-    system::signal_at_end_of(supervisor, ORPHANED)?;
-    Ok(user_group)
+    system::signal_at_end_of(supervisor, ORPHANED)
 }
 
 /// Passes signals on to the worker until it ends.
