@@ -1,5 +1,6 @@
 """No batch overtakes the first one of its producer, wherever that was rejected."""
 
+import struct
 import time
 
 import pytest
@@ -11,13 +12,22 @@ from waiting import TIMEOUT_S, wait_for
 
 UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, MESSAGE_TOO_LARGE = 3, 6, 10
 RETRY = (NOT_LEADER_OR_FOLLOWER, -1)
+LAST_OFFSET_DELTA_AT = 23
 
 
-def send(connection, sequence, producer=7, value=b"record"):
-    """The error code and the offset."""
+def batch(sequence, producer=7, value=b"record"):
     builder = DefaultRecordBatchBuilder(2, 0, False, producer, 0, sequence, 1 << 20)
     builder.append(0, int(time.time() * 1000), None, value, [])
-    data = [{"name": "t", "partition_data": [{"index": 0, "records": bytes(builder.build())}]}]
+    return bytes(builder.build())
+
+
+def send(connection, sequence, **options):
+    return produce(connection, batch(sequence, **options))
+
+
+def produce(connection, records):
+    """The error code and the offset."""
+    data = [{"name": "t", "partition_data": [{"index": 0, "records": records}]}]
     response = connection.ask("Produce", 8, acks=-1, timeout_ms=60_000, topic_data=data)
     answer = response["responses"][0]["partition_responses"][0]
     return answer["error_code"], answer["base_offset"]
@@ -82,3 +92,11 @@ def test_an_expired_producer_needs_no_retry_on_a_single_node(node):
     wait_until_leading(node)
     with Connection(node.port) as connection:
         assert send(connection, 40) == (0, 1)
+
+
+@pytest.mark.parametrize("last_offset_delta", [-(2**31), -1, 2**31 - 1])
+def test_a_connection_survives_the_gap_of_a_batch_that_was_never_validated(node, last_offset_delta):
+    records = bytearray(batch(2**31 - 1))
+    struct.pack_into(">i", records, LAST_OFFSET_DELTA_AT, last_offset_delta)
+    with Connection(node.port) as connection:
+        assert [produce(connection, bytes(records)) for _ in range(2)] == [(UNKNOWN_TOPIC_OR_PARTITION, -1)] * 2
