@@ -47,20 +47,15 @@ impl Format {
     /// Whether the request has had an effect, or has fetched records. Versions that Kafka 4 has removed always count.
     pub fn is_success(self, frame: &Bytes) -> bool {
         let decoded = match self.key {
-            ApiKey::Produce => self.decode::<ProduceRequest>(frame).map(|response| {
-                let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-                partitions.any(|partition| partition.error_code == 0)
-            }),
+            ApiKey::Produce | ApiKey::TxnOffsetCommit => {
+                self.partition_codes(frame).map(|codes| codes.contains(&0))
+            }
             ApiKey::Fetch => self.decode::<FetchRequest>(frame).map(|response| {
                 let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
                 partitions
                     .any(|partition| partition.records.as_ref().is_some_and(|records| !records.is_empty()))
             }),
             ApiKey::OffsetCommit => self.decode::<OffsetCommitRequest>(frame).map(|response| {
-                let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-                partitions.any(|partition| partition.error_code == 0)
-            }),
-            ApiKey::TxnOffsetCommit => self.decode::<TxnOffsetCommitRequest>(frame).map(|response| {
                 let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
                 partitions.any(|partition| partition.error_code == 0)
             }),
@@ -72,18 +67,22 @@ impl Format {
 
     /// The errors of the partitions in a response to Produce or TxnOffsetCommit.
     pub fn errors(self, frame: &Bytes) -> Vec<ErrorCode> {
-        let decoded = match self.key {
+        let codes = self.partition_codes(frame).unwrap_or_default();
+        codes.into_iter().filter_map(ErrorCode::try_from_code).collect()
+    }
+
+    fn partition_codes(self, frame: &Bytes) -> Option<Vec<i16>> {
+        match self.key {
             ApiKey::Produce => self.decode::<ProduceRequest>(frame).map(|response| {
                 let partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-                partitions.filter_map(|partition| ErrorCode::try_from_code(partition.error_code)).collect()
+                partitions.map(|partition| partition.error_code).collect()
             }),
             ApiKey::TxnOffsetCommit => self.decode::<TxnOffsetCommitRequest>(frame).map(|response| {
                 let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-                partitions.filter_map(|partition| ErrorCode::try_from_code(partition.error_code)).collect()
+                partitions.map(|partition| partition.error_code).collect()
             }),
             _ => None,
-        };
-        decoded.unwrap_or_default()
+        }
     }
 
     /// A Fetch response with fewer records. Any broker may return less than it has, and the client then asks again.
