@@ -1,6 +1,9 @@
-"""Selects tests by their marks. In CI, a skipped test counts as failed."""
+"""Selects tests by their marks, and reports their failures. In CI, a skipped test counts as failed."""
 
+import gc
 import os
+import shutil
+import tempfile
 
 import pytest
 import waiting
@@ -12,6 +15,19 @@ OPTIONAL["s3"] = "MINIO" in os.environ
 OPTIONAL["engine"] = "NORN_TEST_BASE_IMAGE" in os.environ
 # Only root can give files to another user.
 OPTIONAL["root"] = os.geteuid() == 0
+
+# Nodes reject records with less than 256 MiB free, and those of one test take as much again.
+FREE_MIB_MIN = 512
+
+
+@pytest.fixture(scope="module")
+def module_path(request, tmp_path_factory):
+    """A directory for a fixture that a module's tests share. Like `tmp_path`, it stays only after a failure."""
+    path = tmp_path_factory.mktemp(request.path.stem)
+    earlier_failures = request.session.testsfailed
+    yield path
+    if request.session.testsfailed == earlier_failures:
+        shutil.rmtree(path, ignore_errors=True)
 
 
 def pytest_collection_modifyitems(config, items):
@@ -29,8 +45,16 @@ def pytest_runtest_logstart():
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item, call):
+    # pytest parses the source of a failed test. In Python 3.11, that crashes if a collection meanwhile finalizes a client that raises,
+    # and the run ends without naming any failure.
+    gc.disable()
     outcome = yield
-    fail_if_skipped_in_ci(outcome.get_result())
+    gc.enable()
+
+    report = outcome.get_result()
+    fail_if_skipped_in_ci(report)
+    if report.failed:
+        stop_if_volume_is_full(item)
 
 
 @pytest.hookimpl(hookwrapper=True)
@@ -43,3 +67,13 @@ def fail_if_skipped_in_ci(report):
     if report.skipped and os.environ.get("CI"):
         report.outcome = "failed"
         report.longrepr = f"skipped in CI: {report.longrepr}"
+
+
+def stop_if_volume_is_full(item):
+    """Each later test would fail too, with a client's timeout that does not name the cause."""
+    directory = item.config.option.basetemp
+    if not directory or not os.path.exists(directory):
+        directory = tempfile.gettempdir()
+    free_mib = shutil.disk_usage(directory).free >> 20
+    if free_mib < FREE_MIB_MIN:
+        item.session.shouldfail = f"{directory} has only {free_mib} MiB free, so nodes reject records. Free some space, or set TMPDIR."

@@ -1,4 +1,4 @@
-"""The support code itself: the report of a failed wait, the selection of tests, and the rules for imports."""
+"""The support code itself: the reports of failures, temporary data, the selection of tests, and the rules for imports."""
 
 import ast
 import os
@@ -30,6 +30,41 @@ SKIPS = {
     "test": "import pytest\ndef test_skips(): pytest.skip('no tool')",
     "module": "import pytest\npytest.skip('no tool', allow_module_level=True)",
 }
+# The client becomes garbage as the test fails, and pytest's parser allocates enough to start a collection.
+WITH_FAILING_FINALIZER = """
+import ast, gc
+
+class Client:
+    def __del__(self):
+        raise TimeoutError("could not flush")
+
+def parse(*args, parse=ast.parse, **options):
+    ast.parse = parse
+    gc.collect()
+    client = Client()
+    client.cycle = client
+    del client
+    return parse(*args, **options)
+
+def test_fails():
+    ast.parse = parse
+    assert False, "the real cause"
+""" + "value = [1, 2, 3]\n" * 1000
+ON_VOLUME = """
+import os, shutil, types
+
+shutil.disk_usage = lambda _: types.SimpleNamespace(free=int(os.environ["FREE_MIB"]) << 20)
+
+def test_first(): assert False
+def test_second(): pass
+"""
+WITH_MODULE_PATH = """
+import os
+
+def test_writes(module_path):
+    (module_path / "data").touch()
+    assert os.environ["OUTCOME"] == "passed"
+"""
 
 
 def test_a_failed_wait_reports_its_condition_what_it_last_saw_and_the_end_of_each_log(tmp_path):
@@ -85,6 +120,24 @@ def test_a_skip_fails_with_any_value_of_ci(tmp_path, skipped, ci, status, summar
 def test_a_selection_by_marks_adds_no_optional_test(tmp_path, marks, full, selected):
     ran = run_pytest(tmp_path, MARKED, "--collect-only", "-m", marks, NORN_TEST_FULL=full)
     assert [line.partition("::")[2] for line in ran.stdout.splitlines() if "::" in line] == selected
+
+
+def test_a_failure_is_reported_although_the_finalizer_of_a_client_raises(tmp_path):
+    ran = run_pytest(tmp_path, WITH_FAILING_FINALIZER)
+    assert "1 failed" in ran.stdout and "AssertionError: the real cause" in ran.stdout, ran.stdout + ran.stderr
+
+
+def test_a_failure_ends_the_run_only_if_the_volume_is_nearly_full(tmp_path):
+    full = run_pytest(tmp_path, ON_VOLUME, FREE_MIB="200").stdout
+    assert "has only 200 MiB free" in full and "1 failed in" in full, full
+    assert "1 failed, 1 passed" in run_pytest(tmp_path, ON_VOLUME, FREE_MIB="5000").stdout
+
+
+@pytest.mark.parametrize(("outcome", "kept"), [("passed", 0), ("failed", 1)])
+def test_the_directory_of_a_module_stays_only_after_a_failure(tmp_path, outcome, kept):
+    base = tmp_path / "base"
+    assert f"1 {outcome}" in run_pytest(tmp_path, WITH_MODULE_PATH, f"--basetemp={base}", OUTCOME=outcome).stdout
+    assert len(list(base.glob("*0/data"))) == kept
 
 
 def imported_names(path):

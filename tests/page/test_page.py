@@ -18,9 +18,9 @@ SEED = "35"
 
 
 @pytest.fixture(scope="module")
-def page(tmp_path_factory):
+def page(module_path):
     """The page of a run with faults and a failover."""
-    path = tmp_path_factory.mktemp("page") / "report.html"
+    path = module_path / "report.html"
     made = subprocess.run([SIM, "report", "--seed", SEED, "--out", path], capture_output=True, text=True, timeout=120)
     assert made.returncode == 0, made.stdout + made.stderr
     return f"file://{path}"

@@ -17,8 +17,8 @@ LONG = "a" * 249
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    with Broker(tmp_path_factory.mktemp("node"), offsets__topic__num__partitions=1, broker__rack=MARKUP) as broker:
+def node(module_path):
+    with Broker(module_path, offsets__topic__num__partitions=1, broker__rack=MARKUP) as broker:
         commands = Commands(broker.bootstrap)
         for topic, count in [("orders", 1500), ("payments", 10), ("events", 1), (LONG, 1)]:
             commands.create(topic)

@@ -23,9 +23,9 @@ SMALL = {"log__segment__bytes": 1 << 20, "internal__journal__file__bytes": 1 << 
 
 
 @pytest.fixture(scope="module")
-def recorder(tmp_path_factory):
+def recorder(module_path):
     """The preload library."""
-    return build_recorder(tmp_path_factory.mktemp("recorder"))
+    return build_recorder(module_path)
 
 
 class Machine:

@@ -31,12 +31,11 @@ def journaled_log(cli, data):
 
 
 @pytest.fixture(scope="module")
-def disks(tmp_path_factory):
+def disks(module_path):
     """The data of one node after a kill and after a clean stop, and what the commands said while it ran."""
-    directory = tmp_path_factory.mktemp("node")
     settings = {"transaction__state__log__num__partitions": 1, **CLEANER, "log__cleaner__backoff__ms": 50}
-    with Broker(directory, **settings, **AUTO_CREATE) as broker:
-        cli, data = Commands(broker.bootstrap), directory / "data"
+    with Broker(module_path, **settings, **AUTO_CREATE) as broker:
+        cli, data = Commands(broker.bootstrap), module_path / "data"
         cli.create("plain")
         for first in range(0, 30, 10):
             cli.done("topic", "produce", "plain", input=lines(VALUES[first:first + 10]))
@@ -60,9 +59,9 @@ def disks(tmp_path_factory):
         journaled = journaled_log(cli, data)
         running = norn("log", "verify", data), norn("log", "dump", data / "plain-0", "--force")
         broker.kill()
-        shutil.copytree(data, directory / "killed")
+        shutil.copytree(data, module_path / "killed")
         assert broker.start().stop() == 0
-    return {"killed": directory / "killed", "stopped": data, "running": running, "journaled": journaled}
+    return {"killed": module_path / "killed", "stopped": data, "running": running, "journaled": journaled}
 
 
 @pytest.fixture

@@ -110,12 +110,12 @@ def exchange(connection, api, version, body):
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory):
+def server(module_path):
     # Memory that the allocator keeps from one request would hide the growth of the next.
     env = {"MIMALLOC_PURGE_DELAY": "0"}
     sessions = {f"group.{kind}.{bound}session.timeout.ms": 1_800_000 for kind in ("consumer", "share") for bound in ("", "max.")}
     settings = {**SETTINGS, **sessions, "num.network.threads": 1}
-    with SecuredBroker(tmp_path_factory.mktemp("costs"), "SASL_PLAINTEXT", env=env, **settings) as node, Server(node.port) as server:
+    with SecuredBroker(module_path, "SASL_PLAINTEXT", env=env, **settings) as node, Server(node.port) as server:
         topics = [{"name": "t", "num_partitions": PARTITIONS, "replication_factor": 1}]
         done(server.admin, "CreateTopics", 7, timeout_ms=60_000, topics=topics)
         server.node, server.meter, server.topic_id = node, Meter(node), server.topic("t")

@@ -21,20 +21,19 @@ DAY_MS = 86_400_000
 
 
 @pytest.fixture(scope="module")
-def source(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("kafka")
+def source(module_path):
     address, zookeeper_port = f"127.0.0.1:{free_port()}", free_port()
-    zookeeper = write_properties(directory / "zookeeper.properties", {
-        "dataDir": str(directory / "zookeeper"),
+    zookeeper = write_properties(module_path / "zookeeper.properties", {
+        "dataDir": str(module_path / "zookeeper"),
         "clientPortAddress": "127.0.0.1",
         "clientPort": str(zookeeper_port),
         "admin.enableServer": "false",
     })
-    kafka = write_properties(directory / "kafka.properties", {
+    kafka = write_properties(module_path / "kafka.properties", {
         "zookeeper.connect": f"127.0.0.1:{zookeeper_port}",
         "zookeeper.connection.timeout.ms": "120000",
         "listeners": f"PLAINTEXT://{address}",
-        "log.dirs": str(directory / "kafka"),
+        "log.dirs": str(module_path / "kafka"),
         "log.cleaner.backoff.ms": "100",
         "log.cleaner.dedupe.buffer.size": "2000000",
         "group.initial.rebalance.delay.ms": "0",

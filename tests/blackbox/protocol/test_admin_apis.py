@@ -24,11 +24,10 @@ RECORDS = 50
 
 
 @pytest.fixture(scope="module")
-def broker(tmp_path_factory):
+def broker(module_path):
     """A broker with a topic of three partitions; partition 0 has records of one idempotent producer."""
-    directory = tmp_path_factory.mktemp("broker")
-    dirs = f"{directory / 'one'},{directory / 'two'}"
-    with Broker(directory, log__dirs=dirs) as running:
+    dirs = f"{module_path / 'one'},{module_path / 'two'}"
+    with Broker(module_path, log__dirs=dirs) as running:
         admin = rdk.AdminClient({"bootstrap.servers": running.bootstrap})
         admin.create_topics([rdk.NewTopic(TOPIC, 3, 1)])[TOPIC].result(20)
         producer = confluent_kafka.Producer({"bootstrap.servers": running.bootstrap, "enable.idempotence": True})

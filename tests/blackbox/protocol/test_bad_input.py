@@ -24,8 +24,8 @@ GROWTH_MAX = 20 << 20
 
 
 @pytest.fixture(scope="module")
-def broker(tmp_path_factory):
-    with Broker(tmp_path_factory.mktemp("bad"), socket__request__max__bytes=REQUEST_MAX, **AUTO_CREATE) as running:
+def broker(module_path):
+    with Broker(module_path, socket__request__max__bytes=REQUEST_MAX, **AUTO_CREATE) as running:
         create_topics(running.bootstrap, "there", partitions=1)
         yield running
         assert running.alive() and running.answers()

@@ -20,8 +20,8 @@ TIMESTAMP = 1_700_000_000_000
 
 
 @pytest.fixture(scope="module")
-def nodes(tmp_path_factory):
-    with Cluster(3, tmp_path_factory.mktemp("headers"), **compaction.QUICK_CLEANER) as cluster:
+def nodes(module_path):
+    with Cluster(3, module_path, **compaction.QUICK_CLEANER) as cluster:
         wait_until_healthy(cluster.bootstrap)
         yield cluster.nodes
 

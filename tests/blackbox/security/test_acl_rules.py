@@ -32,9 +32,9 @@ def prepared(server):
 
 
 @pytest.fixture(scope="module")
-def norn_server(tmp_path_factory):
+def norn_server(module_path):
     settings = {**SETTINGS, "connection.failed.authentication.delay.ms": 0}
-    with SecuredBroker(tmp_path_factory.mktemp("broker"), "SASL_PLAINTEXT", **settings) as broker, Server(broker.port) as server:
+    with SecuredBroker(module_path, "SASL_PLAINTEXT", **settings) as broker, Server(broker.port) as server:
         yield prepared(server)
 
 

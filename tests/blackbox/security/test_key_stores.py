@@ -91,8 +91,8 @@ class Stores:
 
 
 @pytest.fixture(scope="module")
-def stores(tmp_path_factory):
-    stores = Stores(tmp_path_factory.mktemp("stores"))
+def stores(module_path):
+    stores = Stores(module_path)
     stores.kinds = stores.of_openssl() | stores.of_keytool()
     return stores
 

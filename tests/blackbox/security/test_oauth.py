@@ -19,9 +19,8 @@ from waiting import wait_for
 
 
 @pytest.fixture(scope="module")
-def keys(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("provider")
-    return {algorithm: Key(directory, algorithm) for algorithm in ("RS256", "PS256", "ES256")}
+def keys(module_path):
+    return {algorithm: Key(module_path, algorithm) for algorithm in ("RS256", "PS256", "ES256")}
 
 
 @pytest.fixture

@@ -39,8 +39,8 @@ def read_with_kafka_python(servers, topic, end=None, **config):
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    with Broker(tmp_path_factory.mktemp("compaction"), offsets__topic__num__partitions=1, **QUICK_CLEANER) as running:
+def node(module_path):
+    with Broker(module_path, offsets__topic__num__partitions=1, **QUICK_CLEANER) as running:
         yield running
 
 

@@ -84,12 +84,12 @@ def losing_markers(cluster, topics):
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
+def cluster(module_path):
     def prepare(_, node):
         node.settings.update({"offsets.topic.num.partitions": "1", "transaction.state.log.num.partitions": "1"})
         node.settings["change.internal.topics.enable"] = "true"
 
-    with three_voters(tmp_path_factory.mktemp("cluster"), prepare) as nodes:
+    with three_voters(module_path, prepare) as nodes:
         running = Mover(nodes)
         # The only node that never stops.
         running.bootstrap = nodes[2].bootstrap
