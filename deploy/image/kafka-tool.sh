@@ -90,7 +90,7 @@ storage() {
   case ${rest[*]} in
     random-uuid) head -c 16 /dev/urandom | base64 | tr +/ AB | tr -d = ;;
     # Ignoring this flag would leave the node without the user.
-    format*\ --add-scram* | format*\ -S\ *) refuse 'format --add-scram' 'user create' ;;
+    format*\ --add-scram* | format*\ -S\ *) refuse 'format --add-scram' 'user set' ;;
     format | format\ *) echo 'Norn formats its directories at its first start, and takes the id from CLUSTER_ID.' ;;
     *) refuse "${rest[0]:-}" metadata ;;
   esac

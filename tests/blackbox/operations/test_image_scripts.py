@@ -61,7 +61,7 @@ def test_any_other_use_names_the_command_of_norn():
         "kafka-topics --list --bootstrap-server": "topic list",
         "kafka-topics.sh": "topic",
         "kafka-cluster unregister --id 1": "node remove",
-        "kafka-storage format -t id --add-scram password=secret": "user create",
+        "kafka-storage format -t id --add-scram password=secret": "user set",
         "kafka-console-consumer.sh --topic orders": "topic consume",
     }.items():
         ended = run(line)
