@@ -33,7 +33,11 @@ const CONSUMER_ROUNDS: [(u64, bool); 4] = [(0, false), (1, true), (0, true), (3,
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
     Group(String),
-    Transactions(String),
+    Transactions {
+        id: String,
+        /// The first topic that the producer has written to.
+        topic: String,
+    },
     /// The tests of a suite often share a client id, but seldom a topic.
     Producer {
         client: String,
@@ -48,10 +52,10 @@ impl Subject {
         match (self, &sighting.content) {
             // The fault's own filter selects the group.
             (Subject::Group(_), _) => true,
-            (Subject::Transactions(id), Content::TransactionEnd { transactional_id }) => {
+            (Subject::Transactions { id, .. }, Content::TransactionEnd { transactional_id }) => {
                 id == transactional_id
             }
-            (Subject::Transactions(id), _) => sighting.transactional_id() == Some(id.as_str()),
+            (Subject::Transactions { id, .. }, _) => sighting.transactional_id() == Some(id.as_str()),
             (Subject::Producer { client, topic }, Content::Records { first_topic, .. }) => {
                 *client == sighting.client && topic == first_topic
             }
@@ -89,7 +93,19 @@ impl Rotation {
         if self.subjects.len() >= SUBJECTS_MAX {
             return None;
         }
-        self.subject_of(sighting).filter(|subject| !self.subjects.contains(subject))
+        self.subject_of(sighting).filter(|subject| !self.has_armed(subject))
+    }
+
+    fn has_armed(&self, subject: &Subject) -> bool {
+        let Subject::Transactions { id, topic } = subject else { return self.subjects.contains(subject) };
+        // An application may replace a failed producer by one with a new id. It would make no progress if each of them failed too.
+        let spares_replacements = self.spec.fault == Kind::FailTransaction;
+        self.subjects.iter().any(|armed| match armed {
+            Subject::Transactions { id: armed_id, topic: armed_topic } => {
+                armed_id == id || (spares_replacements && armed_topic == topic)
+            }
+            _ => false,
+        })
     }
 
     fn subject_of(&self, sighting: &Sighting) -> Option<Subject> {
@@ -98,7 +114,7 @@ impl Rotation {
         }
         let Content::Records { first_topic, transactional_id, .. } = &sighting.content else { return None };
         match self.spec.producers {
-            None => transactional_id.clone().map(Subject::Transactions),
+            None => Some(Subject::Transactions { id: transactional_id.clone()?, topic: first_topic.clone() }),
             Some(producers) if sighting.is_from_any(producers) => {
                 Some(Subject::Producer { client: sighting.client.clone(), topic: first_topic.clone() })
             }
@@ -114,7 +130,7 @@ impl Rotation {
         match subject {
             Subject::Group(group) => spec.group = Some(group.clone()),
             Subject::ProducersOtherThan(_) => spec.producers = None,
-            Subject::Transactions(_) | Subject::Producer { .. } => {}
+            Subject::Transactions { .. } | Subject::Producer { .. } => {}
         }
         spec
     }

@@ -195,15 +195,34 @@ fn each_group_gets_the_rotating_fault_once_up_to_a_limit() {
 }
 
 #[test]
-fn each_transactional_id_gets_the_rotating_fault_once() {
+fn a_transaction_fails_once_for_each_producer_but_not_for_its_replacement() {
     let mut schedule = Schedule::of_seed(3, 3);
     for id in 1..=schedule.faults().len() {
         schedule.lift(id);
     }
+
+    for (id, topic, failed) in [("a", "t", 1), ("a", "u", 1), ("replacement", "t", 1), ("b", "u", 2)] {
+        let mut sighting = records(-1, Some(id));
+        let Content::Records { first_topic, .. } = &mut sighting.content else { unreachable!() };
+        *first_topic = topic.to_owned();
+        exchange(&mut schedule, &sighting);
+        assert_eq!(due_count(&schedule, Kind::FailTransaction), failed, "{id} in {topic}");
+    }
+}
+
+#[test]
+fn each_transactional_id_loses_a_response_even_if_they_share_a_topic() {
+    let mut schedule = Schedule::of_seed(0, 3);
+    for id in 1..=schedule.faults().len() {
+        schedule.lift(id);
+    }
+
     for id in ["a", "a", "b"] {
         exchange(&mut schedule, &records(-1, Some(id)));
+        let end = Content::TransactionEnd { transactional_id: id.to_owned() };
+        exchange(&mut schedule, &request(Api::EndTxn, end));
     }
-    assert_eq!(due_count(&schedule, Kind::FailTransaction), 2);
+    assert_eq!(due_count(&schedule, Kind::LoseResponse), 2);
 }
 
 #[test]

@@ -18,6 +18,8 @@ use crate::dev::faults::Rejection;
 
 /// The first version of Produce whose clients know TRANSACTION_ABORTABLE (KIP-890).
 const ABORTABLE_SINCE: i16 = 11;
+/// Kafka Streams puts this into the client id of each producer, also if the application has set its own.
+const STREAMS_THREAD: &str = "-StreamThread-";
 
 /// How many of its records a Fetch response keeps.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -129,8 +131,11 @@ fn first_half_len(records: &[u8]) -> usize {
 
 /// The response of a broker that appends none of the records of a Produce request.
 pub fn rejected(head: &RequestHead, rejection: Rejection, is_librdkafka: bool) -> Option<Bytes> {
+    let is_streams = head.client_id.as_deref().is_some_and(|client| client.contains(STREAMS_THREAD));
     let error = match rejection {
         Rejection::TooFewReplicas => ErrorCode::NotEnoughReplicas,
+        // Streams recovers from this error, which a transaction gets after its timeout. The others would end the application.
+        Rejection::FailedTransaction if is_streams => ErrorCode::InvalidProducerEpoch,
         Rejection::FailedTransaction if head.version >= ABORTABLE_SINCE => ErrorCode::TransactionAbortable,
         // This error makes librdkafka bump its epoch. Otherwise its next transaction skips sequences, and can hang.
         Rejection::FailedTransaction if is_librdkafka => ErrorCode::UnknownProducerId,
