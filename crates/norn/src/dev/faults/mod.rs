@@ -43,7 +43,10 @@ pub enum FaultError {
     Node(#[from] NodeError),
     #[error(transparent)]
     Client(#[from] ClientError),
-    #[error("nothing could move: no such partition has a second replica in sync")]
+    #[error(
+        "nothing could move: no such partition exists with a second replica in sync. \
+         Create the topic first, or use a group or a transaction before you move its coordinator"
+    )]
     NothingToMove,
     #[error("the group is empty, or is rebalancing already")]
     UnstableGroup,
