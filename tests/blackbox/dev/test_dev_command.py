@@ -179,6 +179,24 @@ def test_sigterm_reaches_the_command():
         assert process.wait(TIMEOUT_S) == 9
 
 
+@pytest.mark.parametrize("sent", [signal.SIGTERM, signal.SIGINT])
+def test_a_signal_reaches_the_test_behind_a_script_and_leaves_it_time_to_clean_up(sent, tmp_path):
+    program = tmp_path / "program.py"
+    program.write_text(f"""
+import signal, time
+signal.pthread_sigmask(signal.SIG_BLOCK, [{sent}])
+print("started", flush=True)
+signal.sigwait([{sent}])
+time.sleep(0.2)
+print("cleaned up")
+""")
+    with running(f"{sys.executable} {program}; echo unreached") as process:
+        process.send_signal(sent)
+        output, _ = process.communicate(timeout=TIMEOUT_S)
+    assert output.strip() == "cleaned up"
+    assert process.returncode == 128 + sent
+
+
 def test_the_timeout_ends_a_command_that_ignores_sigterm():
     done = run_dev("--timeout", 1, *shell("trap '' TERM; sleep 1000"))
     assert done.returncode == 124

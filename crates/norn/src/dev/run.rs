@@ -6,6 +6,7 @@ use std::process::Command;
 
 use norn_env::clock::{self, Duration};
 
+use super::application::Application;
 use super::args::RunArgs;
 use super::cluster::{DataDir, Launcher, Nodes};
 use super::error::DevError;
@@ -14,7 +15,7 @@ use super::outcome::{Outcome, FAILED};
 use super::ports::{self, Ports};
 use super::process::{Children, Interrupts};
 use super::report::{self, Recorder, Report};
-use super::{application, seeds};
+use super::seeds;
 use crate::client::through_failover;
 use crate::columns::count;
 use crate::output::{note, print, warn};
@@ -137,12 +138,9 @@ impl Runner<'_> {
         command.env("NORN_BOOTSTRAP_SERVER", &servers);
         command.env("NORN_DEV_URL", &cluster.control_url);
         let failed = |source| DevError::Command { program: program.to_string_lossy().into_owned(), source };
-        let child = self.children.spawn(command).map_err(failed)?;
-        let status = application::wait(&child, self.args.timeout, &mut self.interrupts).await;
-
-        // A process that the command has left behind would go on writing while the report reads the logs.
-        self.children.kill_all_except(|| cluster.nodes.pids()).await;
-        Ok(Some(status))
+        let command = self.children.spawn(command).map_err(failed)?;
+        let application = Application { command, children: &self.children, nodes: &cluster.nodes };
+        Ok(Some(application.wait(self.args.timeout, &mut self.interrupts).await))
     }
 }
 

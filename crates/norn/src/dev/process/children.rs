@@ -8,13 +8,16 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 
-use norn_env::clock;
+use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::Mutex;
 use norn_env::task::{self, Handle};
 use tokio::signal::unix::{signal, Signal, SignalKind};
 use tokio::sync::watch;
 
 use super::{system, KILL_PAUSE, KILL_TIMEOUT};
+
+/// The pause between two checks whether signalled processes have ended.
+const END_PAUSE: Duration = Duration::from_millis(50);
 
 type Exit = watch::Sender<Option<ExitStatus>>;
 
@@ -63,6 +66,19 @@ impl Children {
         let exit = Exit::new(None);
         self.running.lock().insert(pid, exit.clone());
         Ok(Child { pid, exit })
+    }
+
+    /// Signals all descendants but the `spared` children, and waits until they have ended or the deadline has passed.
+    pub async fn signal_all_except(&self, spared: impl Fn() -> Vec<i32>, signal: i32, deadline: Instant) {
+        for pid in system::descendants(&spared()) {
+            system::send(pid, signal);
+        }
+
+        // The worker adopts orphans, so a descendant always has an ancestor among its children.
+        let has_others = || system::children().iter().any(|pid| !spared().contains(pid));
+        while has_others() && clock::now() < deadline {
+            clock::sleep(END_PAUSE).await;
+        }
     }
 
     /// Kills all descendants but the `spared` children, and waits for their end. A fault may restart a spared node meanwhile.

@@ -1,5 +1,6 @@
 //! Linux's calls for processes and signals that the standard library lacks.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::process::{parent_id, ExitStatusExt};
 use std::process::ExitStatus;
@@ -11,7 +12,7 @@ pub(super) fn checked(result: i32) -> io::Result<i32> {
     Ok(result)
 }
 
-/// Signals a child that was not reaped yet, so that no other process can have its id. Returns whether that is permitted.
+/// Signals a process, and returns whether that is permitted. No other process can have the id of a child that was not reaped yet.
 pub(super) fn send(pid: i32, signal: i32) -> bool {
     assert!(pid > 0, "a signal goes to one process");
     // SAFETY: a call without pointers.
@@ -63,9 +64,38 @@ pub(super) fn reap() -> Option<(i32, ExitStatus)> {
 
 /// The children of this process, with those that were not reaped yet.
 pub(super) fn children() -> Vec<i32> {
+    all_processes().into_iter().filter(|pid| is_child(*pid)).collect()
+}
+
+/// The children that are not spared, with all their descendants. Parents come first.
+pub(super) fn descendants(spared: &[i32]) -> Vec<i32> {
+    let mut children_of: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+    for pid in all_processes() {
+        if let Some(parent) = parent_of(pid) {
+            children_of.entry(parent).or_default().push(pid);
+        }
+    }
+
+    let mut found = children();
+    found.retain(|pid| !spared.contains(pid));
+    let mut next = 0;
+    while let Some(parent) = found.get(next) {
+        found.extend(children_of.remove(parent).unwrap_or_default());
+        next += 1;
+    }
+    found
+}
+
+fn all_processes() -> Vec<i32> {
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
-    let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    pids.filter(|pid| is_child(*pid)).collect()
+    entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+}
+
+fn parent_of(pid: i32) -> Option<i32> {
+    // The name of a process need not be UTF-8.
+    let status = std::fs::read(format!("/proc/{pid}/status")).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    status.lines().find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok())
 }
 
 fn is_child(pid: i32) -> bool {
