@@ -26,7 +26,7 @@ class Invoices {
             producer.initTransactions();
             consumer.subscribe(List.of(scenario.name()), new RebalanceInPoll());
             while (invoiced.size() < Scenario.RECORDS) {
-                var orders = consumer.poll(Scenario.POLL);
+                var orders = scenario.poll(consumer);
                 if (orders.isEmpty()) {
                     continue;
                 }

@@ -34,7 +34,7 @@ class Ledger {
                 }
             });
             while (Arrays.stream(storedOffsets).sum() < Scenario.RECORDS) {
-                for (var record : consumer.poll(Scenario.POLL)) {
+                for (var record : scenario.poll(consumer)) {
                     Scenario.work();
                     batch.add(record);
                 }

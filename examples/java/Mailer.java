@@ -37,7 +37,7 @@ class Mailer implements ConsumerRebalanceListener {
     private void consume(Consumer<Integer, Integer> consumer, Scenario scenario) throws InterruptedException {
         consumer.subscribe(List.of(scenario.name()), this);
         while (true) {
-            var records = consumer.poll(Scenario.POLL);
+            var records = scenario.poll(consumer);
             for (var record : records) {
                 if (scenario.hasMistake()) {
                     storeOffset(record);

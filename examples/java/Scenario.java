@@ -6,6 +6,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Future;
 import java.util.stream.IntStream;
+import org.apache.kafka.clients.consumer.Consumer;
+import org.apache.kafka.clients.consumer.ConsumerRecords;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
@@ -18,7 +20,7 @@ record Scenario(String name, String protocol, boolean hasMistake) {
     static final int PARTITIONS = 3;
     /** Each application handles the numbers below this one. */
     static final int RECORDS = 60;
-    static final Duration POLL = Duration.ofMillis(100);
+    private static final Duration POLL = Duration.ofMillis(100);
     private static final int END = -1;
     private static final int WORK_MS = 30;
 
@@ -51,6 +53,22 @@ record Scenario(String name, String protocol, boolean hasMistake) {
             settings.put("session.timeout.ms", 10_000);
         }
         return new KafkaConsumer<>(settings, new IntegerDeserializer(), new IntegerDeserializer());
+    }
+
+    /**
+     * When a leader changes, a KIP-848 consumer of Kafka 4.3 can invalidate a position on its own thread while a poll advances it.
+     * Polling again skips nothing only because a poll collects a single record here. Otherwise seek back to the last processed ones.
+     */
+    ConsumerRecords<Integer, Integer> poll(Consumer<Integer, Integer> consumer) {
+        try {
+            return consumer.poll(POLL);
+        } catch (IllegalStateException error) {
+            if (!"Cannot set a new position without a valid current position".equals(error.getMessage())) {
+                throw error;
+            }
+            System.out.println(name + ": will poll again: " + error);
+            return ConsumerRecords.empty();
+        }
     }
 
     void writeInput() throws Exception {
