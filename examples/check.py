@@ -23,6 +23,7 @@ EXPOSING_SEEDS = range(1, 21)
 REPEATS = 10
 REPEATED_FAILURES_MIN = 8
 TIMEOUT_S = 180
+CORES = len(os.sched_getaffinity(0))
 
 
 @dataclass(frozen=True)
@@ -189,7 +190,7 @@ def main() -> None:
     parser.add_argument("--applications", nargs="+", choices=names, default=names)
     parser.add_argument("--seeds", type=seed_range, default="1..101", help="for the corrected forms; the end is excluded")
     parser.add_argument("--apart", action="store_true", help="give each corrected form its own clusters, in four times as many runs")
-    parser.add_argument("--jobs", type=int, default=2 * len(os.sched_getaffinity(0)), help="clusters at once; they mostly wait")
+    parser.add_argument("--jobs", type=int, default=2 * CORES, help="clusters at once; they mostly wait")
     options = parser.parse_args()
     if not options.binary.is_file():
         parser.error(f"{options.binary} does not exist: run `make build`, or give --binary")
@@ -198,8 +199,10 @@ def main() -> None:
     cases = [case for client in options.clients for case in cases_of(client, options) if options.only in (None, case.form)]
     if not cases:
         parser.error("no example matches these options")
-    with ThreadPoolExecutor(options.jobs) as threads:
+    # A seed repeats only if its clients get the processor in time, so each of these clusters has a core.
+    with ThreadPoolExecutor(min(options.jobs, CORES)) as threads:
         results = list(threads.map(check_mistake, [case for case in cases if case.form == "mistaken"]))
+    with ThreadPoolExecutor(options.jobs) as threads:
         results += [check_correction(case, options.seeds, threads) for case in cases if case.form == "corrected"]
     print(f"{sum(results)} of {len(results)} checks passed. Each log in {BUILD / 'logs'} begins with its command.")
     sys.exit(0 if all(results) else 1)
