@@ -2,7 +2,7 @@
 
 import subprocess
 
-from broker import JAVA_JAR
+from clients import streams_counter
 from commands import Commands
 from dev_cluster import DevCluster
 from waiting import wait_for
@@ -17,9 +17,8 @@ def test_streams_counts_exactly_once_after_a_failed_transaction(tmp_path):
         cli.write("input", [str(7 * number) for number in range(RECORDS)])
         _, fault = dev.control("/faults", {"fault": "fail-transaction"})
 
-        java = ["java", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", f"-Djava.io.tmpdir={tmp_path}"]
-        counter = ["-cp", f"{JAVA_JAR}:{JAVA_JAR.parent}/libs/*", "norn.Counter", dev.address, "input", "output", "a", tmp_path / "state"]
-        with subprocess.Popen([*java, *counter], stdin=subprocess.PIPE, stdout=output, stderr=output) as streams:
+        command = streams_counter(dev.address, "a", tmp_path)
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output, stderr=output) as streams:
 
             def counts():
                 assert streams.poll() is None, log.read_text()

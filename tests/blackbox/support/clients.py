@@ -125,6 +125,12 @@ def java(verb, *args):
     return ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", classpath, "norn.Roundtrip", verb, *map(str, args)]
 
 
+def streams_counter(addresses, name, directory):
+    """The command of a Kafka Streams application that counts the topic `input` into `output`."""
+    jvm = ["java", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", f"-Djava.io.tmpdir={directory}"]
+    return [*jvm, "-cp", f"{JAVA_JAR}:{JAVA_JAR.parent}/libs/*", "norn.Counter", addresses, "input", "output", name, directory / name]
+
+
 class JavaMember(ProcessMember):
     def __init__(self, bootstrap, topic, group):
         super().__init__(java("member", bootstrap, topic, group, HEARTBEAT_MS))

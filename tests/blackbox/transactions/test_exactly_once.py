@@ -8,7 +8,8 @@ import sys
 import time
 
 import pytest
-from broker import JAVA_JAR, ROOT, admin_of, norn
+from broker import ROOT, admin_of, norn
+from clients import streams_counter
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
 from profiles import CLEANER
@@ -25,10 +26,7 @@ CLIENT = {"log_level": 0, "reconnect.backoff.max.ms": 200, "retry.backoff.max.ms
 class Streams:
     """Record n adds 1 to the count of n mod 7, and gives the output "count n" with that key."""
 
-    @staticmethod
-    def command(addresses, name, directory):
-        java = ["java", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", f"-Djava.io.tmpdir={directory}"]
-        return [*java, "-cp", f"{JAVA_JAR}:{JAVA_JAR.parent}/libs/*", "norn.Counter", addresses, "input", "output", name, directory / name]
+    command = staticmethod(streams_counter)
 
     @staticmethod
     def check(key, values):
