@@ -18,6 +18,7 @@ pub const VERSION: u8 = 1;
 pub const PAYLOAD_MAX: usize = 256 << 20;
 /// Bytes that are compared with zeros at once.
 const ZEROS_AT_ONCE: usize = 4096;
+static ZEROS: [u8; ZEROS_AT_ONCE] = [0; ZEROS_AT_ONCE];
 
 /// A valid frame of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -151,8 +152,8 @@ fn sequence_at(head: &[u8]) -> u64 {
 /// Classifies the invalid bytes at `at`. A later valid frame proves that the one at `at` was durable, and is thus
 /// corrupt.
 fn classify_tail(bytes: &Bytes, at: usize, expected: Option<u64>) -> Tail {
-    // Without an early exit, the compiler compares a whole block at once. A journal's file has megabytes of zeros.
-    let is_used = |block: &[u8]| block.iter().fold(0, |bits, byte| bits | byte) != 0;
+    // A journal's file has megabytes of zeros. A comparison of slices is quick even in a build without optimisation.
+    let is_used = |block: &[u8]| !ZEROS.starts_with(block);
     let Some(last_used) = bytes[at..].chunks(ZEROS_AT_ONCE).rposition(is_used) else { return Tail::Clean };
     // A frame's version is not zero, so none begins in the zeros at the end.
     let zeros_from = at + (last_used + 1) * ZEROS_AT_ONCE;
