@@ -12,7 +12,9 @@ SIM   := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim $(CARGO)
 # Commands that select these packages and a test get the same features, and so share their libraries.
 BROKER := --locked --workspace --exclude norn-sim
 QUICK := target/debug/norn
-NSIM  := target/sim/release/norn-sim
+# tests/all.sh selects the profile `checks`, which compiles sooner and runs more slowly.
+SIM_PROFILE ?= release
+NSIM  := target/sim/$(SIM_PROFILE)/norn-sim
 # The releases that upgrades are tested from: 0.2, whose highest feature level is 1, 0.3, and 0.4, the first with tiered storage.
 OLD_COMMIT := d347db8
 LAST_COMMIT := 44a976b9
@@ -63,7 +65,7 @@ build-quick: ## build the broker without optimisation: target/debug/norn
 	$(STAMP) $(CARGO) build $(BROKER) --bin norn --test watchdog
 
 build-sim: ## build the simulator: target/sim/release/norn-sim
-	sim/cargo.sh build --release --locked
+	sim/cargo.sh build --profile $(SIM_PROFILE) --locked
 	@! command -v npm > /dev/null || sim/chart.sh || echo 'The simulator is built, but writes no pages until `make chart` succeeds.' >&2
 
 chart: ## install the chart library of the simulator's pages, with npm
@@ -134,7 +136,7 @@ unit: ## run the unit and property tests
 	$(STAMP) $(CARGO) test $(BROKER) $(ARGS)
 
 unit-sim: ## run the unit tests in the simulator's build
-	sim/cargo.sh test --release --locked $(ARGS)
+	sim/cargo.sh test --profile $(SIM_PROFILE) --locked $(ARGS)
 
 tools: ## install the test tools: Kafka clients, Python linters, a browser, the chart library
 	@tests/tools.sh
@@ -181,7 +183,7 @@ corpus: build-sim ## replay the regression tapes in sim/corpus
 	$(NSIM) corpus run --jobs $(JOBS)
 
 deadlocks: build-sim ## put the two deadlocks of `make demo` back, and check that a seed finds each
-	$(NSIM) mutants --lean --stall-limit 3 --jobs $(JOBS) $(DEADLOCKS) $(ARGS)
+	$(NSIM) mutants --lean --profile $(SIM_PROFILE) --stall-limit 3 --jobs $(JOBS) $(DEADLOCKS) $(ARGS)
 
 .PHONY: tidy ratchet reference
 tidy: ## check crate dependencies, banned calls and file lengths

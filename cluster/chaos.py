@@ -7,6 +7,7 @@ Each round has a new cluster, and a seed that chooses its clients and faults. Th
 import argparse
 import itertools
 import json
+import os
 import random
 import shutil
 import signal
@@ -22,7 +23,7 @@ from brokers import PORT, BrokerFailed, Kafka, Norn
 from cluster import BINARY, ROOT
 
 DRIVE = ROOT / "target/debug/norn-drive"
-SIM = ROOT / "target/sim/release/norn-sim"
+SIM = Path(os.environ.get("NORN_TEST_SIM", ROOT / "target/sim/release/norn-sim"))
 # The probability that a second broker has a fault at the same time.
 TWO_AT_ONCE = 0.3
 

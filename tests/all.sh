@@ -18,13 +18,16 @@ TEST=(prerequisites tidy build unit hashes seeds)
 TEST_CI=(prerequisites-ci format patches tools python book build lints docs
   build-drive blackbox build-sim unit-sim blackbox-sim blackbox-timed corpus sweep deadlocks)
 
-SIM=target/sim/release/norn-sim
+export SIM_PROFILE=checks
+SIM=target/sim/$SIM_PROFILE/norn-sim
 # The first seeds need no optimised simulator. CI uses one for them too, since its later parts need that build.
-if [[ ${CI:-} ]]; then FIRST_PROFILE=release FIRST_SIM=$SIM; else FIRST_PROFILE=dev FIRST_SIM=target/sim/debug/norn-sim; fi
+if [[ ${CI:-} ]]; then FIRST_PROFILE=$SIM_PROFILE FIRST_SIM=$SIM; else FIRST_PROFILE=dev FIRST_SIM=target/sim/debug/norn-sim; fi
 AHEAD=target/ahead
 JOBS=${JOBS:-$(nproc)}
 # Black-box tests mostly wait for brokers, so there are more workers than a small machine has cores.
 WORKERS=${WORKERS:-4}
+# With huge pages in its allocator, rustc needs a tenth less time.
+export MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always}
 make() { command make --no-print-directory "$@"; }
 
 # In CI, clippy compiles in place of rustc, so that lints need no build of their own. Elsewhere the tests share the build of `make run`,
@@ -45,7 +48,7 @@ lints_are_denied() {
 # The test files that run norn-sim, themselves or through cluster/chaos.py.
 tests_with_simulator() { grep -rlE '\bSIM\b|chaos\.py|import chaos' --include 'test_*.py' tests | sort; }
 run_pytest() {
-  NORN_TEST_BINARY=$PWD/target/debug/norn .venv/bin/python -m pytest -q -p no:cacheprovider --durations 10 "$@"
+  NORN_TEST_BINARY=$PWD/target/debug/norn NORN_TEST_SIM=$PWD/$SIM .venv/bin/python -m pytest -q -p no:cacheprovider --durations 10 "$@"
 }
 
 part_prerequisites() { tests/prerequisites.sh test; }
@@ -132,6 +135,11 @@ run_part() {
   if [[ -f $AHEAD/$1.status ]]; then
     cat "$AHEAD/$1.log"
     return "$(< "$AHEAD/$1.status")"
+  fi
+  if [[ $ahead && $1 =~ ^(tidy|build)$ ]]; then
+    # That chain mostly has one thread. Unless it gets a whole core, it ends last and leaves the others idle.
+    (renice -n 5 -p $BASHPID &> /dev/null; "part_$1")
+    return
   fi
   "part_$1"
 }

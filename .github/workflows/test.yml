@@ -25,7 +25,7 @@ jobs:
           path: target/book
       - name: pages of failed seeds
         if: failure() && hashFiles('target/sweep/*.json') != ''
-        run: tests/failure-pages.sh target/sim/release/norn-sim target/sweep target/sweep/*.json
+        run: tests/failure-pages.sh target/sim/checks/norn-sim target/sweep target/sweep/*.json
       - uses: actions/upload-artifact@v6
         if: failure()
         with:

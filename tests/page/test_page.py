@@ -5,14 +5,13 @@ from pathlib import Path
 import subprocess
 
 import pytest
+from chaos import SIM
 from selenium.common.exceptions import NoSuchElementException
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.select import Select
 from waiting import wait_for
 
-ROOT = Path(__file__).resolve().parents[2]
-SIM = ROOT / "target/sim/release/norn-sim"
 # Its run has a kill, and a broker that returns after the check `failover`.
 SEED = "35"
 

@@ -59,24 +59,20 @@ const SOURCES: [&str; 6] = ["Cargo.toml", "Cargo.lock", "clippy.toml", "crates",
 const GENERATED: [&str; 3] = ["java/target", "node_modules", "__pycache__"];
 
 /// A lean build runs only a few seeds, which does not pay for optimising the largest crates.
-const LEAN_PROFILE: [&str; 2] = [
-    "--config=profile.release.package.norn-broker.opt-level=0",
-    "--config=profile.release.package.norn-sim.opt-level=0",
-];
+const UNOPTIMISED_IF_LEAN: [&str; 2] = ["norn-broker", "norn-sim"];
 
 /// A copy of the source tree in `dir`, beside its build directory.
 pub struct Tree {
     root: PathBuf,
     dir: PathBuf,
-    /// Further arguments of cargo.
-    options: &'static [&'static str],
+    is_lean: bool,
 }
 
 impl Tree {
     /// Copies the current source tree to `target/mutants`.
     pub fn here() -> Result<Self> {
         let root = root()?;
-        let tree = Self { dir: root.join("target/mutants"), root, options: &[] };
+        let tree = Self { dir: root.join("target/mutants"), root, is_lean: false };
         tree.copy(&CRATES)?;
         Ok(tree)
     }
@@ -86,15 +82,14 @@ impl Tree {
         let root = root()?;
         let diffs = mutants.iter().map(|mutant| edit(&mutant.path)).collect::<Result<String, _>>()?;
         let is_changed = |krate: &&str| diffs.contains(&format!("\n+++ b/crates/{krate}/"));
-        let tree = Self { dir: root.join("target/mutants/lean"), root, options: &LEAN_PROFILE };
+        let tree = Self { dir: root.join("target/mutants/lean"), root, is_lean: true };
         tree.copy(&CRATES.into_iter().filter(is_changed).collect::<Vec<_>>())?;
         Ok(tree)
     }
 
     /// A copy in `dir`, in which only these crates can have mutants.
     pub fn of_crates(dir: &Path, crates: &BTreeSet<&str>, is_lean: bool) -> Result<Self> {
-        let tree =
-            Self { dir: dir.to_owned(), root: root()?, options: if is_lean { &LEAN_PROFILE } else { &[] } };
+        let tree = Self { dir: dir.to_owned(), root: root()?, is_lean };
         tree.copy(&crates.iter().copied().collect::<Vec<_>>())?;
         Ok(tree)
     }
@@ -154,7 +149,12 @@ impl Tree {
         copy_dependencies(&self.built(profile))?;
         let mut cargo = Command::new("bash");
         cargo.current_dir(&tree).args(["sim/cargo.sh", "build", "--offline", "--quiet"]);
-        cargo.args(["--profile", profile, "--target-dir"]).arg(self.dir.join("build")).args(self.options);
+        cargo.args(["--profile", profile, "--target-dir"]).arg(self.dir.join("build"));
+        if self.is_lean {
+            for krate in UNOPTIMISED_IF_LEAN {
+                cargo.arg(format!("--config=profile.{profile}.package.{krate}.opt-level=0"));
+            }
+        }
         Ok(cargo)
     }
 
