@@ -2,6 +2,7 @@
 """Three brokers on this machine as one cluster: to try it out, or to see it survive the end of a leader."""
 
 import argparse
+import itertools
 import os
 import random
 import shutil
@@ -101,23 +102,22 @@ class Cluster:
         return ",".join(node.address for node in self.nodes)
 
 
-_taken = set()
+PORTS_PER_PROCESS = 2000
+_port_offsets = itertools.cycle(random.sample(range(PORTS_PER_PROCESS), PORTS_PER_PROCESS))
 
 
 def free_port():
-    """A port that nobody listens on, and that this process has not given out before. It is below the range for outgoing connections,
-    which could take it while its node is down. Each of pytest's processes has a range of its own, for the same reason."""
-    first = 12000 + int(os.environ.get("PYTEST_XDIST_WORKER", "gw9").removeprefix("gw")) % 10 * 2000
-    while True:
-        port = random.randrange(first, first + 2000)
+    """A port that nobody listens on, and that this process gives out again only after all its others. It is below the range for outgoing
+    connections, which could take it while its node is down. Each of pytest's processes has a range of its own, for the same reason."""
+    first = 12000 + int(os.environ.get("PYTEST_XDIST_WORKER", "gw9").removeprefix("gw")) % 10 * PORTS_PER_PROCESS
+    for offset in itertools.islice(_port_offsets, PORTS_PER_PROCESS):
         with socket.socket() as probe:
             try:
-                probe.bind(("127.0.0.1", port))
+                probe.bind(("127.0.0.1", first + offset))
             except OSError:
                 continue
-        if port not in _taken:
-            _taken.add(port)
-            return port
+        return first + offset
+    raise RuntimeError(f"all ports from {first} to {first + PORTS_PER_PROCESS - 1} are in use: end the processes that listen on them")
 
 
 def run(options):
