@@ -3,6 +3,8 @@
 //! Chance alone would let twenty seeds miss a short test, so these faults come early. Each group and each producer gets its own,
 //! since the first test of a suite would otherwise use them up.
 
+use std::collections::VecDeque;
+
 use super::sighting::{Content, Sighting};
 use super::spec::{Api, Kind, Producers, Spec};
 
@@ -69,6 +71,11 @@ impl Subject {
 pub struct Rotation {
     pub spec: Spec,
     subjects: Vec<Subject>,
+    /// The first topics of the producers whose transactions this fault has failed.
+    failed_topics: Vec<String>,
+    /// The latest transactional ids that began with one of those topics. An application may replace a failed producer by one
+    /// with a new id, and would make no progress if each of them failed too.
+    replacements: VecDeque<String>,
 }
 
 impl Rotation {
@@ -85,7 +92,11 @@ impl Rotation {
         let sudden = is_sudden && request == Api::Fetch;
         let for_consumers = Spec { sudden, ..Spec::at(kind, request, after) };
 
-        [for_producers, for_consumers].map(|spec| Rotation { spec, subjects: Vec::new() })
+        [for_producers, for_consumers].map(Rotation::new)
+    }
+
+    fn new(spec: Spec) -> Rotation {
+        Rotation { spec, subjects: Vec::new(), failed_topics: Vec::new(), replacements: VecDeque::new() }
     }
 
     /// The sender of the request, if the fault is yet to be armed for that sender.
@@ -93,19 +104,14 @@ impl Rotation {
         if self.subjects.len() >= SUBJECTS_MAX {
             return None;
         }
-        self.subject_of(sighting).filter(|subject| !self.has_armed(subject))
+        self.subject_of(sighting).filter(|subject| !self.knows(subject))
     }
 
-    fn has_armed(&self, subject: &Subject) -> bool {
-        let Subject::Transactions { id, topic } = subject else { return self.subjects.contains(subject) };
-        // An application may replace a failed producer by one with a new id. It would make no progress if each of them failed too.
-        let spares_replacements = self.spec.fault == Kind::FailTransaction;
-        self.subjects.iter().any(|armed| match armed {
-            Subject::Transactions { id: armed_id, topic: armed_topic } => {
-                armed_id == id || (spares_replacements && armed_topic == topic)
-            }
-            _ => false,
-        })
+    fn knows(&self, subject: &Subject) -> bool {
+        let Subject::Transactions { id, .. } = subject else { return self.subjects.contains(subject) };
+        let has_id =
+            |known: &Subject| matches!(known, Subject::Transactions { id: known_id, .. } if known_id == id);
+        self.subjects.iter().any(has_id) || self.replacements.contains(id)
     }
 
     fn subject_of(&self, sighting: &Sighting) -> Option<Subject> {
@@ -123,8 +129,15 @@ impl Rotation {
         }
     }
 
-    /// Returns the fault for a newcomer.
-    pub fn admit(&mut self, subject: &Subject) -> Spec {
+    /// Returns the fault for a newcomer, unless it may be the replacement of a failed producer.
+    pub fn admit(&mut self, subject: &Subject) -> Option<Spec> {
+        if let Subject::Transactions { id, topic } = subject {
+            if self.failed_topics.contains(topic) {
+                self.add_replacement(id);
+                return None;
+            }
+        }
+
         self.subjects.push(subject.clone());
         let mut spec = self.spec.clone();
         match subject {
@@ -132,7 +145,21 @@ impl Rotation {
             Subject::ProducersOtherThan(_) => spec.producers = None,
             Subject::Transactions { .. } | Subject::Producer { .. } => {}
         }
-        spec
+        Some(spec)
+    }
+
+    fn add_replacement(&mut self, id: &str) {
+        if self.replacements.len() == SUBJECTS_MAX {
+            self.replacements.pop_front();
+        }
+        self.replacements.push_back(id.to_owned());
+    }
+
+    /// Notes that the fault of this subject has become due.
+    pub fn on_due(&mut self, subject: &Subject) {
+        if let (Kind::FailTransaction, Subject::Transactions { topic, .. }) = (self.spec.fault, subject) {
+            self.failed_topics.push(topic.clone());
+        }
     }
 }
 

@@ -256,8 +256,8 @@ impl Schedule {
 
     fn arm_rotating(&mut self, sighting: &Sighting) {
         for index in 0..self.rotations.len() {
-            if let Some(subject) = self.rotations[index].newcomer(sighting) {
-                let spec = self.rotations[index].admit(&subject);
+            let Some(subject) = self.rotations[index].newcomer(sighting) else { continue };
+            if let Some(spec) = self.rotations[index].admit(&subject) {
                 self.add(spec, Origin::Rotating(subject));
             }
         }
@@ -362,6 +362,12 @@ impl Schedule {
         fault.state = State::Striking;
         fault.is_in_force = true;
         self.due.push(id);
+
+        if let Origin::Rotating(subject) = &self.faults[id - 1].origin {
+            for rotation in &mut self.rotations {
+                rotation.on_due(subject);
+            }
+        }
     }
 
     pub fn struck(&mut self, id: FaultId, effect: String) {

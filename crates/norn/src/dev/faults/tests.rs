@@ -194,29 +194,54 @@ fn each_group_gets_the_rotating_fault_once_up_to_a_limit() {
     assert_eq!(due_count(&schedule, Kind::ExpireMember), rotation::SUBJECTS_MAX);
 }
 
-#[test]
-fn a_transaction_fails_once_for_each_producer_but_not_for_its_replacement() {
-    let mut schedule = Schedule::of_seed(3, 3);
+fn with_rotating_faults_only(seed: u64) -> Schedule {
+    let mut schedule = Schedule::of_seed(seed, 3);
     for id in 1..=schedule.faults().len() {
         schedule.lift(id);
     }
+    schedule
+}
 
-    for (id, topic, failed) in [("a", "t", 1), ("a", "u", 1), ("replacement", "t", 1), ("b", "u", 2)] {
-        let mut sighting = records(-1, Some(id));
-        let Content::Records { first_topic, .. } = &mut sighting.content else { unreachable!() };
-        *first_topic = topic.to_owned();
-        exchange(&mut schedule, &sighting);
-        assert_eq!(due_count(&schedule, Kind::FailTransaction), failed, "{id} in {topic}");
+/// Returns the number of transactions that have failed so far.
+fn write_in_transaction(schedule: &mut Schedule, id: &str, topic: &str) -> usize {
+    let mut sighting = records(-1, Some(id));
+    let Content::Records { first_topic, .. } = &mut sighting.content else { unreachable!() };
+    *first_topic = topic.to_owned();
+    exchange(schedule, &sighting);
+    due_count(schedule, Kind::FailTransaction)
+}
+
+#[test]
+fn a_transaction_fails_once_for_each_producer_but_not_for_its_replacement() {
+    let mut schedule = with_rotating_faults_only(3);
+    let writes =
+        [("a", "t", 1), ("a", "u", 1), ("replacement", "t", 1), ("replacement", "u", 1), ("b", "u", 2)];
+    for (id, topic, failed) in writes {
+        assert_eq!(write_in_transaction(&mut schedule, id, topic), failed, "{id} in {topic}");
     }
 }
 
 #[test]
-fn each_transactional_id_loses_a_response_even_if_they_share_a_topic() {
-    let mut schedule = Schedule::of_seed(0, 3);
-    for id in 1..=schedule.faults().len() {
-        schedule.lift(id);
+fn a_producer_that_ends_before_its_fault_spares_no_later_one() {
+    // This seed fails the second request.
+    let mut schedule = with_rotating_faults_only(7);
+    for (id, failed) in [("setup", 0), ("app", 0), ("app", 1)] {
+        assert_eq!(write_in_transaction(&mut schedule, id, "t"), failed, "{id}");
     }
+}
 
+#[test]
+fn replacements_do_not_use_up_the_faults_of_other_topics() {
+    let mut schedule = with_rotating_faults_only(3);
+    for number in 0..4 * rotation::SUBJECTS_MAX {
+        assert_eq!(write_in_transaction(&mut schedule, &format!("id{number}"), "t"), 1);
+    }
+    assert_eq!(write_in_transaction(&mut schedule, "other", "u"), 2);
+}
+
+#[test]
+fn each_transactional_id_loses_a_response_even_if_they_share_a_topic() {
+    let mut schedule = with_rotating_faults_only(0);
     for id in ["a", "a", "b"] {
         exchange(&mut schedule, &records(-1, Some(id)));
         let end = Content::TransactionEnd { transactional_id: id.to_owned() };
