@@ -197,6 +197,33 @@ print("cleaned up")
     assert process.returncode == 128 + sent
 
 
+def test_a_command_keeps_its_children_while_it_cleans_up(tmp_path):
+    program = tmp_path / "program.py"
+    program.write_text("""
+import signal, subprocess, time
+server = subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+print("started", flush=True)
+signal.sigwait([signal.SIGTERM])
+time.sleep(0.2)
+print(server.communicate("cleaned up")[0], server.returncode)
+""")
+    with running(f"exec {sys.executable} {program}") as process:
+        process.terminate()
+        output, _ = process.communicate(timeout=TIMEOUT_S)
+    assert output.strip() == "cleaned up 0"
+
+
+def test_the_nodes_serve_a_command_that_cleans_up_after_a_signal():
+    # A node that got the signal too would end during the pause.
+    clean_up = "sleep 0.5; norn topic list; exit 9"
+    with running(f"trap '{clean_up}' TERM; {TREE}", "--topic", "events") as process:
+        process.terminate()
+        output, _ = process.communicate(timeout=TIMEOUT_S)
+    assert process.returncode == 9
+    assert "events" in output
+
+
 def test_the_timeout_ends_a_command_that_ignores_sigterm():
     done = run_dev("--timeout", 1, *shell("trap '' TERM; sleep 1000"))
     assert done.returncode == 124

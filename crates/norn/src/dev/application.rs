@@ -30,14 +30,15 @@ impl Application<'_> {
             }
         };
 
-        // Such a process would go on writing while the report reads the logs.
+        // A process that the command has left behind could go on writing records while the report reads the logs.
         self.children.kill_all_except(|| self.nodes.pids()).await;
         status
     }
 
     /// Signals all processes of the command, since a shell passes no signal on to the test that it runs.
     async fn end(&self, signal: i32) -> u8 {
-        self.children.signal_all_except(|| self.nodes.pids(), signal, clock::now() + GRACE).await;
+        let deadline = clock::now() + GRACE;
+        self.children.signal_all_except(&self.command, || self.nodes.pids(), signal, deadline).await;
         self.command.status().map_or(status_of_signal(libc::SIGKILL), shell_status)
     }
 }

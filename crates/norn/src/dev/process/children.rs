@@ -2,7 +2,7 @@
 //!
 //! All of this runs on one thread. A child is therefore never reaped between the check that it runs and a signal to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitStatus};
@@ -18,6 +18,8 @@ use super::{system, KILL_PAUSE, KILL_TIMEOUT};
 
 /// The pause between two checks whether signalled processes have ended.
 const END_PAUSE: Duration = Duration::from_millis(50);
+/// How long a signal goes to no process whose parent still runs.
+const PARENTS_FIRST_FOR: Duration = Duration::from_secs(2);
 
 type Exit = watch::Sender<Option<ExitStatus>>;
 
@@ -68,15 +70,33 @@ impl Children {
         Ok(Child { pid, exit })
     }
 
-    /// Signals all descendants but the `spared` children, and waits until they have ended or the deadline has passed.
-    pub async fn signal_all_except(&self, spared: impl Fn() -> Vec<i32>, signal: i32, deadline: Instant) {
-        for pid in system::descendants(&spared()) {
-            system::send(pid, signal);
-        }
+    /// Signals each descendant but the `spared` children once, and waits until they have ended or the deadline has passed.
+    ///
+    /// The command comes first, and then each process whose parent has ended. A parent may pass the signal on itself, or need
+    /// its children while it cleans up. A shell may also just wait for them, so the rest follows after [`PARENTS_FIRST_FOR`].
+    pub async fn signal_all_except(
+        &self,
+        command: &Child,
+        spared: impl Fn() -> Vec<i32>,
+        signal: i32,
+        deadline: Instant,
+    ) {
+        let rest_at = clock::now() + PARENTS_FIRST_FOR;
+        let mut unsignalled: BTreeSet<i32> = system::descendants(&spared()).into_iter().collect();
 
         // The worker adopts orphans, so a descendant always has an ancestor among its children.
         let has_others = || system::children().iter().any(|pid| !spared().contains(pid));
         while has_others() && clock::now() < deadline {
+            let due = match command.pid() {
+                _ if clock::now() >= rest_at => system::descendants(&spared()),
+                Some(pid) => vec![pid],
+                None => system::children(),
+            };
+            for pid in due {
+                if unsignalled.remove(&pid) {
+                    system::send(pid, signal);
+                }
+            }
             clock::sleep(END_PAUSE).await;
         }
     }
