@@ -56,6 +56,9 @@ pub struct RunArgs {
     /// Number of parallel processes; by default the number of cores.
     #[arg(long)]
     jobs: Option<usize>,
+    /// The limit on a tape's real time, in seconds.
+    #[arg(long, default_value_t = WALL_LIMIT_S)]
+    wall_limit: u64,
     /// The limit on real time without progress of virtual time, in seconds.
     #[arg(long, default_value_t = 20)]
     stall_limit: u64,
@@ -178,7 +181,7 @@ impl Case {
 }
 
 fn run_all(args: &RunArgs) -> Result<Verdict> {
-    let job = Job::own(0, WALL_LIMIT_S, args.stall_limit)?;
+    let job = Job::own(0, args.wall_limit, args.stall_limit)?;
     let mut entries = vec![];
     for path in files_in(&args.dir, "json")? {
         if args.only.is_empty() || args.only.contains(&stem(&path)) {
