@@ -14,9 +14,9 @@ cd "$(dirname "$0")/.." || exit 1
 PARTS=(prerequisites prerequisites-ci format patches tools python book tidy build unit lints docs hashes seeds
   build-drive blackbox build-sim unit-sim blackbox-sim blackbox-timed corpus sweep deadlocks)
 TEST=(prerequisites tidy build unit hashes seeds)
-# After `make test`, the part `build` finds nothing to do.
+# After `make test`, the part `build` finds nothing to do. `deadlocks` would compile the broker once more, and is left to `make demo`.
 TEST_CI=(prerequisites-ci format patches tools python book build lints docs
-  build-drive blackbox build-sim unit-sim blackbox-sim blackbox-timed corpus sweep deadlocks)
+  build-drive blackbox build-sim unit-sim blackbox-sim blackbox-timed corpus sweep)
 
 export SIM_PROFILE=checks
 SIM=target/sim/$SIM_PROFILE/norn-sim
@@ -83,11 +83,13 @@ part_build-sim() {
   CARGO_TERM_COLOR=never make unit-sim ARGS=--no-run 2>&1 | tee target/build-sim.log || return 1
   ! grep -E '^warning: `norn.* generated [0-9]+ warning' target/build-sim.log
 }
-part_unit-sim() { make unit-sim ARGS=--no-fail-fast; }
+# The long searches of the quorum do no I/O, so this build would only repeat what the part `unit` has done.
+part_unit-sim() { make unit-sim ARGS='--no-fail-fast -- --skip founding::histories --skip histories::raft_is_safe'; }
 part_blackbox-sim() { run_pytest -m 'not timed' -n 3 --dist loadfile $(tests_with_simulator); }
 # Tests about time or memory run one by one, and run_part lets the work in the background end first.
 part_blackbox-timed() { run_pytest -m timed tests; }
-part_corpus() { $SIM corpus run --jobs "$JOBS"; }
+# Behind the black-box tests, a tape gets a fraction of a core. At the usual limit, the longest would start again.
+part_corpus() { $SIM corpus run --jobs "$JOBS" --wall-limit 900; }
 # Skips the seeds that the same binary has passed in the part `seeds`. The requirements of a sweep apply to all hundred.
 part_sweep() {
   mkdir -p target/sweep && rm -f target/sweep/fixed.json
@@ -98,7 +100,11 @@ part_deadlocks() { make deadlocks; }
 
 # The simulator's work runs ahead in the background, on the cores that other parts leave idle. ahead_of_PART ends before PART begins.
 # The part that needs a build repeats it, and reports its errors.
-ahead_of_hashes() { part_hashes --no-run; }
+ahead_of_hashes() {
+  part_hashes --no-run || return
+  # The unit tests leave a core idle for a while, and `make test-ci` needs these executables.
+  [[ -z ${CI:-} ]] || nice -n 19 sim/cargo.sh test --profile $SIM_PROFILE --locked --lib --no-run
+}
 # Tapes and seeds can run at a low priority: their time is virtual, and a hang counts only once it is confirmed with longer limits.
 ahead_of_build-sim() {
   make unit-sim ARGS=--no-run || return
