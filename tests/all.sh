@@ -103,7 +103,7 @@ part_deadlocks() { make deadlocks; }
 ahead_of_hashes() {
   part_hashes --no-run || return
   # The unit tests leave a core idle for a while, and `make test-ci` needs these executables.
-  [[ -z ${CI:-} ]] || nice -n 19 sim/cargo.sh test --profile $SIM_PROFILE --locked --lib --no-run
+  [[ -z ${CI:-} ]] || nice -n 19 make unit-sim ARGS='--lib --no-run'
 }
 # Tapes and seeds can run at a low priority: their time is virtual, and a hang counts only once it is confirmed with longer limits.
 ahead_of_build-sim() {
@@ -143,7 +143,7 @@ run_part() {
     return "$(< "$AHEAD/$1.status")"
   fi
   if [[ $ahead && $1 =~ ^(tidy|build)$ ]]; then
-    # That chain mostly has one thread. Unless it gets a whole core, it ends last and leaves the others idle.
+    # The simulator's build mostly has one thread. Unless it gets a whole core, it ends last and leaves the others idle.
     (renice -n 5 -p $BASHPID &> /dev/null; "part_$1")
     return
   fi
