@@ -1,11 +1,11 @@
 //! The simulated world below `norn-env`: one per madsim runtime, determined by one seed.
 //!
-//! [`install`] adds it to a runtime before any node exists. madsim's simulators own all its state, and no
+//! [`install`] adds it to a runtime before any node exists. One madsim simulator owns all its state, and no
 //! static does, so that one process can run several worlds, one after the other.
 //!
-//! For authors of simulators: madsim calls `Simulator::{new, create_node, reset_node}` with its table of simulators
-//! locked, and timer callbacks with its timer locked. Functions that need either hang in these callbacks.
-//! Get what they need once, before (see [`World`]).
+//! A new subsystem becomes a part of that simulator. madsim calls `Simulator::{new, create_node, reset_node}` with its
+//! table of simulators locked, and timer callbacks with its timer locked. Functions that need either hang in these
+//! callbacks. Get what they need once, before (see [`World`]).
 
 pub mod activity;
 mod alarm;

@@ -2,12 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
+use bytes::Bytes;
 use madsim::runtime::Handle;
 
-use super::{node, probes, simulate, try_world, world, ClockCtl, Options, Stream};
+use super::trace::{self, Event};
+use super::{node, probes, simulate, try_world, world, ClockCtl, DiskCtl, Options, Stream};
 use crate::clock::{now, sleep, timeout_at, wall_ms};
+use crate::disk::{Disk, Open};
 use crate::task::{self, spawn, supervised};
 use crate::wait_report::snapshot;
 
@@ -143,6 +147,44 @@ fn a_killed_node_waits_for_nothing() {
     });
 }
 
+/// Kills a node that has an open connection and a write in flight, and checks whose draw comes first.
+async fn kill_draws_for_the_network_first() -> bool {
+    let host = Handle::current().create_node().build();
+    let key = node::key(host.id());
+    let address: SocketAddr = "192.168.7.1:80".parse().unwrap();
+    node::register(host.id(), "a", address.ip());
+    let listener = host.spawn(async move { crate::net::Listener::bind(address).await.unwrap() });
+    let _listener = listener.await.unwrap();
+    let _client = crate::net::Stream::connect(address, now() + us(1_000_000)).await.unwrap();
+
+    let file = host.spawn(async {
+        let disk = Disk::open(Path::new("/data")).unwrap();
+        disk.open_file("f", Open::Create).await.unwrap()
+    });
+    let file = file.await.unwrap();
+    DiskCtl::current().stall(key, "/data", now() + us(2_000_000));
+    host.spawn(async move { file.write_at(0, vec![Bytes::from_static(b"in flight")]).await });
+    sleep(us(1_000_000)).await;
+
+    trace::capture(0..u64::MAX);
+    Handle::current().kill(host.id());
+    let events = trace::captured();
+    let first_draw_of = |name: &str| {
+        let id = world().streams().stream(name).id();
+        let is_draw = |event: &Event| matches!(event, Event::Draw { stream, .. } if *stream == id);
+        events.iter().position(|(_, _, event)| is_draw(event)).expect("the kill draws from the stream")
+    };
+    first_draw_of("network") < first_draw_of(&format!("disk-crash/{key}"))
+}
+
+#[test]
+fn a_kill_resets_the_network_before_the_disks() {
+    // The seed also keys madsim's table of simulators, so an order taken from that table would vary here.
+    for seed in 0..32 {
+        assert!(simulate(seed, Options::default(), kill_draws_for_the_network_first), "seed {seed}");
+    }
+}
+
 #[test]
 fn a_registered_address_is_where_the_node_is_found() {
     in_world(|| async {
@@ -270,7 +312,7 @@ fn draws_polls_and_timers_change_the_trace() {
             for _ in 0..polls {
                 spawn("polled", async {}).await.unwrap();
             }
-            super::trace::finish()
+            trace::finish()
         })
     };
     let all = [trace(0, 0, 0), trace(1, 0, 0), trace(0, 1, 0), trace(0, 0, 1)];

@@ -109,25 +109,38 @@ impl World {
     }
 }
 
-/// Contains the world for madsim, which creates simulators before they can get the seed.
-struct WorldSim(OnceLock<Arc<World>>);
+/// Norn's only madsim simulator.
+///
+/// madsim calls its simulators in the order of a hash map keyed by `TypeId`, which differs between builds. With a
+/// second simulator that order would reach the trace. madsim's own two have nothing to reset, since no node uses them.
+struct WorldSim {
+    /// Set after construction, because madsim does not pass the seed to a simulator.
+    world: OnceLock<Arc<World>>,
+    disks: Arc<DiskSim>,
+}
 
 impl Simulator for WorldSim {
     fn new(_: &GlobalRng, _: &TimeHandle, _: &madsim::Config) -> Self {
-        Self(OnceLock::new())
+        Self { world: OnceLock::new(), disks: Arc::new(DiskSim::new()) }
     }
 
     fn create_node(&self, id: NodeId) {
-        if let Some(world) = self.0.get() {
+        if let Some(world) = self.world.get() {
             world.net.add_host(node::key(id));
         }
     }
 
     /// Called when a node is killed.
     fn reset_node(&self, id: NodeId) {
-        let Some(world) = self.0.get() else { return };
+        let Some(world) = self.world.get() else { return };
         world.net.process_killed(node::key(id));
+        self.disks.process_killed(node::key(id));
     }
+}
+
+/// The disks of the current world. Must not be called from callbacks of madsim (see [`super`]).
+pub(super) fn disks() -> Arc<DiskSim> {
+    plugin::simulator::<WorldSim>().disks.clone()
 }
 
 /// Installs a new world in `rt`. Call it once, before nodes are created, on the thread that runs the world.
@@ -136,10 +149,9 @@ impl Simulator for WorldSim {
 pub fn install(rt: &Runtime, seed: u64, options: Options) {
     super::interpose::keep();
     rt.add_simulator::<WorldSim>();
-    rt.add_simulator::<DiskSim>();
     rt.block_on(async move {
         let world = Arc::new(World::new(seed, TimeHandle::current(), &options));
-        let set = plugin::simulator::<WorldSim>().0.set(world.clone());
+        let set = plugin::simulator::<WorldSim>().world.set(world.clone());
         assert!(set.is_ok(), "the new holder is empty");
         INSTALLED.set(Arc::downgrade(&world));
         super::trace::capture(options.capture);

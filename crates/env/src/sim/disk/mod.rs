@@ -27,10 +27,6 @@ pub use ctl::{DiskCopy, DiskCtl, DiskFile};
 pub use faults::{DiskOp, Failure, Latency, When};
 pub(crate) use handle::{DirLock, Disk, File};
 pub use inspection::{ChangeKind, DiskStep, DiskView, Interruptions, Unsynced};
-use madsim::plugin::{self, Simulator};
-use madsim::rand::GlobalRng;
-use madsim::task::NodeId;
-use madsim::time::TimeHandle;
 pub use node::DiskStats;
 use tokio::sync::Notify;
 pub use unsynced::NameChange;
@@ -47,23 +43,21 @@ pub struct DiskSim {
     stalls_changed: Notify,
 }
 
-impl Simulator for DiskSim {
-    fn new(_: &GlobalRng, _: &TimeHandle, _: &madsim::Config) -> Self {
+impl DiskSim {
+    pub(super) fn new() -> Self {
         DiskSim { world: OnceLock::new(), nodes: Mutex::default(), stalls_changed: Notify::new() }
     }
 
     /// Called when a node is killed.
-    fn reset_node(&self, id: NodeId) {
-        if let Some(node) = self.lock().get_mut(&super::node::key(id)) {
+    pub(super) fn process_killed(&self, node: u64) {
+        if let Some(node) = self.lock().get_mut(&node) {
             node.process_died();
         }
     }
-}
 
-impl DiskSim {
     /// The disks of the current world. Must not be called from callbacks of madsim (see [`super`]).
     fn current() -> Arc<DiskSim> {
-        let sim = plugin::simulator::<DiskSim>();
+        let sim = world::disks();
         sim.world.get_or_init(world);
         sim
     }
