@@ -1,14 +1,20 @@
 //! Runs tests of any crate on both back ends.
 
+#[cfg(not(madsim))]
+mod slot;
+
 use std::future::Future;
 
 /// Runs `main` on the runtime of this build: tokio's with two threads, or the simulated world of seed 1. Tests for
 /// both builds use this instead of `#[tokio::test]`, which has no world in a simulation.
+///
+/// Outside of a simulation, the test may first wait for other tests to end, so that all stay within the limit of open files.
 pub fn run<T: Send + 'static, F: Future<Output = T>>(main: impl FnOnce() -> F + Send + 'static) -> T {
     #[cfg(madsim)]
     return crate::sim::simulate(1, crate::sim::Options::default(), main);
     #[cfg(not(madsim))]
     {
+        let _slot = slot::Slot::take();
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(2).enable_all().build();
         runtime.expect("the system has threads for us").block_on(main())

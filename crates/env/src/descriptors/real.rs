@@ -168,6 +168,8 @@ mod tests {
 
     #[test]
     fn the_error_for_exhausted_descriptors_names_the_limit() {
+        // Otherwise another test could raise the limit between the two reads of it.
+        raise_limit().unwrap();
         let error = explain(io::Error::from_raw_os_error(libc::EMFILE)).to_string();
         assert!(error.contains(&format!("(ulimit -n) is {}", limit().unwrap())), "{error}");
         let other = explain(io::Error::from_raw_os_error(libc::EIO));

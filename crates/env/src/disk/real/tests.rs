@@ -41,6 +41,22 @@ fn tried(failures: usize, code: i32) -> (io::Result<()>, usize) {
     (outcome, tries.load(Ordering::SeqCst))
 }
 
+/// Whether the file system has `RWF_NOWAIT`. Overlayfs and tmpfs lack it.
+fn has_nonblocking_reads(file: &File) -> bool {
+    let read = pread_nowait(&file.0.file, &mut Vec::with_capacity(1), 1, 0);
+    let error = read.err().and_then(|error| error.raw_os_error());
+    !matches!(error, Some(libc::EOPNOTSUPP | libc::ENOSYS))
+}
+
+/// Checks the fallback: no range counts as cached, and the disk's threads do all reads.
+async fn assert_reads_block(file: &File, len: u64) {
+    assert!(file.read_cached(0, 1).is_none());
+    assert!(file.0.disk.0.only_blocking_reads.load(Ordering::Relaxed));
+    file.bring_in(0, len).await.unwrap();
+    assert!(!file.is_cached(0, len));
+    assert_eq!(file.read_at(len - 1, 2).await.unwrap(), [7][..]);
+}
+
 #[test]
 fn a_range_that_is_not_cached_is_detected() {
     // Beside this program, since what is below the temporary directory may have no disk under it.
@@ -52,6 +68,9 @@ fn a_range_that_is_not_cached_is_detected() {
         let len = 10 * SAMPLE_STEP as u64 + 1;
         file.write_at(0, vec![vec![7; len as usize].into()]).await.unwrap();
         file.sync_data().await.unwrap();
+        if !has_nonblocking_reads(&file) {
+            return assert_reads_block(&file, len).await;
+        }
         assert!(file.is_cached(0, len));
 
         // A look at what is not there makes the kernel begin to read it, and it may be there before the look is over.
