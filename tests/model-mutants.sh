@@ -14,6 +14,7 @@ crate=${1:?usage: tests/model-mutants.sh core|quorum [NAMES...]}
 names=("${@:2}")
 root=$(cd "$(dirname "$0")/.." && pwd)
 export CARGO_TARGET_DIR=$root/target/model-mutants CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=1 RUST_BACKTRACE=0
+export NORN_TEST_SIZE=full
 tree=$CARGO_TARGET_DIR/tree
 log=$CARGO_TARGET_DIR/$crate.log
 

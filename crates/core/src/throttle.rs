@@ -266,6 +266,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn senders_share_the_rate_and_none_starves(
             rate in 1_000..100_000_000_u64,

@@ -83,6 +83,8 @@ mod tests {
     use super::*;
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn each_way_to_save_a_text_decodes_to_it(text in "[a=é😀\n ]{0,20}") {
             let saved = format!("\u{feff}{}", text.replace('\n', "\r\n"));

@@ -246,6 +246,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn a_saved_cache_is_read_back_and_stays_ordered(steps in prop::collection::vec((0i32..20, 0i64..50), 0..30)) {
             let mut cache = EpochCache::default();

@@ -99,6 +99,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn the_changes_applied_to_the_file_give_the_epochs(steps in prop::collection::vec(step(), 0..40)) {
             let mut model = EpochCache::default();

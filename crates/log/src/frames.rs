@@ -255,6 +255,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn a_truncated_file_keeps_its_complete_frames_and_is_not_corrupt(
             data in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..60), 1..12),

@@ -122,6 +122,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn each_record_reads_back_from_one_line(key in field(), value in field(), name in any::<String>(), header in field()) {
             let headers = vec![Header { key: StrBytes::from_string(name), value: header }; 2];

@@ -154,6 +154,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn frames_come_out_as_they_went_in(
             sizes in prop::collection::vec(prop_oneof![0usize..40, 0usize..3000, 7000usize..40_000], 0..12),

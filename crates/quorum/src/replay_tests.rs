@@ -99,6 +99,8 @@ fn the_last_hard_state_counts_and_term_and_vote_are_checked() {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn replay_equals_a_model_that_overwrites_suffixes(
         writes in prop::collection::vec((any::<prop::sample::Index>(), 1..5usize), 1..20), at in 0..6usize,

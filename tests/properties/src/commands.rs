@@ -84,6 +84,8 @@ mod tests {
     ];
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn any_bytes_are_parsed_or_rejected(
             random in prop::collection::vec(any::<u8>(), 0..60),

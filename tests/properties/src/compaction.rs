@@ -64,6 +64,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn any_bytes_are_rejected_or_read_back(batch in nearly(batches()), text in nearly(texts())) {
             compaction(&batch);

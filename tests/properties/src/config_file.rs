@@ -102,6 +102,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn any_file_is_a_configuration_or_gives_errors(
             random in prop::collection::vec(any::<u8>(), 0..200),

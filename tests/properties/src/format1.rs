@@ -85,6 +85,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn the_broker_can_read_all_that_is_converted(
             random in prop::collection::vec(any::<u8>(), 0..300),

@@ -85,6 +85,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn any_stream_is_decoded_or_gives_an_error(
             random in prop::collection::vec(any::<u8>(), 0..400),

@@ -101,6 +101,8 @@ mod tests {
     ];
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn any_bytes_are_rejected_or_loaded(nearly_right in nearly(prop::sample::select(&VALID[..]).prop_map(<[u8]>::to_vec))) {
             group_record(&nearly_right);

@@ -87,6 +87,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn recovery_keeps_only_complete_batches_and_frames(
             random in prop::collection::vec(any::<u8>(), 0..300),

@@ -99,6 +99,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn any_bytes_are_rejected_or_continue_the_log(batches in nearly(batches()), lengths in nearly(prop::collection::vec(0..3_u8, 0..60))) {
             mirror_source(&batches);

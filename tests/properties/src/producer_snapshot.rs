@@ -61,6 +61,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn any_fields_are_a_table_or_give_an_error(
             random in prop::collection::vec(any::<u8>(), 0..100),

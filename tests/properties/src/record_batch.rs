@@ -123,6 +123,8 @@ pub(crate) mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn any_bytes_are_batches_or_give_an_error(
             random in prop::collection::vec(any::<u8>(), 0..300),

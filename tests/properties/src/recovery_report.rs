@@ -45,6 +45,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn any_bytes_are_rejected_or_give_a_plan_or_an_error(nearly_right in nearly(report())) {
             recovery_report(&nearly_right);

@@ -90,6 +90,8 @@ mod tests {
     ];
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn no_bytes_log_in_or_panic(input in nearly(prop::sample::select(VALID.to_vec()).prop_map(<[u8]>::to_vec))) {
             sasl(&input);

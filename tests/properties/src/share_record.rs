@@ -90,6 +90,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn any_bytes_are_rejected_or_read_back_as_written(nearly_right in nearly(value())) {
             share_record(&nearly_right);

@@ -176,6 +176,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn any_bytes_of_a_restore_are_rejected_or_read_back(nearly_right in nearly(prop::sample::select(valid_for_a_restore()))) {
             tier_object(&nearly_right);

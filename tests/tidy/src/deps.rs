@@ -23,7 +23,11 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ),
     ("norn-properties", &["norn", "norn-broker", "norn-core", "norn-log", "norn-protocol"]),
     ("norn-tidy", &[]),
+    (TEST_SIZE, &[]),
 ];
+
+/// The crate that any crate may use in its tests, and none in its other code.
+const TEST_SIZE: &str = "norn-test-size";
 
 /// Crates that these must not depend on, even indirectly.
 const MUST_LACK: &[(&str, &[&str])] = &[
@@ -86,7 +90,8 @@ pub fn check(packages: &[Package]) -> Vec<Violation> {
             continue;
         };
         for other in package.named.iter().filter(|other| MAY_KNOW.iter().any(|(name, _)| name == other)) {
-            if !allowed.contains(&other.as_str()) {
+            let is_test_helper = other == TEST_SIZE && !package.beneath.contains(TEST_SIZE);
+            if !allowed.contains(&other.as_str()) && !is_test_helper {
                 found.push(Violation::new(&package.name, format!("must not know {other}")));
             }
         }
@@ -142,6 +147,12 @@ mod tests {
     fn only_its_wrapper_may_use_a_wrapped_crate() {
         assert_eq!(check(&[package("norn-broker", &["madsim"], &[])]).len(), 1);
         assert_eq!(check(&[package("norn-env", &["madsim"], &[])]), []);
+    }
+
+    #[test]
+    fn only_tests_may_depend_on_the_test_size() {
+        assert_eq!(check(&[package("norn-log", &[TEST_SIZE], &[])]), []);
+        assert_eq!(check(&[package("norn-log", &[TEST_SIZE], &[TEST_SIZE])]).len(), 1);
     }
 
     #[test]

@@ -114,6 +114,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn each_partition_goes_to_one_of_its_subscribers(
             subscriptions in prop::collection::btree_map("[a-e]", prop::collection::btree_set("[x-z]", 0..3), 1..5),

@@ -450,6 +450,8 @@ fn each_setting_has_an_environment_variable() {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn no_input_causes_a_panic(
         stated in proptest::collection::vec((0usize..80, "[ -~]{0,24}|-?[0-9]{1,20}|[A-Z]{1,3}://[a-z0-9.:]{0,12}"), 0..8),

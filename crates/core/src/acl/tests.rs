@@ -98,6 +98,8 @@ fn scanned(acls: &BTreeSet<Acl>, by_default: bool, operation: Operation, topic: 
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn a_decision_is_that_of_a_linear_scan(
         (set, acls) in any_acls(),

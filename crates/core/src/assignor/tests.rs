@@ -108,6 +108,8 @@ fn any_group() -> impl Strategy<Value = Group> {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn uniform_balances_any_subscriptions_and_then_moves_nothing(mut group in any_group()) {
         group.assign(Assignor::Uniform);

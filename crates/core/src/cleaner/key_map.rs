@@ -130,6 +130,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         /// The keys share a few home slots, the last of the table among them.
         #[test]
         fn the_map_has_each_last_offset_until_it_is_full(

@@ -167,7 +167,7 @@ fn data(at: Offset, producer: i64, records: &[(u8, bool)], compression: Compress
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(norn_test_size::config(96))]
 
     #[test]
     fn passes_keep_the_table_and_the_producers_and_end_with_nothing_else(

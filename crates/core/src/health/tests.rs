@@ -132,6 +132,8 @@ fn a_redirected_image_differs_in_the_leader_alone() {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn a_peer_is_reported_exactly_while_it_has_been_unreachable_for_five_seconds(
         is_down in prop::collection::vec(prop::bool::weighted(0.8), 0..40),

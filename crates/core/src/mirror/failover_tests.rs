@@ -312,6 +312,8 @@ fn busy() -> Gaps {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn offsets_follow_a_busy_source_and_a_quiet_one_is_promoted_with_the_last(history in history()) {
         let mut world = World::after(&history);

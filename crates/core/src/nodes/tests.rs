@@ -144,7 +144,7 @@ fn layouts() -> impl Strategy<Value = Layout> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(norn_test_size::config(256))]
     #[test]
     fn no_plan_gives_a_tiered_replica_to_a_broker_without_the_store(mut layout in layouts(), with_store in any::<u8>()) {
         let tiered = TopicId(Uuid::from_u128(1));
@@ -283,6 +283,8 @@ fn a_command_with_an_unknown_field_is_rejected() {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn only_a_balance_adds_replicas_and_it_adds_all_that_brokers_can_take(mut layout in layouts()) {
         let internal = TopicId(Uuid::from_u128(1));

@@ -58,6 +58,8 @@ fn troubles() -> impl Strategy<Value = Trouble> {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     /// Each round begins with the oldest unacknowledged batch, and may skip batches whose responses the client still awaits.
     #[test]
     fn only_the_oldest_batch_is_appended_and_one_retry_suffices(

@@ -114,6 +114,8 @@ fn stored(log: &[Batch]) -> StoredProducers {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn rewound_states_equal_a_replay_up_to_their_end(log in logs(), end: usize, base: usize) {
         let count = end % (log.len() + 1);

@@ -319,6 +319,8 @@ fn rebuild(snapshots: &[(Offset, bytes::Bytes)], model: &Model) -> ProducerTable
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn checks_agree_with_a_search_of_the_whole_log(steps in prop::collection::vec(step(), 0..120)) {
         let mut model = Model::default();

@@ -282,7 +282,7 @@ fn rebuild(snapshots: &[ProducerTable], log: &[Logged]) -> ProducerTable {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(norn_test_size::config(96))]
 
     #[test]
     fn consumers_get_exactly_the_committed_records(

@@ -190,6 +190,8 @@ fn many_client_ids_fill_a_bounded_table_and_then_share_by_user() {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     /// Each connection sends as soon as it may, and a little later for the network.
     #[test]
     fn connections_that_wait_get_the_rate_together_and_each_makes_progress(

@@ -101,7 +101,7 @@ fn carried_out(plan: &Plan, before: &Report) -> Report {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    #![proptest_config(norn_test_size::config(128))]
 
     #[test]
     fn the_newest_log_founds_the_quorum_and_all_other_survivors_join_in_any_order(reports in minority()) {

@@ -266,7 +266,7 @@ fn the_state_of_a_topic_goes_only_once_its_deletion_is_confirmed() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, rng_seed: RngSeed::Fixed(932), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(932), ..norn_test_size::config(300) })]
 
     /// Each new write and reset has a higher start offset than all before it. So a start offset that falls shows a call that has
     /// overwritten a later one.

@@ -224,6 +224,8 @@ fn only_the_first_batch_of_an_object_may_begin_earlier() {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn an_object_has_each_offset_that_is_not_lost_and_reveals_any_flipped_bit(
         steps in prop::collection::vec((1..5_i64, prop::bool::weighted(0.2)), 1..20),

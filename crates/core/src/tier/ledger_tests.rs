@@ -221,7 +221,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(100) })]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(100) })]
 
     #[test]
     fn each_object_that_readers_needed_waits_for_its_time_and_then_goes(steps in prop::collection::vec(step(), 0..60)) {

@@ -84,7 +84,7 @@ fn salvaged(bytes: Vec<u8>, manifest: &Manifest) -> u64 {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(100) })]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(100) })]
 
     #[test]
     fn a_merged_object_has_at_most_a_tenth_of_the_retention(uploads in prop::collection::vec((1..100_u64, 0..20_i64), 0..60)) {

@@ -75,6 +75,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn no_abort_is_forgotten(steps in vec((btree_set(0..100_i32, 0..40), 0..2_i16), 0..6)) {
             let mut aborts = Aborts::NONE;

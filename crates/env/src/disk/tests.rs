@@ -304,7 +304,7 @@ async fn follow(disk: Disk, ops: Vec<Op>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..norn_test_size::config(96) })]
 
     #[test]
     fn a_disk_behaves_like_a_simple_model(ops in prop::collection::vec(op(), 0..60)) {

@@ -95,6 +95,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn a_marker_with_a_flipped_bit_is_ignored(at in any::<prop::sample::Index>(), bit in 0..8u8) {
             let mut bytes = encode(&marker()).concat();

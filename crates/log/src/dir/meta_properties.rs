@@ -235,6 +235,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn any_text_is_parsed_without_a_panic(text in "\\PC{0,200}") {
             let _ = Meta::parse(&text);

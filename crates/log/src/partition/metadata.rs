@@ -66,6 +66,8 @@ mod tests {
     use uuid::Uuid;
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn the_topic_id_reads_back(id in any::<u128>()) {
             let id = TopicId(Uuid::from_u128(id));

@@ -231,6 +231,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn any_bytes_decode_to_rising_entries(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             decode(&bytes);

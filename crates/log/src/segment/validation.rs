@@ -246,6 +246,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn any_bytes_are_validated_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), expected in any::<i64>(), crc: bool) {
             validate(&bytes, bytes.len() as u64, Offset(expected), if crc { Check::Crc } else { Check::Header });

@@ -27,6 +27,8 @@ fn batches() -> impl Strategy<Value = Vec<Vec<Record>>> {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn a_truncated_last_segment_keeps_its_complete_batches(data in batches(), end in any::<prop::sample::Index>()) {
         let bytes = segment_bytes(9, &data);

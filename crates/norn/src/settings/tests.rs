@@ -190,6 +190,8 @@ fn text() -> impl Strategy<Value = String> {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn no_text_causes_a_panic(text in text(), bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         for name in ["x.toml", "x.properties", "x"] {

@@ -116,6 +116,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn any_text_is_rejected_or_reads_back_the_same(text in "(a|:|:[0-9]{1,6}|:compact|,|.){0,8}") {
             for topic in parse_list(&text).unwrap_or_default() {

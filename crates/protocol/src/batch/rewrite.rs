@@ -242,7 +242,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
+        #![proptest_config(norn_test_size::config(64))]
 
         #[test]
         fn equal_keys_have_equal_hashes_in_every_compression(batch in any_batch(), seed: u64) {

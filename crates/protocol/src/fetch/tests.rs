@@ -160,6 +160,8 @@ fn as_oracle(response: &Response, version: i16) -> OracleResponse {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn every_version_is_written_as_the_crate_writes_it(
         response in any_response(),

@@ -74,6 +74,8 @@ fn encoded(request: &oracle::ProduceRequest, version: i16) -> Bytes {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn every_version_is_read_as_the_crate_reads_it(request in any_request(), version in 3i16..=13) {
         let body = encoded(&request, version);

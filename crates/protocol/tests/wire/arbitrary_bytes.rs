@@ -68,7 +68,7 @@ fn any_records() -> impl Strategy<Value = Vec<Record>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(4000))]
+    #![proptest_config(norn_test_size::config(4000))]
 
     #[test]
     fn random_bodies((key, version) in any_api(), body in prop::collection::vec(any::<u8>(), 0..300)) {

@@ -31,7 +31,7 @@ fn short(text: &[u8]) -> Vec<u8> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(4000))]
+    #![proptest_config(norn_test_size::config(4000))]
 
     #[test]
     fn a_request_with_malformed_strings_is_decoded(

@@ -18,14 +18,11 @@ use crate::config::QuorumConfig;
 use uuid::Uuid;
 use world::World;
 
-/// Histories in a default run of the tests.
-const HISTORIES: u64 = 1_000;
+/// The number of histories at the full size.
+const HISTORIES: u32 = 1_000;
 
-/// The seeds of a run. The variables `NORN_SEED` and `NORN_HISTORIES` select others, to repeat a failing one.
 fn seeds() -> std::ops::Range<u64> {
-    let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
-    let first = number("NORN_SEED").unwrap_or(1);
-    first..first + number("NORN_HISTORIES").unwrap_or(HISTORIES)
+    norn_test_size::seeds(HISTORIES)
 }
 
 /// Runs one history, and fails with its seed.
@@ -47,8 +44,8 @@ fn raft_is_safe_and_recovers_from_faults_in_every_history() {
         run(&mut world, seed, World::run);
         totals.add(&world.totals);
     }
-    // A run without these events would prove nothing. A single history may lack some.
-    if seeds().end - seeds().start >= HISTORIES {
+    // A run without these events would prove nothing. A shorter run may lack some.
+    if seeds().end - seeds().start >= u64::from(HISTORIES) {
         assert!(totals.all_met(), "something never happened: {totals:?}");
     }
 }
@@ -69,7 +66,7 @@ fn a_seed_always_gives_the_same_history() {
         let ended = world.run();
         (ended, format!("{:?}", world.totals), world.digest)
     };
-    for seed in 1..20 {
+    for seed in 1..=u64::from(norn_test_size::cases(19)) {
         assert_eq!(run(seed), run(seed), "seed {seed}");
     }
 }

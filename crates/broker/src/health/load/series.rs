@@ -62,6 +62,8 @@ mod tests {
     use super::*;
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn the_largest_remain_and_the_sum_stays(values in prop::collection::vec(0..20_u64, 0..30), max in 0..40_usize) {
             let (mut kept, rest) = largest(values.iter().copied().enumerate().collect(), max);

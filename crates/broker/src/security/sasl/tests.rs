@@ -234,6 +234,8 @@ fn an_invalid_token_fails_after_the_clients_acknowledgement() {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn a_request_is_served_only_within_the_lifetime_of_a_login(steps in prop::collection::vec(0..7_u8, 0..24)) {
         let mut connection = Connection::new(Some(2 * SECOND));

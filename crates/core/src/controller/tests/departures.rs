@@ -271,7 +271,7 @@ fn a_balance_fills_a_new_broker_and_a_late_end_does_not_end_the_next() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(norn_test_size::config(64))]
     #[test]
     fn removals_and_balances_end_whatever_happens_meanwhile(
         events in prop::collection::vec((0..12_u8, 1..=6_i32), 0..40),

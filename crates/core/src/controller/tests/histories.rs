@@ -311,7 +311,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(norn_test_size::config(256))]
     #[test]
     fn whatever_is_asked_and_lost_all_nodes_agree_and_each_request_takes_effect_once(
         ops in prop::collection::vec(any_op(), 0..80),

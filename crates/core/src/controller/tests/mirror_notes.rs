@@ -174,7 +174,7 @@ fn change() -> impl Strategy<Value = Change> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(norn_test_size::config(48))]
 
     /// In each round the source has some differences, the supervisor may fail to look, and the operator may accept a kind.
     #[test]

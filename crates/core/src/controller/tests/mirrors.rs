@@ -235,7 +235,7 @@ fn merged_listings_have_the_latest_leaders_and_all_partitions_in_either_order() 
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(norn_test_size::config(48))]
 
     #[test]
     fn a_topic_follows_only_its_original_and_never_shrinks(

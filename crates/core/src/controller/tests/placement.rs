@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    #![proptest_config(norn_test_size::config(128))]
     #[test]
     fn replicas_are_spread_over_brokers_and_racks(
         racks in prop::collection::vec(0..4_usize, 1..8),

@@ -222,6 +222,8 @@ fn run(cluster: &mut Cluster, op: Op) {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn no_move_removes_a_needed_replica_and_each_ends_once_all_are_in_sync(
         ops in prop::collection::vec(any_op(), 0..40),

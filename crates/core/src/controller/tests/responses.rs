@@ -81,6 +81,8 @@ fn what_a_newer_build_wrote_is_a_failure_that_says_so() {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn every_response_survives_its_encoding(response in any_response()) {
         prop_assert_eq!(Response::decode(&response.encode()), response);

@@ -82,7 +82,7 @@ fn keys_show_neither_in_debug_output_nor_in_a_copy_without_users() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(norn_test_size::config(64))]
 
     #[test]
     fn a_credential_counts_as_deleted_from_its_deletion_on_and_snapshots_keep_that(

@@ -195,6 +195,8 @@ prop_compose! {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn offsets_read_back_as_written(value in any_offset(), group in any_name(), topic in any_name()) {
         let record = Record::Offset { group, topic, partition: PartitionIndex(3), value: Some(value) };

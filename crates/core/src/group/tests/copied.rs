@@ -104,6 +104,8 @@ fn a_restored_offset_replaces_no_commit_and_none_that_is_under_way() {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn no_copy_replaces_a_later_one_or_a_local_commit(ops in prop::collection::vec((0..12_u8, 0..8_u64), 0..30)) {
         let mut world = world();

@@ -437,7 +437,7 @@ impl Coordinator {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 1000, ..ProptestConfig::default() })]
+    #![proptest_config(norn_test_size::config(1000))]
 
     #[test]
     fn random_runs_keep_all_invariants(ops in proptest::collection::vec(any_op(), 1..120)) {

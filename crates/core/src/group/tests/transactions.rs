@@ -220,6 +220,8 @@ fn values_of(records: &[Record], wanted: PartitionIndex) -> impl Iterator<Item =
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn offsets_follow_the_log_before_and_after_compaction(ops in proptest::collection::vec(any_op(), 1..60)) {
         let mut model = Model::new();

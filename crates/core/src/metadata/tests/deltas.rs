@@ -85,7 +85,7 @@ fn compared(old: &Image, new: &Image) -> ImageDelta {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(norn_test_size::config(64))]
     #[test]
     fn a_delta_tells_all_that_differs_and_nothing_else(
         changes in prop::collection::vec(any_change(), 0..60),

@@ -158,6 +158,8 @@ fn one_record_has_one_encoding() {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn every_batch_survives_its_encoding(records in prop::collection::vec(any_record(), 0..8)) {
         let batch = Batch { records };

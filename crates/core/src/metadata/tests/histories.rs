@@ -230,6 +230,8 @@ fn history(records: Vec<Record>) -> Log {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn every_node_comes_to_the_same_state_and_its_counts_are_right(
         records in prop::collection::vec((any_record(), prop::bool::weighted(0.1)), 0..80),

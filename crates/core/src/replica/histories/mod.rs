@@ -20,14 +20,11 @@ mod world;
 
 use world::World;
 
-/// Histories of one run of the default tests.
-const HISTORIES: u64 = 2_000;
+/// The number of histories at the full size.
+const HISTORIES: u32 = 2_000;
 
-/// Where a run begins and how long it is, so that a failing seed can be run alone: `NORN_SEED` and `NORN_HISTORIES`.
 fn seeds() -> std::ops::Range<u64> {
-    let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
-    let first = number("NORN_SEED").unwrap_or(1);
-    first..first + number("NORN_HISTORIES").unwrap_or(HISTORIES)
+    norn_test_size::seeds(HISTORIES)
 }
 
 #[test]
@@ -50,8 +47,8 @@ fn committed_records_survive_and_partitions_go_on_after_faults_in_every_history(
         }
         totals.add(&world.totals);
     }
-    // A run that meets none of these proves nothing. A single history may.
-    if seeds().end - seeds().start >= HISTORIES {
+    // A run that meets none of these proves nothing. A shorter run may miss some.
+    if seeds().end - seeds().start >= u64::from(HISTORIES) {
         assert!(totals.all_met(), "something never happened: {totals:?}");
     }
 }
@@ -64,7 +61,7 @@ fn a_history_is_the_same_each_time() {
         let ended = world.run();
         (ended, format!("{:?}", world.totals), world.digest)
     };
-    for seed in 1..20 {
+    for seed in 1..=u64::from(norn_test_size::cases(19)) {
         assert_eq!(run(seed), run(seed), "seed {seed}");
     }
 }

@@ -148,6 +148,8 @@ fn a_leader_claims_nothing_about_offsets_beyond_its_log() {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     /// A step is a replica with its new cleaned offset, or with `None` for a new connection, behind which may be a new disk.
     #[test]
     fn the_minimum_is_the_highest_that_all_replicas_have_reported_at_once(

@@ -184,6 +184,8 @@ fn a_follower_is_stuck_while_it_lacks_records_and_acknowledges_none() {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     /// Each step is a write, an acknowledgement of node 2 or 3, or the begin of the shutdown.
     #[test]
     fn once_a_leader_is_drained_all_successors_have_each_acknowledged_record(

@@ -277,6 +277,8 @@ fn run(initial: Settings, steps: Vec<Step>) {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn whatever_happens_each_request_is_answered_once_and_never_too_early(
         initial in any_settings(),

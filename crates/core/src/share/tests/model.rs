@@ -284,7 +284,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, rng_seed: RngSeed::Fixed(932), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(932), ..norn_test_size::config(200) })]
 
     #[test]
     fn each_record_has_one_holder_and_is_delivered_until_it_is_finished(

@@ -72,7 +72,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(32))]
+    #![proptest_config(norn_test_size::config(32))]
 
     #[test]
     fn a_restore_skips_no_lost_result_and_the_history_stays_short(steps in prop::collection::vec(0..40_u8, 0..90)) {

@@ -12,15 +12,17 @@ mod world;
 
 use std::{collections::BTreeSet, panic::catch_unwind};
 
+use norn_test_size::Size;
 use world::World;
 
-const SEEDS: u64 = 40;
+/// The number of histories at the full size.
+const SEEDS: u32 = 40;
 const ACTS: u32 = 16;
 
 /// Returns the kinds of events that the histories have reached.
-fn play(seeds: u64, history: fn(&mut World)) -> BTreeSet<&'static str> {
+fn play(seeds: u32, history: fn(&mut World)) -> BTreeSet<&'static str> {
     let mut seen = BTreeSet::new();
-    for seed in 0..seeds {
+    for seed in 0..u64::from(norn_test_size::cases(seeds)) {
         let played = catch_unwind(|| {
             let mut world = World::new(seed);
             history(&mut world);
@@ -39,10 +41,11 @@ fn one_cluster_owns_the_store_and_keeps_all_its_records_in_any_history() {
         }
         world.leave_one_alone();
     });
-    assert_eq!(
-        seen,
-        BTreeSet::from(["adoption", "deletion", "fork", "inheritance", "reopening", "take-over"])
-    );
+    // A shorter run may miss some kinds.
+    if Size::current() == Size::Full {
+        let all = ["adoption", "deletion", "fork", "inheritance", "reopening", "take-over"];
+        assert_eq!(seen, BTreeSet::from(all));
+    }
 }
 
 #[test]

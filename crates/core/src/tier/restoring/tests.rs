@@ -51,6 +51,8 @@ fn is_gapless(manifest: &Manifest) -> bool {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn deleted_objects_come_back_without_a_gap_or_an_overlap(
         deleted in prop::collection::vec((0..30_i64, 1..10_i64), 0..6),

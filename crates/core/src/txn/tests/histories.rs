@@ -188,7 +188,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, rng_seed: RngSeed::Fixed(98), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(98), ..norn_test_size::config(400) })]
 
     #[test]
     fn each_transaction_ends_everywhere_as_its_client_was_told(

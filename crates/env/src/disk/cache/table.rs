@@ -277,6 +277,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn the_bound_holds_and_no_unsynced_file_is_closed(
             limit in 2..9usize,

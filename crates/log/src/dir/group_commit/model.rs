@@ -462,7 +462,7 @@ async fn drive(ops: Vec<Op>, ring_files: usize) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, max_shrink_iters: 3000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { max_shrink_iters: 3000, ..norn_test_size::config(200) })]
 
     #[test]
     fn nothing_reported_durable_is_lost_whenever_the_process_dies(ops in prop::collection::vec(op(), 1..200), ring_files in 2..5usize) {

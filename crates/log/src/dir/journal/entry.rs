@@ -294,6 +294,8 @@ pub(in crate::dir) mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn a_group_commit_reads_back_as_written(entries in prop::collection::vec(entry(), 0..12)) {
             let payload: Bytes = encode_group_commit(&entries).concat().into();

@@ -273,6 +273,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         /// Whatever part of the unsynced file a power loss took: a replay restores the journaled bytes, and a second
         /// replay changes nothing.
         #[test]

@@ -83,6 +83,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(norn_test_size::config(256))]
+
         #[test]
         fn each_window_shows_the_replayed_file(
             file in prop::collection::vec(1..=255u8, 0..30),

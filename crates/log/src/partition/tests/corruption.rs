@@ -157,7 +157,7 @@ fn a_flipped_offset_count_in_an_open_log_hides_no_other_batch() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 25, ..ProptestConfig::default() })]
+    #![proptest_config(norn_test_size::config(25))]
 
     #[test]
     fn a_flipped_bit_corrupts_only_its_batch(batch in 0usize..30, byte in 0usize..300, bit in 0u8..8, interval in 1u32..2000, segment in 500u64..9000) {

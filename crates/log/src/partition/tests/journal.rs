@@ -162,7 +162,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 40, max_shrink_iters: 500, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { max_shrink_iters: 500, ..norn_test_size::config(40) })]
 
     #[test]
     fn epochs_and_high_watermarks_survive_every_restart(ops in prop::collection::vec(op(), 1..120)) {

@@ -404,7 +404,7 @@ fn the_index_of_a_removed_segment_is_not_used_for_a_new_one_at_its_offset() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 100, max_shrink_iters: 2000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { max_shrink_iters: 2000, ..norn_test_size::config(100) })]
 
     #[test]
     fn a_log_has_exactly_the_appended_records(

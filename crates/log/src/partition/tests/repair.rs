@@ -54,7 +54,7 @@ async fn assert_whole(root: &Path, log: PartitionLog, whole: &[u8]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
+    #![proptest_config(norn_test_size::config(40))]
 
     #[test]
     fn corrupt_batches_are_replaced_in_place(

@@ -88,6 +88,8 @@ fn any_records() -> impl Strategy<Value = Vec<Record>> {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn a_set_becomes_one_valid_batch_with_its_records(
         mut records in any_records(),

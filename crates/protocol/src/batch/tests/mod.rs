@@ -102,6 +102,8 @@ fn without_repeated_headers(mut record: Record) -> Record {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn decoding_returns_the_records_that_were_built(
         records in prop::collection::vec(any_record(), 1..20),

@@ -13,6 +13,8 @@ fn validate_produce(batch: &Batch) -> Result<(), BatchError> {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn accepted_batches_can_be_decoded(
         records in prop::collection::vec(any_record(), 1..6), at in any::<prop::sample::Index>(), bit in 0..8u8,

@@ -30,7 +30,7 @@ fn any_large_record() -> impl Strategy<Value = Record> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(norn_test_size::config(64))]
 
     #[test]
     fn a_stream_of_records_is_what_the_crate_reads(

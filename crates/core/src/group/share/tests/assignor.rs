@@ -43,7 +43,7 @@ fn is_level(counts: impl Iterator<Item = usize> + Clone) -> bool {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, rng_seed: RngSeed::Fixed(932), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(932), ..norn_test_size::config(400) })]
 
     #[test]
     fn partitions_and_members_all_have_a_partner_and_keep_it(

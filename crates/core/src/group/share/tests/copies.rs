@@ -22,6 +22,8 @@ fn state(rig: &mut Rig, key: PartitionKey) -> Snapshot {
 }
 
 proptest! {
+    #![proptest_config(norn_test_size::config(256))]
+
     #[test]
     fn the_last_copy_stays_unless_the_group_has_a_start_of_its_own(
         steps in prop::collection::vec((0..16_u8, 0..3_i64), 0..12),

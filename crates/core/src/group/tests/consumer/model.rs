@@ -330,7 +330,7 @@ fn a_missed_assignment_arrives_after_a_load_or_a_rollback_at_any_step() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, rng_seed: RngSeed::Fixed(848), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(848), ..norn_test_size::config(200) })]
 
     #[test]
     fn partitions_have_one_owner_and_get_one_in_the_end(

@@ -140,7 +140,7 @@ fn a_segment_whose_sync_failed_is_forgotten_with_its_log() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
+    #![proptest_config(norn_test_size::config(60))]
 
     #[test]
     fn no_recorded_flushed_offset_is_lost_by_a_kill_or_a_power_loss(

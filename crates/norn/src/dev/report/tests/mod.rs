@@ -31,7 +31,7 @@ const TOPIC_ID: Uuid = Uuid::from_u128(7);
 const NOTHING: [&str; 0] = [];
 
 fn seeded() -> ProptestConfig {
-    ProptestConfig { cases: 200, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() }
+    ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(200) }
 }
 
 fn topic() -> Topic {
