@@ -124,11 +124,4 @@ mod tests {
         let found: Vec<_> = source.code_has("spawn").map(|at| source.at(at)).collect();
         assert_eq!(found, ["a.rs:2"]);
     }
-
-    #[test]
-    fn the_tree_is_found() {
-        let tree = read_tree(&root()).unwrap();
-        assert!(tree.iter().any(|source| source.path == "tests/tidy/src/source.rs"));
-        assert!(tree.iter().any(|source| source.is_in(&["crates/env/"])));
-    }
 }

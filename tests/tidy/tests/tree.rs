@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "reads the tree it is part of")]
 
-use std::{collections::BTreeMap, fs};
+use std::{collections::BTreeMap, fs, sync::OnceLock};
 
 use norn_tidy::{
     builds, deps, documents, error_codes, idioms, layers, lengths, links, probes, source, terms, words,
@@ -16,8 +16,10 @@ fn nothing(mut found: Vec<Violation>) {
     assert!(lines.is_empty(), "\n{}\n", lines.join("\n"));
 }
 
-fn tree() -> Vec<source::Source> {
-    source::read_tree(&source::root()).expect("the tree can be read")
+/// The Rust files of the tree, which are read once for all tests.
+fn tree() -> &'static [source::Source] {
+    static TREE: OnceLock<Vec<source::Source>> = OnceLock::new();
+    TREE.get_or_init(|| source::read_tree(&source::root()).expect("the tree can be read"))
 }
 
 fn text_of(name: &str) -> String {
@@ -39,54 +41,60 @@ fn exists(path: &str) -> bool {
 }
 
 #[test]
+fn the_tree_is_found() {
+    assert!(tree().iter().any(|source| source.path == "tests/tidy/src/source.rs"));
+    assert!(tree().iter().any(|source| source.is_in(&["crates/env/"])));
+}
+
+#[test]
 fn dependencies_point_one_way() {
     nothing(deps::check(&deps::packages().expect("cargo metadata")));
 }
 
 #[test]
 fn the_modules_of_the_broker_import_only_downwards() {
-    nothing(layers::check(&tree()));
+    nothing(layers::check(tree()));
     nothing(layers::check_table(&text_of("ARCHITECTURE.md")));
 }
 
 #[test]
 fn only_three_places_distinguish_the_builds() {
-    nothing(builds::check_builds(&tree()));
+    nothing(builds::check_builds(tree()));
 }
 
 #[test]
 fn every_select_is_biased() {
-    nothing(builds::check_select(&tree()));
+    nothing(builds::check_select(tree()));
 }
 
 #[test]
 fn banned_words_are_not_used() {
-    nothing(words::check(&tree()));
+    nothing(words::check(tree()));
 }
 
 #[test]
 fn the_crates_use_the_terms_of_the_field() {
-    nothing(terms::check(&tree()));
+    nothing(terms::check(tree()));
 }
 
 #[test]
 fn every_error_line_has_a_code() {
-    nothing(error_codes::check(&tree()));
+    nothing(error_codes::check(tree()));
 }
 
 #[test]
 fn probe_names_are_unique() {
-    nothing(probes::check(&tree()));
+    nothing(probes::check(tree()));
 }
 
 #[test]
 fn statements_and_comments_are_plain() {
-    nothing(idioms::check(&tree()));
+    nothing(idioms::check(tree()));
 }
 
 #[test]
 fn files_and_functions_stay_within_their_limits() {
-    nothing(lengths::check(&tree()));
+    nothing(lengths::check(tree()));
 }
 
 /// Every change of the broker has to keep these patches applying.
