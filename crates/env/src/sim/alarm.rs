@@ -50,7 +50,7 @@ impl Alarm {
             armed.push(at);
             sleep.as_mut().reset(at);
             let pending = sleep.as_mut().poll(&mut Context::from_waker(driver)).is_pending();
-            debug_assert!(pending, "the instant lies ahead");
+            assert!(pending, "the instant lies ahead");
         }
     }
 }

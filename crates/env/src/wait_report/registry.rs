@@ -212,12 +212,15 @@ pub(super) struct WaitEntry {
     task: Arc<Task>,
     key: usize,
     /// The [`identity`] of the stored waker.
-    waker: [usize; 2],
+    waker: usize,
 }
 
-/// The addresses that [`Waker::will_wake`] compares. They are cheaper to keep than a clone.
-fn identity(waker: &Waker) -> [usize; 2] {
-    [waker.data().addr(), std::ptr::from_ref(waker.vtable()).addr()]
+/// The address of a waker's data, which is cheaper to keep than a clone.
+///
+/// Unlike [`Waker::will_wake`], this ignores the vtable. The compiler may duplicate a vtable, so its address would make
+/// the move of a wait to another task, and with it a later wakeup, depend on the build.
+fn identity(waker: &Waker) -> usize {
+    waker.data().addr()
 }
 
 impl WaitEntry {
