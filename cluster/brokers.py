@@ -16,6 +16,7 @@ from crash import Disk, build_recorder, recording  # noqa: E402
 
 PORT, QUORUM_PORT = 9092, 9093
 START_SECONDS = 120
+THREADS = "num.network.threads=4"
 API_VERSIONS = bytes.fromhex("0000000a" "0012" "0000" "00000001" "ffff")
 
 
@@ -95,7 +96,7 @@ class Norn(Broker):
         self._records.unlink(missing_ok=True)
         # The page of a run draws leaders, ISRs and high watermarks from these lines.
         env = {"NORN_LOG": "info,norn_broker::partition=debug", **recording(self._recorder, self.data, self._records)}
-        self.launch([BINARY, "serve", "--config", self.config, "--log-format", "json"], env)
+        self.launch([BINARY, "serve", "--config", self.config, "--log-format", "json", f"--set={THREADS}"], env)
 
     def lose_unsynced(self, rng):
         """Leaves the files of an ended process as a loss of power may."""

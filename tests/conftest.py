@@ -7,6 +7,7 @@ import tempfile
 
 import pytest
 import waiting
+from cpu_times import CpuTimes
 
 # Tests with one of these marks are selected only with its variable.
 OPTIONAL = {"full": os.environ.get("NORN_TEST_FULL") == "1", "kafka_tools": "KAFKA_LIBS" in os.environ, "prometheus": "PROMETHEUS" in os.environ}
@@ -28,6 +29,15 @@ def module_path(request, tmp_path_factory):
     yield path
     if request.session.testsfailed == earlier_failures:
         shutil.rmtree(path, ignore_errors=True)
+
+
+def pytest_addoption(parser):
+    parser.addoption("--cpu-times", type=int, metavar="N", help="show the N tests that use the most CPU time, with their nodes (0: all)")
+
+
+def pytest_configure(config):
+    if config.option.cpu_times is not None:
+        config.pluginmanager.register(CpuTimes(config.option.cpu_times))
 
 
 def pytest_collection_modifyitems(config, items):

@@ -2,6 +2,7 @@
 
 import ast
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -12,6 +13,23 @@ from cluster import PORTS_PER_PROCESS
 from waiting import wait_for
 
 TESTS = ROOT / "tests"
+WITH_BUSY_CHILDREN = """
+import subprocess, sys, time
+
+BUSY = [sys.executable, "-uc", "import sys, time\\nwhile time.process_time() < 0.5: pass\\nprint(); sys.stdin.read()"]
+running = []
+
+def test_ended():
+    subprocess.run(BUSY, input="", text=True)
+
+def test_running():
+    running.append(subprocess.Popen(BUSY, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+    running[0].stdout.readline()
+
+def test_idle():
+    running[0].communicate()
+    time.sleep(0.5)
+"""
 MARKED = """
 import pytest
 
@@ -94,7 +112,7 @@ def test_a_wait_returns_the_first_value_that_holds_and_ignores_only_the_named_er
 
 def run_pytest(directory, source, *flags, **variables):
     """Runs one test file with this suite's settings and hooks."""
-    for name in ("conftest.py", "pytest.ini", "blackbox/support/waiting.py"):
+    for name in ("conftest.py", "pytest.ini", "blackbox/support/waiting.py", "blackbox/support/cpu_times.py"):
         shutil.copy(TESTS / name, directory)
     (directory / "test_sample.py").write_text(source)
     command = [sys.executable, "-m", "pytest", "-q", *flags]
@@ -139,6 +157,12 @@ def test_the_directory_of_a_module_stays_only_after_a_failure(tmp_path, outcome,
     base = tmp_path / "base"
     assert f"1 {outcome}" in run_pytest(tmp_path, WITH_MODULE_PATH, f"--basetemp={base}", OUTCOME=outcome).stdout
     assert len(list(base.glob("*0/data"))) == kept
+
+
+def test_the_cpu_time_of_a_test_includes_its_running_and_ended_processes(tmp_path):
+    output = run_pytest(tmp_path, WITH_BUSY_CHILDREN, "--cpu-times=0").stdout
+    seconds = {name: float(time) for time, name in re.findall(r"^ *(\S+) s .*::(\w+)$", output, re.MULTILINE)}
+    assert min(seconds["test_ended"], seconds["test_running"]) >= 0.4 > seconds["test_idle"], output
 
 
 def imported_names(path):

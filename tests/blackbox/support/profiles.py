@@ -20,6 +20,8 @@ TIMEOUT_VARIABLES = {f"NORN_{name.upper().replace('.', '_')}": value for name, v
 
 TESTS = {
     **TIMEOUTS,
+    # The default on two cores is one thread, which would hide all races between threads. The simulator cannot see those either.
+    "num.network.threads": "4",
     # Even an idle client would create a deleted topic again.
     "auto.create.topics.enable": "false",
     # The cleaner replaces files while a test reads them, and takes memory while a test measures it.
