@@ -18,7 +18,15 @@ from waiting import wait_for
 NAMES = sorted(path.name.removesuffix(".tar.xz") for path in FIXTURES.glob("*.tar.xz"))
 FIRST_RELEASE, LAST_RELEASE = "04bff83", "44a976b9"
 # The feature level of each release's data, which no start raises.
-LEVELS = {FIRST_RELEASE: 1, "d347db8": 1, LAST_RELEASE: 5, "1b733355": 6, "f45f816e": 7}
+LEVELS = {FIRST_RELEASE: 1, "d347db8": 1, LAST_RELEASE: 5, "1b733355": 6, "f45f816e": 7, "d1bc8dec": 7}
+# This commit shortly precedes version 0.5, and has the same formats.
+PRERELEASE = "f45f816e"
+
+
+def archives(*kinds):
+    """The archives of these kinds as parameters. Those of the prerelease are opened only in full runs."""
+    names = [name for name in NAMES if name.split("-")[1] in kinds]
+    return [pytest.param(name, marks=pytest.mark.full if name.startswith(PRERELEASE) else ()) for name in names]
 
 
 def files(directory):
@@ -57,7 +65,7 @@ def test_there_are_directories_of_each_release():
     assert {f"{release}-{ending}" for release in LEVELS for ending in ("clean", "killed")} <= set(NAMES)
 
 
-@pytest.mark.parametrize("name", [name for name in NAMES if name.split("-")[1] not in ("cluster", "features", "tiers")])
+@pytest.mark.parametrize("name", archives("clean", "killed", "power"))
 def test_a_node_serves_all_that_a_release_has_stored_and_goes_on(tmp_path, name):
     fixture = Fixture(name, tmp_path)
     with fixture.broker as broker:
@@ -77,14 +85,14 @@ def test_a_node_serves_all_that_a_release_has_stored_and_goes_on(tmp_path, name)
     assert [record["data"] for record in image if "featureLevel" in record["data"]] == [{"featureLevel": LEVELS[name.partition("-")[0]]}]
 
 
-@pytest.mark.parametrize("name", [name for name in NAMES if "cluster" in name])
+@pytest.mark.parametrize("name", archives("cluster"))
 def test_a_cluster_serves_all_that_a_release_has_stored(tmp_path, name):
     fixture = Fixture(name, tmp_path)
     with fixture.cluster():
         fixture.check()
 
 
-@pytest.mark.parametrize("name", [name for name in NAMES if "features" in name])
+@pytest.mark.parametrize("name", archives("features"))
 def test_a_cluster_keeps_transactions_compacted_topics_users_acls_and_share_groups(tmp_path, name):
     with Fixture(name, tmp_path).cluster() as nodes:
         features = Features(nodes)
@@ -93,8 +101,10 @@ def test_a_cluster_keeps_transactions_compacted_topics_users_acls_and_share_grou
 
 
 @pytest.mark.full
-def test_a_cluster_of_the_last_release_rolls_forward_and_back_under_load_and_keeps_all_its_features(tmp_path):
-    release, fixture = os.environ["NORN_TEST_LAST_BINARY"], Fixture(f"{LAST_RELEASE}-features-killed", tmp_path)
+@pytest.mark.parametrize(("commit", "variable"), [(LAST_RELEASE, "NORN_TEST_LAST_BINARY"), ("d1bc8dec", "NORN_TEST_LEVEL_7_BINARY")])
+def test_a_cluster_of_a_release_rolls_forward_and_back_under_load_and_keeps_all_its_features(tmp_path, commit, variable):
+    release = os.environ[variable]
+    fixture = Fixture(f"{commit}-features-killed", tmp_path)
     for node in fixture.brokers:
         node.binary = release
     with fixture.cluster() as nodes:

@@ -1,6 +1,6 @@
 """The nodes and the store of the releases with tiered storage are read, upgraded and restored.
 
-The tests that are marked `full` run the first of them, whose binary NORN_TEST_TIERED_BINARY names.
+Tests that are marked `full` also run their binaries: NORN_TEST_TIERED_BINARY names that of 0.4, and NORN_TEST_LEVEL_7_BINARY that of 0.5.
 """
 
 import os
@@ -81,8 +81,9 @@ def test_the_nodes_go_on_and_can_be_restored_before_and_after_their_level_is_rai
     take_over(stored, tiers, tmp_path / "new")
 
 
-def test_the_nodes_of_level_7_own_their_store_again_and_go_on(tmp_path):
-    with Fixture("f45f816e-tiers-killed", tmp_path).cluster() as nodes:
+@pytest.mark.parametrize("commit", ["d1bc8dec", pytest.param("f45f816e", marks=pytest.mark.full)])
+def test_the_nodes_of_level_7_own_their_store_again_and_go_on(tmp_path, commit):
+    with Fixture(f"{commit}-tiers-killed", tmp_path).cluster() as nodes:
         wait_for(lambda: all(node.metric("norn_tier_owner") == 1 for node in nodes))
         tiers = Tiers(nodes)
         tiers.check()
@@ -91,13 +92,20 @@ def test_the_nodes_of_level_7_own_their_store_again_and_go_on(tmp_path):
 
 
 @pytest.mark.full
-def test_a_cluster_of_the_release_rolls_forward_and_back_under_load_and_is_raised_and_restored(tmp_path, stored):
-    release = os.environ["NORN_TEST_TIERED_BINARY"]
+@pytest.mark.parametrize(
+    ("commit", "variable", "level"), [("1b733355", "NORN_TEST_TIERED_BINARY", 6), ("d1bc8dec", "NORN_TEST_LEVEL_7_BINARY", 7)]
+)
+def test_a_cluster_of_a_release_rolls_forward_and_back_under_load_and_is_raised_and_restored(tmp_path, commit, variable, level):
+    release = os.environ[variable]
+    stored = Fixture(f"{commit}-tiers-killed", tmp_path)
     for node in stored.brokers:
         node.binary = release
     with stored.cluster() as nodes:
         tiers = Tiers(nodes)
         servers = bootstrap(nodes)
+        if level >= 7:
+            # The store would keep the deleted objects for a day.
+            tiers.commands.done("tier", "purge", "--all")
         wait_for_pending_deletions(stored)
         create_topics(servers, "orders")
         tiers.commands.done("topic", "config", "orders", "remote.storage.enable=true", "local.retention.ms=1")
@@ -110,7 +118,8 @@ def test_a_cluster_of_the_release_rolls_forward_and_back_under_load_and_is_raise
                 wait_until_healthy(servers)
                 load.await_ack()
                 tiers.go_on(f"after start {node.starts} of node {node.id}")
-        raise_level(tiers, nodes)
+        if level < 7:
+            raise_level(tiers, nodes)
         tiers.go_on("at level 7")
         tiers.check_group()
         load.await_ack()
