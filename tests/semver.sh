@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# Checks with cargo-semver-checks that the libraries still have the Rust API of a commit, whatever their version numbers say.
-# The tool finds removed items, new fields and variants, and a changed number of parameters. It does not compare types.
+# Checks that the libraries have the Rust API of a commit, no less and no more, whatever their version numbers say.
+# tests/public_api.py finds added, removed and hidden items, and new variants. cargo-semver-checks finds other incompatible changes,
+# such as a new private field or another number of parameters. Neither compares types, nor sees items that need `--cfg madsim`.
 #
 # usage: tests/semver.sh COMMIT [PACKAGE...]
 set -euo pipefail
 (($#)) || { echo 'usage: tests/semver.sh COMMIT [PACKAGE...]' >&2; exit 2; }
-command -v jq > /dev/null || { echo 'jq is missing: install jq' >&2; exit 1; }
+command -v python3 > /dev/null || { echo 'python3 is missing: install Python 3' >&2; exit 1; }
 cd "$(dirname "$0")/.."
 
 commit=$(git rev-parse --verify --quiet "$1^{commit}") || { echo "this clone lacks the commit $1: git fetch --unshallow" >&2; exit 1; }
 packages=("${@:2}")
 ((${#packages[@]})) || packages=(norn-env norn-protocol norn-core norn-log norn-quorum norn-broker norn norn-clients)
-checker=$(CARGO_PROFILE_DEV_DEBUG=false tests/install-tool.sh cargo-semver-checks 0.51.0 --debug)
 
 # Both trees share the dependencies in one target directory.
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -45,15 +45,6 @@ describe_baseline() {
   describe "$tree" "$baseline"
 }
 
-# Prints the baseline of the package $1, with the enums of tests/semver-enums.txt marked as non-exhaustive.
-allow_new_variants() {
-  jq --compact-output --rawfile list tests/semver-enums.txt --arg prefix "${1//-/_}::" '
-    (.paths | with_entries(select(.value.kind == "enum") | {key: (.value.path | join("::")), value: .key})) as $ids
-    | reduce ($list | split("\n")[] | select(startswith($prefix))) as $path
-        (.; .index[$ids[$path] // error("the baseline has no enum \($path)")].attrs += ["non_exhaustive"])
-  ' "$baseline/$1.json"
-}
-
 for package in "${packages[@]}"; do
   [[ -f $baseline/$package.json ]] || describe_baseline
 done
@@ -61,10 +52,17 @@ describe . "$work/current"
 
 failed=()
 for package in "${packages[@]}"; do
-  echo "== $package"
-  allow_new_variants "$package" > "$work/promised.json"
+  echo "== public items of $package"
+  tests/public_api.py "$baseline/$package.json" "$work/current/$package.json" tests/semver-additions.txt || failed+=("$package")
+done
+((${#failed[@]} == 0)) || { echo "FAILED against $1: ${failed[*]}" >&2; exit 1; }
+
+# This tool comes last, since its first installation compiles for a long time.
+checker=$(CARGO_PROFILE_DEV_DEBUG=false tests/install-tool.sh cargo-semver-checks 0.51.0 --debug)
+for package in "${packages[@]}"; do
+  echo "== compatibility of $package"
   # Given JSON files, the tool does not skip unpublished crates. Given a release type, it ignores version numbers.
-  "$checker" semver-checks --release-type minor --baseline-rustdoc "$work/promised.json" --current-rustdoc "$work/current/$package.json" ||
+  "$checker" semver-checks --release-type minor --baseline-rustdoc "$baseline/$package.json" --current-rustdoc "$work/current/$package.json" ||
     failed+=("$package")
 done
 ((${#failed[@]} == 0)) || { echo "FAILED against $1: ${failed[*]}" >&2; exit 1; }
