@@ -24,6 +24,8 @@ struct Rule {
 /// The runner of seeds and mutants is a parent process, which needs the real system.
 const PARENT: &str = "sim/src/sweep/";
 const MUTANTS: &str = "sim/src/mutants/";
+/// The binary is no part of a simulation.
+const BINARY: &str = "crates/norn/";
 
 const RULES: &[Rule] = &[
     Rule {
@@ -116,6 +118,88 @@ const RULES: &[Rule] = &[
             "crates/protocol/tests/",
         ],
     },
+    // The remaining rules keep a seed's trace hash independent of the compiler, the profile and the machine.
+    Rule {
+        words: &["add_simulator", "madsim::net", "madsim::fs"],
+        counts: In::Code,
+        instead: "a part of WorldSim: the order in which madsim resets its simulators depends on the build",
+        allowed: &["crates/env/src/sim/world.rs"],
+    },
+    Rule {
+        words: &["TypeId", "type_name", "type_name_of_val", ".vtable()", "fn_addr_eq"],
+        counts: In::Code,
+        instead: "a name or a number of your own: this value depends on the build",
+        // This table is never iterated.
+        allowed: &["crates/env/src/sim/provided.rs", BINARY, "tests/"],
+    },
+    Rule {
+        words: &["HashMap", "HashSet"],
+        counts: In::Code,
+        instead: "an ordered map or set: the order of a hash table depends on the CPU and on Rust's version",
+        // These tables serve lookups, and sort their entries where the order matters.
+        allowed: &["crates/env/src/disk/cache/table.rs", "crates/log/src/dir/key_map.rs", BINARY, "tests/"],
+    },
+    Rule {
+        words: &["DefaultHasher", "RandomState"],
+        counts: In::Code,
+        instead: "a hash function with a specified result: that of std may change with Rust's version",
+        // These use a hash only to recognise an equal value.
+        allowed: &[
+            "crates/broker/src/security/audit.rs",
+            "crates/core/src/producer/gaps.rs",
+            "sim/src/invariants/quorum.rs",
+            "sim/src/world/stored.rs",
+            BINARY,
+            "tests/",
+        ],
+    },
+    Rule {
+        words: &[
+            "sort_unstable_by",
+            "sort_unstable_by_key",
+            "select_nth_unstable",
+            "select_nth_unstable_by",
+            "select_nth_unstable_by_key",
+            "BinaryHeap",
+        ],
+        counts: In::Code,
+        instead: "a stable sort or a BTreeSet: the order of equal keys may change with Rust's version",
+        allowed: &[
+            // The keys are unique.
+            "crates/broker/src/config/describe.rs",
+            "crates/core/src/assignor/",
+            "crates/env/src/objects/directory.rs",
+            "crates/env/src/sim/deadlines.rs",
+            "crates/log/src/dir/key_map.rs",
+            "sim/src/faults/operator/replicas.rs",
+            // The order of the selected series has no effect, nor has that of transactions with one first offset.
+            "crates/broker/src/health/load/series.rs",
+            "crates/core/src/mirror/convert.rs",
+            BINARY,
+            "tests/",
+        ],
+    },
+    Rule {
+        words: &[".ln()", ".log2()", ".log10()", ".exp()", ".exp2()", ".powf(", ".powi(", ".sin()", ".cos()"],
+        counts: In::Code,
+        instead: "integers or basic arithmetic: the rounding of this function depends on the platform",
+        allowed: &[PARENT, BINARY, "tests/"],
+    },
+    Rule {
+        words: &["debug_assertions", "debug_assert!", "debug_assert_eq!", "debug_assert_ne!"],
+        counts: In::Code,
+        instead: "assert!: only some of the simulator's profiles have debug assertions in this crate",
+        // sim/profiles.toml enables debug assertions for these four crates in every profile.
+        allowed: &[
+            "crates/broker/",
+            "crates/core/",
+            "crates/log/",
+            "crates/quorum/",
+            PARENT,
+            BINARY,
+            "tests/",
+        ],
+    },
 ];
 
 /// Finds the banned words in the tree.
@@ -146,9 +230,9 @@ mod tests {
     fn each_rule_reports_its_words_with_their_location() {
         for rule in RULES {
             for word in rule.words {
-                let found = found("crates/core/src/a.rs", &format!("\n{word} "));
+                let found = found("crates/protocol/src/a.rs", &format!("\n{word} "));
                 assert_eq!(found.len(), 1, "{word}: {found:?}");
-                assert!(found[0].starts_with("crates/core/src/a.rs:2: "), "{found:?}");
+                assert!(found[0].starts_with("crates/protocol/src/a.rs:2: "), "{found:?}");
                 assert!(found[0].ends_with(rule.instead), "{found:?}");
             }
         }
