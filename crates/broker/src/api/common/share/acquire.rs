@@ -49,6 +49,39 @@ enum Asked {
     Apart,
 }
 
+/// Limits the loads of tiered records that one request waits for.
+#[derive(Default)]
+struct Loads {
+    /// The slots whose loads may still be queued or running.
+    loading: BTreeSet<u32>,
+    /// The slots whose loads wait until all of `loading` have ended.
+    deferred: BTreeSet<u32>,
+}
+
+impl Loads {
+    fn may_load(&self, slot: u32) -> bool {
+        self.loading.contains(&slot) || self.loading.len() < WAITING_MAX
+    }
+
+    /// Applies the outcome of asking a slot for records.
+    fn update(&mut self, slot: u32, asked: Option<Asked>) {
+        self.deferred.remove(&slot);
+        match asked {
+            Some(Asked::Uncached) if self.may_load(slot) => {
+                self.loading.insert(slot);
+            }
+            Some(Asked::Uncached) => {
+                self.deferred.insert(slot);
+            }
+            // New records also wake a slot, and a postponed request has not looked at the cache. So the load may still be queued.
+            Some(Asked::Postponed) => {}
+            Some(Asked::Delivered | Asked::Failed | Asked::Short(_) | Asked::Apart) | None => {
+                self.loading.remove(&slot);
+            }
+        }
+    }
+}
+
 pub(in crate::api) struct LongPoll<'a> {
     request: &'a ShareRequest,
     answers: &'a mut Answers,
@@ -56,9 +89,7 @@ pub(in crate::api) struct LongPoll<'a> {
     want: Want,
     deadline: Instant,
     asked: BTreeMap<u32, Asked>,
-    /// The slots whose tiered records are being loaded, and those whose loads wait until all of these have ended.
-    loading: BTreeSet<u32>,
-    deferred: BTreeSet<u32>,
+    loads: Loads,
     /// The response has records, or an error that is news to the client.
     is_due: bool,
     /// Once the connection reads no more requests, records would probably reach nobody, and lose a delivery.
@@ -83,8 +114,7 @@ impl<'a> LongPoll<'a> {
             want,
             deadline,
             asked: BTreeMap::new(),
-            loading: BTreeSet::new(),
-            deferred: BTreeSet::new(),
+            loads: Loads::default(),
             is_due: false,
             closing,
             recalled,
@@ -122,8 +152,8 @@ impl<'a> LongPoll<'a> {
             }
 
             // The loads have brought this member nothing, as when another one has taken their records.
-            if self.loading.is_empty() && !self.deferred.is_empty() {
-                session.add_pending(std::mem::take(&mut self.deferred));
+            if self.loads.loading.is_empty() && !self.loads.deferred.is_empty() {
+                session.add_pending(std::mem::take(&mut self.loads.deferred));
                 continue;
             }
 
@@ -212,15 +242,10 @@ impl<'a> LongPoll<'a> {
         while self.has_space() {
             let Some((waker, slot)) = session.next_pending() else { break };
             yielder.tick().await;
-            self.loading.remove(&waker.slot);
-            self.deferred.remove(&waker.slot);
-            self.want.may_load = self.loading.len() < WAITING_MAX;
+            self.want.may_load = self.loads.may_load(waker.slot);
             let offer = self.ask(slot, &waker).await;
             let asked = self.take(slot, offer);
-            if asked == Some(Asked::Uncached) {
-                let slots = if self.want.may_load { &mut self.loading } else { &mut self.deferred };
-                slots.insert(waker.slot);
-            }
+            self.loads.update(waker.slot, asked);
             if asked == Some(Asked::Apart) {
                 // Otherwise a busy partition could come first in each response.
                 session.begin_with(waker.slot);
@@ -289,6 +314,44 @@ impl<'a> LongPoll<'a> {
                 self.deadline = self.deadline.min(clock::now() + ERROR_PAUSE);
                 Some(Asked::Failed)
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first slot beyond the limit.
+    const DEFERRED: u32 = WAITING_MAX as u32;
+
+    fn full() -> Loads {
+        let mut loads = Loads::default();
+        for slot in 0..=DEFERRED {
+            assert_eq!(loads.may_load(slot), slot < DEFERRED);
+            loads.update(slot, Some(Asked::Uncached));
+        }
+        loads
+    }
+
+    #[test]
+    fn the_load_of_a_postponed_partition_still_counts_towards_the_limit() {
+        let mut loads = full();
+        loads.update(0, Some(Asked::Postponed));
+        assert!(!loads.may_load(DEFERRED));
+        assert!(loads.may_load(0), "a chunk's load follows that of its manifest");
+    }
+
+    #[test]
+    fn a_partition_that_no_longer_needs_a_load_lets_another_one_load() {
+        for asked in [None, Some(Asked::Delivered), Some(Asked::Failed), Some(Asked::Short(0))] {
+            let mut loads = full();
+            loads.update(0, asked);
+            assert!(loads.may_load(DEFERRED));
+
+            loads.update(DEFERRED, Some(Asked::Uncached));
+            assert!(loads.deferred.is_empty());
+            assert!(!loads.may_load(0));
         }
     }
 }
