@@ -83,8 +83,7 @@ impl Collector {
     pub async fn collect(&mut self, replicas: &Replicas, active: &ActiveSession, limits: Limits) -> bool {
         let pending = active.session.lock().subscriptions.take_pending();
         let mut round = Round { is_partial: self.bytes > 0, ..Round::default() };
-        self.loads.waiting = 0;
-        for slot in pending {
+        for slot in self.loads.begin_round(pending) {
             self.yielder.tick().await;
             let current = active.session.lock().subscriptions.current(slot);
             if let Some(subscription) = current {

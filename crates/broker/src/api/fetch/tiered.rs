@@ -32,6 +32,8 @@ pub(super) struct Loads {
     pub slot: u32,
     /// The partitions that have missed the cache in this round, or for whose chunks the response has no space.
     pub waiting: usize,
+    /// The slots that have missed the cache in this round, and were allowed to load.
+    loading: Vec<u32>,
     /// Whether the response has parts of chunks.
     pub holds_chunks: bool,
     /// Tells the cache that the Fetch still waits. A Fetch of local records has none.
@@ -39,6 +41,29 @@ pub(super) struct Loads {
 }
 
 impl Loads {
+    /// Begins a round, and returns the order in which it reads the `pending` slots.
+    ///
+    /// The session's order changes when a partition has records or an error. The loads of the last round may still be queued then, so
+    /// their slots go first, and count towards the limit before any other slot can start a load.
+    pub fn begin_round(&mut self, pending: Vec<u32>) -> Vec<u32> {
+        self.waiting = 0;
+        let loading = std::mem::take(&mut self.loading);
+        if loading.is_empty() || pending.len() <= WAITING_MAX {
+            return pending;
+        }
+        let (mut order, others): (Vec<u32>, Vec<u32>) =
+            pending.into_iter().partition(|slot| loading.contains(slot));
+        order.extend(others);
+        order
+    }
+
+    fn count_miss(&mut self) {
+        if self.waiting < WAITING_MAX {
+            self.loading.push(self.slot);
+        }
+        self.waiting += 1;
+    }
+
     fn on_miss(&mut self) -> OnMiss<'_> {
         match &self.ready {
             Some(ready) if self.waiting < WAITING_MAX => {
@@ -109,7 +134,7 @@ impl<'a> TierReader<'a> {
                 Err(ErrorCode::CorruptMessage) if self.skipped.is_some() => break,
                 Err(error) => return Err(error),
                 Ok(None) => {
-                    loads.waiting += 1;
+                    loads.count_miss();
                     self.skipped = None;
                     break;
                 }
@@ -202,5 +227,33 @@ impl<'a> TierReader<'a> {
         }
         let batch = Batch { header, bytes: records.batches.slice(range) };
         self.decoding.last_record_offset(&batch).await.is_some_and(|last| last < self.next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs a round in which each slot misses the cache. Returns the slots that may load.
+    fn round(loads: &mut Loads, pending: impl Iterator<Item = u32>) -> BTreeSet<u32> {
+        let mut loading = BTreeSet::new();
+        for slot in loads.begin_round(pending.collect()) {
+            loads.slot = slot;
+            if !matches!(loads.on_miss(), OnMiss::Nothing) {
+                loading.insert(slot);
+            }
+            loads.count_miss();
+        }
+        loading
+    }
+
+    #[test]
+    fn queued_loads_still_count_towards_the_limit_when_the_order_of_a_fetch_changes() {
+        let mut loads = Loads { ready: Some(Arc::default()), ..Loads::default() };
+        assert_eq!(round(&mut loads, 0..24), (0..16).collect());
+        assert_eq!(round(&mut loads, (20..24).chain(0..20)), (0..16).collect());
+
+        // Slot 0 has its records now.
+        assert_eq!(round(&mut loads, (20..24).chain(1..20)), (1..16).chain([20]).collect());
     }
 }
