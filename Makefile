@@ -6,21 +6,25 @@
 SHELL := /bin/bash
 CARGO ?= cargo
 export CARGO
+# With huge pages in its allocator, rustc needs a tenth less time.
+export MALLOC_CONF ?= thp:always,metadata_thp:always
 # For `norn version`. Only the compiler gets this variable: a broker would take it for an unknown setting.
 STAMP := NORN_COMMIT=$(shell git rev-parse --short=12 HEAD 2>/dev/null)
 SIM   := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim $(CARGO)
 # Commands that select these packages and a test get the same features, and so share their libraries.
 BROKER := --locked --workspace --exclude norn-sim
 QUICK := target/debug/norn
-# tests/all.sh selects the profile `checks`, which compiles sooner and runs more slowly.
+# `make seed` uses `dev`, which is incremental, and tests/all.sh uses `checks`. See sim/profiles.toml.
+SEED_PROFILE := $(or $(SIM_PROFILE),dev)
 SIM_PROFILE ?= release
-NSIM  := target/sim/$(SIM_PROFILE)/norn-sim
-# The releases that upgrades are tested from: 0.2, whose highest feature level is 1, 0.3, and 0.4, the first with tiered storage.
+NSIM  := target/sim/$(patsubst dev,debug,$(SIM_PROFILE))/norn-sim
+# The releases that upgrades are tested from: 0.2, whose highest feature level is 1, 0.3, 0.4, the first with tiered storage, and 0.5.
 OLD_COMMIT := d347db8
 LAST_COMMIT := 44a976b9
 TIERED_COMMIT := 1b733355
+LEVEL_7_COMMIT := d1bc8dec
 # The commit whose Rust API the libraries keep.
-API_COMMIT := 1b733355
+API_COMMIT := d1bc8dec
 # For builds that deploy/package.sh packs: it moves the line tables into a file of their own.
 LINE_TABLES := CARGO_PROFILE_RELEASE_DEBUG=line-tables-only
 JOBS  ?= $(shell nproc)
@@ -34,7 +38,7 @@ PYTEST := $(VENV)/bin/python -m pytest -q -p no:cacheprovider
 DEADLOCKS := propose-in-handler forward-write-blocks
 
 ##@ Start
-.PHONY: help run demo
+.PHONY: help run seed demo
 help: ## list the targets
 	@sed -nE 's/^##@ /\n/p; s/^([a-z-]+):.*## /  \1\t/p' $(MAKEFILE_LIST) | expand -t 18
 
@@ -43,11 +47,14 @@ run: build-quick ## build without optimisation and start a broker on 127.0.0.1:9
 	@echo "Status page: http://127.0.0.1:$${NORN_HTTP_PORT:-9644}/" >&2
 	exec $(QUICK) serve
 
+seed: build-seed ## build the simulator incrementally, and run SEED=n or TAPE=file; MUTANT=name puts a known bug back
+	@sim/seed.sh $(SEED_PROFILE) '$(MUTANT)' $(if $(SEED),--seed '$(SEED)') $(if $(TAPE),--tape '$(TAPE)') $(ARGS)
+
 demo: chart ## put two deadlocks back; see the simulator find, replay, shrink and draw each
 	@sim/demo.sh $(DEADLOCKS)
 
 ##@ Build
-.PHONY: build build-pgo build-quick build-sim chart build-drive build-old package book
+.PHONY: build build-pgo build-quick build-sim build-seed chart build-drive build-old package book
 build: ## build the fully optimised broker: target/release/norn
 	$(STAMP) $(CARGO) build --release --locked -p norn
 
@@ -68,6 +75,9 @@ build-sim: ## build the simulator: target/sim/release/norn-sim
 	sim/cargo.sh build --profile $(SIM_PROFILE) --locked
 	@! command -v npm > /dev/null || sim/chart.sh || echo 'The simulator is built, but writes no pages until `make chart` succeeds.' >&2
 
+build-seed: ## build the simulator incrementally, without optimisation: target/sim/debug/norn-sim
+	sim/cargo.sh build --profile $(SEED_PROFILE) --locked
+
 chart: ## install the chart library of the simulator's pages, with npm
 	@sim/chart.sh
 
@@ -75,27 +85,33 @@ build-drive: ## build the simulator's clients for real brokers: target/debug/nor
 	$(STAMP) $(CARGO) build $(BROKER) --bin norn-drive --test watchdog
 
 build-old: ## build earlier releases from git's history, for the tests of upgrades
-	set -e; for commit in $(OLD_COMMIT) $(LAST_COMMIT) $(TIERED_COMMIT); do old=target/old-$$commit; \
+	set -e; for commit in $(OLD_COMMIT) $(LAST_COMMIT) $(TIERED_COMMIT) $(LEVEL_7_COMMIT); do old=target/old-$$commit; \
 	  test -f $$old/source/Cargo.toml || { rm -rf $$old/source && mkdir -p $$old && \
 	    git archive --prefix=part/ $$commit | tar -x -C $$old && mv $$old/part $$old/source; }; \
 	  (cd $$old/source && NORN_COMMIT=$$commit CARGO_TARGET_DIR=.. $(CARGO) build --locked -p norn --bin norn); \
 	done
 
 ##@ Test
-.PHONY: test test-ci test-all check fmt clippy lint-standalone lint-docs lint-python semver deny unit unit-sim tools blackbox blackbox-full kafka-libs old-kafka-libs mirror-test monitoring-test minio-test image-test examples-test page-test sweep-short corpus deadlocks
-test: ## run the Rust tests, with a cluster of real processes, and 20 seeds; needs only Rust and a C compiler
+.PHONY: test test-sim test-ci test-all unit-full race-test kafka-tools-test check fmt clippy lint-standalone lint-docs lint-python semver deny unit unit-sim tools blackbox blackbox-full kafka-libs old-kafka-libs mirror-test monitoring-test minio-test image-test examples-test page-test sweep-short corpus deadlocks
+test: ## run the Rust tests, with a cluster of real processes; needs only Rust and a C compiler
 	@tests/all.sh test
 
-test-ci: ## run the other checks that every change must pass: lints, the manual, real Kafka clients, the corpus, more seeds
+test-sim: ## run the simulator's tests, 40 seeds and the regression tapes; needs only Rust and a C compiler
+	@tests/all.sh test-sim
+
+test-ci: ## run the other checks that every change must pass: lints, the manual, real Kafka clients, the two deadlocks
 	@tests/all.sh test-ci
 
-test-all: ## run both, then the API check, fresh seeds, all known bugs, coverage and long runs with real brokers (hours)
+test-all: ## run these three, then the API check, fresh seeds, all known bugs, coverage and long runs with real brokers (hours)
 	$(MAKE) test
+	$(MAKE) test-sim
 	$(MAKE) test-ci
+	$(MAKE) unit-full
 	$(MAKE) semver
 	$(MAKE) demo
 	$(MAKE) sweep-short
 	$(MAKE) blackbox-full
+	$(MAKE) kafka-tools-test
 	$(MAKE) mirror-test
 	$(MAKE) monitoring-test
 	$(MAKE) minio-test
@@ -123,7 +139,7 @@ lint-standalone: ## run clippy on the fuzz targets and on sim/build.rs
 lint-docs: ## build the libraries' documentation in target/lint-docs, and fail on a warning
 	RUSTDOC=$(CURDIR)/tests/rustdoc.sh $(STAMP) $(CARGO) test $(BROKER) --doc --no-fail-fast
 
-semver: ## check that the libraries keep their released Rust API; ARGS=norn-log checks one (needs jq)
+semver: ## check that the libraries keep their released Rust API and add nothing to it; ARGS=norn-log checks one
 	tests/semver.sh $(API_COMMIT) $(ARGS)
 
 deny: ## check the dependencies' advisories and licences; ARGS=licenses skips the download of advisories
@@ -138,6 +154,13 @@ unit: ## run the unit and property tests
 unit-sim: ## run the unit tests in the simulator's build
 	sim/cargo.sh test --profile $(SIM_PROFILE) --locked $(ARGS)
 
+unit-full: ## run the unit tests of both builds with all cases of the property and model tests
+	NORN_TEST_SIZE=full $(MAKE) unit unit-sim SIM_PROFILE=checks
+
+RACES := --locked --manifest-path tests/races/Cargo.toml --target-dir target/races
+race-test: ## check the hand-written queues of partitions for races between threads, with loom
+	RUSTC_WORKSPACE_WRAPPER=clippy-driver $(CARGO) run $(RACES)
+
 tools: ## install the test tools: Kafka clients, Python linters, a browser, the chart library
 	@tests/tools.sh
 
@@ -148,13 +171,18 @@ blackbox: build build-sim build-drive tools ## test the optimised broker with re
 blackbox-full: build-old ## run the black-box tests at full size, and upgrade from earlier releases
 	NORN_TEST_FULL=1 PYTEST_ADDOPTS="-o faulthandler_timeout=3600" NORN_TEST_OLD_BINARY=$(CURDIR)/target/old-$(OLD_COMMIT)/debug/norn \
 	  NORN_TEST_LAST_BINARY=$(CURDIR)/target/old-$(LAST_COMMIT)/debug/norn \
-	  NORN_TEST_TIERED_BINARY=$(CURDIR)/target/old-$(TIERED_COMMIT)/debug/norn $(MAKE) blackbox
+	  NORN_TEST_TIERED_BINARY=$(CURDIR)/target/old-$(TIERED_COMMIT)/debug/norn \
+	  NORN_TEST_LEVEL_7_BINARY=$(CURDIR)/target/old-$(LEVEL_7_COMMIT)/debug/norn $(MAKE) blackbox
 
 kafka-libs: ## download the jars of Apache Kafka into target/kafka (needs Maven)
 	mvn -q -B -f tests/kafka/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory=$(CURDIR)/target/kafka
 
 old-kafka-libs: ## download the jars of Apache Kafka 2.8 and ZooKeeper into target/kafka-2.8 (needs Maven)
 	mvn -q -B -f tests/kafka/pom-2.8.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory=$(CURDIR)/target/kafka-2.8
+
+kafka-tools-test: build-quick tools kafka-libs ## run the tests that use Apache Kafka's own command-line tools
+	KAFKA_LIBS=$(CURDIR)/target/kafka NORN_TEST_BINARY=$(CURDIR)/$(QUICK) \
+	  $(PYTEST) -m kafka_tools --ignore tests/blackbox/mirrors/test_mirror_kafka.py tests/blackbox
 
 mirror-test: build-quick tools kafka-libs old-kafka-libs ## move from Apache Kafka 4.3 and 2.8, and fail over with running Java consumers
 	KAFKA_LIBS=$(CURDIR)/target/kafka OLD_KAFKA_LIBS=$(CURDIR)/target/kafka-2.8 NORN_TEST_FULL=1 NORN_TEST_BINARY=$(CURDIR)/$(QUICK) \
@@ -182,7 +210,8 @@ sweep-short: build-sim ## run 100 fixed seeds and 100 that depend on the commit
 corpus: build-sim ## replay the regression tapes in sim/corpus
 	$(NSIM) corpus run --jobs $(JOBS)
 
-deadlocks: build-sim ## put the two deadlocks of `make demo` back, and check that a seed finds each
+deadlocks: ## put the two deadlocks of `make demo` back, and check that a seed finds each
+	sim/cargo.sh build --profile $(SIM_PROFILE) --locked
 	$(NSIM) mutants --lean --profile $(SIM_PROFILE) --stall-limit 3 --jobs $(JOBS) $(DEADLOCKS) $(ARGS)
 
 .PHONY: tidy ratchet reference
@@ -212,14 +241,14 @@ degraded: build tools ## measure the cost of a dead or slow peer and of a slow d
 	$(VENV)/bin/python cluster/degraded.py
 
 ##@ Simulation, fuzzing and benchmarks
-.PHONY: sweep sim-coverage mutants board mutants-quick mutants-random model-mutants bench fuzz
+.PHONY: sweep sim-coverage mutants board mutants-quick mutants-random model-mutants bench fuzz fuzz-all
 sweep: build-sim ## run the seeds SEEDS=1..2001, or as many as fit into MINUTES=n
 	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS) $(if $(filter command line,$(origin MINUTES)),--minutes $(MINUTES))
 
-sim-coverage: ## measure which lines the seeds COVERED=1..201 reach, and name the functions that none does
+sim-coverage: ## measure which lines the seeds COVERED=1..201 reach, and name the functions that none does; SINCE=commit fails only for newer ones
 	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/sim/coverage/instrument.sh $(SIM) build --config sim/profiles.toml --release --locked -p norn-sim \
 	  --target-dir target/coverage
-	python3 sim/coverage/report.py --seeds $(COVERED)
+	python3 sim/coverage/report.py --seeds $(COVERED) $(if $(SINCE),--since $(SINCE))
 
 mutants: build-sim ## put each known bug back, find a seed that detects it, and check the tapes that are kept for one
 	$(NSIM) mutants --update --jobs $(JOBS)
@@ -246,6 +275,12 @@ model-mutants: ## put known bugs into the state machines, and check that their m
 FUZZ  ?= frame_decoder
 fuzz: ## fuzz FUZZ=frame_decoder|record_batch|message_set|mirror_source|log_recovery|commands|compaction|config_file|group_record|keys|producer_snapshot|format1|recovery_report|sasl|share_record|tier_object|transaction_record (needs cargo-fuzz and nightly)
 	$(CARGO) +nightly fuzz run --fuzz-dir fuzz $(FUZZ)
+
+SECONDS_EACH ?= 60
+fuzz-all: ## run each fuzz target for SECONDS_EACH=60; ARGS go to `cargo fuzz run`
+	failed=; for target in $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs))); do \
+	  $(CARGO) +nightly fuzz run --fuzz-dir fuzz $(ARGS) $$target -- -max_total_time=$(SECONDS_EACH) || failed+=" $$target"; \
+	done; [[ -z $$failed ]] || { echo "These fuzz targets failed:$$failed" >&2; exit 1; }
 
 bench: build tools ## measure throughput and latency
 	$(VENV)/bin/python bench/bench.py

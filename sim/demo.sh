@@ -6,7 +6,7 @@
 # Tapes, pages and the full output of each step stay in target/demo.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
-# The few seeds run for less time than it would take to optimise for them. `make test` uses the same build.
+# The few seeds run for less time than it would take to optimise for them. `make seed` uses the same build.
 clean=target/sim/debug/norn-sim
 buggy=target/mutants/lean/bin/norn-sim
 out=target/demo

@@ -1,12 +1,10 @@
 #!/usr/bin/env bash
-# Cargo's RUSTC_WRAPPER for the tests of the simulator's build. A test executable is compiled with overflow checks and without optimisation,
-# and links the optimised libraries of norn-sim. Cargo's profiles cannot treat a crate and its tests differently.
+# Cargo's RUSTC_WRAPPER for the tests of the simulator's build. A test executable is compiled with debug assertions and at `opt-level=0`,
+# and links the libraries of norn-sim. Cargo's profiles cannot treat a crate and its tests differently.
 # Clippy compiles it if it is installed; `make test-ci` fails on its warnings.
-# The quorum's tests enumerate histories, which takes minutes without optimisation.
-level=0; [[ ${CARGO_CRATE_NAME:-} != norn_quorum ]] || level=1
 for argument; do
   [[ $argument == --test ]] || continue
   ! clippy-driver --version &> /dev/null || set -- clippy-driver "$@"
-  exec "$@" -C opt-level=$level -C debug-assertions=on
+  exec "$@" -C opt-level=0 -C debug-assertions=on
 done
 exec "$@"
