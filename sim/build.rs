@@ -27,7 +27,12 @@ fn main() -> io::Result<()> {
     for input in ["../crates", "src", "clients", "build.rs"] {
         println!("cargo:rerun-if-changed={}", here.join(input).display());
     }
-    println!("cargo:rustc-env=NORN_COMMIT={}", commit(&here).unwrap_or("unknown".to_owned()));
+    let commit = commit(&here).unwrap_or(Commit { name: "unknown".to_owned(), full_hash: None });
+    println!("cargo:rustc-env=NORN_COMMIT={}", commit.name);
+    if let Some(hash) = commit.full_hash {
+        println!("cargo:rustc-env=NORN_FULL_COMMIT={hash}");
+    }
+
     let mut names = vec![];
     let mut files = vec![];
     for (dir, krate) in SOURCES {
@@ -54,9 +59,8 @@ fn main() -> io::Result<()> {
     let out = PathBuf::from(std::env::var("OUT_DIR").expect("cargo sets it"));
     fs::write(out.join("probes.rs"), list)?;
     files.sort();
-    let table =
-        format!("pub const FUNCTIONS: &[(&str, &[(u32, &str)])] = &{files:?};\n").replace(", [(", ", &[(");
-    fs::write(out.join("functions.rs"), table.replace(", [])", ", &[])"))
+    let table = format!("const FUNCTIONS: &[(&str, &str)] = &{files:?};\n");
+    fs::write(out.join("functions.rs"), table)
 }
 
 fn rust_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
@@ -78,9 +82,10 @@ fn probes(text: &str) -> impl Iterator<Item = &str> {
     code.split(MARK).skip(1).filter_map(|rest| Some(rest.split_once('"')?.0))
 }
 
-/// The first lines and names of functions in formatted code.
-fn functions(text: &str, module: &str) -> Vec<(u32, String)> {
-    let mut found = vec![];
+/// The functions in formatted code, as lines of the form `FIRST_LINE NAME`. Nearly each edit changes them, and an array of all
+/// functions would take seconds to compile.
+fn functions(text: &str, module: &str) -> String {
+    let mut found = String::new();
     // The enclosing implementation or test module.
     let mut inside = String::new();
     for (line, number) in text.lines().zip(1..) {
@@ -103,7 +108,7 @@ fn functions(text: &str, module: &str) -> Vec<(u32, String)> {
             });
             let name = ident(rest);
             if is_head && !name.is_empty() {
-                found.push((number, format!("{module}::{inside}{name}")));
+                found += &format!("{number} {module}::{inside}{name}\n");
             }
         }
     }
@@ -114,15 +119,25 @@ fn ident(text: &str) -> String {
     text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect()
 }
 
-/// The commit of the tree that contains `here`, and whether its files were modified. `None` outside a repository, or
-/// if the tree was copied into another project's.
-fn commit(here: &Path) -> Option<String> {
+struct Commit {
+    /// The short hash, and whether files were modified.
+    name: String,
+    /// `None` if files were modified, since the commit then has other code.
+    full_hash: Option<String>,
+}
+
+/// The commit of the tree that contains `here`. `None` outside a repository, or if the tree was copied into another project's.
+fn commit(here: &Path) -> Option<Commit> {
     let git = |args: &[&str]| {
         let out = Command::new("git").current_dir(here).args(args).stderr(Stdio::null()).output().ok()?;
         out.status.success().then(|| String::from_utf8_lossy(&out.stdout).trim().to_owned())
     };
     let top = fs::canonicalize(git(&["rev-parse", "--show-toplevel"])?).ok()?;
-    if top != fs::canonicalize(here.join("..")).ok()? {
+    let tree = fs::canonicalize(here.join("..")).ok()?;
+    // Outside CI, a copy with mutants has no commit, so that its binary and its stored trials outlast a commit of other files.
+    let is_copy_in_ci =
+        tree.starts_with(top.join("target/mutants")) && std::env::var("CI").is_ok_and(|ci| !ci.is_empty());
+    if tree != top && !is_copy_in_ci {
         return None;
     }
 
@@ -135,7 +150,11 @@ fn commit(here: &Path) -> Option<String> {
         }
     }
 
-    let commit = git(&["rev-parse", "--short=12", "HEAD"])?;
+    let short_hash = git(&["rev-parse", "--short=12", "HEAD"])?;
     let changes = git(&["status", "--porcelain", "--untracked-files=no"])?;
-    Some(if changes.is_empty() { commit } else { format!("{commit} with changes") })
+    Some(if changes.is_empty() {
+        Commit { name: short_hash, full_hash: git(&["rev-parse", "HEAD"]) }
+    } else {
+        Commit { name: format!("{short_hash} with changes"), full_hash: None }
+    })
 }

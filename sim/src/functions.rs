@@ -8,9 +8,9 @@ pub fn function_at(location: &str) -> Option<&'static str> {
     let file = parts.next()?;
     let line = parts.next()?.parse::<u32>().ok()?;
     let known = FUNCTIONS.binary_search_by_key(&file, |(path, _)| *path).ok()?;
-    let functions = FUNCTIONS[known].1;
-    let after = functions.partition_point(|(begins, _)| *begins <= line);
-    functions.get(after.checked_sub(1)?).map(|(_, name)| *name)
+    let functions = FUNCTIONS[known].1.lines().filter_map(|function| function.split_once(' '));
+    let begun = functions.take_while(|(begins, _)| begins.parse::<u32>().is_ok_and(|begins| begins <= line));
+    begun.last().map(|(_, name)| name)
 }
 
 #[cfg(test)]
