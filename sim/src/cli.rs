@@ -17,14 +17,17 @@ use crate::replay::{replay, ReplayArgs};
 use crate::report::{Finding, Report, Verdict, REPORT_MARK};
 use crate::run::{run, RunOptions};
 use crate::shrink::{self, ShrinkArgs};
+use crate::sweep::child::Job;
 use crate::sweep::shard::{self, MergeArgs};
-use crate::sweep::{self, SweepArgs};
+use crate::sweep::{self, determinism, SweepArgs};
 use crate::tape::{Fork, Tape, TapeError};
 use crate::timeline::{self, ReportArgs};
 use crate::when::{self, WhenArgs};
 
 /// The default limit on real time without progress of virtual time.
 pub const STALL_LIMIT_S: u64 = 20;
+/// The limit on the real time of each run of `run --twice`. It suits a build without optimisation.
+const TWICE_WALL_LIMIT_S: u64 = 3600;
 
 /// Runs the broker in simulated worlds, each determined by a seed.
 #[derive(Debug, Parser)]
@@ -133,6 +136,9 @@ struct RunArgs {
     /// Include these events of the trace in the report.
     #[arg(long, value_name = "FROM..TO", value_parser = range)]
     capture: Option<Range<u64>>,
+    /// Run in two processes, with and without address randomisation, and compare the traces, as a sweep does.
+    #[arg(long, conflicts_with_all = ["first_finding", "chain", "capture"])]
+    twice: bool,
 }
 
 /// Runs the program.
@@ -180,22 +186,10 @@ pub fn files_in(dir: &Path, extension: &str) -> Result<Vec<PathBuf>> {
 }
 
 fn run_one(args: &RunArgs) -> ExitCode {
-    let report = match args.which.tape() {
-        Ok(tape) => {
-            let run_options = RunOptions {
-                stall_limit: stall_limit(args.stall_limit),
-                first_finding: args.first_finding,
-                chain: args.chain,
-                capture: args.capture.clone().unwrap_or_default(),
-                ..RunOptions::default()
-            };
-            run(tape, run_options)
-        }
-        Err(error) => {
-            let finding = Finding::new("harness", error.to_string());
-            Report::bare(args.which.seed.unwrap_or(1), Verdict::Harness, finding)
-        }
-    };
+    let report = report_of(args).unwrap_or_else(|error| {
+        let finding = Finding::new("harness", error.to_string());
+        Report::bare(args.which.seed.unwrap_or(1), Verdict::Harness, finding)
+    });
     if args.report {
         println!("{REPORT_MARK}{}", serde_json::to_string(&report).unwrap_or_default());
     } else {
@@ -204,6 +198,25 @@ fn run_one(args: &RunArgs) -> ExitCode {
     println!("{}", report.line());
     // The process ends without dropping the world, whose destructors prove nothing.
     ExitCode::from(report.verdict)
+}
+
+fn report_of(args: &RunArgs) -> Result<Report> {
+    let tape = args.which.tape()?;
+    if args.twice {
+        // A child always has a watchdog.
+        let stall_s = if args.stall_limit == 0 { TWICE_WALL_LIMIT_S } else { args.stall_limit };
+        let job = Job::own(tape.seed, TWICE_WALL_LIMIT_S, stall_s)?;
+        return Ok(determinism::run(&job.args(args.which.args())));
+    }
+
+    let run_options = RunOptions {
+        stall_limit: stall_limit(args.stall_limit),
+        first_finding: args.first_finding,
+        chain: args.chain,
+        capture: args.capture.clone().unwrap_or_default(),
+        ..RunOptions::default()
+    };
+    Ok(run(tape, run_options))
 }
 
 /// The limit in seconds; 0 stands for none.

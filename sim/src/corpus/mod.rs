@@ -151,10 +151,10 @@ impl Case {
         if report.verdict == Verdict::Pass {
             return (Verdict::Harness, format!("{wrong}\n  {OUTDATED}"));
         }
-        (
-            report.verdict,
-            format!("{wrong}\n  {}\n  again: {}", report.first_finding(), job.again(report.verdict)),
-        )
+
+        let finding = report.first_finding();
+        let again = job.again(report.verdict);
+        (report.verdict, format!("{wrong}\n  {finding}\n  {}\n  again: {again}", report.line()))
     }
 
     /// Runs other schedules until one reaches the probe, unless the first has. Returns the failure if none does, or if one fails a check.

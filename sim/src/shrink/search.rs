@@ -216,7 +216,7 @@ impl Search {
 
     /// The command that reproduces the reduced failure.
     pub fn again(&self, tape: &Tape, verdict: Verdict) -> String {
-        self.job.of_tape(tape.seed, &self.out).again(verdict)
+        self.job.of_tape(tape.seed, &self.out).again_with_binary(verdict)
     }
 
     /// Whether the search must end.

@@ -7,6 +7,9 @@ use norn_env::crypto::Hash;
 
 use super::child::MUTANT_VAR;
 
+/// The end of a build's name if it ran without faults.
+pub const NO_FAULTS: &str = " no-faults";
+
 /// The hash of the binary, and the mutant that is enabled.
 pub fn id(exe: &Path) -> io::Result<String> {
     let digest = Hash::Sha256.digest(&fs::read(exe)?);
@@ -15,4 +18,10 @@ pub fn id(exe: &Path) -> io::Result<String> {
         Ok(mutant) if !mutant.is_empty() => format!("{hash:016x} {mutant}"),
         _ => format!("{hash:016x}"),
     })
+}
+
+/// The mutant in a build's name.
+pub fn mutant(build: &str) -> Option<&str> {
+    let (_hash, mutant) = build.trim_end_matches(NO_FAULTS).split_once(' ')?;
+    Some(mutant)
 }

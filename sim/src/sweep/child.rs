@@ -12,8 +12,9 @@ use std::time::{Duration, Instant};
 use anyhow::{anyhow, Result};
 use norn_env::sync::{Mutex, MutexGuard};
 
+use super::again::Origin;
 use super::interrupt;
-use crate::report::{Finding, Report, RunId, Verdict, COMMIT, REPORT_MARK};
+use crate::report::{Finding, Report, RunId, Verdict, REPORT_MARK};
 use crate::run::{seconds, ASK_PERSONA};
 use crate::tape::Fork;
 
@@ -112,17 +113,14 @@ impl Job {
         args.into_iter().fold(self, Self::arg)
     }
 
-    /// The command that reproduces the result, with its commit. Nondeterminism needs two runs.
+    /// The command that reproduces the result. In CI, it works in a fresh clone.
     pub fn again(&self, verdict: Verdict) -> String {
-        let mutant = self.mutant.as_ref().map_or(String::new(), |mutant| format!("{MUTANT_VAR}={mutant} "));
-        let exe = self.exe.display();
-        let seed = self.seed;
-        let how = match verdict {
-            Verdict::Nondeterminism => format!("sweep --seeds {seed}..{} --twice-one-in 1", seed + 1),
-            _ => format!("replay --seed {seed}"),
-        };
-        let args: String = self.all_args().map(|arg| format!(" {arg}")).collect();
-        format!("{mutant}{exe} {how}{args}  # commit {COMMIT}")
+        Origin::own().command(self, verdict)
+    }
+
+    /// The command that reproduces the result with this job's binary, also in CI: for a tape or a bug that no commit has.
+    pub fn again_with_binary(&self, verdict: Verdict) -> String {
+        Origin::own().with_binary(self, verdict)
     }
 
     /// Runs the seed. A hang is confirmed by a second run with four times the limits, since a loaded machine may
@@ -176,7 +174,8 @@ impl Job {
         report
     }
 
-    fn all_args(&self) -> impl Iterator<Item = String> + '_ {
+    /// The arguments that select the run, except for the seed.
+    pub(super) fn all_args(&self) -> impl Iterator<Item = String> + '_ {
         let fork = self.fork.iter().flat_map(|fork| ["--fork".to_owned(), fork.to_string()]);
         self.args.iter().cloned().chain(fork)
     }
@@ -277,10 +276,6 @@ fn died(seed: u64, status: ExitStatus, stderr: &str) -> Report {
 mod tests {
     use super::*;
 
-    fn job() -> Job {
-        Job { mutant: None, ..Job::new("norn-sim".into(), 7, 1, 1) }
-    }
-
     #[test]
     fn the_cpu_time_of_a_killed_child_is_counted() {
         let mut busy =
@@ -307,20 +302,5 @@ mod tests {
             let count = std::fs::read_to_string(&runs).map_or(0, |runs| runs.lines().count());
             assert_eq!(count, expected);
         }
-    }
-
-    #[test]
-    fn the_reproducing_command_has_the_original_options() {
-        let at = |command: &str| format!("{command}  # commit {COMMIT}");
-        assert_eq!(job().again(Verdict::Hang), at("norn-sim replay --seed 7"));
-        let calm = job().arg("--no-faults").again(Verdict::Crash);
-        assert_eq!(calm, at("norn-sim replay --seed 7 --no-faults"));
-        let forked = job().of(&RunId { seed: 8, fork: "9000/3".parse().ok() });
-        assert_eq!(forked.again(Verdict::Hang), at("norn-sim replay --seed 8 --fork 9000/3"));
-        let mutant = Job { mutant: Some("canary".to_owned()), ..job() };
-        assert_eq!(
-            mutant.arg("--no-faults").again(Verdict::Nondeterminism),
-            at("NORN_MUTANT=canary norn-sim sweep --seeds 7..8 --twice-one-in 1 --no-faults")
-        );
     }
 }

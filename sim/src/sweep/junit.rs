@@ -10,8 +10,8 @@ use quick_junit::{NonSuccessKind, Report as Junit, TestCase, TestCaseStatus, Tes
 use super::summary::Summary;
 use crate::report::{Report, Verdict};
 
-/// Writes a test case for each seed, one for the idle world and one for the sweep as a whole. A failure contains the
-/// command that reproduces it.
+/// Writes a test case for each seed, one for the idle world and one for the sweep as a whole. A failure contains its
+/// hash and the command that reproduces it.
 pub fn write(
     path: &Path,
     reports: &[Report],
@@ -28,7 +28,7 @@ pub fn write(
                 let details =
                     report.findings.iter().map(|finding| format!("{}: {}", finding.checker, finding.detail));
                 let details = details.collect::<Vec<_>>().join("\n");
-                failed(verdict, report.signature(), format!("{details}\n{again}"))
+                failed(verdict, report.signature(), format!("{details}\n{}\n{again}", report.line()))
             }
         };
         let mut case = TestCase::new(name, status);

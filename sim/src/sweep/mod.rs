@@ -1,5 +1,6 @@
 //! Runs many seeds, each in its own process. Shows progress and failures, and at the end a summary and a verdict.
 
+mod again;
 mod badge;
 pub mod build;
 pub mod child;
@@ -25,7 +26,9 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, Result};
 use clap::Args;
 use norn_env::sync::Mutex;
+use serde::Serialize;
 
+use self::build::NO_FAULTS;
 use self::child::Job;
 use self::guide::Guide;
 use self::progress::Progress;
@@ -34,8 +37,6 @@ use self::summary::Summary;
 use crate::cli::in_file;
 use crate::report::{Report, RunId, Verdict, COMMIT};
 
-/// The end of a build's name if it ran without faults.
-const NO_FAULTS: &str = " no-faults";
 /// The seed of the idle world, which makes hardly any random choices.
 const IDLE_SEED: u64 = 1;
 
@@ -153,8 +154,7 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
         twice += usize::from(was_twice);
         report.build.clone_from(&build);
         if let Some((path, file)) = &mut json {
-            let line = serde_json::to_string(&report).unwrap_or_default();
-            writeln!(file, "{line}").map_err(in_file(path))?;
+            writeln!(file, "{}", json_line(&report, again)).map_err(in_file(path))?;
         }
         if report.verdict != Verdict::Pass {
             progress.clear();
@@ -169,7 +169,8 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
     progress.clear();
     done.sort_by_key(Report::id);
 
-    let (idle, idle_again) = idle_world(own);
+    let (mut idle, idle_again) = idle_world(own);
+    idle.build = build.trim_end_matches(NO_FAULTS).to_owned();
     let mut summary = Summary::of(&done, !args.no_faults, again);
     summary.add_idle(&idle, &idle_again);
     summary.commit = COMMIT.to_owned();
@@ -186,6 +187,23 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
     badge::write(args.badge.as_deref(), &summary)?;
     summary.print();
     Ok(summary.verdict())
+}
+
+/// The line of a failed run in a sweep's file. It is complete without the summary, which an interrupted sweep never writes.
+#[derive(Serialize)]
+struct Failed<'a> {
+    #[serde(flatten)]
+    report: &'a Report,
+    signature: String,
+    again: String,
+}
+
+fn json_line(report: &Report, again: impl Fn(&Report) -> String) -> String {
+    let line = match report.verdict {
+        Verdict::Pass => serde_json::to_string(report),
+        _ => serde_json::to_string(&Failed { report, signature: report.signature(), again: again(report) }),
+    };
+    line.unwrap_or_default()
 }
 
 /// The runs that a sweep has not begun yet.

@@ -10,7 +10,9 @@ use anyhow::{bail, Context, Result};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
+use super::again::Origin;
 use super::badge;
+use super::build::{self, NO_FAULTS};
 use super::child::Job;
 use super::summary::Summary;
 use crate::cli::in_file;
@@ -71,6 +73,9 @@ pub(super) struct End {
     /// The run of the idle world, and the command that repeats it.
     pub idle: (Report, String),
     pub commit: String,
+    /// The full hash of the commit, unless the tree had changes or no repository.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub full_commit: Option<String>,
     pub shard: Shard,
     /// Seeds that were run twice.
     pub twice: usize,
@@ -81,14 +86,15 @@ impl End {
     /// The line of a sweep's file.
     pub fn of(idle: (Report, String), shard: Shard, summary: &Summary) -> String {
         let Summary { commit, twice, wall_s, .. } = summary;
-        let end = End { idle, commit: commit.clone(), shard, twice: *twice, wall_s: *wall_s };
+        let full_commit = Origin::own().full_commit;
+        let end = End { idle, commit: commit.clone(), full_commit, shard, twice: *twice, wall_s: *wall_s };
         serde_json::to_string(&end).unwrap_or_default()
     }
 }
 
 /// Prints the summary of all files, and returns the verdict.
 pub fn merge(args: &MergeArgs) -> Result<Verdict> {
-    let summary = summary_of(&args.files)?;
+    let summary = summary_of(&args.files, Origin::own().is_ci)?;
     badge::write(args.badge.as_deref(), &summary)?;
     summary.print();
     Ok(summary.verdict())
@@ -101,7 +107,7 @@ fn missing(shards: &[Shard]) -> Option<Shard> {
     all.find(|shard| !shards.contains(shard))
 }
 
-fn summary_of(files: &[PathBuf]) -> Result<Summary> {
+fn summary_of(files: &[PathBuf], is_ci: bool) -> Result<Summary> {
     // A resumed sweep has run its failed seeds again: the later result counts.
     let mut reports: BTreeMap<RunId, Report> = BTreeMap::new();
     let mut ends: Vec<End> = vec![];
@@ -127,12 +133,14 @@ fn summary_of(files: &[PathBuf]) -> Result<Summary> {
 
     let reports: Vec<Report> = reports.into_values().collect();
     let own = Job::own(0, 0, 0)?;
+    // The commands name the commit and the mutant of the sweeps, which this process need not share.
+    let origin = Origin { commit: commit.clone(), full_commit: ends[0].full_commit.clone(), is_ci };
     let again = |report: &Report| {
-        let job = own.of(&report.id());
-        let job = if report.build.ends_with(super::NO_FAULTS) { job.arg("--no-faults") } else { job };
-        job.again(report.verdict)
+        let job = Job { mutant: build::mutant(&report.build).map(str::to_owned), ..own.of(&report.id()) };
+        let job = if report.build.ends_with(NO_FAULTS) { job.arg("--no-faults") } else { job };
+        origin.command(&job, report.verdict)
     };
-    let has_faults = !reports.iter().any(|report| report.build.ends_with(super::NO_FAULTS));
+    let has_faults = !reports.iter().any(|report| report.build.ends_with(NO_FAULTS));
     let mut summary = Summary::of(&reports, has_faults, again);
     let worst = ends.iter().find(|end| end.idle.0.verdict != Verdict::Pass).unwrap_or(&ends[0]);
     summary.add_idle(&worst.idle.0, &worst.idle.1);
@@ -171,6 +179,7 @@ mod tests {
             shard: Shard { index, count: 2 },
             idle: (report(1, Verdict::Pass), String::new()),
             commit: commit.to_owned(),
+            full_commit: None,
             twice: 1,
             wall_s: 2.0,
         };
@@ -185,11 +194,37 @@ mod tests {
         let second = write("second", &[failed.clone(), failed, line(&end("a", 2))]);
         let open = write("open", &[line(&report(3, Verdict::Pass))]);
         let other = write("other", &[line(&end("b", 2))]);
-        let summary = |other: &PathBuf| summary_of(&[first.clone(), other.clone()]);
+        let summary = |other: &PathBuf| summary_of(&[first.clone(), other.clone()], false);
         let merged = summary(&second).unwrap();
         assert_eq!((merged.seeds, merged.passed, merged.twice), (2, 1, 2));
         for (file, error) in [(&open, "has no summary"), (&other, "two commits"), (&first, "the share 2/2")] {
             assert!(summary(file).unwrap_err().to_string().contains(error), "{error}");
         }
+    }
+
+    #[test]
+    fn a_merged_failure_is_repeated_with_the_commit_and_the_options_of_its_sweep() {
+        let report = |verdict| Report::bare(3, verdict, Finding::new("order", "x"));
+        let failed = Report { build: "0123 canary no-faults".to_owned(), ..report(Verdict::Correctness) };
+        let end = End {
+            shard: Shard { index: 1, count: 1 },
+            idle: (report(Verdict::Pass), String::new()),
+            commit: "abc".to_owned(),
+            full_commit: Some("abcdef".to_owned()),
+            twice: 0,
+            wall_s: 2.0,
+        };
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let lines = [crate::sweep::json_line(&failed, |_| String::new()), line(&end)];
+        std::fs::write(&file, lines.join("\n")).unwrap();
+
+        let group = |is_ci| summary_of(&[file.path().to_owned()], is_ci).unwrap().failures.remove(0);
+        let checkout = "git fetch origin abcdef && git checkout abcdef";
+        let make = "make seed SEED=3 MUTANT=canary ARGS='--no-faults'";
+        assert_eq!(group(true).again, format!("{checkout} && {make}"));
+        assert_eq!(group(true).result, failed.line());
+        let local = group(false).again;
+        assert!(local.starts_with("NORN_MUTANT=canary /"), "{local}");
+        assert!(local.ends_with(" replay --seed 3 --no-faults  # commit abc"), "{local}");
     }
 }

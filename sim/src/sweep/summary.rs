@@ -27,6 +27,8 @@ pub struct Group {
     pub forks: usize,
     /// The first finding in the first of these seeds.
     pub finding: String,
+    /// The last line of that seed's run, with the hash that a replay must have.
+    pub result: String,
     /// The command that reproduces that seed.
     pub again: String,
 }
@@ -191,6 +193,7 @@ impl Summary {
                 seeds: vec![report.seed],
                 forks: 0,
                 finding: report.first_finding(),
+                result: report.line(),
                 again: again.to_owned(),
             });
         }
@@ -306,10 +309,11 @@ impl Summary {
         if !self.failures.is_empty() {
             println!("failures:");
         }
-        for Group { signature, seeds, forks, finding, again, .. } in &self.failures {
+        for Group { signature, seeds, forks, finding, result, again, .. } in &self.failures {
             let forks = if *forks > 0 { format!("; {forks} of them as forks") } else { String::new() };
             println!("  {} seeds ({}{forks}): {signature}", seeds.len(), first_few(seeds));
             println!("    {finding}");
+            println!("    {result}");
             println!("    again: {again}");
         }
         println!("sweep verdict={}", self.verdict());
@@ -337,6 +341,7 @@ fn group(signature: String, mut reports: Vec<&Report>, again: impl Fn(&Report) -
         seeds: reports.iter().map(|report| report.seed).collect(),
         forks: reports.iter().filter(|report| report.fork.is_some()).count(),
         finding: first.first_finding(),
+        result: first.line(),
         again: again(first),
     })
 }

@@ -89,7 +89,7 @@ pub fn run(args: &MutantsArgs, count: usize) -> Result<Verdict> {
         memory_bytes_max: Some(MEMORY_BYTES_MAX),
         ..Job::new(exe, 0, args.wall_limit, args.stall_limit)
     };
-    let replay = |run: &Run| runner::job_of(&job, run).again(Verdict::Correctness);
+    let replay = |run: &Run| runner::job_of(&job, run).again_with_binary(Verdict::Correctness);
     let until = args.minutes.map(|minutes| Instant::now() + Duration::from_secs(minutes * 60));
     let ledger = args.json.clone().unwrap_or_else(|| dir.join("runs.json"));
     let mut processes = Processes::open(job.clone(), jobs(args.jobs), until, &ledger)?;
