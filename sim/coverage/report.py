@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Sweeps seeds with an instrumented simulator, and reports which lines and functions of the broker no seed reaches.
 
-Fails if no seed reaches a function that `unreached.txt` does not explain.
+Fails if no seed reaches a function that `unreached.txt` does not explain. With --since, only a new function counts.
 """
 
 import argparse
@@ -82,25 +82,40 @@ def entries(name):
     return [line.split() for line in (HERE / name).read_text().splitlines() if line and not line.startswith("#")]
 
 
-def judge(files):
+def existed(function, commit):
+    """Whether the commit had a function of this name in this file."""
+    file, name = function.split(":")
+    shown = subprocess.run(["git", "show", f"{commit}:crates/{file}"], cwd=ROOT, capture_output=True, text=True)
+    return re.search(rf"\bfn {name}\b", shown.stdout) is not None
+
+
+def judge(files, since):
     """Prints the coverage, and returns what is wrong with it."""
     for crate in CRATES:
         own = [lines for file, lines in files.items() if file.startswith(crate)]
         print(f"{crate:8} {1 - sum(map(missed, own)) / sum(map(len, own)):.1%} of {sum(map(len, own))} lines")
     print(f"each line: {OUT / 'html/index.html'}")
     explained = [f"{file}:{function}" for file, *functions in entries("unreached.txt") for function in functions]
-    return [f"{function}: no seed reaches it; widen the worlds, or say why in unreached.txt" for function in unreached_functions(files)
-            if not any(fnmatch.fnmatch(function, pattern) for pattern in explained)]
+    unexplained = [function for function in unreached_functions(files)
+                   if not any(fnmatch.fnmatch(function, pattern) for pattern in explained)]
+    older = [function for function in unexplained if since and existed(function, since)]
+    for function in older:
+        print(f"{function}: no seed reaches it, but it is not new")
+    return [f"{function}: no seed reaches it; widen the worlds, or say why in unreached.txt" for function in unexplained
+            if function not in older]
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", metavar="A..B", default="1..201")
+    parser.add_argument("--since", metavar="COMMIT", help="fail only for functions that this commit does not have")
     # An older flag, which has no effect.
     parser.add_argument("--lower", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
+    if options.since and subprocess.run(["git", "cat-file", "-e", f"{options.since}^{{commit}}"], cwd=ROOT).returncode != 0:
+        sys.exit(f"this clone lacks the commit {options.since}: git fetch --unshallow")
     passed, files = measure(options.seeds)
-    wrong = judge(files)
+    wrong = judge(files, options.since)
     sys.exit("\n".join(wrong) or not passed)
 
 
