@@ -1,14 +1,10 @@
 #!/usr/bin/env bash
-# Writes the report page of the first five failed runs in the results of sweeps. Needs jq and npm.
+# Keeps the tapes, shrunk tapes and pages of the failures in the results of sweeps: see sim/failures.py. Pages need npm.
 #
-#     tests/failure-pages.sh NORN_SIM DIRECTORY SWEEP.json...
+# usage: tests/failure-pages.sh [--minutes N] NORN_SIM DIRECTORY SWEEP.json...
 set -euo pipefail
-sim=$1 pages=$2
-shift 2
-"$(dirname "$0")/../sim/chart.sh"
+tools=$(dirname "$0")/../sim
 
-failed='limit(5; inputs | select(.seed and .verdict != "pass")) | "\(.seed) \(.fork // "")"'
-jq -nr "$failed" "$@" | while read -r seed fork; do
-  # The exit status is the verdict of the run, which is known to have failed.
-  "$sim" report --seed "$seed" ${fork:+--fork "$fork"} -o "$pages/seed-$seed${fork:+-${fork//\//-}}.html" || true
-done
+# Tapes need no chart library.
+timeout 120 "$tools/chart.sh" >&2 || echo 'No pages can be written without the chart library.' >&2
+exec python3 "$tools/failures.py" "$@"

@@ -1,5 +1,5 @@
 # The slow checks of `make test-all` and the check of advisories, side by side. New seeds are split over eight machines, and failed seeds
-# leave a page each among the run's artifacts.
+# leave their commands in the job's summary, and their tapes among the run's artifacts.
 name: nightly sweep
 on:
   schedule:
@@ -13,6 +13,8 @@ permissions:
   contents: read
 env:
   SEEDS: ${{ inputs.seeds || '16000' }}
+  # The seeds that each machine and each build runs, to compare their hashes.
+  HASHED_SEEDS: ${{ github.run_number }}000000..${{ github.run_number }}000024
 jobs:
   build:
     runs-on: ubuntu-24.04
@@ -28,7 +30,7 @@ jobs:
   sweep:
     needs: build
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 210
     strategy:
       fail-fast: false
       matrix:
@@ -38,28 +40,73 @@ jobs:
       - uses: actions/download-artifact@v7
         with:
           name: norn-sim
+      - run: chmod +x norn-sim
+      - run: sim/hashes.py write ./norn-sim "$HASHED_SEEDS" hashes-release-${{ matrix.shard }}.json
+        timeout-minutes: 15
       - name: sweep
+        if: ${{ !cancelled() }}
+        # The limit leaves time for the failures that the sweep has found.
+        timeout-minutes: 150
         run: |
-          chmod +x norn-sim
           first=$((GITHUB_RUN_NUMBER * 1000000))
           ./norn-sim sweep --seeds "$first..$((first + SEEDS))" --shard ${{ matrix.shard }}/8 --json sweep-${{ matrix.shard }}.json
-      - name: pages of failed seeds
+      - name: commands, tapes and pages of failed seeds
         if: failure()
-        run: tests/failure-pages.sh ./norn-sim . sweep-*.json
+        run: tests/failure-pages.sh --minutes 30 ./norn-sim failures sweep-*.json | tee -a "$GITHUB_STEP_SUMMARY"
+        shell: bash
       - uses: actions/upload-artifact@v6
         if: always()
         with:
           name: sweep-${{ matrix.shard }}
           path: |
             sweep-*.json
-            seed-*.html
+            hashes-*.json
+            failures
+  hashes:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { name: checks, build: build-sim SIM_PROFILE=checks, directory: checks }
+          - { name: dev, build: build-seed, directory: debug }
+          - { name: dev-stable, build: build-seed, directory: debug, rust: stable }
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/toolchain
+      - if: matrix.rust
+        run: rustup toolchain install ${{ matrix.rust }} --profile minimal && rustup default ${{ matrix.rust }}
+      - run: make ${{ matrix.build }}
+      - run: sim/hashes.py write target/sim/${{ matrix.directory }}/norn-sim "$HASHED_SEEDS" hashes-${{ matrix.name }}.json
+      - uses: actions/upload-artifact@v6
+        with:
+          name: sweep-hashes-${{ matrix.name }}
+          path: hashes-*.json
+  same-hashes:
+    needs: [sweep, hashes]
+    if: ${{ !cancelled() }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/download-artifact@v7
+        with:
+          pattern: sweep-*
+          merge-multiple: true
+      # The indent makes a block of code in the summary.
+      - run: sim/hashes.py compare hashes-*.json | sed 's/^/    /' | tee -a "$GITHUB_STEP_SUMMARY"
+        shell: bash
   coverage:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0
       - uses: ./.github/actions/toolchain
-      - run: make sim-coverage
+      - name: seeds reach the day's new functions
+        run: make sim-coverage SINCE="$(git rev-list -1 --first-parent --before='24 hours ago' HEAD)"
   board:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
@@ -134,6 +181,10 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/toolchain
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: tests/image/go/go.mod
+          cache-dependency-path: tests/image/go/go.sum
       - run: make image-test
   real-processes:
     runs-on: ubuntu-24.04
@@ -145,15 +196,55 @@ jobs:
       - uses: ./.github/actions/toolchain
       - run: make blackbox-full
       - run: make mirror-test
+        if: ${{ !cancelled() }}
       - run: make monitoring-test
+        if: ${{ !cancelled() }}
       - run: make minio-test
+        if: ${{ !cancelled() }}
       - run: make chaos-real MINUTES=30
+        if: ${{ !cancelled() }}
+  unit-full:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/toolchain
+      - run: make unit-full
+  kafka-tools:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/toolchain
+      - run: make kafka-tools-test
+  fuzz:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/toolchain
+      - run: rustup toolchain install nightly --profile minimal
+      - name: install cargo-fuzz
+        run: |
+          program=$(tests/install-tool.sh cargo-fuzz 0.13.2 --debug)
+          dirname "$program" >> "$GITHUB_PATH"
+      - run: make fuzz-all SECONDS_EACH=120
+      - uses: actions/upload-artifact@v6
+        if: failure()
+        with:
+          name: fuzz
+          path: fuzz/artifacts
+          if-no-files-found: ignore
   examples:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/toolchain
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: examples/go/go.mod
+          cache-dependency-path: examples/go/go.sum
       - run: make examples-test
       - uses: actions/upload-artifact@v6
         if: failure()
@@ -168,11 +259,11 @@ jobs:
     steps:
       - uses: actions/download-artifact@v7
         with:
+          pattern: "{norn-sim,sweep-*}"
           merge-multiple: true
       - run: |
           chmod +x norn-sim
-          ./norn-sim merge sweep-*.json --badge badge.json | tee -a "$GITHUB_STEP_SUMMARY"
-          exit "${PIPESTATUS[0]}"
+          ./norn-sim merge sweep-*.json --badge badge.json 2>&1 | sed 's/^/    /' | tee -a "$GITHUB_STEP_SUMMARY"
         shell: bash
       - uses: actions/upload-artifact@v6
         if: always()

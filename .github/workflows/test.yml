@@ -1,4 +1,4 @@
-# All that a change must pass: `make test` and `make test-ci`, as on any machine.
+# All that a change must pass: `make test`, `make test-sim` and `make test-ci`, as on any machine.
 name: test
 on:
   pull_request:
@@ -9,11 +9,12 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/toolchain
       - run: make test
+      - run: make test-sim
       - uses: actions/cache@v5
         with:
           path: target/mdbook
@@ -23,9 +24,10 @@ jobs:
         with:
           name: manual
           path: target/book
-      - name: pages of failed seeds
+      - name: commands, tapes and pages of failed seeds
         if: failure() && hashFiles('target/sweep/*.json') != ''
-        run: tests/failure-pages.sh target/sim/checks/norn-sim target/sweep target/sweep/*.json
+        run: tests/failure-pages.sh --minutes 15 target/sim/checks/norn-sim target/sweep/failures target/sweep/*.json | tee -a "$GITHUB_STEP_SUMMARY"
+        shell: bash
       - uses: actions/upload-artifact@v6
         if: failure()
         with:
