@@ -1,6 +1,9 @@
 //! The broker: connects log, quorum and the pure cores to a server for Kafka clients.
 //!
 //! Its modules form layers, and import only downwards. ARCHITECTURE.md has the table, and `tests/tidy` checks it.
+//!
+//! Items that are marked `#[doc(hidden)]`, and modules that are named `internal`, exist only for Norn's other crates. They are
+//! not part of the public API, and any version may change or remove them. See docs/embedding.md for the supported API.
 
 mod api;
 mod backoff;

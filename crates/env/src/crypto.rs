@@ -10,6 +10,8 @@ use rustls::time_provider::TimeProvider;
 use subtle::ConstantTimeEq;
 
 use crate::clock::{self, Duration};
+#[allow(deprecated, reason = "the released path")]
+pub use crate::compat::{verify_ps256, verify_rs256};
 
 /// The length of a coordinate on the curve P-256.
 const P256_COORDINATE_LEN: usize = 32;
@@ -93,16 +95,6 @@ impl RsaScheme {
         };
         rsa_key(n, e).verify(parameters, message, signature).is_ok()
     }
-}
-
-/// Verifies a signature of [`RsaScheme::Rs256`].
-pub fn verify_rs256(n: &[u8], e: &[u8], message: &[u8], signature: &[u8]) -> bool {
-    RsaScheme::Rs256.verify(n, e, message, signature)
-}
-
-/// Verifies a signature of [`RsaScheme::Ps256`].
-pub fn verify_ps256(n: &[u8], e: &[u8], message: &[u8], signature: &[u8]) -> bool {
-    RsaScheme::Ps256.verify(n, e, message, signature)
 }
 
 fn rsa_key<'a>(n: &'a [u8], e: &'a [u8]) -> signature::RsaPublicKeyComponents<&'a [u8]> {
@@ -211,6 +203,7 @@ mod tests {
     }
 
     #[test]
+    #[allow(deprecated, reason = "the deprecated functions must keep working")]
     fn a_signature_holds_only_for_its_message() {
         crate::testing::run(|| async {
             let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;

@@ -5,6 +5,9 @@
 //! what it has written; the module `durability` is the interface between the two. Record batches are stored exactly as they came
 //! over the wire, until [`cleaning`] replaces their segment. This crate knows nothing of producers, replicas or requests: its
 //! callers assign offsets and epochs, get batch headers on request, and store producer snapshots as opaque bytes.
+//!
+//! Items that are marked `#[doc(hidden)]`, and modules that are named `internal`, exist only for Norn's other crates. They are
+//! not part of the public API, and any version may change or remove them. See docs/embedding.md for the supported API.
 
 pub mod cleaning;
 pub mod dir;

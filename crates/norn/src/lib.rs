@@ -1,5 +1,8 @@
 //! The program `norn`: runs a broker, and has the commands for a cluster's daily work. As a library it offers its
 //! client, the basic commands for topics, groups and clusters, and its parsers.
+//!
+//! Items that are marked `#[doc(hidden)]`, and modules that are named `internal`, exist only for Norn's other crates. They are
+//! not part of the public API, and any version may change or remove them. See docs/embedding.md for the supported API.
 
 #[cfg(not(madsim))]
 mod acl;

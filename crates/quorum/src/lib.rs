@@ -4,6 +4,9 @@
 //! and applied here. The `core` decides as a pure state machine. The `driver` is the task around it, which never
 //! waits for the disk. The `writer` task owns the WAL, and a `snapshot` is written by a task of its own.
 //! `transport` is the interface to other nodes. The broker has the connections.
+//!
+//! Items that are marked `#[doc(hidden)]`, and modules that are named `internal`, exist only for Norn's other crates. They are
+//! not part of the public API, and any version may change or remove them. See docs/embedding.md for the supported API.
 
 mod bootstrap;
 mod config;

@@ -5,10 +5,7 @@ use std::sync::Arc;
 use norn_core::{
     acl::Operation,
     metadata::MirrorOptions,
-    mirror::{
-        api,
-        checked::{CheckedAnswer, CheckedCommand as Command},
-    },
+    mirror::checked::{CheckedAnswer, CheckedCommand as Command},
 };
 use norn_env::clock::{self, Duration};
 
@@ -31,7 +28,7 @@ pub(super) fn parse(body: &[u8]) -> Option<Result<Command, String>> {
     }
     let tagged: Tagged = (body.len() <= COMMAND_BYTES_MAX).then(|| serde_json::from_slice(body))?.ok()?;
     let parsed = || serde_json::from_slice(body).map_err(|error| word(&error.to_string()).to_owned());
-    tagged.command.starts_with(api::Command::PREFIX).then(parsed)
+    tagged.command.starts_with(Command::PREFIX).then(parsed)
 }
 
 /// The operation on the cluster that the command needs. A dry run counts as a change, since it makes brokers connect to a source.

@@ -4,65 +4,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::controller::Failure;
+#[allow(deprecated, reason = "the released path")]
+pub use crate::compat::{Answer, Command};
 use crate::metadata::MirrorOptions;
-
-/// What the operator asks for. Each command may be repeated, at any broker.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(tag = "command", deny_unknown_fields)]
-pub enum Command {
-    #[serde(rename = "mirror_create")]
-    Create {
-        name: String,
-        options: MirrorOptions,
-        /// An existing mirror of the same source gets these options.
-        #[serde(default)]
-        replace: bool,
-        #[serde(default)]
-        dry_run: bool,
-    },
-    /// Describes the named mirror, or all mirrors.
-    #[serde(rename = "mirror_status")]
-    Status { name: Option<String> },
-    /// A planned promotion goes on only while this command is repeated. It is done once the answer has no `waits`.
-    #[serde(rename = "mirror_promote")]
-    Promote {
-        name: String,
-        /// Empty for all topics.
-        #[serde(default)]
-        topics: Vec<String>,
-        #[serde(default)]
-        force: bool,
-        #[serde(default)]
-        dry_run: bool,
-    },
-    #[serde(rename = "mirror_delete")]
-    Delete { name: String },
-}
-
-impl Command {
-    /// How the tag of each command begins.
-    pub const PREFIX: &str = "mirror_";
-}
-
-/// The state of the mirrors after a command, or the command's error.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Answer {
-    /// Kafka's code, or 0.
-    pub error_code: i16,
-    pub error: String,
-    /// The state of the mirrors. The answer to a promotion has only the topics that the promotion names.
-    pub mirrors: Vec<MirrorStatus>,
-    /// What a planned promotion waits for.
-    pub waits: Vec<String>,
-}
-
-impl From<Failure> for Answer {
-    fn from(failure: Failure) -> Answer {
-        Answer { error_code: failure.code.code(), error: failure.message, ..Answer::default() }
-    }
-}
 
 /// One mirror, as `--json` prints it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -69,6 +69,12 @@ pub enum CheckedCommand {
     Recopy { name: String, topics: Vec<String> },
 }
 
+impl CheckedCommand {
+    /// How the tag of each command begins.
+    #[doc(hidden)]
+    pub const PREFIX: &str = "mirror_";
+}
+
 /// The outcome of a command. If differences are the reason for an error, the answer describes the mirror too.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -157,6 +163,7 @@ impl CheckedStatus {
 }
 
 #[cfg(test)]
+#[allow(deprecated, reason = "nodes at feature level 6 use the deprecated messages")]
 mod tests {
     use serde_json::{from_value, json};
 

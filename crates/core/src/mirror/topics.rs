@@ -7,7 +7,9 @@ use norn_protocol::types::{LeaderEpoch, NodeId, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::definition::Selection;
-use crate::metadata::{ConfigMap, Image, Topic, TOPIC_CONFIGS};
+#[allow(deprecated, reason = "the released path")]
+pub use crate::compat::copied_setting;
+use crate::metadata::{ConfigMap, Image, Topic};
 use crate::Millis;
 
 /// The settings that decide which records a topic has. Their effective values are copied, since the source's defaults may differ.
@@ -27,8 +29,6 @@ pub const COPIED_SETTINGS: [&str; 11] = [
 /// Settings that are copied only where the source's topic sets them itself, to a value that is valid here.
 pub const OPTIONAL_SETTINGS: [&str; 4] =
     ["compression.type", "internal.segment.bytes", "segment.bytes", "segment.ms"];
-/// Longer than any valid value of those settings.
-const VALUE_CHARS_MAX: usize = 64;
 
 /// What one broker of the source says about topics, by their names.
 pub type Listing = BTreeMap<String, Listed>;
@@ -127,15 +127,6 @@ pub fn halt_reason(listing: &Listing, topic: &Topic) -> Option<&'static str> {
         }
         _ => None,
     }
-}
-
-/// The stored form of a source's value, if its setting is copied. [`super::translation`] also knows the values of other products.
-pub fn copied_setting(name: &str, value: &str, is_own: bool) -> Option<String> {
-    let def = TOPIC_CONFIGS.get(name).ok()?;
-    let value: String = value.chars().take(VALUE_CHARS_MAX).collect();
-    let is_optional = OPTIONAL_SETTINGS.contains(&name) && is_own && def.check(&value).is_ok();
-    let is_copied = COPIED_SETTINGS.contains(&name) || is_optional;
-    is_copied.then(|| def.canonical(&value))
 }
 
 /// The changes for a topic that is new or continued, with the source's settings if they could be read.

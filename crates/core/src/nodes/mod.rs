@@ -28,8 +28,11 @@ pub use internal::{InternalFactors, ShortTopic};
 pub use layout::Layout;
 pub use mover::{Mover, MOVES_PER_BROKER};
 pub use planner::{plan, plan_growth, Plan, PlannedMove};
-pub use status::{blocked_removals, describe, describe_plan, describe_plan_for, obstacles};
+pub use status::{blocked_removals, describe, describe_plan_for, obstacles};
 pub use usage::{Space, Usage, UsageReport};
+
+#[allow(deprecated, reason = "the released path")]
+pub use crate::compat::describe_plan;
 
 /// The nodes of the metadata quorum, which the image does not contain.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

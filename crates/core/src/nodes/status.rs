@@ -49,12 +49,7 @@ pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -
     }
 }
 
-/// As [`describe`], with the moves that a balance would make instead of those under way.
-pub fn describe_plan(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Answer {
-    describe_plan_for(&Layout::of(image, usage), image, roster, usage, listener)
-}
-
-/// As [`describe_plan`], for a given layout of the image.
+/// As [`describe`], with the moves that a balance of the image's `layout` would make instead of those under way.
 pub fn describe_plan_for(
     layout: &Layout,
     image: &Image,
