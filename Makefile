@@ -128,6 +128,7 @@ check: ## type-check the broker and the simulator
 
 fmt: ## format the Rust code
 	$(CARGO) fmt --all
+	$(CARGO) fmt --manifest-path tests/races/Cargo.toml
 
 clippy: ## run clippy on the broker and the simulator
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
@@ -245,10 +246,10 @@ degraded: build tools ## measure the cost of a dead or slow peer and of a slow d
 sweep: build-sim ## run the seeds SEEDS=1..2001, or as many as fit into MINUTES=n
 	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS) $(if $(filter command line,$(origin MINUTES)),--minutes $(MINUTES))
 
-sim-coverage: ## measure which lines the seeds COVERED=1..201 reach, and name the functions that none does; SINCE=commit fails only for newer ones
+sim-coverage: ## measure which lines the seeds COVERED=1..201 reach, and name the functions that none does; fails for those newer than SINCE=commit
 	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/sim/coverage/instrument.sh $(SIM) build --config sim/profiles.toml --release --locked -p norn-sim \
 	  --target-dir target/coverage
-	python3 sim/coverage/report.py --seeds $(COVERED) $(if $(SINCE),--since $(SINCE))
+	python3 sim/coverage/report.py --seeds $(COVERED) --since $(or $(SINCE),$(API_COMMIT))
 
 mutants: build-sim ## put each known bug back, find a seed that detects it, and check the tapes that are kept for one
 	$(NSIM) mutants --update --jobs $(JOBS)

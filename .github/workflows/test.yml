@@ -13,13 +13,11 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/toolchain
-      - run: make test
-      - run: make test-sim
       - uses: actions/cache@v5
         with:
           path: target/mdbook
           key: mdbook-${{ hashFiles('book/build.sh') }}
-      - run: make test-ci
+      - run: .ci/run
       - uses: actions/upload-artifact@v6
         with:
           name: manual
