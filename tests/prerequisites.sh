@@ -18,7 +18,7 @@ has_jdk() {
 for_test() {
   need 'Rust with cargo (https://rustup.rs)' "${CARGO:-cargo}" --version
   need 'a C compiler (Debian: build-essential)' cc --version
-  [[ -z ${CI:-} ]] || need 'clippy, since CI is set (rustup component add clippy)' clippy-driver --version
+  [[ -z ${NORN_TEST_GATE:-} ]] || need 'clippy, since NORN_TEST_GATE is set (rustup component add clippy)' clippy-driver --version
 }
 for_test_ci() {
   need 'Rust with cargo (https://rustup.rs)' "${CARGO:-cargo}" --version
