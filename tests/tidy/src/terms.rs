@@ -3,6 +3,8 @@
 //! Unlike [`crate::words`], this also finds a word inside a name, in any case. Words with a legitimate meaning too, such as
 //! *point*, *held* or *refused*, are left to review.
 
+use std::collections::BTreeSet;
+
 use crate::{source::Source, Violation};
 
 /// The forms of each private word or phrase, in lower case, and the term to use instead.
@@ -26,14 +28,20 @@ const TERMS: &[(&[&str], &str)] = &[
 
 /// Finds private words in names, comments and literals of the crates.
 pub fn check(tree: &[Source]) -> Vec<Violation> {
+    let forms = TERMS.iter().flat_map(|(forms, _)| *forms);
+    let first_words: BTreeSet<&str> = forms.filter_map(|form| form.split(' ').next()).collect();
+
     let mut found = vec![];
     for source in tree.iter().filter(|source| source.is_in(&["crates/"])) {
         let words = words(&source.text);
+        // Few words can begin a form, so one pass finds them for all forms.
+        let may_begin = |index: &usize| first_words.contains(words[*index].1.to_ascii_lowercase().as_str());
+        let starts: Vec<usize> = (0..words.len()).filter(may_begin).collect();
         for (forms, instead) in TERMS {
             for form in *forms {
                 let parts: Vec<&str> = form.split(' ').collect();
-                let matches =
-                    words.windows(parts.len()).filter(|window| is_phrase(&source.text, window, &parts));
+                let windows = starts.iter().filter_map(|start| words.get(*start..start + parts.len()));
+                let matches = windows.filter(|window| is_phrase(&source.text, window, &parts));
                 let what = format!("{form}: better {instead}");
                 found.extend(matches.map(|window| Violation::new(source.at(window[0].0), what.clone())));
             }
