@@ -23,7 +23,9 @@ use norn_protocol::{
     client::{encode_request, topic_name},
 };
 
-use crate::support::{batch, fetch_request, produce_request, run, str_bytes, Client, Node, TIMEOUT};
+use crate::support::{
+    batch, fetch_request, produce_request, run, str_bytes, Client, Node, FEW_OPEN_FILES, TIMEOUT,
+};
 
 const REQUEST_TIMED_OUT: i16 = 7;
 
@@ -72,7 +74,7 @@ async fn ask_without_reading<R: Request>(node: &Node, version: i16, request: &R)
 #[test]
 fn a_client_that_never_reads_uses_bounded_memory() {
     run(|path| async move {
-        let node = Node::start(&path, &[]).await;
+        let node = Node::start(&path, &[FEW_OPEN_FILES]).await;
         let mut client = node.connect().await;
         client.create_topic("t", 1000, &[]).await;
         // One response is ready at once, the other waits for a coordinator.

@@ -1,7 +1,7 @@
 //! Single fields of responses, and responses to rejected and very long requests about topics. They are equal to those of
 //! Kafka 4.3, except for intended differences.
 
-use crate::support::{run, str_bytes, Client, Node, TIMEOUT};
+use crate::support::{run, str_bytes, Client, Node, FEW_OPEN_FILES, TIMEOUT};
 use kafka_protocol::messages::{
     create_partitions_request::CreatePartitionsTopic,
     create_topics_request::CreatableTopic,
@@ -145,7 +145,7 @@ fn the_response_for_a_topic_that_is_not_created_has_an_empty_list_of_configs() {
 #[test]
 fn one_request_can_create_more_topics_than_the_quorum_proposes_at_once() {
     run(|path| async move {
-        let node = Node::start(&path, &[]).await;
+        let node = Node::start(&path, &[FEW_OPEN_FILES]).await;
         let mut client = node.connect().await;
         let names: Vec<String> = (0..1_040).map(|number| format!("t{number}")).collect();
         let response = client.ask(7, &create(names.iter().map(|name| one(name)))).await;

@@ -46,14 +46,12 @@ impl Authority {
 
     /// The configuration of a node with the key store `file`.
     fn config(&self, file: &str, more: &str) -> Config {
-        let keys = self.dir.join(file);
-        let trust = self.dir.join("ca");
-        let keys = keys.display();
-        let trust = trust.display();
-        config(&format!(
-            "{CLUSTER} listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SSL ssl.keystore.location={keys} \
-             ssl.truststore.location={trust} {more}"
-        ))
+        // A path may contain spaces, so each is a setting of its own.
+        let keys = format!("ssl.keystore.location={}", self.dir.join(file).display());
+        let trust = format!("ssl.truststore.location={}", self.dir.join("ca").display());
+        let protocols = "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SSL";
+        let settings = CLUSTER.split_whitespace().chain([protocols, &keys, &trust]);
+        config_of(settings.chain(more.split_whitespace()))
     }
 
     /// A node whose subject and key store have this name.
@@ -64,11 +62,15 @@ impl Authority {
 }
 
 fn config(settings: &str) -> Config {
+    config_of(settings.split_whitespace())
+}
+
+fn config_of<'a>(settings: impl Iterator<Item = &'a str>) -> Config {
     let layer = |setting: &str| {
         let (name, value) = setting.split_once('=').unwrap();
         Layer::new(Source::Flag { arg: name.to_owned() }, name, value)
     };
-    Config::from_layers(settings.split_whitespace().map(layer).collect()).unwrap().0
+    Config::from_layers(settings.map(layer).collect()).unwrap().0
 }
 
 fn with_authority<F: std::future::Future<Output = ()>>(test: impl FnOnce(Authority) -> F + Send + 'static) {

@@ -39,6 +39,9 @@ use uuid::Uuid;
 /// How long a test waits for something that usually takes milliseconds, since the machine may be busy.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 
+/// A setting for brokers with many partitions. By default, each would take three eighths of the descriptors that all tests share.
+pub const FEW_OPEN_FILES: (&str, &str) = ("internal.log.dir.open.files.max", "64");
+
 /// Runs a test with an empty directory, which outlasts the tasks of its brokers.
 pub fn run<F: Future<Output = ()>>(test: impl FnOnce(PathBuf) -> F + Send + 'static) {
     let dir = tempfile::tempdir().unwrap();
