@@ -10,6 +10,7 @@ mod search;
 
 use super::*;
 use crate::members::Member;
+use norn_test_size::Size;
 use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 use uuid::Uuid;
@@ -450,12 +451,22 @@ fn explore_all(crashes: u8, wipes: u8, late_answers: usize) -> (usize, usize) {
 
 #[test]
 fn no_order_of_starts_and_wipes_ends_in_two_clusters_or_a_forgotten_vote() {
-    let (states, working) = explore_all(2, 2, 0);
-    assert!(working > 1000 && working < states, "{working} of {states}");
+    let size = Size::current();
+    let (states, working) = match size {
+        Size::Small => explore_all(1, 1, 0),
+        Size::Medium => explore_all(1, 2, 0),
+        Size::Full => explore_all(2, 2, 0),
+    };
+    assert!(working > 1000, "{working} of {states}");
+    // With fewer faults, the cluster recovers from every state.
+    if size == Size::Full {
+        assert!(working < states, "{working} of {states}");
+    }
 }
 
 #[test]
 fn nor_does_one_with_a_late_answer() {
-    let (states, working) = explore_all(1, 1, 1);
+    let crashes = if Size::current() == Size::Full { 1 } else { 0 };
+    let (states, working) = explore_all(crashes, 1, 1);
     assert!(working > 1000, "{working} of {states}");
 }

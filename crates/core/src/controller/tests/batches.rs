@@ -1,5 +1,7 @@
 //! How decisions are divided into entries of the metadata log.
 
+use norn_test_size::Size;
+
 use super::invariants::check_image;
 use super::*;
 
@@ -16,11 +18,20 @@ fn a_thousand_topics_are_one_batch() {
     check_image(cluster.image());
 }
 
-/// Broker 1 leads 20,000 partitions, which broker 2 has too.
+/// The partitions of [`large`]. At each size, a change of all of them takes several batches.
+fn partition_count() -> usize {
+    match Size::current() {
+        Size::Small => 8_000,
+        Size::Medium | Size::Full => 20_000,
+    }
+}
+
+/// Broker 1 leads many partitions, which broker 2 has too.
 fn large() -> Cluster {
     let mut cluster = Cluster::of(2);
+    let replicas = vec![&[1, 2][..]; partition_count() / 2];
     for topic in 1..=2 {
-        cluster.assign(&format!("t{topic}"), topic, &[&[1, 2][..]; 10_000]).unwrap();
+        cluster.assign(&format!("t{topic}"), topic, &replicas).unwrap();
     }
     cluster
 }
@@ -64,7 +75,8 @@ fn a_broker_that_serves_leads_in_several_batches_and_is_answered_after_the_last(
     cluster.ask(register(1, 7));
     assert!(commit_each(&mut cluster, unfence(1, 3)) > 1);
     let partitions = cluster.image().topics().flat_map(|topic| topic.partitions());
-    assert_eq!(partitions.filter(|(_, partition)| partition.leader == Some(NodeId(1))).count(), 20_000);
+    let led = partitions.filter(|(_, partition)| partition.leader == Some(NodeId(1))).count();
+    assert_eq!(led, partition_count());
 }
 
 /// What is left of a decision whose first batch is committed when its controller is deposed.
@@ -86,7 +98,8 @@ fn a_broker_whose_request_to_serve_was_interrupted_asks_again() {
     assert!(cluster.image().broker(NodeId(1)).unwrap().fenced);
     cluster.ask(unfence(1, 3));
     let partitions = cluster.image().topics().flat_map(|topic| topic.partitions());
-    assert_eq!(partitions.filter(|(_, partition)| partition.leader == Some(NodeId(1))).count(), 20_000);
+    let led = partitions.filter(|(_, partition)| partition.leader == Some(NodeId(1))).count();
+    assert_eq!(led, partition_count());
 }
 
 #[test]
