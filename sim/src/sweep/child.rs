@@ -287,14 +287,18 @@ mod tests {
 
     #[test]
     fn one_hang_is_confirmed_once() {
-        let dir = tempfile::tempdir().unwrap();
+        // A container may mount its temporary directory with `noexec`.
+        let own_exe = std::env::current_exe().unwrap();
+        let dir = tempfile::tempdir_in(own_exe.parent().unwrap()).unwrap();
         let exe = dir.path().join("hangs");
-        let runs = dir.path().join("runs");
+        let runs = dir.path().join("hangs.runs");
         let hang = Report::bare(7, Verdict::Hang, Finding::new("hang", "virtual time stands still in x"));
         let json = serde_json::to_string(&hang).expect("a report is JSON");
-        let script = format!("#!/bin/sh\necho run >> {}\necho '{REPORT_MARK}{json}'\n", runs.display());
-        std::fs::write(&exe, script).expect("there is space for a script");
-        std::fs::set_permissions(&exe, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+        let script = format!("#!/bin/sh\necho run >> \"$0.runs\"\necho '{REPORT_MARK}{json}'\n");
+        // If this process wrote the script, another test's fork could hold it open, and exec would fail with ETXTBSY.
+        let mut write = Command::new("sh");
+        write.args(["-c", r#"printf %s "$1" > "$0" && chmod +x "$0""#]).arg(&exe).arg(script);
+        assert!(write.status().unwrap().success());
 
         let job = Job { mutant: None, ..Job::new(exe, 7, 10, 10) };
         for expected in [2, 3, 4] {
