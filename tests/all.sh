@@ -15,6 +15,10 @@ TEST_SIM=(prerequisites build-sim unit-sim seeds corpus)
 TEST_CI=(prerequisites-ci format patches tools python book lints docs races build-drive blackbox lints-sim blackbox-sim deadlocks blackbox-timed)
 PARTS=("${TEST[@]}" "${TEST_SIM[@]:1}" "${TEST_CI[@]}")
 
+if [[ ${NORN_TEST_GATE:-} ]]; then
+  # With CI set, a skipped test fails.
+  export NORN_TEST_SIZE=${NORN_TEST_SIZE:-medium} CARGO_INCREMENTAL=0 CI=${CI:-1}
+fi
 export SIM_PROFILE=checks
 SIM=target/sim/$SIM_PROFILE/norn-sim
 JOBS=${JOBS:-$(nproc)}

@@ -105,8 +105,7 @@ jobs:
         with:
           fetch-depth: 0
       - uses: ./.github/actions/toolchain
-      - name: seeds reach the day's new functions
-        run: make sim-coverage SINCE="$(git rev-list -1 --first-parent --before='24 hours ago' HEAD)"
+      - run: make sim-coverage
   board:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
@@ -217,6 +216,9 @@ jobs:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/toolchain
       - run: make kafka-tools-test
+      - name: tests that need root
+        if: ${{ !cancelled() }}
+        run: sudo NORN_TEST_BINARY="$PWD/target/debug/norn" .venv/bin/python -m pytest -q -p no:cacheprovider -m root tests/blackbox
   fuzz:
     runs-on: ubuntu-24.04
     timeout-minutes: 180

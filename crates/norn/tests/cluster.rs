@@ -94,6 +94,8 @@ impl Cluster {
             serve.args(["--set", &format!("listeners=PLAINTEXT://{address}")]);
             serve.args(["--set", &format!("http.port={}", port())]);
             serve.args(["--set", &format!("log.dirs={}", data.display())]);
+            // The default on a small machine is one thread, which would hide races between threads.
+            serve.args(["--set", "num.network.threads=4"]);
             serve.stdout(log.try_clone().unwrap()).stderr(log);
             cluster.nodes.push(Node { id, address, process: Process(serve.spawn().unwrap()) });
         }
