@@ -15,6 +15,9 @@ use norn_env::sim::node;
 
 use super::panics::own_frames;
 
+/// The futures of a world are large, and a build without full optimisation keeps several copies of each on the stack.
+/// That comes close to the default of 2 MiB, or exceeds it.
+const STACK_BYTES: usize = 16 << 20;
 /// The real time between two checks.
 const LOOK: Duration = Duration::from_millis(100);
 /// The time limit for obtaining the stack. A thread may be blocked where signals do not reach it.
@@ -56,7 +59,7 @@ pub fn watch<T: Send + 'static>(
     let (done, result) = mpsc::sync_channel(1);
     let pulse = Pulse::default();
     let beats = pulse.0.clone();
-    let thread = Builder::new().name(name).spawn(move || {
+    let thread = Builder::new().name(name).stack_size(STACK_BYTES).spawn(move || {
         let _ = done.send(work(pulse));
     });
     let thread = thread.expect("the system has a thread for us");
