@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use norn_env::{task, watchdog};
 
+// The test looks for this function in a stack without debug information.
+#[inline(never)]
 fn block_until_reported(reports: &Receiver<(Duration, String)>) -> (Duration, String) {
     reports.recv_timeout(Duration::from_secs(60)).expect("the watchdog reports this thread")
 }
