@@ -109,7 +109,7 @@ await_background_build() {
   trap - EXIT
 }
 
-# A compiler takes up to 3 GB for the largest crates, and cargo would start one on each core.
+# The largest crates take a compiler 3 to 5.5 GB each, and cargo would start one on each core. The gate runs two builds at once.
 limit_compilers_by_memory() {
   local kib limit compilers
   kib=$(sed -n 's/^MemTotal: *\([0-9]*\) kB/\1/p' /proc/meminfo)
@@ -117,7 +117,8 @@ limit_compilers_by_memory() {
     limit=$(cat $file 2> /dev/null)
     if [[ $limit =~ ^[0-9]+$ ]] && ((limit / 1024 < kib)); then kib=$((limit / 1024)); fi
   done
-  compilers=$((kib / (3 << 20)))
+  [[ -z ${NORN_TEST_GATE:-} ]] || kib=$((kib / 2))
+  compilers=$((kib / (4500 << 10)))
   if ((compilers < $(nproc))); then export CARGO_BUILD_JOBS=$((compilers > 0 ? compilers : 1)); fi
 }
 
