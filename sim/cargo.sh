@@ -6,10 +6,6 @@
 # `test-libraries` runs the unit tests of the crates below the broker. All commands select the same features, so they share one build.
 set -euo pipefail
 export RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim
-if [[ " $* " == *' --profile checks '* ]]; then
-  source tests/light-optimisation.sh
-  RUSTFLAGS+=" $LIGHT_OPTIMISATION"
-fi
 options=(--config sim/profiles.toml -p norn-env -p norn-log -p norn-quorum -p norn-sim)
 
 cargo_test() { RUSTC_WRAPPER=$PWD/sim/rustc-for-tests.sh exec "${CARGO:-cargo}" test "${options[@]}" "$@"; }

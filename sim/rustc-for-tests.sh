@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Cargo's RUSTC_WRAPPER for the tests of the simulator's build. A test executable is compiled with debug assertions and at `opt-level=0`,
-# and links the libraries of norn-sim. Cargo's profiles cannot treat a crate and its tests differently.
+# Cargo's RUSTC_WRAPPER for the tests of the simulator's build. A test executable is compiled with debug assertions and without optimisation,
+# and links the optimised libraries of norn-sim. Cargo's profiles cannot treat a crate and its tests differently.
 # Clippy compiles it if it is installed; `make test-ci` fails on its warnings.
 for argument; do
   [[ $argument == --test ]] || continue

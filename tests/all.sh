@@ -26,11 +26,17 @@ JOBS=${JOBS:-$(nproc)}
 WORKERS=${WORKERS:-4}
 make() { command make --no-print-directory "$@"; }
 
+# Most of an optimised build's speed comes from inlining small functions and keeping their values in registers. These flags add only
+# those passes to `opt-level=0`, which halves the broker's CPU time in tests. LLVM inlines only within a codegen unit.
+# The simulator does not use them: its seeds would lose more time than its build saves.
+LIGHT_OPTIMISATION='-Ccodegen-units=1'
+LIGHT_OPTIMISATION+=' -Cpasses=function(sroa),cgscc(inline,function(sroa,early-cse,simplifycfg)),globaldce'
+LIGHT_OPTIMISATION+=' -Cllvm-args=-inline-threshold=30 -Cllvm-args=-inlinehint-threshold=100'
+
 # Runs a command that builds the broker. Outside the gate, that is the build of `make run`, and a later clippy cannot fail the tests.
 # The gate compiles everything once. So clippy replaces rustc there, which saves a build for the lints, and light optimisation pays off.
 broker_build() {
   [[ ${NORN_TEST_GATE:-} ]] || { "$@"; return; }
-  source tests/light-optimisation.sh
   RUSTFLAGS=$LIGHT_OPTIMISATION RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings "$@"
 }
 # CLIPPY_ARGS is how `cargo clippy` passes lints on: another version of clippy may read something else.
@@ -59,7 +65,8 @@ part_prerequisites() { tests/prerequisites.sh test; }
 part_build() { broker_build make unit ARGS=--no-run && broker_build make build-quick; }
 part_unit() { broker_build make unit ARGS=--no-fail-fast; }
 part_build-sim() { simulated_tests --no-run; }
-part_unit-sim() { simulated_tests --no-fail-fast; }
+# The long searches of the quorum do no I/O, so this build would only repeat what the part `unit` has done.
+part_unit-sim() { simulated_tests --no-fail-fast -- --skip founding::histories --skip histories::raft_is_safe; }
 # The results stay, so that CI can keep the tapes of the failures.
 part_seeds() { rm -rf target/sweep && mkdir target/sweep && $SIM sweep --seeds 1..41 --jobs "$JOBS" --json target/sweep/fixed.json; }
 # Beside `make test`, a tape gets a fraction of a core. At the usual limit, the longest would start again.

@@ -15,8 +15,8 @@ use norn_env::sim::node;
 
 use super::panics::own_frames;
 
-/// The futures of a world are large, and a build without full optimisation keeps several copies of each on the stack.
-/// That comes close to the default of 2 MiB, or exceeds it.
+/// The futures of a world are large, and an unoptimised build keeps several copies of each on the stack.
+/// That leaves little of the default of 2 MiB.
 const STACK_BYTES: usize = 16 << 20;
 /// The real time between two checks.
 const LOOK: Duration = Duration::from_millis(100);
