@@ -1,12 +1,13 @@
 """Tests each client completely: topic, records with each compression type, a group of two with a rebalance, a restart."""
 
 import pytest
+from broker import FULL
 from clients import CLIENTS, COMPRESSIONS
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from group_of_two import PARTITIONS, assert_complete_and_in_order, read_by_two
 
-COUNT = 10_000
+COUNT = 10_000 if FULL else 2_000
 
 
 @pytest.mark.parametrize("client_type", CLIENTS, ids=lambda c: c.name)

@@ -122,7 +122,7 @@ class ProcessMember(Member):
 
 def java(verb, *args):
     classpath = f"{JAVA_JAR}:{JAVA_JAR.parent}/libs/*"
-    return ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", classpath, "norn.Roundtrip", verb, *map(str, args)]
+    return ["java", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", classpath, "norn.Roundtrip", verb, *map(str, args)]
 
 
 def streams_counter(addresses, name, directory):
