@@ -135,7 +135,7 @@ clippy: ## run clippy on the broker and the simulator
 	$(SIM) clippy --locked --workspace --all-targets -- -D warnings
 
 lint-standalone: ## run clippy on the fuzz targets and on sim/build.rs
-	set -o pipefail; $(STAMP) $(CARGO) test $(BROKER) --no-run --message-format json-render-diagnostics | tests/lint-standalone.sh
+	set -o pipefail; $(STAMP) $(CARGO) build $(BROKER) --lib --tests --message-format json-render-diagnostics | tests/lint-standalone.sh
 
 lint-docs: ## build the libraries' documentation in target/lint-docs, and fail on a warning
 	RUSTDOC=$(CURDIR)/tests/rustdoc.sh $(STAMP) $(CARGO) test $(BROKER) --doc --no-fail-fast
