@@ -23,7 +23,7 @@ export SIM_PROFILE=checks
 SIM=target/sim/$SIM_PROFILE/norn-sim
 JOBS=${JOBS:-$(nproc)}
 # Black-box tests mostly wait for brokers, so there are more workers than a small machine has cores.
-WORKERS=${WORKERS:-4}
+WORKERS=${WORKERS:-5}
 make() { command make --no-print-directory "$@"; }
 
 # Most of an optimised build's speed comes from inlining small functions and keeping their values in registers. These flags add only
@@ -62,7 +62,11 @@ run_pytest() {
 
 part_prerequisites() { tests/prerequisites.sh test; }
 # The tests come first: they need nearly all that the binaries do, and give cargo more to compile side by side.
-part_build() { broker_build make unit ARGS=--no-run && broker_build make build-quick; }
+# In the gate the simulator's build runs beside this one, mostly in one thread. Unless that gets a whole core, it ends last and alone.
+part_build() (
+  [[ -z ${NORN_TEST_GATE:-} ]] || renice -n 5 -p $BASHPID > /dev/null
+  broker_build make unit ARGS=--no-run && broker_build make build-quick
+)
 part_unit() { broker_build make unit ARGS=--no-fail-fast; }
 part_build-sim() { simulated_tests --no-run; }
 # The long searches of the quorum do no I/O, so this build would only repeat what the part `unit` has done.
@@ -101,7 +105,7 @@ part_deadlocks() { make deadlocks; }
 # Tests about time or memory run one by one, with nothing beside them.
 part_blackbox-timed() { run_pytest -m timed tests; }
 
-# Downloads and black-box tests leave the cores idle at times, so the simulator with the deadlocks compiles in the background.
+# Lints, downloads and black-box tests leave the cores idle at times, so the simulator with the deadlocks compiles in the background.
 # The part `deadlocks` repeats that build, and reports its errors.
 start_background_build() {
   # In a process group of its own, so that its children end with this script.
@@ -151,7 +155,7 @@ durations='' background_build=''
 for name in "${pending[@]}"; do
   began=$SECONDS
   printf '\n== %s\n' "$name"
-  if [[ $name == tools && " ${pending[*]} " == *' deadlocks '* ]]; then start_background_build; fi
+  if [[ $name == format && " ${pending[*]} " == *' deadlocks '* ]]; then start_background_build; fi
   if [[ $name == deadlocks && $background_build ]]; then await_background_build; fi
   "part_$name"; status=$?
   durations+=$(printf '\n%5d s  %s' $((SECONDS - began)) "$name")
