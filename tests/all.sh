@@ -27,7 +27,7 @@ WORKERS=${WORKERS:-5}
 make() { command make --no-print-directory "$@"; }
 
 # Most of an optimised build's speed comes from inlining small functions and keeping their values in registers. These flags add only
-# those passes to `opt-level=0`, which halves the broker's CPU time in tests. LLVM inlines only within a codegen unit.
+# those passes to `opt-level=0`, which saves the tests more time than it costs. LLVM inlines only within a codegen unit.
 # The simulator does not use them: its seeds would lose more time than its build saves.
 LIGHT_OPTIMISATION='-Ccodegen-units=1'
 LIGHT_OPTIMISATION+=' -Cpasses=function(sroa),cgscc(inline,function(sroa,early-cse,simplifycfg)),globaldce'
