@@ -9,7 +9,10 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use norn_env::{budget::Budget, disk::File};
+use norn_env::{
+    budget::{Budget, Permit},
+    disk::File,
+};
 use norn_log::{FilePosition, FileRange, LogView, ReadError};
 use norn_protocol::{
     batch::{empty_batch, verify_crc, Batch, BatchHeader, BatchIter, EndMarker, HEADER_LEN},
@@ -155,8 +158,8 @@ impl GapReader<'_> {
         let bytes = read_start(&range, range.len).await?;
         match without_empty(&bytes, offset, space) {
             Found::Runs(runs) if runs.len() > 1 && (memory.is_some() || space.may_exceed_memory) => {
-                drop(memory);
-                Ok(Read::Batches(Some((vec![Part::Bytes(copy(&bytes, runs, copies))], offset))))
+                let copied = copy(&bytes, runs, memory, copies);
+                Ok(Read::Batches(Some((vec![Part::Bytes(copied)], offset))))
             }
             Found::Runs(runs) => Ok(Read::Batches(runs.first().map(|run| {
                 in_file(FileRange { pos: range.pos + run.start as u64, len: run.len() as u64, ..range })
@@ -217,9 +220,13 @@ async fn read_start(range: &FileRange, len: u64) -> Result<Bytes, ReadError> {
 }
 
 /// Joins runs of `bytes`. The result counts towards `budget` until it is in the socket.
-fn copy(bytes: &[u8], runs: Vec<Range<usize>>, budget: &Budget) -> Bytes {
+fn copy(bytes: &[u8], runs: Vec<Range<usize>>, reserved: Option<Permit>, budget: &Budget) -> Bytes {
     let joined = runs.into_iter().map(|run| &bytes[run]).collect::<Vec<_>>().concat();
-    let permit = budget.acquire_beyond(joined.len());
+    let permit = match reserved {
+        // If the reservation were released first, another thread could take it for a second copy.
+        Some(mut reserved) => reserved.split(joined.len()),
+        None => budget.acquire_beyond(joined.len()),
+    };
     charged(joined.into(), permit)
 }
 
