@@ -8,7 +8,7 @@ import threading
 import time
 
 import pytest
-from broker import IS_OPTIMISED, Broker
+from broker import FULL, IS_OPTIMISED, Broker
 from commands import Commands
 from load import create_topics
 from profiles import AUTO_CREATE
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.usefixtures("without_stacks")
 
 UNSUPPORTED_VERSION, CORRUPT_MESSAGE, INVALID_RECORD = 35, 2, 87
 REQUEST_MAX = 1 << 20
-REQUESTS = 1_000_000
+REQUESTS = 1_000_000 if FULL else 200_000
 GROWTH_MAX = 20 << 20
 
 
