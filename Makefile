@@ -17,7 +17,8 @@ QUICK := target/debug/norn
 # `make seed` uses `dev`, which is incremental, and tests/all.sh uses `checks`. See sim/profiles.toml.
 SEED_PROFILE := $(or $(SIM_PROFILE),dev)
 SIM_PROFILE ?= release
-NSIM  := target/sim/$(patsubst dev,debug,$(SIM_PROFILE))/norn-sim
+SIM_OUTPUT := $(patsubst dev,debug,$(SIM_PROFILE))/norn-sim
+NSIM  := target/sim/$(SIM_OUTPUT)
 # The releases that upgrades are tested from: 0.2, whose highest feature level is 1, 0.3, 0.4, the first with tiered storage, and 0.5.
 OLD_COMMIT := d347db8
 LAST_COMMIT := 44a976b9
@@ -247,27 +248,27 @@ sweep: build-sim ## run the seeds SEEDS=1..2001, or as many as fit into MINUTES=
 	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS) $(if $(filter command line,$(origin MINUTES)),--minutes $(MINUTES))
 
 sim-coverage: ## measure which lines the seeds COVERED=1..201 reach, and name the functions that none does; fails for those newer than SINCE=commit
-	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/sim/coverage/instrument.sh $(SIM) build --config sim/profiles.toml --release --locked -p norn-sim \
+	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/sim/coverage/instrument.sh $(SIM) build --config sim/profiles.toml --profile $(SIM_PROFILE) --locked -p norn-sim \
 	  --target-dir target/coverage
-	python3 sim/coverage/report.py --seeds $(COVERED) --since $(or $(SINCE),$(API_COMMIT))
+	python3 sim/coverage/report.py --simulator target/coverage/$(SIM_OUTPUT) --seeds $(COVERED) --since $(or $(SINCE),$(API_COMMIT))
 
 mutants: build-sim ## put each known bug back, find a seed that detects it, and check the tapes that are kept for one
-	$(NSIM) mutants --update --jobs $(JOBS)
-	$(NSIM) corpus run --mutants --jobs $(JOBS)
+	$(NSIM) mutants --profile $(SIM_PROFILE) --update --jobs $(JOBS) $(ARGS)
+	$(NSIM) corpus run --mutants --profile $(SIM_PROFILE) --jobs $(JOBS)
 
 BOARD := target/mutants
 board: build-sim ## count the seeds that detect each known bug: target/mutants/board.md (hours, or MINUTES=n)
-	$(NSIM) mutants --check
+	$(NSIM) mutants --profile $(SIM_PROFILE) --check
 	$(BOARD)/bin/norn-sim sweep --seeds 1..301 --twice-one-in 0 --jobs $(JOBS) --json $(BOARD)/controls.json
 	$(NSIM) mutants --build $(BOARD)/bin/norn-sim --json $(BOARD)/trials.json --jobs $(JOBS) --controls $(BOARD)/controls.json \
 	  --stall-limit 2 --wall-limit 30 --first-seed 1 --update $(if $(filter command line,$(origin MINUTES)),--detections 5 --minutes $(MINUTES)); \
 	  code=$$?; $(NSIM) mutants --table $(BOARD)/trials.json > $(BOARD)/board.md && tail -n 1 $(BOARD)/board.md && exit $$code
 
 mutants-quick: build-sim ## compile all known bugs, and search for a tenth of them
-	$(NSIM) mutants --quick --stall-limit 5 --jobs $(JOBS) $(ARGS)
+	$(NSIM) mutants --profile $(SIM_PROFILE) --quick --stall-limit 5 --jobs $(JOBS) $(ARGS)
 
 mutants-random: build-sim ## draw 100 bugs at random, and report which lines the seeds guard: target/mutants/random/draw-1.md
-	$(NSIM) mutants --random 100 --jobs $(JOBS) $(ARGS)
+	$(NSIM) mutants --profile $(SIM_PROFILE) --random 100 --jobs $(JOBS) $(ARGS)
 
 model-mutants: ## put known bugs into the state machines, and check that their model tests fail
 	tests/model-mutants.sh core

@@ -16,7 +16,6 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 OUT = ROOT / "target/coverage"
-SIM = OUT / "release/norn-sim"
 CRATES = ["broker", "core", "log", "quorum"]
 
 
@@ -41,16 +40,16 @@ def llvm_tool(name):
     return find() or sys.exit(f"{name} of LLVM {major} is missing: rustup component add llvm-tools")
 
 
-def measure(seeds):
+def measure(simulator, seeds):
     """Returns whether the sweep passed, and how often it ran each line of each file."""
     profdata, cov = llvm_tool("llvm-profdata"), llvm_tool("llvm-cov")
     raw, merged = OUT / "profiles", OUT / "sweep.profdata"
     shutil.rmtree(raw, ignore_errors=True)
     raw.mkdir()
     # The processes of a sweep have no environment, so each writes its profile into the working directory.
-    sweep = subprocess.run([SIM, "sweep", "--seeds", seeds, "--twice-one-in", "0"], cwd=raw)
+    sweep = subprocess.run([simulator, "sweep", "--seeds", seeds, "--twice-one-in", "0"], cwd=raw)
     output(profdata, "merge", "--sparse", "-o", merged, *raw.iterdir())
-    arguments = [SIM, f"--instr-profile={merged}", *(ROOT / "crates" / crate for crate in CRATES)]
+    arguments = [simulator, f"--instr-profile={merged}", *(ROOT / "crates" / crate for crate in CRATES)]
     output(cov, "show", "--format=html", "--show-instantiations=false", f"--output-dir={OUT / 'html'}", *arguments)
     return sweep.returncode == 0, parse_lcov(output(cov, "export", "--format=lcov", *arguments))
 
@@ -107,6 +106,7 @@ def judge(files, since):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--simulator", type=Path, default=OUT / "release/norn-sim", help="the instrumented build")
     parser.add_argument("--seeds", metavar="A..B", default="1..201")
     parser.add_argument("--since", metavar="COMMIT", help="fail only for functions that this commit does not have")
     # An older flag, which has no effect.
@@ -114,7 +114,7 @@ def main():
     options = parser.parse_args()
     if options.since and subprocess.run(["git", "cat-file", "-e", f"{options.since}^{{commit}}"], cwd=ROOT).returncode != 0:
         sys.exit(f"this clone lacks the commit {options.since}: git fetch --unshallow")
-    passed, files = measure(options.seeds)
+    passed, files = measure(options.simulator.resolve(), options.seeds)
     wrong = judge(files, options.since)
     sys.exit("\n".join(wrong) or not passed)
 
