@@ -4,7 +4,9 @@
 //! for the simulation detects this, and obtains the native stack of the blocked thread through a signal.
 
 use std::backtrace::Backtrace;
+use std::fs;
 use std::os::unix::thread::JoinHandleExt;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, OnceLock};
@@ -38,6 +40,35 @@ impl Pulse {
     }
 }
 
+/// Real time, without the time for which the watched thread has waited for a processor. On a busy machine, that wait would look like a hang.
+struct ThreadClock {
+    began: Instant,
+    /// The thread's file `schedstat`. Only Linux has one.
+    statistics: OnceLock<PathBuf>,
+}
+
+impl ThreadClock {
+    fn new() -> Self {
+        Self { began: Instant::now(), statistics: OnceLock::new() }
+    }
+
+    fn attach_to_current_thread(&self) {
+        if let Ok(thread) = fs::read_link("/proc/thread-self") {
+            self.statistics.get_or_init(|| Path::new("/proc").join(thread).join("schedstat"));
+        }
+    }
+
+    fn now(&self) -> Duration {
+        self.began.elapsed().saturating_sub(self.time_in_run_queue().unwrap_or_default())
+    }
+
+    fn time_in_run_queue(&self) -> Option<Duration> {
+        let statistics = fs::read_to_string(self.statistics.get()?).ok()?;
+        let nanoseconds = statistics.split(' ').nth(1)?.parse().ok()?;
+        Some(Duration::from_nanos(nanoseconds))
+    }
+}
+
 /// Why a watched thread has no result.
 #[derive(Debug)]
 pub enum Stopped {
@@ -50,7 +81,7 @@ pub enum Stopped {
     },
 }
 
-/// Runs `work` on a new thread with this name. Gives up on it after the real time `limit` without a beat of its pulse.
+/// Runs `work` on a new thread with this name. Gives up on it after `limit` without a beat of its pulse, by its [`ThreadClock`].
 pub fn watch<T: Send + 'static>(
     name: String,
     limit: Option<Duration>,
@@ -59,12 +90,15 @@ pub fn watch<T: Send + 'static>(
     let (done, result) = mpsc::sync_channel(1);
     let pulse = Pulse::default();
     let beats = pulse.0.clone();
+    let clock = Arc::new(ThreadClock::new());
+    let own_clock = clock.clone();
     let thread = Builder::new().name(name).stack_size(STACK_BYTES).spawn(move || {
+        own_clock.attach_to_current_thread();
         let _ = done.send(work(pulse));
     });
     let thread = thread.expect("the system has a thread for us");
     let mut last = 0;
-    let mut since = Instant::now();
+    let mut since = clock.now();
     loop {
         match result.recv_timeout(LOOK) {
             Ok(value) => return Ok(value),
@@ -74,22 +108,22 @@ pub fn watch<T: Send + 'static>(
         let count = beats.load(Relaxed);
         if count != last {
             last = count;
-            since = Instant::now();
-        } else if limit.is_some_and(|limit| since.elapsed() >= limit) {
-            return Err(examine(thread.as_pthread_t()));
+            since = clock.now();
+        } else if limit.is_some_and(|limit| clock.now().saturating_sub(since) >= limit) {
+            return Err(examine(thread.as_pthread_t(), &clock));
         }
     }
 }
 
 /// Asks a thread where it is.
-fn examine(thread: libc::pthread_t) -> Stopped {
+fn examine(thread: libc::pthread_t, clock: &ThreadClock) -> Stopped {
     // SAFETY: the handler is a function of the right type, and the caller has neither joined nor detached the thread.
     unsafe {
         libc::signal(libc::SIGUSR1, on_signal as extern "C" fn(libc::c_int) as usize);
         libc::pthread_kill(thread, libc::SIGUSR1);
     }
-    let deadline = Instant::now() + STACK_MAX;
-    while NODE.get().is_none() && Instant::now() < deadline {
+    let deadline = clock.now() + STACK_MAX;
+    while NODE.get().is_none() && clock.now() < deadline {
         std::thread::sleep(LOOK / 10);
     }
     let stack = STACK.get().map_or("a thread that does not take signals", String::as_str);
@@ -108,6 +142,19 @@ extern "C" fn on_signal(_: libc::c_int) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_wait_for_a_processor_does_not_count() {
+        let dir = tempfile::tempdir().unwrap();
+        let statistics = dir.path().join("schedstat");
+        let clock = ThreadClock { statistics: statistics.clone().into(), ..ThreadClock::new() };
+        std::thread::sleep(LOOK);
+        assert!(clock.now() >= LOOK, "without the file, all time counts");
+        fs::write(&statistics, "3600000000000 0 7\n").unwrap();
+        assert!(clock.now() >= LOOK, "the time on a processor counts");
+        fs::write(&statistics, "0 3600000000000 7\n").unwrap();
+        assert_eq!(clock.now(), Duration::ZERO);
+    }
 
     #[test]
     fn a_blocked_thread_is_reported_and_one_that_beats_is_awaited() {
