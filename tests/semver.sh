@@ -58,7 +58,9 @@ done
 ((${#failed[@]} == 0)) || { echo "FAILED against $1: ${failed[*]}" >&2; exit 1; }
 
 # This tool comes last, since its first installation compiles for a long time.
-checker=$(CARGO_PROFILE_DEV_DEBUG=false tests/install-tool.sh cargo-semver-checks 0.51.0 --debug)
+# Its manifest optimises 400 dependencies even with --debug.
+unoptimised=(--debug --config profile.dev.debug=false --config 'profile.dev.package."*".opt-level=0')
+checker=$(tests/install-tool.sh cargo-semver-checks 0.51.0 "${unoptimised[@]}")
 for package in "${packages[@]}"; do
   echo "== compatibility of $package"
   # Given JSON files, the tool does not skip unpublished crates. Given a release type, it ignores version numbers.
