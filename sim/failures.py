@@ -103,10 +103,19 @@ class Keeper:
     def save_tape(self, run: Run) -> Path | None:
         return self.write(run, ".tape.json", ["replay", *run.selection, "--until", "0", "--save-tape"], TAPE_S)
 
+    def shrink(self, run: Run, limit_s: float) -> Path | None:
+        """Returns the shrunk tape, unless it equals the original. It does if the time ends before the first reduction."""
+        shrunk = self.write(run, ".shrunk.json", ["shrink", *run.selection, "--out"], limit_s)
+        original = self.directory / f"{run.name}.tape.json"
+        if shrunk and original.exists() and shrunk.read_bytes() == original.read_bytes():
+            shrunk.unlink()
+            return None
+        return shrunk
+
     def examine(self, run: Run, limit_s: float) -> None:
         """Shrinks a run and writes its page. A quarter of the time is left for the page."""
         print(f"\n### {run.name}\n")
-        shrunk = self.write(run, ".shrunk.json", ["shrink", *run.selection, "--out"], limit_s - min(PAGE_S, limit_s / 4))
+        shrunk = self.shrink(run, limit_s - min(PAGE_S, limit_s / 4))
         if shrunk:
             mutant = f" MUTANT={run.mutant}" if run.mutant else ""
             print(f"Replay the shrunk tape at the same commit:\n\n```\nmake seed TAPE={shrunk.name}{mutant}\n```\n")

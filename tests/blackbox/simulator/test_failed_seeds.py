@@ -11,9 +11,11 @@ from broker import ROOT
 from chaos import SIM
 
 # Writes its arguments into the file that the last one names. It cannot shrink seed 2, and shrinks seed 3 until it is interrupted.
+# Its shrunk tape of seed 8 equals the original.
 FAKE_SIM = """#!/usr/bin/env bash
 [[ "$1 $3" != 'shrink 2' ]] || { echo 'there is nothing to shrink'; exit 15; }
 echo "$NORN_MUTANT" "${@:1:$#-2}" > "${!#}"
+[[ $3 != 8 ]] || echo 'the whole run' > "${!#}"
 [[ "$1 $3" != 'shrink 3' ]] || exec sleep 600
 exit 10
 """
@@ -71,6 +73,12 @@ def test_a_shrink_that_fails_or_does_not_end_loses_no_other_file(tmp_path):
     assert files["seed-2.shrunk.json.log"] == "there is nothing to shrink" and "No shrunk tape" in summary
     assert files["seed-2.html"] == "report --seed 2"
     assert {"seed-2.tape.json", "seed-3.shrunk.json", "seed-3.html", "seed-4.shrunk.json", "seed-4.html"} <= set(files)
+
+
+def test_a_tape_that_was_not_reduced_is_not_offered_as_shrunk(tmp_path):
+    summary, files = keep(tmp_path, failed(8, "a"))
+    assert set(files) == {"seed-8.tape.json", "seed-8.html"}
+    assert "No shrunk tape" in summary and "TAPE=" not in summary
 
 
 def test_the_commands_are_printed_even_without_time_for_files(tmp_path):
