@@ -167,7 +167,10 @@ def tell(data):
     from kafka.admin import KafkaAdminClient, NewTopic
 
     steps = Steps()
-    with Cluster(3, data) as cluster:
+    cluster = Cluster(3, data)
+    for node in cluster.nodes:
+        node.settings.append("num.network.threads=4")
+    with cluster:
         steps.done("three nodes start and serve")
         admin = KafkaAdminClient(bootstrap_servers=cluster.bootstrap)
         admin.create_topics([NewTopic(TOPIC, num_partitions=1, replication_factor=3)])

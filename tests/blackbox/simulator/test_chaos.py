@@ -13,7 +13,7 @@ from waiting import wait_for
 
 @pytest.fixture
 def broker(tmp_path):
-    with Broker(tmp_path, group__min__session__timeout__ms=1000, profile=TIMEOUTS) as running:
+    with Broker(tmp_path, group__min__session__timeout__ms=1000, num__network__threads=4, profile=TIMEOUTS) as running:
         yield running
 
 
