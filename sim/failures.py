@@ -120,7 +120,7 @@ class Keeper:
             mutant = f" MUTANT={run.mutant}" if run.mutant else ""
             print(f"Replay the shrunk tape at the same commit:\n\n```\nmake seed TAPE={shrunk.name}{mutant}\n```\n")
         else:
-            print(f"No shrunk tape: see `{run.name}.shrunk.json.log`, unless the time was up.\n")
+            print(f"No shrunk tape: see `{run.name}.shrunk.json.log`. Without that file, the time was up or nothing could be removed.\n")
 
         selection = ["--tape", str(shrunk)] if shrunk else run.selection
         page = self.write(run, ".html", ["report", *selection, "--out"], min(PAGE_S, limit_s))
