@@ -12,7 +12,7 @@ cd "$(dirname "$0")/.." || exit 1
 
 TEST=(prerequisites build unit)
 TEST_SIM=(prerequisites build-sim unit-sim seeds corpus)
-TEST_CI=(prerequisites-ci format patches tools python book lints docs races build-drive blackbox lints-sim blackbox-sim deadlocks blackbox-timed)
+TEST_CI=(prerequisites-ci format patches tools python book lints docs races build-drive blackbox lints-sim blackbox-sim blackbox-timed deadlocks)
 PARTS=("${TEST[@]}" "${TEST_SIM[@]:1}" "${TEST_CI[@]}")
 
 if [[ ${NORN_TEST_GATE:-} ]]; then
@@ -101,9 +101,9 @@ part_lints-sim() {
   ! grep -E '^warning: `norn.* generated [0-9]+ warning' target/build-sim.log
 }
 part_blackbox-sim() { run_pytest -m 'not timed' -n 3 --dist loadfile $(tests_with_simulator); }
-part_deadlocks() { make deadlocks; }
-# Tests about time or memory run one by one, with nothing beside them.
+# Tests about time or memory run one by one. Only the background build may run beside them, at the lowest priority.
 part_blackbox-timed() { run_pytest -m timed tests; }
+part_deadlocks() { make deadlocks; }
 
 # Lints, downloads and black-box tests leave the cores idle at times, so the simulator with the deadlocks compiles in the background.
 # The part `deadlocks` repeats that build, and reports its errors.
