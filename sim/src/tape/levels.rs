@@ -11,6 +11,9 @@ use crate::faults::Fault;
 
 /// The least time from the last restart to the end of the faults, in which clients use the new level.
 const RAISED_FOR_MS: u64 = 6_000;
+/// The levels of old builds. Those with tiered storage share one sixth, so that a new level changes nothing else in a seed's world.
+const OLD_LEVELS: [u16; 12] = [1, 1, 2, 2, 3, 3, 4, 4, 5, 5, 6, 7];
+const _: () = assert!(OLD_LEVELS[OLD_LEVELS.len() - 1] + 1 == FeatureLevel::HIGHEST.0);
 
 /// Upgrades the world, unless its other changes do.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
@@ -26,7 +29,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
 
 /// Caps these hosts at one of the former levels.
 pub(super) fn install_old_build(rng: &Stream, founders: &mut [BrokerNode]) {
-    let level = rng.range(1..u64::from(FeatureLevel::HIGHEST.0));
+    let level = rng.pick(&OLD_LEVELS);
     for host in founders.iter_mut() {
         host.config.insert(LEVEL_MAX.to_owned(), level.to_string());
     }

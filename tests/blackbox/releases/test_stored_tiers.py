@@ -27,8 +27,8 @@ def stored(tmp_path):
     return Fixture("1b733355-tiers-killed", tmp_path)
 
 
-def raise_level(tiers, nodes):
-    assert tiers.commands.done("cluster", "upgrade", "--to=7") == "raised the feature level from 6 to 7\n"
+def raise_level(tiers, nodes, old, new):
+    assert tiers.commands.done("cluster", "upgrade", f"--to={new}") == f"raised the feature level from {old} to {new}\n"
     wait_for(lambda: all(node.metric("norn_tier_owner") == 1 for node in nodes))
 
 
@@ -73,7 +73,7 @@ def test_the_nodes_go_on_and_can_be_restored_before_and_after_their_level_is_rai
             restore(stored, tiers, drill)
 
         tiers.connect(nodes)
-        raise_level(tiers, nodes)
+        raise_level(tiers, nodes, 6, 7)
         tiers.go_on("at level 7")
     with stored.cluster():
         tiers.go_on("after a crash")
@@ -89,6 +89,8 @@ def test_the_nodes_of_level_7_own_their_store_again_and_go_on(tmp_path, commit):
         tiers.check()
         tiers.check_group()
         tiers.go_on("after the crash")
+        raise_level(tiers, nodes, 7, 8)
+        tiers.go_on("at level 8")
 
 
 @pytest.mark.full
@@ -118,9 +120,8 @@ def test_a_cluster_of_a_release_rolls_forward_and_back_under_load_and_is_raised_
                 wait_until_healthy(servers)
                 load.await_ack()
                 tiers.go_on(f"after start {node.starts} of node {node.id}")
-        if level < 7:
-            raise_level(tiers, nodes)
-        tiers.go_on("at level 7")
+        raise_level(tiers, nodes, level, 8)
+        tiers.go_on("at level 8")
         tiers.check_group()
         load.await_ack()
         load.stop()

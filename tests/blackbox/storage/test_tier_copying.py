@@ -181,7 +181,7 @@ def recover(broker):
     assert recovered.returncode == 0, recovered.stderr
 
 
-@pytest.mark.parametrize("level", [6, 7])
+@pytest.mark.parametrize("level", [6, 8])
 @pytest.mark.parametrize("is_recovered", [False, True], ids=["backup", "recovered"])
 def test_a_copy_of_the_cluster_changes_no_object_until_its_original_is_gone(tmp_path, is_recovered, level):
     store = Directory(tmp_path / "store")

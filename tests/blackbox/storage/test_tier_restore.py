@@ -223,7 +223,7 @@ def test_no_default_of_the_new_cluster_stops_a_restore(tmp_path, store):
         assert new.cli.values("plain") == numbers(10)
 
 
-@pytest.mark.parametrize("level", [6, 7])
+@pytest.mark.parametrize("level", [6, 8])
 def test_the_retention_of_another_broker_deletes_no_restored_record(tmp_path, store, level):
     with TieredCluster(1, tmp_path / "old", store, internal__feature__level__max=level) as old:
         old.create("t")

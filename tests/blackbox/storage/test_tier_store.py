@@ -57,7 +57,7 @@ def test_an_empty_directory_does_not_replace_a_store_with_pending_deletions(tmp_
         cluster.wait_until_copied("new")
 
 
-@pytest.mark.parametrize("level", [6, 7])
+@pytest.mark.parametrize("level", [6, 8])
 @pytest.mark.parametrize("earlier", [[], ["earlier"]], ids=["empty tier", "with records"])
 def test_nothing_is_copied_into_a_directory_that_is_unmounted_between_two_checks(tmp_path, store, earlier, level):
     # From level 7 on, checks are as frequent as manifests.

@@ -29,8 +29,11 @@ impl FeatureLevel {
     pub const GUARDED_STORE: FeatureLevel = FeatureLevel(7);
     /// Mirrors store what they exclude, what the operator has accepted, and what they have promoted.
     pub const CHECKED_MIRRORS: FeatureLevel = FeatureLevel(7);
+    /// The records, calls and formats that version 0.5 cannot read. `docs/operating/upgrades.md` lists them.
+    #[doc(hidden)]
+    pub const SAFEGUARDS: FeatureLevel = FeatureLevel(8);
     /// The highest level that this build knows.
-    pub const HIGHEST: FeatureLevel = FeatureLevel::GUARDED_STORE;
+    pub const HIGHEST: FeatureLevel = FeatureLevel::SAFEGUARDS;
 
     /// The levels that a node supports whose highest is this one.
     pub fn and_below(self) -> FeatureRange {

@@ -13,7 +13,7 @@ pub struct ProtocolVersions {
 
 impl ProtocolVersions {
     /// All that this build knows.
-    pub const OF_THIS_BUILD: ProtocolVersions = ProtocolVersions { min: 1, max: 7 };
+    pub const OF_THIS_BUILD: ProtocolVersions = ProtocolVersions { min: 1, max: 8 };
 }
 
 /// The identity of a node's process.
