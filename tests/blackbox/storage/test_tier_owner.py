@@ -131,3 +131,25 @@ def test_nothing_is_deleted_in_a_store_without_conditional_puts_until_that_is_pe
         wait_for(lambda: not bucket.has_record("dropped"))
         assert cluster.cli.values("trimmed") == ["kept"]
         wait_until_healthy(cluster.bootstrap)
+
+
+def test_the_listings_of_an_idle_cluster_skip_the_names_of_old_leases(tmp_path, bucket):
+    """A versioned bucket keeps a delete marker for each deleted name, which slows down every listing whose range includes it."""
+    cluster = TieredCluster(1, tmp_path, bucket, **{TASK_INTERVAL: 10})
+    with cluster:
+        cluster.create("t")
+        wait_for(lambda: bucket.count("DELETE", "/claim-") >= 150)
+        settled = len(bucket.requests)
+        wait_for(lambda: bucket.count("DELETE", "/claim-") >= 200)
+        assert all("/store-" in request.name for request in bucket.requests[settled:] if request.kind in ("PUT", "DELETE"))
+        cluster.stop()
+    with cluster:
+        wait_for(cluster.is_owner)
+        cluster.create("probed")
+
+    deleted = set()
+    for request in bucket.requests:
+        if request.kind == "DELETE" and "/claim-" in request.name:
+            deleted.add(request.name)
+        elif request.is_check():
+            assert sum(name > request.after for name in deleted) <= 140

@@ -37,6 +37,8 @@ class Request(NamedTuple):
     # The id of the access key, by which a test tells its clusters apart.
     key: str
     body_bytes: int
+    # The name after which a listing begins.
+    after: str = ""
 
     def is_check(self) -> bool:
         """Whether this is the listing by which a broker regularly learns who owns the store."""
@@ -130,6 +132,7 @@ class Bucket:
             self.fault = former
 
     def respond(self, request: Request, query: dict[str, str], headers: dict[str, str], body: bytes) -> Response:
+        request = request._replace(after=query.get("start-after", ""))
         self.requests.append(request)
         if status := self.fault(request):
             return error(status)

@@ -8,7 +8,7 @@ use futures::future::{join3, join_all};
 use norn_core::{
     controller::{Failure, Request, TierRequest},
     metadata::{FeatureLevel, Image, TIERED_SETTING},
-    tier::{store_folder, topic_folder, Claim, ObjectName},
+    tier::{closed_name, generations::trial_name, store_folder, topic_folder, Claim, ObjectName},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -183,11 +183,18 @@ async fn ask_all(
 async fn try_all(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(), TierError> {
     let objects = &context.store.objects;
     let folder = store_folder(&context.cluster, id);
-    let trial = [Claim::TRIAL.name(&folder, rand::u64())];
+    let trial = if objects.is_directory() {
+        [Claim::TRIAL.name(&folder, rand::u64())]
+    } else {
+        let committed = context.controller.image().tier_store().map(|store| store.claim).unwrap_or_default();
+        [trial_name(&folder, committed, rand::u64())]
+    };
+    // This name sorts after all leases, so the listing skips none of their delete markers.
+    let after_leases = closed_name(&folder);
     // A broker that may not delete learns so before it has put an object.
     let (read, listed, deleted) = join3(
         read_marker(context, id, in_time_for(deadline)),
-        objects.list(&folder, None, 1, in_time_for(deadline)),
+        objects.list(&folder, Some(&after_leases), 1, in_time_for(deadline)),
         objects.delete(&trial, in_time_for(deadline)),
     )
     .await;

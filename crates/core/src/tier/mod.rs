@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | formats | `name`, `envelope`, `object`, `footer`, `manifest`, `ledger`, `lease` |
 //! | which clone of a cluster may write | `ownership`; `claim` below feature level 7 |
+//! | where a listing of leases begins | `generations` |
 //! | the manifests of other writers | `adoption`, `fork`, `divergence` |
 //! | uploads, and the next manifest | `schedule`, `uploads`, `revision`, `description`, `commit` |
 //! | what may leave the log, the store and the disks | `retention`, `deletion`, `proof` |
@@ -24,6 +25,8 @@ mod footer;
 mod fork;
 #[cfg(test)]
 mod format_tests;
+#[doc(hidden)]
+pub mod generations;
 pub mod groups;
 #[cfg(test)]
 mod histories;

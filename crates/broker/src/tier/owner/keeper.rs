@@ -3,6 +3,7 @@
 //! The owner writes before it lists, and so does a cluster that creates the next epoch. At least one of them therefore sees the other.
 
 mod invariants;
+mod listing;
 
 use std::{
     collections::BTreeSet,
@@ -14,6 +15,7 @@ use norn_core::{
     controller::{Request, TierRequest},
     metadata::{Image, TierStore},
     tier::{
+        generations::{next_generation, Generations},
         marker_name, store_folder, taken_folder, Lease, LeaseState, OwnerEpoch, OwnerFacts, OwnerListing,
         OwnerStep, OwnerWatch,
     },
@@ -68,6 +70,7 @@ pub(super) struct Keeper {
     id: Uuid,
     folder: String,
     watch: OwnerWatch,
+    generations: Generations,
     reach: Reach,
     tenure: Option<Tenure>,
     /// The next lease.
@@ -89,6 +92,7 @@ impl Keeper {
             id,
             folder: store_folder(&context.cluster, id),
             watch: OwnerWatch::new(interval, context.settings.task_interval),
+            generations: Generations::default(),
             reach: Reach::default(),
             tenure: None,
             lease: Lease::new(holder(context.controller.incarnation()), interval),
@@ -122,7 +126,7 @@ impl Keeper {
         // If this check fails before it reaches the controller, the broker may be fenced without knowing.
         self.lease.state = LeaseState::Isolated;
         let listed_at = clock::now();
-        let listed = self.context.store.list(&self.folder).await;
+        let listed = listing::list(&self.context, &self.folder, &mut self.generations).await;
         let is_reached = listed.as_ref().is_ok_and(|names| names.contains(&marker_name(&self.folder)));
         let outcome = match listed {
             Ok(names) => self.decide(&OwnerListing::new(&self.folder, names), listed_at).await,
@@ -153,6 +157,7 @@ impl Keeper {
         let context = &*self.context;
         self.lease.claim = context.controller.image().tier_store().unwrap_or(store).claim;
         self.lease.epoch = epoch.number;
+        self.generations.renewing(self.lease.claim);
         *context.standing.lease.lock() = Some((self.folder.clone(), self.lease));
         put_while_mounted(context, &self.lease.name(&self.folder), vec![context.lease_text()]).await?;
         self.written = Some(self.lease);
@@ -160,20 +165,24 @@ impl Keeper {
         Ok(())
     }
 
-    /// Commits a higher claim if this broker has changed the store. An idle cluster writes no metadata.
+    /// Commits a higher claim if this broker has changed the store, or if the next generation is due.
     async fn raise_claim(&self) {
         let standing = &self.context.standing;
         let controller = &self.context.controller;
         let has_changed = standing.has_changed_store.swap(false, SeqCst);
         standing.is_idle.store(!has_changed, SeqCst);
-        if !has_changed {
-            return;
-        }
-
         let Some(TierStore { claim: present, .. }) = controller.image().tier_store() else { return };
-        let request =
-            TierRequest::Claim { present, next: present.next(rand::u64() as u32), takes_over: false };
-        if controller.request(Request::Tier(request), clock::now() + CONTROLLER_TIMEOUT).await.is_err() {
+        let next = if self.lease.state == LeaseState::Held && self.generations.is_next_due(present) {
+            next_generation(present, rand::u64() as u32)
+        } else if has_changed {
+            present.next(rand::u64() as u32)
+        } else {
+            return;
+        };
+
+        let request = TierRequest::Claim { present, next, takes_over: false };
+        let raised = controller.request(Request::Tier(request), clock::now() + CONTROLLER_TIMEOUT).await;
+        if has_changed && raised.is_err() {
             standing.has_changed_store.store(true, SeqCst);
         }
     }

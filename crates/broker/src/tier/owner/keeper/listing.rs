@@ -1,0 +1,34 @@
+//! Lists the folder with the leases. In a bucket, the listing begins after the names of old [generations](Generations).
+
+use norn_core::tier::generations::{claim_of, Generations};
+
+use crate::tier::{error::TierError, TierContext};
+
+/// The names in one response. A folder with more present objects is listed in full.
+const NAMES_MAX: usize = 1000;
+
+/// The names in `folder` that decide on its owner.
+pub(super) async fn list(
+    context: &TierContext,
+    folder: &str,
+    generations: &mut Generations,
+) -> Result<Vec<String>, TierError> {
+    let store = &context.store;
+    // A directory keeps nothing of a deleted name, so it needs no generations.
+    if store.objects.is_directory() {
+        return store.list(folder).await;
+    }
+
+    let committed = context.controller.image().tier_store().map(|store| store.claim).unwrap_or_default();
+    let mut names: Vec<String> = vec![];
+    if let Some(after) = generations.start_after(folder, committed) {
+        let listed = store.objects.list(folder, Some(&after), NAMES_MAX, store.deadline()).await?;
+        names = listed.into_iter().map(|object| object.name).collect();
+    }
+    let has_claim = names.iter().any(|name| claim_of(name).is_some());
+    if !has_claim || names.len() >= NAMES_MAX {
+        names = store.list(folder).await?;
+    }
+    generations.listed(&names);
+    Ok(names)
+}

@@ -1,0 +1,183 @@
+//! Keeps the listing of leases short, however old the cluster is.
+//!
+//! Each renewal deletes a name. A versioned bucket keeps a delete marker for it, and a listing must skip all markers in its range.
+//! The names of leases sort by their claims, so a listing can begin after the markers if the claim keeps rising. The upper bits of a
+//! claim are therefore its *generation*, and the owner begins the next generation after a fixed number of renewals.
+//!
+//! A listing begins one generation below the committed claim, and misses no lease that matters:
+//! - A generation begins only after all leases from before the present one are deleted.
+//! - A broker that sees a claim above its own stops renewing. Its last confirmation expires long before the next generation ends.
+//! - Rivals are recognised by higher claims and by owner epochs, whose names sort after the start.
+//!
+//! The names themselves are those of feature level 7, so every release that lists the whole folder sees the same leases.
+//! Overwriting one name instead would hide the renewals from those releases, and would pile up versions under that name.
+
+use super::Claim;
+
+/// The renewals of one broker in a generation. A listing skips at most twice as many delete markers per broker.
+const RENEWALS_PER_GENERATION: u32 = 64;
+/// The bits of a claim below its generation: 32 random bits, and 10 that count ordinary raises.
+const GENERATION_SHIFT: u32 = 42;
+/// No generation begins after this one, so that half of the counter remains for ordinary raises.
+const GENERATION_MAX: u64 = u64::MAX >> (GENERATION_SHIFT + 1);
+
+fn generation(claim: Claim) -> u64 {
+    claim.0 >> GENERATION_SHIFT
+}
+
+/// The lowest claim of the generation before that of `claim`.
+fn previous_generation(claim: Claim) -> Claim {
+    Claim(generation(claim).saturating_sub(1) << GENERATION_SHIFT)
+}
+
+/// The lowest claim of the generation after that of `claim`, with a random lower half.
+pub fn next_generation(claim: Claim, random: u32) -> Claim {
+    Claim(((generation(claim) + 1) << GENERATION_SHIFT) | u64::from(random))
+}
+
+/// A name that sorts directly before those of the leases with this claim.
+fn name_before(folder: &str, claim: Claim) -> String {
+    format!("{folder}/claim-{:016x}", claim.0)
+}
+
+/// The name of a probe's trial in a bucket. It sorts among the present leases, so that the owner removes one that is left behind.
+pub fn trial_name(folder: &str, committed: Claim, nonce: u64) -> String {
+    if generation(committed) == 0 {
+        return Claim::TRIAL.name(folder, nonce);
+    }
+    Claim::TRIAL.name(&name_before(folder, committed), nonce)
+}
+
+/// The claim of a lease, or of a cluster below feature level 7.
+pub fn claim_of(name: &str) -> Option<Claim> {
+    Claim::of_name(name).filter(|claim| *claim != Claim::TRIAL)
+}
+
+/// What one process knows of the generations in a bucket.
+#[derive(Debug, Default)]
+pub struct Generations {
+    /// The lowest claim that the next listing must include. `None` before the first listing.
+    start: Option<Claim>,
+    /// The lowest claim in the last listing.
+    oldest: Option<Claim>,
+    /// The generation of this process's last lease, and the number of its renewals in it.
+    generation: u64,
+    renewals: u32,
+}
+
+impl Generations {
+    /// The name after which the next listing begins, or `None` for the whole folder. If that listing has no claim, the caller lists
+    /// the whole folder too: the claim may have risen while the store was full.
+    pub fn start_after(&self, folder: &str, committed: Claim) -> Option<String> {
+        let start = self.start.unwrap_or(previous_generation(committed));
+        (start > Claim::TRIAL).then(|| name_before(folder, start))
+    }
+
+    /// Notes the result of a listing. A lease stays within later listings until it is deleted.
+    pub fn listed(&mut self, names: &[String]) {
+        let claims = || names.iter().filter_map(|name| claim_of(name));
+        let newest = claims().max().unwrap_or_default();
+        self.oldest = claims().min();
+        self.start = Some(previous_generation(newest).min(self.oldest.unwrap_or_default()));
+    }
+
+    /// Notes that this process puts a lease with this claim.
+    pub fn renewing(&mut self, claim: Claim) {
+        self.start = self.start.map(|start| start.min(claim));
+        if self.generation != generation(claim) {
+            self.generation = generation(claim);
+            self.renewals = 0;
+        }
+        self.renewals = self.renewals.saturating_add(1);
+    }
+
+    /// Whether the owner should commit the [`next_generation`] of its claim.
+    pub fn is_next_due(&self, committed: Claim) -> bool {
+        let present = generation(committed);
+        let has_lasted = self.generation == present && self.renewals >= RENEWALS_PER_GENERATION;
+        let has_no_older_lease = self.oldest.is_some_and(|oldest| generation(oldest) == present);
+        has_lasted && has_no_older_lease && present < GENERATION_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeSet, time::Duration};
+
+    use super::*;
+    use crate::tier::{closed_name, marker_name, reopened_name, Lease, OwnerEpoch};
+
+    const FOLDER: &str = "c/store-1";
+
+    fn lease(claim: Claim, holder: u64, renewal: u64) -> String {
+        Lease { claim, renewal, ..Lease::new(holder, Duration::from_secs(30)) }.name(FOLDER)
+    }
+
+    fn in_generation(generation: u64) -> Claim {
+        Claim((generation << GENERATION_SHIFT) + 7)
+    }
+
+    #[test]
+    fn a_listing_has_each_lease_and_skips_a_bounded_number_of_deleted_names() {
+        let mut committed = Claim(1);
+        let mut brokers: [Generations; 3] = Default::default();
+        let mut leases = vec![String::new(); brokers.len()];
+        let mut deleted = BTreeSet::new();
+        let deleted_max = 2 * (RENEWALS_PER_GENERATION as usize + 1) * brokers.len();
+        for renewal in 0..600 {
+            for (holder, broker) in brokers.iter_mut().enumerate() {
+                if broker.is_next_due(committed) {
+                    committed = next_generation(committed, 5);
+                }
+                broker.renewing(committed);
+                let next = lease(committed, holder as u64, renewal);
+                deleted.insert(std::mem::replace(&mut leases[holder], next));
+
+                let restarted = Generations::default();
+                for reader in [&*broker, &restarted] {
+                    let after = reader.start_after(FOLDER, committed).unwrap_or_default();
+                    assert!(leases.iter().all(|name| *name >= after));
+                    assert!(deleted.range(after..).count() <= deleted_max);
+                }
+                broker.listed(&leases);
+            }
+        }
+        assert_eq!(generation(committed), 9);
+    }
+
+    #[test]
+    fn no_generation_begins_while_a_lease_of_an_older_one_exists() {
+        let committed = in_generation(5);
+        let mut generations = Generations::default();
+        for _ in 0..RENEWALS_PER_GENERATION {
+            generations.renewing(committed);
+        }
+        let old = lease(in_generation(1), 2, 0);
+        generations.listed(&[old.clone(), lease(committed, 1, 0)]);
+        assert!(!generations.is_next_due(committed));
+        assert!(generations.start_after(FOLDER, committed) < Some(old));
+
+        generations.listed(&[lease(committed, 1, 0)]);
+        assert!(generations.is_next_due(committed));
+    }
+
+    #[test]
+    fn a_listing_includes_the_own_lease_and_all_other_kinds_of_names() {
+        let committed = in_generation(5);
+        let mut generations = Generations::default();
+        generations.listed(&[lease(committed, 1, 0)]);
+        let after = generations.start_after(FOLDER, committed).unwrap();
+        let trial = trial_name(FOLDER, committed, 3);
+        assert_eq!(Claim::of_name(&trial), Some(Claim::TRIAL));
+        let epoch = OwnerEpoch::new(1, 1).name(FOLDER);
+        for name in [marker_name(FOLDER), closed_name(FOLDER), reopened_name(FOLDER, 1), epoch, trial] {
+            assert!(name > after, "{name}");
+        }
+
+        let stale = in_generation(2);
+        generations.renewing(stale);
+        assert!(generations.start_after(FOLDER, committed) < Some(lease(stale, 2, 0)));
+        generations.listed(&[marker_name(FOLDER)]);
+        assert_eq!(generations.start_after(FOLDER, committed), None);
+    }
+}
