@@ -67,13 +67,30 @@ def test_a_crowd_on_one_port_leaves_descriptors_for_a_client_and_a_health_check(
         assert node.get("/healthz")[0] == 200
 
 
-def test_each_port_closes_a_connection_whose_first_request_is_late(tmp_path):
+def test_a_first_request_has_a_deadline_unless_a_client_has_not_begun_it(tmp_path):
     with node_of(tmp_path, internal__login__timeout__ms=1000) as node, contextlib.ExitStack() as sockets, Bare(node.port) as client:
         assert client.is_served()
-        for connection in [begin(sockets, node.ports[port], beginning) for port, beginning in BEGINNINGS.values()]:
+        silent = sockets.enter_context(Bare(node.port))
+        late = [beginning for name, beginning in BEGINNINGS.items() if name != "client-silent"]
+        for connection in [begin(sockets, node.ports[port], beginning) for port, beginning in late]:
             read_to_end(connection)
         assert client.is_served()
-        wait_for(lambda: total(node, "norn_login_disconnects_total", "timeout") == 3)
+        wait_for(lambda: total(node, "norn_login_disconnects_total", "timeout") == 2)
+
+        # The request arrives in two parts, both after the deadline of a login.
+        api_versions = Bare.request(18, 0, b"")
+        silent.socket.sendall(struct.pack(">i", len(api_versions)))
+        time.sleep(0.05)
+        silent.socket.sendall(api_versions)
+        assert silent.receive() is not None
+
+
+def test_a_silent_client_is_closed_when_it_is_idle(tmp_path):
+    with node_of(tmp_path, connections__max__idle__ms=1000, internal__login__timeout__ms=200) as node:
+        began = time.monotonic()
+        with Bare(node.port) as silent:
+            assert silent.receive() is None
+        assert time.monotonic() - began >= 1
 
 
 def test_each_port_closes_a_silent_connection_for_a_new_one(tmp_path):

@@ -1,7 +1,7 @@
 //! A connection before its first request: the TLS handshake, and the login with SASL.
 //!
 //! Until then the peer is anybody. It gets one response at a time, and its time and memory are those of its [`LoginSlot`].
-//! A client without a login or a certificate keeps that slot until its first request has arrived.
+//! A client without a login or a certificate keeps that slot until its first request has arrived, but has no deadline while it is silent.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 

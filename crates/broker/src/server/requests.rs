@@ -57,6 +57,7 @@ impl Requests<'_> {
     pub async fn next(&mut self) -> Result<(Bytes, Option<LargeRequest>), ReadEnd> {
         let mut large_request = None;
         let slot = self.slot.take();
+        let mut first_request_deadline = None;
         self.is_overdue = false;
         loop {
             match self.frames.next() {
@@ -81,11 +82,21 @@ impl Requests<'_> {
                     }
                 };
             }
+            if let Some(slot) = &slot {
+                // Silence is bounded by the idle timeout alone. The time for a first request begins with its first byte, and a large
+                // request may take longer as long as its bytes keep coming.
+                if first_request_deadline.is_none() && self.frames.is_mid_frame() {
+                    slot.progress();
+                    first_request_deadline = Some(clock::now() + slot.timeout());
+                } else if large_request.is_some() {
+                    first_request_deadline = Some(clock::now() + slot.timeout());
+                }
+            }
             let receive = self.receive(large_request.as_ref());
             match &slot {
                 None => receive.await?,
                 Some(slot) => {
-                    let received = guard(slot, large_request.is_some(), receive).await?;
+                    let received = guard(slot, first_request_deadline, receive).await?;
                     received?;
                 }
             }
@@ -164,12 +175,14 @@ impl Requests<'_> {
     }
 }
 
-/// Bounds a wait for the bytes of a first request. A large one may take longer than a login, as long as they keep coming.
-async fn guard<F: Future>(slot: &LoginSlot, is_large: bool, receive: F) -> Result<F::Output, Evicted> {
-    if !is_large {
-        return slot.guard(receive).await;
-    }
-    let received = slot.unless_displaced(clock::wait_until(clock::now() + slot.timeout(), receive)).await?;
+/// Bounds a wait for the bytes of a first request. Without a deadline, only a connection that needs the slot ends the wait.
+async fn guard<F: Future>(
+    slot: &LoginSlot,
+    deadline: Option<Instant>,
+    receive: F,
+) -> Result<F::Output, Evicted> {
+    let Some(deadline) = deadline else { return slot.unless_displaced(receive).await };
+    let received = slot.unless_displaced(clock::wait_until(deadline, receive)).await?;
     received.map_err(|_| Evicted::TimedOut(slot.timeout()))
 }
 

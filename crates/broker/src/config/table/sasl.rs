@@ -76,7 +76,7 @@ pub(super) const SASL: [ConfigDef; 14] = [
         Int,
         "10000",
         Allowed::AtLeast(1),
-        "How long a connection may take for its TLS handshake and its login, or for its first request.",
+        "How long a connection may take for its TLS handshake and its login, or to complete its first request.",
     )
     .hidden(),
     with_default(
