@@ -22,11 +22,62 @@ fn machine_bytes() -> Option<u64> {
 #[cfg(not(madsim))]
 fn control_group_limit() -> Option<u64> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let own = groups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
-    let files = std::path::Path::new(own).ancestors().map(|group| format!("{}/memory.max", group.display()));
-    // A container has this file under the first version of control groups.
-    let files = files.chain(["/memory/memory.limit_in_bytes".to_owned()]);
+    lowest_limit(&groups, |file| std::fs::read_to_string(file).ok())
+}
 
-    let limits = files.filter_map(|file| std::fs::read_to_string(format!("/sys/fs/cgroup{file}")).ok());
-    limits.filter_map(|text| text.trim().parse::<u64>().ok()).min()
+/// The lowest limit under both versions of control groups. `groups` is the text of `/proc/self/cgroup`. A container may have its
+/// own group mounted as the root, which is an ancestor of every path.
+#[cfg(not(madsim))]
+fn lowest_limit(groups: &str, read: impl Fn(&str) -> Option<String>) -> Option<u64> {
+    let mut v1_group = "/";
+    let mut v2_group = "/";
+    for line in groups.lines() {
+        let fields: Vec<&str> = line.splitn(3, ':').collect();
+        match fields[..] {
+            ["0", "", group] => v2_group = group,
+            [_, controllers, group] if controllers.split(',').any(|name| name == "memory") => {
+                v1_group = group
+            }
+            _ => {}
+        }
+    }
+
+    let hierarchies = [
+        ("/sys/fs/cgroup/memory", v1_group, "memory.limit_in_bytes"),
+        ("/sys/fs/cgroup", v2_group, "memory.max"),
+    ];
+    let mut limits = vec![];
+    for (mount, own_group, file) in hierarchies {
+        for group in std::path::Path::new(own_group).ancestors() {
+            let text = read(&format!("{mount}{}", group.join(file).display()));
+            limits.push(text.and_then(|text| text.trim().parse::<u64>().ok()));
+        }
+    }
+    limits.into_iter().flatten().min()
+}
+
+#[cfg(test)]
+#[cfg(not(madsim))]
+mod tests {
+    use super::*;
+
+    fn limit_with(groups: &str, files: &[(&str, &str)]) -> Option<u64> {
+        lowest_limit(groups, |path| {
+            let name = path.strip_prefix("/sys/fs/cgroup/")?;
+            files.iter().find(|(known, _)| *known == name).map(|(_, text)| format!("{text}\n"))
+        })
+    }
+
+    #[test]
+    fn the_lowest_limit_of_a_group_and_its_ancestors_counts_under_both_versions() {
+        assert_eq!(limit_with("0::/\n", &[("memory.max", "max")]), None);
+        assert_eq!(limit_with("0::/\n", &[("memory.max", "100")]), Some(100));
+        assert_eq!(limit_with("0::/a/b\n", &[("a/b/memory.max", "max"), ("a/memory.max", "200")]), Some(200));
+
+        let v1 = "5:cpu,cpuacct:/other\n4:memory:/a/b\n0::/\n";
+        let root = "memory/memory.limit_in_bytes";
+        assert_eq!(limit_with(v1, &[(root, "300")]), Some(300));
+        let nested = [(root, "9223372036854771712"), ("memory/a/b/memory.limit_in_bytes", "400")];
+        assert_eq!(limit_with(v1, &nested), Some(400));
+    }
 }

@@ -18,7 +18,7 @@ use prometheus_client::{
 use crate::config::Threads;
 
 /// Memory for requests if `queued.max.request.bytes` is not set: enough for several of the largest requests that clients
-/// send by default. A large machine has a multiple.
+/// send by default. A node with many cores and enough memory has a multiple.
 const REQUEST_BYTES: u64 = 64 << 20;
 
 /// The minimum for the records of each log directory if `queued.max.request.bytes` is not set: enough for some group
@@ -55,9 +55,15 @@ struct Conversions {
 }
 
 impl Budgets {
-    /// `request_bytes` is `queued.max.request.bytes`, if set. `dirs` are the paths of the open log directories.
-    pub fn new(request_bytes: Option<u64>, threads: Threads, dirs: impl IntoIterator<Item = String>) -> Self {
-        let total = request_bytes.unwrap_or(REQUEST_BYTES * threads.scale() as u64);
+    /// `request_bytes` is `queued.max.request.bytes`, if set. `memory_bytes` is the memory limit of the process, if known.
+    /// `dirs` are the paths of the open log directories.
+    pub fn new(
+        request_bytes: Option<u64>,
+        threads: Threads,
+        memory_bytes: Option<u64>,
+        dirs: impl IntoIterator<Item = String>,
+    ) -> Self {
+        let total = request_bytes.unwrap_or(REQUEST_BYTES * threads.scale_within(memory_bytes) as u64);
         let total = if norn_env::buggify!("budgets are small", 1.0) { total >> 9 } else { total };
         let dirs: Vec<String> = dirs.into_iter().collect();
         // Each directory has its own share. Otherwise, records for a hanging disk would eventually use all of the memory.
@@ -78,7 +84,7 @@ impl Budgets {
             responses: Budget::new("the memory for responses", total / 2),
             long_responses: LongResponses::new(total.max(REQUEST_BYTES)),
             copies: Budget::new("the memory for copies of compacted records", total / 4),
-            decoding: Decoding::new(threads.disk.io),
+            decoding: Decoding::new(threads.decoders_within(memory_bytes)),
             matching: Budget::new("the threads that match patterns", MATCHING_THREADS),
         }))
     }
@@ -231,7 +237,7 @@ mod tests {
     #[test]
     fn a_hanging_directory_uses_only_its_own_budget() {
         run(|| async {
-            let budgets = Budgets::new(Some(1 << 30), threads(1), ["a".to_owned(), "b".to_owned()]);
+            let budgets = Budgets::new(Some(1 << 30), threads(1), None, ["a".to_owned(), "b".to_owned()]);
             let used = || budgets.data(0).unwrap().in_flight();
             let share = budgets.data(0).unwrap().limit() as usize;
             let held = budgets.charge(0, Bytes::from(vec![0; share])).await;
@@ -253,17 +259,34 @@ mod tests {
     fn each_of_many_directories_has_a_minimum_unless_the_limit_is_set() {
         run(|| async {
             let dirs = || (0..20).map(|dir| dir.to_string());
-            assert_eq!(Budgets::new(None, threads(1), dirs()).data(19).unwrap().limit(), DATA_BYTES_MIN);
-            assert_eq!(Budgets::new(None, threads(16), dirs()).responses().limit(), 2 * REQUEST_BYTES);
-            let limited = Budgets::new(Some(40 << 20), threads(16), dirs());
+            assert_eq!(
+                Budgets::new(None, threads(1), None, dirs()).data(19).unwrap().limit(),
+                DATA_BYTES_MIN
+            );
+            assert_eq!(Budgets::new(None, threads(16), None, dirs()).responses().limit(), 2 * REQUEST_BYTES);
+            let limited = Budgets::new(Some(40 << 20), threads(16), None, dirs());
             assert_eq!(limited.data(19).unwrap().limit(), 1 << 20);
+        });
+    }
+
+    #[test]
+    fn a_memory_limit_bounds_the_default_but_neither_the_setting_nor_the_largest_request() {
+        run(|| async {
+            let memory = Some(512 << 20);
+            let budgets = Budgets::new(None, threads(32), memory, ["a".to_owned()]);
+            assert_eq!(budgets.data(0).unwrap().limit(), REQUEST_BYTES / 2);
+            assert!(budgets.data(0).unwrap().try_acquire(100 << 20).is_some());
+            assert!(budgets.large().try_acquire(100 << 20).is_some());
+
+            let stated = Budgets::new(Some(1 << 30), threads(32), memory, ["a".to_owned()]);
+            assert_eq!(stated.data(0).unwrap().limit(), 1 << 29);
         });
     }
 
     #[test]
     fn metrics_have_a_class_and_a_directory() {
         run(|| async {
-            let budgets = Budgets::new(Some(1 << 30), threads(1), ["/a".to_owned()]);
+            let budgets = Budgets::new(Some(1 << 30), threads(1), None, ["/a".to_owned()]);
             let _held = budgets.charge(0, Bytes::from_static(b"seven b")).await;
             let mut registry = prometheus_client::registry::Registry::default();
             registry.register_collector(Box::new(budgets));

@@ -20,6 +20,10 @@ const KAFKA_DEFAULTS: [(&str, &str); 5] =
 /// The memory for records in flight is its default once per this number of workers, and at most [`SCALE_MAX`] times the default.
 const WORKERS_PER_SCALE: usize = 4;
 const SCALE_MAX: usize = 8;
+/// The memory that a node needs for each multiple of the defaults. Requests, unwritten records and tails then take less than a quarter.
+const MEMORY_PER_SCALE: u64 = 1 << 30;
+/// The memory that a node needs for each decoder of records beyond the default number. Decoders then take at most an eighth.
+const MEMORY_PER_DECODER: u64 = 256 << 20;
 
 /// The numbers of a node's threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +55,18 @@ impl Threads {
     /// By how much the default bounds on records in flight are multiplied, so that they keep all workers busy.
     pub fn scale(&self) -> usize {
         (self.workers / WORKERS_PER_SCALE).clamp(1, SCALE_MAX)
+    }
+
+    /// The [`scale`](Self::scale), as far as a node with this memory limit can afford it.
+    pub(crate) fn scale_within(&self, memory_bytes: Option<u64>) -> usize {
+        let affordable = memory_bytes.unwrap_or(u64::MAX) / MEMORY_PER_SCALE;
+        affordable.clamp(1, self.scale() as u64) as usize
+    }
+
+    /// How many batches a node with this memory limit decompresses at once.
+    pub(crate) fn decoders_within(&self, memory_bytes: Option<u64>) -> usize {
+        let affordable = memory_bytes.unwrap_or(u64::MAX) / MEMORY_PER_DECODER;
+        affordable.max(DiskThreads::default().io as u64).min(self.disk.io as u64) as usize
     }
 
     /// The number in effect for one of the settings.
@@ -106,6 +122,14 @@ mod tests {
         assert_eq!(counts(&[], 128), ([64, 64, 8, 32, 32], SCALE_MAX));
         assert_eq!(counts(&KAFKA_DEFAULTS, 128), ([3, 8, 1, 4, 10], 1));
         assert_eq!(counts(&[(FETCHERS, "100"), (RECOVERY, "12")], 2), ([1, 8, LANES_MAX, 12, 8], 1));
+    }
+
+    #[test]
+    fn buffers_grow_with_the_cores_only_as_far_as_the_memory_allows() {
+        let threads = Threads::of(config(&[]).0.values(), 128);
+        let limits = [Some(256 << 20), Some(1 << 30), Some(4 << 30), Some(1 << 40), None];
+        assert_eq!(limits.map(|limit| threads.scale_within(limit)), [1, 1, 4, SCALE_MAX, SCALE_MAX]);
+        assert_eq!(limits.map(|limit| threads.decoders_within(limit)), [8, 8, 16, 64, 64]);
     }
 
     #[test]

@@ -135,7 +135,8 @@ async fn start_in_order(
 
     // After a shutdown signal the remaining steps end early. The caller then runs the broker, which closes its open logs.
     let threads = config.threads();
-    let links = Links::new(TailMemory::new(threads.scale(), tls.peers.has_tls()));
+    let links =
+        Links::new(TailMemory::new(threads.scale_within(norn_env::memory::limit()), tls.peers.has_tls()));
     let partitions = start_partitions(&config, &dirs, &controller, links.clone(), logs, &progress).await;
     let broker_peers = if config.is_broker() { membership.peers.as_ref() } else { None };
     let replication = broker_peers.map(|peers| {
@@ -418,7 +419,9 @@ fn context(
 ) -> Context {
     let ClientSecurity { tls, logins } = security;
     let paths = dirs.dirs.iter().map(|dir| dir.disk().root().display().to_string());
-    let budgets = Budgets::new(config.network.queued_max_request_bytes, config.threads(), paths);
+    let memory_bytes = norn_env::memory::limit();
+    let budgets =
+        Budgets::new(config.network.queued_max_request_bytes, config.threads(), memory_bytes, paths);
     partitions.metrics.register_collector(budgets.clone());
     partitions.metrics.register_collector(ClusterMetrics::new(&controller));
     let audit = Arc::new(Audit::default());

@@ -45,7 +45,8 @@ pub(crate) struct Receiver {
 
 impl Receiver {
     pub fn new(connections: Connections) -> Receiver {
-        let total = UNWRITTEN_BYTES_MAX * connections.threads.scale() as u64;
+        let scale = connections.threads.scale_within(norn_env::memory::limit());
+        let total = UNWRITTEN_BYTES_MAX * scale as u64;
         let share = (total / connections.dirs.max(1) as u64).max(UNWRITTEN_BYTES_MIN);
         let share = norn_env::limit!("unwritten records of leaders", share as usize, 4 << 20..8 << 20) as u64;
         let unwritten = |_| Budget::of_pending_work("records of leaders that are not written", share);

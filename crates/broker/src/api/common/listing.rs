@@ -137,7 +137,8 @@ mod tests {
         norn_env::testing::run(|| async {
             let responder =
                 Responder { key: ApiKey::DescribeGroups, version: 0, correlation: 1, bytes_max: 2500 };
-            let budgets = Budgets::new(None, Threads { workers: 1, lanes: 1, disk: Default::default() }, []);
+            let budgets =
+                Budgets::new(None, Threads { workers: 1, lanes: 1, disk: Default::default() }, None, []);
             let mut listing = Listing::new(responder, &budgets);
             let mut described = 0;
             for _ in 0..10 {
