@@ -11,7 +11,7 @@ import time
 
 import confluent_kafka
 import pytest
-from broker import Broker
+from broker import Broker, Cluster, admin_of, partitions_of
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from load import commit
@@ -489,3 +489,19 @@ def test_a_topic_that_is_deleted_while_its_log_opens_is_gone_after_a_stop(tmp_pa
     wait_until_gone(data, "orders")
     assert "stray" not in broker.log() and end(broker, "kept") == 10
     stop(broker)
+
+
+def test_leaders_are_spread_over_as_many_disks_as_a_topic_has_replicas(tmp_path):
+    cluster = Cluster(2, tmp_path)
+    disks = {node.id: [tmp_path / f"disk-{node.id}-{index}" for index in range(2)] for node in cluster.nodes}
+    for node in cluster.nodes:
+        node.settings["log.dirs"] = ",".join(map(str, disks[node.id]))
+    with cluster:
+        admin = admin_of(cluster.bootstrap)
+        wait_for(lambda: len(admin.list_topics(timeout=60).brokers) == 2)
+        admin.create_topics([NewTopic("t", 8, 2)])["t"].result(60)
+        partitions = partitions_of(admin, "t").values()
+        wait_for(lambda: len(list(tmp_path.glob("disk-*/t-?"))) == 16)
+        for node in cluster.nodes:
+            led = [f"t-{partition.id}" for partition in partitions if partition.replicas[0] == node.id]
+            assert [sum((disk / name).exists() for name in led) for disk in disks[node.id]] == [2, 2]

@@ -7,13 +7,15 @@
 //!
 //! Without randomness, unlike Kafka's `StripedReplicaPlacer`: equal images give equal assignments.
 
+mod directories;
 mod invariants;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use norn_protocol::types::NodeId;
+use norn_protocol::types::{NodeId, TopicId};
 use uuid::Uuid;
 
+pub(super) use self::directories::TopicSpread;
 use super::error::ControllerError;
 use crate::metadata::{Broker, Image, ReplicaCount, Topic};
 
@@ -28,6 +30,8 @@ pub struct Placement {
     placed: usize,
     /// The number of partitions that were assigned, including those that were rejected afterwards.
     attempted: usize,
+    /// The topics whose replicas the request has moved. Each is read from the image once.
+    moved: BTreeMap<TopicId, TopicSpread>,
 }
 
 #[derive(Clone, Debug)]
@@ -39,7 +43,7 @@ struct Load {
     /// The broker's replicas of the topic that is being assigned.
     of_topic: ReplicaCount,
     /// How many replicas each of its working data directories has.
-    directories: Vec<(Uuid, usize)>,
+    directories: Vec<(Uuid, ReplicaCount)>,
 }
 
 impl Load {
@@ -57,11 +61,11 @@ impl Placement {
             rack: broker.rack.clone(),
             replicas: image.replicas_on(broker.node),
             of_topic: ReplicaCount::default(),
-            directories: broker.directories.iter().map(|id| (*id, image.replicas_in(*id))).collect(),
+            directories: broker.directories.iter().map(|id| (*id, image.load_of_directory(*id))).collect(),
         };
         let staying = image.brokers().filter(|broker| !image.is_leaving(broker.node));
         let brokers = staying.map(|broker| (broker.node, load(broker))).collect();
-        Placement { brokers, placed: 0, attempted: 0 }
+        Placement { brokers, placed: 0, attempted: 0, moved: BTreeMap::new() }
     }
 
     /// How many partitions were placed since the load was read from the image.
@@ -195,22 +199,36 @@ impl Placement {
         self.brokers.entry(to).and_modify(|load| load.of_topic.all += 1);
     }
 
-    /// Adds a partition with these replicas to the load. Returns for each replica the data directory of its broker with the
-    /// fewest replicas, or a nil id if the broker has none online.
-    pub fn place(&mut self, replicas: &[NodeId]) -> Vec<Uuid> {
-        self.placed += 1;
-        replicas.iter().enumerate().map(|(index, node)| self.place_replica(*node, index == 0)).collect()
+    /// Adds a partition with these replicas to the load and to its topic's `spread`. Returns for each replica a data directory of its
+    /// broker, or a nil id if the broker has none online.
+    pub fn place(&mut self, replicas: &[NodeId], spread: &mut TopicSpread) -> Vec<Uuid> {
+        self.count_partition(replicas);
+        let mut directories = vec![];
+        for (index, node) in replicas.iter().enumerate() {
+            let directory = match self.brokers.get_mut(node) {
+                Some(load) => spread.place(*node, &mut load.directories, index == 0),
+                None => Uuid::nil(),
+            };
+            directories.push(directory);
+        }
+        directories
     }
 
-    /// Adds one replica to the load, and returns its data directory.
-    pub fn place_replica(&mut self, node: NodeId, is_preferred: bool) -> Uuid {
+    /// Adds a replica that moves to `node` to the load, and returns its data directory.
+    pub fn place_moved(&mut self, image: &Image, topic: TopicId, node: NodeId, is_preferred: bool) -> Uuid {
         let Some(load) = self.brokers.get_mut(&node) else { return Uuid::nil() };
-        load.replicas.all += 1;
-        load.replicas.preferred += usize::from(is_preferred);
-        let emptiest = load.directories.iter_mut().min_by_key(|(_, count)| *count);
-        let Some((directory, count)) = emptiest else { return Uuid::nil() };
-        *count += 1;
-        *directory
+        load.replicas.add_replica(is_preferred);
+        let spread = self.moved.entry(topic).or_insert_with(|| TopicSpread::of(image, topic));
+        spread.place(node, &mut load.directories, is_preferred)
+    }
+
+    fn count_partition(&mut self, replicas: &[NodeId]) {
+        self.placed += 1;
+        for (index, node) in replicas.iter().enumerate() {
+            if let Some(load) = self.brokers.get_mut(node) {
+                load.replicas.add_replica(index == 0);
+            }
+        }
     }
 
     fn count_for_topic(&mut self, replicas: &[NodeId]) {
@@ -234,7 +252,7 @@ impl Placement {
             racks.extend(load.rack.clone());
             replicas.push(*node);
         }
-        self.place(&replicas);
+        self.count_partition(&replicas);
         self.count_for_topic(&replicas);
         replicas
     }

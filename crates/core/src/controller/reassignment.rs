@@ -136,8 +136,8 @@ pub(super) fn records_of_move(
     let added: Vec<NodeId> = target.iter().copied().filter(|node| !present.replicas.contains(node)).collect();
     bounds::check_replicas(image, added.len())?;
     check_capacity(image, None, &[added])?;
-    let is_preferred = false;
-    let next = present.moving_to(&target, |node| placement.place_replica(node, is_preferred));
+    let place = |node: NodeId| placement.place_moved(image, asked.topic, node, target.first() == Some(&node));
+    let next = present.moving_to(&target, place);
     let (topic, index) = id;
     Ok(vec![record_of_change(topic, index, present, next, min_insync_replicas(image, topic))])
 }

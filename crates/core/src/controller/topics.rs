@@ -14,7 +14,7 @@ use super::mirror_notes;
 use super::mirrors;
 use super::mutations::Meter;
 use super::nodes::NodeError;
-use super::placement::Placement;
+use super::placement::{Placement, TopicSpread};
 use super::reach::Excluded;
 use super::{tiers, ControllerConfig};
 use crate::metadata::{
@@ -207,10 +207,12 @@ fn new_partitions<'a>(
     placement: &'a mut Placement,
 ) -> impl Iterator<Item = Record> + 'a {
     let active = |node| image.broker(node).is_some_and(Broker::is_active);
+    let mut spread = TopicSpread::of(image, topic);
     assignments.iter().zip(first..).map(move |(replicas, index)| Record::Partition {
         topic,
         index: PartitionIndex(index),
-        partition: Partition::create(replicas.clone(), active).in_directories(placement.place(replicas)),
+        partition: Partition::create(replicas.clone(), active)
+            .in_directories(placement.place(replicas, &mut spread)),
     })
 }
 

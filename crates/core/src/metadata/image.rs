@@ -157,6 +157,11 @@ impl Image {
 
     /// How many replicas the data directory has.
     pub fn replicas_in(&self, directory: Uuid) -> usize {
+        self.load_of_directory(directory).all
+    }
+
+    /// How many replicas and preferred leaders the data directory has.
+    pub(crate) fn load_of_directory(&self, directory: Uuid) -> ReplicaCount {
         self.topics.summary().replicas_in(directory)
     }
 

@@ -27,13 +27,36 @@ pub struct ReplicaCount {
     pub preferred: usize,
 }
 
+impl ReplicaCount {
+    /// Counts one more replica.
+    #[doc(hidden)]
+    pub fn add_replica(&mut self, is_preferred: bool) {
+        self.all += 1;
+        self.preferred += usize::from(is_preferred);
+    }
+
+    /// Ranks a disk or a shard of a broker for a new replica: the lowest rank gets it. `self` is the whole load of that resource, and
+    /// `of_topic` its part of the replica's topic.
+    ///
+    /// The topic counts first, since otherwise an added disk would get all of a busy topic. Leaders serve the clients, so they are
+    /// spread separately. Plain turns would put them all in one place if the replication factor divides the number of resources.
+    #[doc(hidden)]
+    pub fn rank(self, of_topic: ReplicaCount, is_preferred: bool) -> [usize; 4] {
+        if is_preferred {
+            [of_topic.preferred, self.preferred, of_topic.all, self.all]
+        } else {
+            [of_topic.all, self.all, of_topic.preferred, self.preferred]
+        }
+    }
+}
+
 /// What is derived from the partitions of all topics.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct PartitionSummary {
     /// The replicas of each broker that has any.
     replicas: OrdMap<NodeId, ReplicaCount>,
     /// The replicas of each data directory that has any.
-    in_directories: OrdMap<Uuid, usize>,
+    in_directories: OrdMap<Uuid, ReplicaCount>,
     totals: PartitionTotals,
     /// The partitions that move.
     moving: OrdSet<(TopicId, PartitionIndex)>,
@@ -44,7 +67,7 @@ impl PartitionSummary {
         self.replicas.get(&node).copied().unwrap_or_default()
     }
 
-    pub fn replicas_in(&self, directory: Uuid) -> usize {
+    pub fn replicas_in(&self, directory: Uuid) -> ReplicaCount {
         self.in_directories.get(&directory).copied().unwrap_or_default()
     }
 
@@ -75,7 +98,7 @@ impl PartitionSummary {
         by: isize,
     ) {
         let mut changes: BTreeMap<NodeId, (isize, isize)> = BTreeMap::new();
-        let mut directories: BTreeMap<Uuid, isize> = BTreeMap::new();
+        let mut directories: BTreeMap<Uuid, (isize, isize)> = BTreeMap::new();
         for (index, partition) in partitions {
             self.count_partition(partition, by);
             match partition.reassignment {
@@ -87,8 +110,10 @@ impl PartitionSummary {
                 }
                 None => {}
             }
-            for id in &partition.directories {
-                *directories.entry(*id).or_default() += by;
+            for (position, id) in partition.directories.iter().enumerate() {
+                let (all, preferred) = directories.entry(*id).or_default();
+                *all += by;
+                *preferred += if position == 0 { by } else { 0 };
             }
             for (position, node) in partition.replicas.iter().enumerate() {
                 let (all, preferred) = changes.entry(*node).or_default();
@@ -111,20 +136,22 @@ impl PartitionSummary {
                 }
             }
         }
-        self.count_in_directories(directories);
+        for (directory, (all, preferred)) in directories {
+            self.count_in_directory(directory, all, preferred);
+        }
     }
 
-    /// Updates the replica counts of data directories by these differences.
-    pub fn count_in_directories(&mut self, changes: impl IntoIterator<Item = (Uuid, isize)>) {
-        for (directory, by) in changes {
-            match self.replicas_in(directory).saturating_add_signed(by) {
-                0 => {
-                    self.in_directories.remove(&directory);
-                }
-                after => {
-                    self.in_directories.insert(directory, after);
-                }
-            }
+    /// Updates the numbers of replicas and of preferred leaders in a data directory by these differences.
+    pub fn count_in_directory(&mut self, directory: Uuid, all: isize, preferred: isize) {
+        let before = self.replicas_in(directory);
+        let after = ReplicaCount {
+            all: before.all.saturating_add_signed(all),
+            preferred: before.preferred.saturating_add_signed(preferred),
+        };
+        if after.all == 0 {
+            self.in_directories.remove(&directory);
+        } else {
+            self.in_directories.insert(directory, after);
         }
     }
 }

@@ -257,11 +257,12 @@ impl TopicsImage {
     ) -> Applied {
         let partition = self.partition_mut(topic, index).ok_or("there is no such partition")?;
         let before = partition.directory_on(node);
+        let preferred = isize::from(partition.replicas.first() == Some(&node));
         *partition = Arc::new(partition.moved_to(node, directory).ok_or("there is no such replica")?);
         if let Some(before) = before {
-            self.summary.count_in_directories([(before, -1)]);
+            self.summary.count_in_directory(before, -1, -preferred);
         }
-        self.summary.count_in_directories([(directory, 1)]);
+        self.summary.count_in_directory(directory, 1, preferred);
         Ok(Resize::default())
     }
 

@@ -6,12 +6,14 @@
 mod deadlines;
 mod gathering;
 mod ready;
+mod spread;
 mod task;
 
 use norn_env::{clock::Duration, task::Tasks};
 use norn_protocol::types::PartitionId;
 use tokio::sync::{mpsc, watch};
 
+use self::spread::Spread;
 pub(super) use self::task::Shard;
 use super::{actor::ActorSetup, stop::PartitionExit};
 
@@ -26,8 +28,7 @@ type Exit = (PartitionId, PartitionExit);
 pub(super) struct Shards {
     shards: Vec<mpsc::Sender<Box<ActorSetup>>>,
     exits: mpsc::Receiver<Exit>,
-    /// The shard of the latest partition.
-    latest: usize,
+    spread: Spread,
     running: usize,
     _tasks: Tasks<()>,
 }
@@ -45,14 +46,16 @@ impl Shards {
             tasks.spawn(format!("shard {index}"), shard.run());
             shards.push(starts);
         }
-        Shards { shards, exits, latest: 0, running: 0, _tasks: tasks }
+        Shards { shards, exits, spread: Spread::new(count), running: 0, _tasks: tasks }
     }
 
-    /// Gives a partition to the next shard in turn. The partitions of a topic open together, so its load spreads over all shards.
+    /// Gives a partition to a shard, so that the leaders and the followers of its topic spread over all shards.
     pub fn start(&mut self, setup: Box<ActorSetup>) {
-        self.latest = (self.latest + 1) % self.shards.len();
+        let context = &setup.state.context;
+        let is_preferred = setup.assignment.replicas.first() == Some(&context.node);
+        let shard = self.spread.place(context.id.partition_id(), is_preferred);
         // A shard ends only with its runtime.
-        let _ = self.shards[self.latest].try_send(setup);
+        let _ = self.shards[shard].try_send(setup);
         self.running += 1;
     }
 
@@ -64,6 +67,8 @@ impl Shards {
     /// Waits until a partition has stopped. Cancel-safe.
     pub async fn next_exit(&mut self) -> Option<Exit> {
         let exit = self.exits.recv().await?;
+        let (id, _) = &exit;
+        self.spread.remove(*id);
         self.running -= 1;
         Some(exit)
     }

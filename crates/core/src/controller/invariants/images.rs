@@ -202,6 +202,11 @@ fn check_counts(image: &Image) {
                 held.count(),
                 "the image counts a directory's replicas"
             );
+            assert_eq!(
+                image.load_of_directory(*directory).preferred,
+                count(&|partition| partition.directories.first() == Some(directory)),
+                "the image counts a directory's preferred leaders"
+            );
         }
     }
 }

@@ -10,6 +10,8 @@ use crate::metadata::{
     Broker, ConfigResource, Image, Known, MirrorRecord, MirrorStage, Partition, Record, State,
 };
 
+const SCANNED_PARTITIONS_MAX: i32 = 64;
+
 /// Checks a record that `image` has not applied yet.
 pub fn check_cause(image: &Image, record: &Record) {
     assert_ne!(shows_change(image, record), Some(true), "a record changes the image: {record:?}");
@@ -31,7 +33,7 @@ pub fn check_cause(image: &Image, record: &Record) {
             image.users().id(&id.user, id.mechanism).is_some() || id.serial == image.users().created() + 1,
             "credentials are numbered in the order of their creation: {id:?}"
         ),
-        Record::Partition { partition, .. } => check_new_partition(image, partition),
+        Record::Partition { topic, partition, .. } => check_new_partition(image, *topic, partition),
         Record::Mirror(MirrorRecord::Topic { id, origin: Some(next) }) => {
             let Some(former) = image.topic(*id).and_then(|topic| topic.origin()) else { return };
             let is_promotion = matches!(next.stage, MirrorStage::Promoted { .. });
@@ -45,7 +47,7 @@ pub fn check_cause(image: &Image, record: &Record) {
     }
 }
 
-fn check_new_partition(image: &Image, partition: &Partition) {
+fn check_new_partition(image: &Image, topic: TopicId, partition: &Partition) {
     let is_active = |node: &NodeId| image.broker(*node).is_some_and(Broker::is_active);
     let active: Vec<NodeId> = partition.replicas.iter().copied().filter(is_active).collect();
     assert_eq!(partition.leader, active.first().copied(), "the first active replica leads a new partition");
@@ -53,14 +55,28 @@ fn check_new_partition(image: &Image, partition: &Partition) {
 
     for (node, directory) in partition.replicas.iter().zip(&partition.directories) {
         check_new_replica(image, partition, *node);
-        let mut others = image.broker(*node).into_iter().flat_map(|broker| &broker.directories);
-        let is_emptiest = others
-            .all(|other| other == directory || image.replicas_in(*other) >= image.replicas_in(*directory));
-        assert!(
-            is_emptiest || !are_directories_distinct(image),
-            "a new replica goes to the emptiest data directory of node {node}: {partition:?}"
-        );
+        check_spread(image, topic, *node, *directory, partition.replicas.first() == Some(node));
     }
+}
+
+/// Checks the data directory of a new partition's replica, unless the topic is too large to scan for each record.
+fn check_spread(image: &Image, topic: TopicId, node: NodeId, directory: Uuid, is_preferred: bool) {
+    let Some(topic) = image.topic(topic) else { return };
+    if topic.partition_count() > SCANNED_PARTITIONS_MAX || !are_directories_distinct(image) {
+        return;
+    }
+    let count_in = |directory: Uuid| {
+        let held =
+            topic.partitions().filter(|(_, partition)| partition.directory_on(node) == Some(directory));
+        held.filter(|(_, partition)| !is_preferred || partition.replicas.first() == Some(&node)).count()
+    };
+    let chosen = count_in(directory);
+    let mut others = image.broker(node).into_iter().flat_map(|broker| &broker.directories);
+    assert!(
+        others.all(|other| count_in(*other) >= chosen),
+        "a new replica goes to the data directory of node {node} with the least of its topic: {}",
+        topic.name
+    );
 }
 
 fn are_directories_distinct(image: &Image) -> bool {

@@ -6,6 +6,7 @@ mod bounds;
 mod cluster;
 mod configs;
 mod departures;
+mod directories;
 mod elections;
 mod flushing;
 mod groups;
