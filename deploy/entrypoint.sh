@@ -12,12 +12,16 @@ read_arguments() {
   settings_file=$NORN_CONFIG
   is_file_mounted=
   has_directory_flag=
+  has_help_flag=
+  node_flag=
   previous=
   for argument; do
-    case $previous in --config | --set) argument=$previous=$argument ;; esac
+    case $previous in --config | --set | --node-id) argument=$previous=$argument ;; esac
     case $argument in
       --config=*) settings_file=${argument#*=} ;;
       --set=log.dirs=* | --set=log.dir=*) has_directory_flag=yes ;;
+      --node-id=* | --set=node.id=* | --set=broker.id=*) node_flag=${argument##*=} ;;
+      -h | --help) has_help_flag=yes ;;
     esac
     previous=$argument
   done
@@ -175,11 +179,6 @@ objection() {
 
 # Prints the default for log.dirs, or nothing if the settings decide.
 data_directory() {
-  # In Bitnami's image this is the directory of the server's own log, so Norn ignores it.
-  if env | grep -q '^KAFKA_CFG_'; then
-    unset KAFKA_LOG_DIR
-  fi
-  stated=$(stated_directories)
   first_stated=$(printf '%s\n' "$stated" | head -n 1)
   durable=$(stated_on_volume)
   usual=$(usual_on_volume)
@@ -208,6 +207,64 @@ data_directory() {
       echo "$default"
     fi
   fi
+}
+
+node_id() {
+  id=${node_flag:-$(from_variables NORN_NODE_ID KAFKA_CFG_NODE_ID KAFKA_NODE_ID)}
+  id=${id:-$(from_file node.id)}
+  id=${id:-$(from_variables NORN_BROKER_ID KAFKA_CFG_BROKER_ID KAFKA_BROKER_ID)}
+  id=${id:-$(from_file broker.id)}
+  printf '%s' "${id:-1}" | tr -d '[:space:]'
+}
+
+# Prints the usual places of a node's data, one on each line.
+known_directories() {
+  printf '%s\n' /data /data/data /data/kafka/data "$stated"
+  for directory in $(cat /usr/local/share/norn/kafka-directories); do
+    echo "$directory"
+    volume=$(volume_of "$directory") || continue
+    printf '%s\n' "$volume" "$volume/data" "$volume/kafka/data"
+  done
+}
+
+# Prints the first of those places in which Norn has stored data of this node. Kafka's own files and other nodes do not count.
+directory_with_own_data() {
+  node=$(node_id)
+  known_directories | while read -r directory; do
+    meta=$directory/meta.properties
+    if [ -n "$directory" ] && grep -qs '^norn\.format\.version=' "$meta" && grep -qsxF "node.id=$node" "$meta"; then
+      printf '%s\n' "$directory"
+      break
+    fi
+  done
+}
+
+# Ends a start whose data directories $1, one on each line, are all new, while this node has data elsewhere.
+refuse_empty_start() {
+  [ "$command" = serve ] && [ -z "$has_help_flag" ] || return 0
+  # A placeholder or an escape may stand for the directory with the data.
+  case $1 in *[\$\\]*) return 0 ;; esac
+  used=$(printf '%s\n' "$1" | while read -r directory; do first_with_data "$directory" || true; done)
+  [ -z "$used" ] || return 0
+  own=$(directory_with_own_data)
+  [ -n "$own" ] || return 0
+
+  empty=$(printf '%s\n' "$1" | head -n 1)
+  printf 'error: %s %s %s\n' "this node would start without its topics: its data is in $own, and $empty is empty." \
+    "Set NORN_LOG_DIRS to $own to keep using the data, or move all files of $own, including the hidden ones, to $empty." \
+    "To start empty, set NORN_LOG_DIRS to $empty." >&2
+  exit 2
+}
+
+checked_data_directory() {
+  # In Bitnami's image this is the directory of the server's own log, so Norn ignores it.
+  if env | grep -q '^KAFKA_CFG_'; then
+    unset KAFKA_LOG_DIR
+  fi
+  stated=$(stated_directories)
+  chosen=$(data_directory)
+  refuse_empty_start "${chosen:-$stated}"
+  printf '%s\n' "$chosen"
 }
 
 # Prints the default for listeners, or nothing if the settings decide.
@@ -240,7 +297,7 @@ fi
 
 # Norn ignores an empty variable, so NORN_LOG_DIRS= or NORN_LISTENERS= switches a default off.
 if [ -z "${NORN_LOG_DIRS+set}$has_directory_flag" ]; then
-  NORN_LOG_DIRS=$(data_directory)
+  NORN_LOG_DIRS=$(checked_data_directory)
   export NORN_LOG_DIRS
 fi
 if [ -z "${NORN_LISTENERS+set}" ]; then

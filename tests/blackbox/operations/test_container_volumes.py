@@ -93,6 +93,34 @@ def test_the_data_directory_follows_data_and_settings(tmp_path, volumes, with_da
     assert defaults(tmp_path, volumes, "serve", "--set", "log.dirs=/a", KAFKA_LOG_DIRS=directories) == ["", listeners]
 
 
+@pytest.mark.parametrize(("volumes", "with_data", "stated", "empty"), [
+    ([USUAL, "disk"], USUAL, "disk/logs", "disk/logs"),
+    (["data", USUAL], "data/kafka/data", "", USUAL),
+    (["var/lib/kafka", "disk"], "var/lib/kafka", "disk/a,disk/b", "disk/a"),
+])
+def test_an_added_volume_does_not_start_an_empty_node(tmp_path, volumes, with_data, stated, empty):
+    add_data(tmp_path, [with_data])
+    meta = tmp_path / with_data / "meta.properties"
+    meta.write_text("node.id=7\nnorn.format.version=2\n")
+    script = entry_point(tmp_path, *volumes, program="true")
+
+    def run(*arguments, **variables):
+        env = {"PATH": os.defpath, "KAFKA_LOG_DIRS": re.sub("[^,]+", rf"{tmp_path}/\g<0>", stated), **variables}
+        return subprocess.run([script, *arguments], env=env, capture_output=True, text=True, timeout=60, check=False)
+
+    refused = run("serve", KAFKA_NODE_ID="7")
+    assert refused.returncode == 2
+    assert f"its data is in {tmp_path / with_data}, and {tmp_path / empty} is empty" in refused.stderr
+    assert run("serve", "--node-id", "7").returncode == 2
+    assert run("serve", KAFKA_NODE_ID="8").returncode == 0
+    assert run("serve", "--help", KAFKA_NODE_ID="7").returncode == 0
+    assert run("cluster", "health", KAFKA_NODE_ID="7").returncode == 0
+    assert run("serve", KAFKA_NODE_ID="7", NORN_LOG_DIRS=str(tmp_path / empty)).returncode == 0
+    # Kafka has written this file.
+    meta.write_text("node.id=7\n")
+    assert run("serve", KAFKA_NODE_ID="7").returncode == 0
+
+
 @pytest.mark.parametrize(("text", "encoding"), [
     ("log.dirs\t{}\rlisteners:SSL://:1\r", "utf-8-sig"),
     ("log.dirs = \\\r\n  {}/ \r\nlisteners=SSL://:1", "utf-16"),
