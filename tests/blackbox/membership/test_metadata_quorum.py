@@ -104,11 +104,11 @@ def test_a_voter_with_an_old_copy_of_its_metadata_replaces_it(tmp_path, copied):
     # Of a copy of the whole data directory only the leader knows, so it has to stay.
     with Cluster(3, tmp_path) as cluster:
         wait_until_healthy(cluster.bootstrap)
-        _, node, _ = roles(cluster.nodes)
+        _, node, other = roles(cluster.nodes)
         stop(node)
         shutil.copytree(node.directory / copied, tmp_path / "copy")
         start(node)
-        create(node, "later", replica_assignment=[[node.id]])
+        create(node, "later", replica_assignment=[[node.id, other.id]])
         stop(node)
         shutil.rmtree(node.directory / copied)
         shutil.move(tmp_path / "copy", node.directory / copied)

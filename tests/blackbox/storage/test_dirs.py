@@ -173,6 +173,7 @@ def test_a_log_of_an_unknown_topic_becomes_a_stray_one(tmp_path):
     assert re.fullmatch(r"o+-0\.[0-9a-f]{32}-stray", stray.name) and len(stray.name) <= 255
     assert (stray / "00000000000000000000.log").read_bytes()[: len(records)] == records
     assert count_warnings(broker, "WARN", stray) == 1
+    assert broker.metric(f'norn_log_stray_bytes{{log_directory="{data}"}}') == sum(file.stat().st_size for file in stray.iterdir())
     create(broker, name, 2)
     produce(broker, name, 3)
     assert end(broker, name) == 3

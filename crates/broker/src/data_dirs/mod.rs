@@ -2,6 +2,7 @@
 //!
 //! - `open`: which of them are usable? At the start, before any log is opened.
 //! - `found_logs`: which logs do they contain, and which partitions are those?
+//! - `old_copies`: is one of them older than the directory that this node last used?
 //! - `replicas`: are the replicas in the directories that the metadata image names (KIP-858)?
 //! - `status`: are they online, and how large are their volumes? For requests.
 //! - `free_space`: do they have space for more records?
@@ -12,6 +13,7 @@
 
 mod found_logs;
 mod free_space;
+mod old_copies;
 mod open;
 mod replicas;
 mod stalls;
@@ -20,6 +22,7 @@ mod unavailable;
 
 pub(crate) use found_logs::{find_logs, had_metadata, LogsOnDisk};
 pub(crate) use free_space::{fit_defaults, FreeSpace};
+pub(crate) use old_copies::{disown_old_copies, is_outdated, note_run};
 pub(crate) use open::{close_unused, ids, note_boot, open_all, OpenDirs};
 pub(crate) use replicas::{find_missing_dirs, report_moved};
 pub(crate) use stalls::{DirStall, DirStalls};

@@ -11,7 +11,7 @@ use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
 use tracing::{error, warn};
 use uuid::Uuid;
 
-use super::open::ids;
+use super::{old_copies::is_outdated, open::ids};
 use crate::controller::{Controller, RequestError};
 
 /// Reports replicas to the controller whose logs an operator has moved to another data directory. Otherwise the controller
@@ -23,7 +23,7 @@ pub(crate) async fn report_moved(
 ) -> Result<(), RequestError> {
     let node = controller.node();
     let broker_epoch = controller.broker_epoch();
-    let moved = moved(&controller.image(), node, logs, &ids(dirs));
+    let moved = moved(&controller.image(), node, logs, dirs);
     for replicas in moved.chunks(ITEMS_MAX) {
         let replicas = replicas.to_vec();
         controller
@@ -33,20 +33,21 @@ pub(crate) async fn report_moved(
     Ok(())
 }
 
-/// The replicas whose data directory differs from that in the image, each with its actual directory.
+/// The replicas whose data directory differs from that in the image, each with its actual directory. Omits outdated logs.
 fn moved(
     image: &Image,
     node: NodeId,
     logs: &BTreeMap<LogId, usize>,
-    ids: &[Uuid],
+    dirs: &[LogDir],
 ) -> Vec<(TopicId, PartitionIndex, Uuid)> {
     let moved = logs.iter().filter_map(|(log, dir)| {
         let index = PartitionIndex(log.partition);
         let topic = image.topic(log.topic_id)?;
         let partition = topic.partition(index)?;
         let assigned = partition.directory_on(node)?;
-        let directory = *ids.get(*dir)?;
-        (assigned != directory).then_some((log.topic_id, index, directory))
+        let directory = dirs.get(*dir)?.meta().directory_id;
+        let is_moved = assigned != directory && !is_outdated(image, node, log, dirs, *dir);
+        is_moved.then_some((log.topic_id, index, directory))
     });
     moved.collect()
 }
@@ -71,7 +72,8 @@ pub(crate) fn find_missing_dirs(
                 continue;
             };
             let log = LogId { topic: topic.name.clone(), partition: index.0, topic_id: topic.id };
-            if partition.isr.contains(&node) && !logs.contains_key(&log) {
+            let is_found = logs.get(&log).is_some_and(|dir| !is_outdated(image, node, &log, dirs, *dir));
+            if partition.isr.contains(&node) && !is_found {
                 *missing.entry(id).or_default() += 1;
             }
         }
@@ -85,7 +87,7 @@ pub(crate) fn find_missing_dirs(
                  the disk that was there. To go on without their records, run an unclean leader election, or delete their topics"
             );
         }
-        let reason = "it is missing: its disk is not mounted, or another is in its place";
+        let reason = "it is missing: its disk is not mounted, or another disk or an old copy is in its place";
         let unnamed = missing.keys().skip(unavailable.len());
         let unnamed: Vec<_> = unnamed.map(|id| (id.to_string(), reason.to_owned())).collect();
         unavailable.extend(unnamed);

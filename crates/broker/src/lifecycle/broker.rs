@@ -36,7 +36,7 @@ pub struct Broker {
     pub(crate) dirs: OpenDirs,
     pub(crate) membership: Membership,
     /// Connections to the other replicas; `None` if this node is its whole cluster.
-    pub(crate) _replication: Option<(Handle<()>, [Service; 4])>,
+    pub(crate) _replication: Option<(Handle<()>, [Service; 5])>,
     pub(crate) partitions: Component<CloseReport>,
     pub(crate) coordinators: Component<()>,
     pub(crate) servers: Component<()>,

@@ -11,7 +11,7 @@ use norn_env::{
     rand, select,
     task::{self, Handle},
 };
-use norn_log::dir::LogDir;
+use norn_log::dir::{LastRun, LogDir};
 use norn_protocol::types::NodeId;
 use norn_quorum::{Quorum, QuorumError, QuorumExit};
 use tokio::sync::watch;
@@ -92,11 +92,17 @@ async fn register(
         allowed.map_err(|error| BrokerError::Register(error.to_string()))?;
     }
 
+    let recovery = quorum.members().borrow().recovery();
+    let former = image.borrow().broker(NodeId(config.node_id)).cloned();
+    let disowning = data_dirs::disown_old_copies(&mut open.dirs, former.as_ref(), recovery);
+    progress.step(StartStep::Register, disowning).await?;
+
     let endpoint = peers.as_ref().map(|peers| peers.context.endpoint.clone());
     let registration = registration(config, incarnation, &open.dirs, endpoint);
     let registering = async {
         let controller = Controller::register(quorum.clone(), sender, calls, image, registration).await?;
-        data_dirs::note_boot(&open.dirs).await;
+        let run = LastRun { recovery, epoch: controller.broker_epoch() };
+        futures::future::join(data_dirs::note_boot(&open.dirs), data_dirs::note_run(&open.dirs, run)).await;
         data_dirs::report_moved(&controller, &logs.identified, &open.dirs).await?;
         Ok::<Controller, RequestError>(controller)
     };

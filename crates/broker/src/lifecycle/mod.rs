@@ -10,6 +10,7 @@ mod membership;
 mod mirrors;
 mod peer_protocol;
 mod recovery;
+mod short_logs;
 mod shutdown;
 mod startup;
 mod tiers;

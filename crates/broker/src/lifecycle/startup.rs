@@ -3,7 +3,7 @@
 //! 1. Load the keys. Bind the ports, but refuse connections.
 //! 2. Open the data directories, recover the metadata, and join the quorum.
 //! 3. Register this broker. The controller fences it until it can serve.
-//! 4. Open the partitions, and create the first user.
+//! 4. Open the partitions, compare them with the other replicas, and create the first user.
 //! 5. Listen, and let the controller unfence this broker and elect it for its partitions.
 //! 6. Accept connections.
 //!
@@ -24,7 +24,7 @@ use super::{
     broker::{Broker, Oversight},
     coordination::{self, Coordination},
     membership::{self, Membership},
-    mirrors,
+    mirrors, short_logs,
 };
 use crate::{
     api::{Context, Loggers, Replicas, Sessions, TopicCreator, API_NAMES},
@@ -49,7 +49,8 @@ use crate::{
     remote::RemoteCache,
     replication::{run_senders, Connections, Identity, Links, Receiver, TailMemory},
     rpc::{
-        AwaitLeadersRequest, DrainRequest, HighWatermarks, ReadRecordsRequest, Service, TxnCall, UsageRequest,
+        AwaitLeadersRequest, CommittedEnds, DrainRequest, HighWatermarks, ReadRecordsRequest, Service,
+        TxnCall, UsageRequest,
     },
     security::{
         audit::Audit,
@@ -116,7 +117,7 @@ async fn open_dirs(config: &mut Config, progress: &Progress) -> Result<OpenDirs,
     }
 }
 
-/// Starts the components. Returns the broker also if its ports could not be opened, with the error: the caller has to close it.
+/// Starts the components. Returns the broker also if it must not or cannot listen, with the error: the caller has to close it.
 async fn start_in_order(
     mut config: Config,
     progress: Progress,
@@ -144,6 +145,7 @@ async fn start_in_order(
     });
     let opening = wait_until_all_open(controller.images(), controller.node(), partitions.table.clone());
     progress.step_or_stop(StartStep::OpenPartitions, opening).await;
+    let checked = short_logs::check(&partitions, &mut dirs.dirs, &progress).await;
 
     let mut logins = Logins::start(&config, logins, &controller, &partitions.metrics);
     progress.step_or_stop(StartStep::Unfence, logins.ensure_first_user(&config, &controller)).await;
@@ -156,7 +158,7 @@ async fn start_in_order(
     let security = ClientSecurity { tls: tls.clone(), logins };
     let ctx = context(config, &dirs, controller, &partitions, coordination, security, stopping);
     let ctx = Arc::new(Context { loggers, ..ctx });
-    let (servers, listening) = match server::listen(&ctx.config.listeners, bound) {
+    let (servers, listening) = match checked.and_then(|()| server::listen(&ctx.config.listeners, bound)) {
         Ok(servers) => (servers, Ok(())),
         Err(error) => (vec![], Err(error)),
     };
@@ -208,7 +210,7 @@ pub(super) struct Partitions {
     table: watch::Receiver<Arc<PartitionTable>>,
     pub service: Arc<PartitionService>,
     pub board: Arc<Board>,
-    effective_config: Arc<EffectiveConfig>,
+    pub effective_config: Arc<EffectiveConfig>,
     pub metrics: Arc<Metrics>,
     metadata_dir_stalls: DirStalls,
     suspected: Arc<tokio::sync::Notify>,
@@ -299,7 +301,7 @@ fn start_replication(
     dirs: usize,
     threads: Threads,
     partitions: &Partitions,
-) -> (Handle<()>, [Service; 4]) {
+) -> (Handle<()>, [Service; 5]) {
     let connections = Connections {
         identity: Identity {
             node: controller.node(),
@@ -322,6 +324,7 @@ fn start_replication(
         Receiver::new(connections.clone()).register(peers),
         controller.calls().serve::<AwaitLeadersRequest>(partitions.service.clone()),
         controller.calls().serve::<ReadRecordsRequest>(partitions.service.clone()),
+        controller.calls().serve::<CommittedEnds>(partitions.service.clone()),
         controller.calls().serve::<DrainRequest>(partitions.service.clone()),
     ];
     (task::spawn("replication", run_senders(connections)), services)

@@ -20,6 +20,7 @@ mod actor;
 mod appender;
 mod availability;
 mod cleaner_inbox;
+mod committed;
 mod compaction;
 mod context;
 mod control_mailbox;

@@ -5,7 +5,7 @@ use norn_protocol::types::TopicId;
 use super::error::DirError;
 use super::LogDir;
 use crate::error::LogError;
-use crate::log_id::LogId;
+use crate::log_id::{LogId, RenameReason};
 use crate::partition;
 
 /// The logs in a data directory.
@@ -32,6 +32,9 @@ impl LogDir {
         for entry in disk.list("").await.map_err(self.files.error("listing", "."))? {
             if !entry.is_dir {
                 continue;
+            }
+            if LogId::is_unused_dir_name(&entry.name, RenameReason::Stray) {
+                self.strays.lock().insert(entry.name.clone());
             }
             let Some((topic, partition)) = LogId::parse_dir_name(&entry.name) else { continue };
 

@@ -177,6 +177,9 @@ impl LogDir {
         }
         let renamed = id.unused_dir_name(reason, norn_env::rand::uuid_bytes());
         disk.rename(&name, &renamed).await.map_err(io("rename"))?;
+        if reason == RenameReason::Stray {
+            self.strays.lock().insert(renamed.clone());
+        }
         disk.sync_dir("").await.map_err(io("sync the parent of"))?;
         self.names.release(&name);
         Ok(Some(renamed))

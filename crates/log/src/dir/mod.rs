@@ -13,6 +13,7 @@ mod health;
 mod inspect;
 mod journal;
 mod key_map;
+mod last_run;
 mod listing;
 mod log_state;
 mod logs;
@@ -21,6 +22,7 @@ mod metadata_log;
 mod migration;
 mod names;
 pub mod stored;
+mod strays;
 #[cfg(test)]
 mod tests;
 
@@ -32,6 +34,8 @@ pub use inspect::{data_directory_of, recorded_recovery_points, JournalFrames};
 #[doc(hidden)]
 pub use journal::dry_run::JournalDryRun;
 pub use journal::JournalConfig;
+#[doc(hidden)]
+pub use last_run::LastRun;
 pub use listing::FoundLogs;
 pub use log_state::RecoveryPoint;
 pub use logs::MovedLog;
@@ -122,6 +126,8 @@ pub struct LogDir {
     written: Arc<BTreeMap<Arc<str>, Offset>>,
     /// Logs that were moved here from other directories.
     moved_here: Arc<Mutex<BTreeMap<LogId, MovedLog>>>,
+    /// The names of the stray directories.
+    strays: Arc<Mutex<BTreeSet<String>>>,
     names: Names,
     queue: Arc<Queue>,
     group_commit: GroupCommitHandle,
@@ -219,6 +225,7 @@ impl LogDir {
             logs: Arc::new(logs),
             closed: Arc::new(closed),
             moved_here: Arc::default(),
+            strays: Arc::default(),
             names,
             is_journal_corrupt,
             group_commit: GroupCommitHandle::new(Arc::new(Submit(queue.clone()))),

@@ -31,6 +31,7 @@ const EXEMPT: &[&str] = &[
     "norn_log_aborted_transactions",
     "norn_log_compacted_topics_bytes",
     "norn_log_open_files",
+    "norn_log_stray_bytes",
     "norn_open_connections{listener=\"CONTROLLER\"",
     "norn_quota_buckets",
     "norn_share_states",

@@ -6,6 +6,7 @@ mod groups;
 mod open_files;
 mod series;
 mod share_offsets;
+mod strays;
 mod syncs;
 mod topics;
 
@@ -20,8 +21,8 @@ use tokio::sync::watch;
 
 pub(crate) use self::share_offsets::read as read_share_offsets;
 use self::{
-    consumer_lag::ConsumerLag, groups::GroupCounts, open_files::OpenFileMetrics, syncs::SyncMetrics,
-    topics::TopicMetrics,
+    consumer_lag::ConsumerLag, groups::GroupCounts, open_files::OpenFileMetrics, strays::StrayMetrics,
+    syncs::SyncMetrics, topics::TopicMetrics,
 };
 use crate::{
     config::Config, controller::Controller, coordinator::Coordinators, metrics::Metrics,
@@ -33,6 +34,7 @@ pub(crate) struct Load {
     topics: TopicMetrics,
     lag: ConsumerLag,
     files: OpenFileMetrics,
+    strays: StrayMetrics,
     groups: GroupCounts,
 }
 
@@ -53,6 +55,7 @@ impl Load {
             topics,
             lag,
             files: OpenFileMetrics::of(dirs),
+            strays: StrayMetrics::of(dirs),
             groups: GroupCounts::new(groups),
         });
         metrics.register_collector(LoadCollector(Arc::downgrade(&load)));
@@ -60,9 +63,9 @@ impl Load {
         load
     }
 
-    /// Measures what needs other tasks and nodes.
+    /// Measures what needs disks, other tasks and other nodes.
     pub async fn measure(&self) {
-        futures::future::join(self.lag.measure(), self.groups.measure()).await;
+        futures::future::join3(self.lag.measure(), self.groups.measure(), self.strays.measure()).await;
     }
 }
 
@@ -74,6 +77,7 @@ impl Collector for LoadCollector {
         let Some(load) = self.0.upgrade() else { return Ok(()) };
         load.topics.encode(&mut encoder)?;
         load.files.encode(&mut encoder)?;
+        load.strays.encode(&mut encoder)?;
         load.groups.encode(&mut encoder)?;
         load.lag.encode(&mut encoder)
     }

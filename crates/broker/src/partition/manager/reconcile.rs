@@ -118,7 +118,8 @@ impl PartitionManager {
         let to_reopen = self.to_open.remove(id).then(|| self.offline.end_reopening(id)).flatten();
         if let Some(offline) = self.offline.remove(id).or(to_reopen) {
             self.table.edit().remove(&offline.log);
-            if let Some(dir) = offline.dir {
+            // A replica whose data directory is missing may have an outdated log in another one.
+            if let Some(dir) = offline.dir.or(self.logs_on_disk.get(&offline.log).copied()) {
                 self.begin_deletion(offline.log, dir);
             }
         }

@@ -18,6 +18,7 @@ use super::{
     reconcile::log_id,
     tier_of, OpenPartition, PartitionManager,
 };
+use crate::data_dirs::is_outdated;
 use crate::partition::{
     actor::ActorSetup,
     context::PartitionContext,
@@ -47,7 +48,11 @@ impl PartitionManager {
 
     fn begin_open(&mut self, log: LogId, config: Arc<TopicConfig>) {
         let existing = self.logs_on_disk.get(&log).copied();
-        let dirs = existing.map_or_else(|| self.dirs_for_new_log(&log), |dir| vec![dir]);
+        let dirs = match existing {
+            Some(dir) if is_outdated(&self.image, self.setup.node, &log, &self.setup.dirs, dir) => vec![],
+            Some(dir) => vec![dir],
+            None => self.dirs_for_new_log(&log),
+        };
         let Some(first) = dirs.first() else {
             error!(
                 code = "log-directory-missing",

@@ -1,0 +1,106 @@
+//! Keeps old copies of data directories out of clean elections.
+//!
+//! The controller knows the directory of each replica by its id, and stops counting on a replica whose directory is missing. A copy
+//! has the id of its original. So a directory that is found to be a copy gets a new id, which also makes the finding durable. Its logs
+//! are then [outdated](is_outdated), like those of a disk that returns after its replicas were copied to another one.
+//!
+//! Each directory records the broker epoch in which it was last used. The record is removed before a registration and written after
+//! it. So a crash or a full disk leaves a directory without a record, but never with an old one.
+//!
+//! A copy from the broker's latest run has the right epoch. Only other replicas can reveal it: see `partition::committed`.
+
+use futures::future::join_all;
+use norn_core::metadata::{Broker, FeatureLevel, Image};
+use norn_env::clock::{self, Duration};
+use norn_log::{
+    dir::{DirError, LastRun, LogDir},
+    LogId,
+};
+use norn_protocol::types::{NodeId, PartitionIndex};
+use tracing::warn;
+use uuid::Uuid;
+
+/// How long the directories may take together to record a run.
+const NOTE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Gives each directory that has missed a run of this node a new id, and removes the recorded runs. `former` is the registration
+/// that the caller is about to replace.
+pub(crate) async fn disown_old_copies(
+    dirs: &mut [LogDir],
+    former: Option<&Broker>,
+    recovery: u32,
+) -> Result<(), DirError> {
+    for dir in dirs {
+        let is_old = match (dir.last_run().await?, former) {
+            (Some(run), Some(former)) => has_missed(run, dir.meta().directory_id, former, recovery),
+            _ => false,
+        };
+        if is_old {
+            norn_env::sometimes!("old copy of a data directory found");
+            warn!(
+                "{} is an old copy: this node has run since it was made. Its replicas lead again when they have caught up with \
+                 other replicas. If the current directory still exists, stop this broker and mount that one",
+                dir.disk().root().display()
+            );
+            dir.renew_id().await?;
+        }
+        dir.forget_run().await?;
+    }
+    Ok(())
+}
+
+/// Whether the `former` registration has used a later state of the directory than the one that has recorded `run`.
+fn has_missed(run: LastRun, directory: Uuid, former: &Broker, recovery: u32) -> bool {
+    // An older build leaves the record unchanged.
+    let records_runs = former.features.max >= FeatureLevel::SAFEGUARDS.0;
+    let is_earlier = run.recovery == recovery && run.epoch < former.epoch;
+    records_runs && is_earlier && former.directories.contains(&directory)
+}
+
+/// Records the new registration in each directory. A failure only weakens the next check, so the start continues.
+pub(crate) async fn note_run(dirs: &[LogDir], run: LastRun) {
+    let noted = join_all(dirs.iter().map(|dir| async move {
+        if let Err(error) = dir.note_run(run).await {
+            warn!("{error}");
+        }
+    }));
+    let _result = clock::timeout_at(clock::now() + NOTE_TIMEOUT, noted).await;
+}
+
+/// Whether a log in `dirs[dir]` must not stand in for the replica: the partition counts on a newer log in a missing directory.
+pub(crate) fn is_outdated(image: &Image, node: NodeId, log: &LogId, dirs: &[LogDir], dir: usize) -> bool {
+    let Some(topic) = image.topic(log.topic_id) else { return false };
+    let Some(partition) = topic.partition(PartitionIndex(log.partition)) else { return false };
+    let Some(assigned) = partition.directory_on(node) else { return false };
+    let is_missing = !assigned.is_nil() && dirs.iter().all(|open| open.meta().directory_id != assigned);
+    // A recovery from a lost majority chooses the ISR by the logs that it finds, and its metadata may name former directories.
+    let is_recovered = partition.leader.is_none() && partition.leader_epoch == partition.last_unclean_epoch;
+    is_missing && !is_recovered && partition.isr.contains(&node) && dirs[dir].has_hosted(log)
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_protocol::types::BrokerEpoch;
+
+    use super::*;
+
+    #[test]
+    fn only_a_directory_that_a_later_run_has_used_is_an_old_copy() {
+        let directory = Uuid::from_u128(1);
+        let former = Broker {
+            epoch: BrokerEpoch(5),
+            directories: vec![directory],
+            features: FeatureLevel::SAFEGUARDS.and_below(),
+            ..Broker::default()
+        };
+        let run = |epoch| LastRun { recovery: 0, epoch: BrokerEpoch(epoch) };
+        assert!(has_missed(run(4), directory, &former, 0));
+        assert!(!has_missed(run(5), directory, &former, 0), "an ordinary restart");
+        assert!(!has_missed(run(6), directory, &former, 0), "restored metadata");
+        assert!(!has_missed(run(4), directory, &former, 1), "a recovery raises all epochs");
+        assert!(!has_missed(run(4), Uuid::from_u128(2), &former, 0), "the disk was away");
+
+        let rolled_back = Broker { features: FeatureLevel::GUARDED_STORE.and_below(), ..former };
+        assert!(!has_missed(run(4), directory, &rolled_back, 0));
+    }
+}

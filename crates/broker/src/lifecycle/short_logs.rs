@@ -1,0 +1,39 @@
+//! Ends a start that has found a log to lack committed records, if the controller would elect that log.
+
+use std::collections::BTreeSet;
+
+use norn_log::dir::LogDir;
+
+use super::startup::Partitions;
+use crate::{
+    error::BrokerError,
+    health::{Progress, StartStep},
+};
+
+/// Compares the open logs with the other replicas.
+///
+/// # Errors
+/// If a data directory turns out to be an old copy. It has a new id then, so the next start distrusts all of its logs, whichever
+/// nodes run at that time.
+pub(super) async fn check(
+    partitions: &Partitions,
+    dirs: &mut [LogDir],
+    progress: &Progress,
+) -> Result<(), BrokerError> {
+    let finding = partitions.service.find_short_logs(&partitions.effective_config);
+    let short = progress.step_or_stop(StartStep::OpenPartitions, finding).await;
+    // An unchecked broker must not be unfenced.
+    let short = short.ok_or(BrokerError::StartCancelled)?;
+    let Some(first) = short.first() else { return Ok(()) };
+
+    let copies: BTreeSet<usize> = short.iter().map(|log| log.dir).collect();
+    for dir in copies {
+        dirs[dir].renew_id().await?;
+    }
+    Err(BrokerError::Register(format!(
+        "{} is an old copy: {}. Mount the current directory if it still exists. Otherwise start this node again: partitions that \
+         have no other in-sync replica then stay offline until an unclean election",
+        dirs[first.dir].disk().root().display(),
+        first.evidence
+    )))
+}

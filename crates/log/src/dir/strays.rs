@@ -1,0 +1,25 @@
+//! The space of a data directory's strays, which only an operator removes.
+
+use std::io::ErrorKind;
+
+use super::error::DirError;
+use super::LogDir;
+
+impl LogDir {
+    /// The bytes in the strays that the start has found, and in those that were renamed since. Reads nothing if there are none.
+    #[doc(hidden)]
+    pub async fn stray_bytes(&self) -> Result<u64, DirError> {
+        let names = self.strays.lock().clone();
+        let mut bytes = 0;
+        for name in names {
+            match self.disk().list(&name).await {
+                Ok(files) => bytes += files.iter().map(|file| file.len).sum::<u64>(),
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    self.strays.lock().remove(&name);
+                }
+                Err(error) => return Err(self.files.error("listing", &name)(error)),
+            }
+        }
+        Ok(bytes)
+    }
+}
