@@ -9,6 +9,7 @@
 // NORN_TEST_CRAMPED    While a directory has a file of this name, its file system reports one free block.
 // NORN_TEST_VOLUME_MIB Each file system reports this size, and that all of it is free.
 // NORN_TEST_NO_UNLINK  While this file exists, manifests cannot be removed.
+// NORN_TEST_HANG_AT    While this file contains a text, opens of paths with that text do not return.
 // NORN_TEST_UNMOUNT_AT Before the first open of a path with this text, the directories NORN_TEST_MOUNT and NORN_TEST_AWAY swap places.
 
 #define _GNU_SOURCE
@@ -53,7 +54,18 @@ DIR *opendir(const char *path) {
     return NEXT(opendir)(path);
 }
 
+static int hangs_at(const char *path) {
+    const char *name = getenv("NORN_TEST_HANG_AT");
+    FILE *file = name ? fopen(name, "re") : NULL;
+    if (!file) return 0;
+    char text[4096];
+    int hangs = fgets(text, sizeof text, file) && strstr(path, text);
+    fclose(file);
+    return hangs;
+}
+
 int open64(const char *path, int flags, ...) {
+    while (hangs_at(path)) usleep(20000);
     static atomic_flag is_unmounted = ATOMIC_FLAG_INIT;
     const char *text = getenv("NORN_TEST_UNMOUNT_AT");
     if (text && strstr(path, text) && !atomic_flag_test_and_set(&is_unmounted)) {

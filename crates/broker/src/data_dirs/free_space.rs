@@ -1,19 +1,21 @@
 //! The free space of a data directory's volume.
 //!
 //! Producers are rejected while it is below `log.dir.min.free.bytes`, before the disk is full. The rest remains for metadata,
-//! committed offsets, and retention, which writes before it frees space.
+//! committed offsets, and retention, which writes before it frees space. Leaders hand their partitions to replicas with more space.
 
 use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
     Arc,
 };
 
+use norn_core::replica::Headroom;
 use norn_env::{
     clock::{self, Duration},
     disk::Disk,
     duty::Duty,
 };
 use norn_log::{dir::LogDir, reserve};
+use tokio::sync::Notify;
 use tracing::{info, warn};
 
 use crate::{config::Config, metrics::Metrics};
@@ -40,6 +42,8 @@ pub(crate) struct FreeSpace(Arc<Shared>);
 struct Shared {
     /// The last measured value, minus the appended bytes since.
     bytes: AtomicU64,
+    /// The last measured value.
+    measured: AtomicU64,
     /// `log.dir.min.free.bytes`.
     min: u64,
 }
@@ -47,7 +51,11 @@ struct Shared {
 impl FreeSpace {
     /// Assumes enough space until the first measurement.
     pub fn new(min: u64) -> Self {
-        FreeSpace(Arc::new(Shared { bytes: AtomicU64::new(u64::MAX), min }))
+        FreeSpace(Arc::new(Shared {
+            bytes: AtomicU64::new(u64::MAX),
+            measured: AtomicU64::new(u64::MAX),
+            min,
+        }))
     }
 
     /// Whether clients may produce.
@@ -61,6 +69,18 @@ impl FreeSpace {
         self.0.bytes.load(Relaxed) >= self.0.min / 2
     }
 
+    /// Which writes the last measurement admits. Appends do not count, so that leadership moves at most once per measurement.
+    pub fn headroom(&self) -> Headroom {
+        let measured = self.0.measured.load(Relaxed);
+        if measured >= self.0.min {
+            Headroom::Enough
+        } else if measured >= self.0.min / 2 {
+            Headroom::Low
+        } else {
+            Headroom::Exhausted
+        }
+    }
+
     /// Subtracts the size of appended records.
     pub fn appended(&self, bytes: u64) {
         // Relaxed, because readers need only an approximate value.
@@ -68,8 +88,8 @@ impl FreeSpace {
     }
 
     /// Measures the free space until the task is dropped. Also keeps a reserve file of `reserve_bytes`, and frees it when the
-    /// disk is almost full.
-    pub async fn watch(self, dir: LogDir, reserve_bytes: u64, metrics: Arc<Metrics>) {
+    /// disk is almost full. Notifies `changed` of each new headroom.
+    pub async fn watch(self, dir: LogDir, reserve_bytes: u64, metrics: Arc<Metrics>, changed: Arc<Notify>) {
         let disk = dir.disk();
         let min = self.0.min;
         let root = disk.root().display();
@@ -79,14 +99,21 @@ impl FreeSpace {
             duty.due_in(MEASURE_PAUSE);
             // After an error the last value remains valid. The directory's logs will report the broken disk.
             if let Ok(free) = disk.free_space().await {
+                let former = self.headroom();
                 self.0.bytes.store(free, Relaxed);
+                self.0.measured.store(free, Relaxed);
+                if self.headroom() != former {
+                    changed.notify_one();
+                }
+
                 let was_low = std::mem::replace(&mut is_low, free < min);
                 if is_low && !was_low {
                     norn_env::sometimes!("producers rejected for want of disk space");
                     metrics.low_on_space(1);
                     warn!(
                         "{root} has {free} bytes of free space, less than log.dir.min.free.bytes={min}: producers are \
-                         rejected until there is more. Remove other files, lower the retention of its topics, or lower that setting"
+                         rejected until there is more, unless a replica with space can take their partition over. Remove other files, \
+                         lower the retention of its topics, or lower that setting"
                     );
                 } else if was_low && !is_low {
                     metrics.low_on_space(-1);

@@ -15,6 +15,11 @@ impl DirStalls {
         DirStall(self.clone())
     }
 
+    /// Whether a partition is stalled.
+    pub fn is_any(&self) -> bool {
+        *self.0.borrow() > 0
+    }
+
     /// Waits until a partition is stalled.
     pub async fn until_any(&self) {
         // The wait cannot fail, since `self` is a sender.

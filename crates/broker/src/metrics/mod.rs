@@ -241,7 +241,7 @@ impl Metrics {
     fn register_disks(&self, r: &mut Registry) {
         let low = "Log directories with less free space than log.dir.min.free.bytes";
         r.register("norn_log_directories_low_on_space", low, self.low_on_space.clone());
-        let stalled = "Partitions with a write or sync that takes longer than log.dir.stall.timeout.ms";
+        let stalled = "Partitions with a disk operation that takes longer than log.dir.stall.timeout.ms";
         r.register("norn_stalled_partitions", stalled, self.stalled.clone());
         let incomplete = "Replicas that lack records which are being copied from other replicas";
         r.register("norn_incomplete_logs", incomplete, self.incomplete_logs.clone());

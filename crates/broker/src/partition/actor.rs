@@ -125,6 +125,7 @@ impl Actor {
         if dir.logs.report().lost_unsynced && state.context.config.flush_mode == metadata::FlushMode::Async {
             state.appender.note_power_loss();
         }
+        state.follow_headroom();
         state.tiering.follow(tier);
         complete_producers(&mut log, &mut state);
         state.assign(assignment);

@@ -106,8 +106,8 @@ impl Availability {
         self.stalls.deadline().into_iter().chain(self.stopping.map(|(_, deadline)| deadline)).min()
     }
 
-    pub fn operation_began(&mut self) {
-        self.stalls.operation_began(clock::now());
+    pub fn operation_began(&mut self, now: Instant) {
+        self.stalls.operation_began(now);
     }
 
     pub fn operation_ended(&mut self) {
@@ -132,7 +132,7 @@ impl Availability {
                 norn_env::sometimes!("partition stalled by its disk");
                 warn!(
                     %log,
-                    "the disk does not respond: a write or a sync takes longer than log.dir.stall.timeout.ms. Producers of this \
+                    "the disk does not respond: an operation on the log takes longer than log.dir.stall.timeout.ms. Producers of this \
                      partition wait; check the disk"
                 );
             }

@@ -67,6 +67,8 @@ pub(super) struct ControlMessages {
     /// Messages of other replicas, without records.
     pub received: Vec<(NodeId, ReplicaMessage)>,
     pub standing: StandingMessages,
+    /// Whether the free space of the data directory has crossed a limit.
+    pub has_headroom_changed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -125,6 +127,10 @@ impl ControlMailbox {
 
     pub(super) fn stop(&self, reason: StopReason) {
         self.add(|messages| messages.stop = Some(reason));
+    }
+
+    pub(super) fn headroom_changed(&self) {
+        self.add(|messages| messages.has_headroom_changed = true);
     }
 
     pub(super) fn change_standing(&self, change: impl FnOnce(&mut StandingMessages)) {

@@ -30,7 +30,7 @@ pub(super) async fn serve_during<T>(
     operation: impl Future<Output = T>,
 ) -> Option<T> {
     let mut operation = pin!(operation);
-    state.availability.operation_began();
+    state.operation_began();
     let result = loop {
         select! {
             result = &mut operation => break Some(result),
@@ -40,8 +40,7 @@ pub(super) async fn serve_during<T>(
             break None;
         }
     };
-    state.availability.operation_ended();
-    state.check_stall();
+    state.operation_ended();
     result
 }
 
@@ -155,6 +154,9 @@ fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
         state.log.configure(log_config(&state.context.config));
         state.publisher.invalidate();
         state.step(Event::Configured(replica_settings(&state.context.config, state.context.limits)));
+    }
+    if messages.has_headroom_changed {
+        state.follow_headroom();
     }
     if let Some(partition) = assignment {
         state.tiering.follow(messages.tier.map(|tier| *tier));

@@ -16,6 +16,8 @@ pub(super) struct Leadership {
     /// An assignment that starts a leader epoch, deferred until the write in progress ends.
     deferred_assignment: Option<Arc<metadata::Partition>>,
     resigning: Option<BoxFuture<'static, LeaderEpoch>>,
+    /// The state of the partition in which [`Self::decline_election`] last resigned.
+    declined: Option<metadata::PartitionEpoch>,
 }
 
 impl Leadership {
@@ -74,6 +76,25 @@ impl Leadership {
             }
             .boxed(),
         );
+    }
+
+    /// Resigns if this replica is elected but does not lead yet, and another one is in sync. Returns whether it did, which is at most
+    /// once for each state of the partition.
+    pub fn decline_election(&mut self, context: &PartitionContext, replica: &Replica) -> bool {
+        let Some(partition) = self.deferred_assignment.as_deref().or(replica.partition()) else {
+            return false;
+        };
+        let epoch = partition.leader_epoch;
+        let partition_epoch = Some(partition.partition_epoch);
+        let is_waiting = partition.leader == Some(context.node) && replica.leads_in() != Some(epoch);
+        if !is_waiting || partition.isr.len() < 2 || self.declined == partition_epoch || self.is_resigning() {
+            return false;
+        }
+
+        self.declined = partition_epoch;
+        let is_offline = false;
+        self.resign(context, epoch, is_offline);
+        true
     }
 
     /// Lets a simulation move leadership at any moment, as a disk that hangs for an instant would.

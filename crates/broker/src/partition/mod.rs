@@ -25,6 +25,7 @@ mod compaction;
 mod context;
 mod control_mailbox;
 mod current_view;
+mod disk_health;
 mod events;
 mod follower_reads;
 mod handle;

@@ -1,4 +1,4 @@
-//! Detects that the disk does not respond: a write or a sync of a partition takes longer than `log.dir.stall.timeout.ms`.
+//! Detects that the disk does not respond: an operation or a sync of a partition takes longer than `log.dir.stall.timeout.ms`.
 
 use std::{collections::VecDeque, sync::Arc};
 

@@ -222,7 +222,7 @@ impl PartitionState {
         self.execute_actions();
     }
 
-    fn execute_actions(&mut self) {
+    pub fn execute_actions(&mut self) {
         self.context.observe(|| ReplicaObservation::State(self.replica.state()));
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
@@ -254,6 +254,7 @@ impl PartitionState {
                 self.acks.answer(&self.context, slot, result, log_start);
             }
             Action::Resign { epoch, is_offline } => {
+                self.note_resignation();
                 self.leadership.resign(&self.context, epoch, is_offline);
                 self.publisher.invalidate_if(self.availability.is_stalled());
             }
@@ -297,11 +298,6 @@ impl PartitionState {
             }
             Err(cause) => self.take_offline(Failure::Lasting, &cause),
         }
-    }
-
-    pub fn check_stall(&mut self) {
-        let has_changed = self.availability.check_stall(&self.context.id);
-        self.publisher.invalidate_if(has_changed);
     }
 
     /// Takes the partition offline after a failed operation on its log.
@@ -432,6 +428,8 @@ impl PartitionState {
 
     /// Lets the components follow the replica. Then publishes a new view, unless the current one is up to date.
     pub fn publish(&mut self) {
+        self.decline_election_if_stalled();
+
         let context = &self.context;
         let replica = &self.replica;
         self.replication.update_paces(context, replica);

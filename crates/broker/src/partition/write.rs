@@ -27,7 +27,7 @@ impl LogWrite {
         mut log: Box<PartitionLog>,
         state: &mut PartitionState,
     ) -> BoxFuture<'static, Written> {
-        state.availability.operation_began();
+        state.operation_began();
         async move {
             let result = match &mut self {
                 LogWrite::Leader(write) => write.run(&mut log).await,
@@ -43,8 +43,7 @@ impl Written {
     /// Informs the components of the result, and gives the log back.
     pub fn finish(self, state: &mut PartitionState) -> Box<PartitionLog> {
         let Written { log, write, result } = self;
-        state.availability.operation_ended();
-        state.check_stall();
+        state.operation_ended();
         match (result, write) {
             (Err(cause), _) => state.log_failed(&cause),
             (Ok(()), LogWrite::Leader(write)) => write.finish(&log, state),

@@ -69,7 +69,7 @@ impl DiskSpeed {
     }
 
     /// A disk that has stalled counts as slow without any comparison.
-    fn check_stall(&mut self, took: Duration, settings: &Settings, now: Instant) {
+    pub fn check_stall(&mut self, took: Duration, settings: &Settings, now: Instant) {
         if took >= settings.write_time_max && settings.slow_disk_factor > 0 {
             self.slow_until = Some(now + settings.write_time_max * VERDICT_LASTS);
         }

@@ -6,6 +6,7 @@ mod invariants;
 use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
 use std::time::Instant;
 
+use super::disk_space::Headroom;
 use super::epochs::EpochEnd;
 use super::log::Log;
 use super::message::{Action, OfflineReason};
@@ -50,12 +51,13 @@ struct Exchange {
     is_stalled: bool,
 }
 
-/// The offsets that an Ack reports.
+/// The offsets that an Ack reports, and the headroom.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct AckedOffsets {
     flushed: Offset,
     log_start: Offset,
     cleaned: Offset,
+    headroom: Headroom,
 }
 
 #[derive(Clone, Debug)]
@@ -116,6 +118,12 @@ impl Follower {
         if is_stalled && !exchange.is_stalled {
             exchange.send(Body::Stalled, actions);
         }
+        if exchange.is_stalled && !is_stalled {
+            // The leader counts the disk as stalled until the next Ack, which is due even if no offset has changed.
+            if let Stage::Replicating { acknowledged, .. } = &mut exchange.stage {
+                *acknowledged = None;
+            }
+        }
         exchange.is_stalled = is_stalled;
         if matches!(exchange.stage, Stage::Writing) && shared.log.write.is_none() {
             follow_unclean_election(shared, now, actions);
@@ -129,10 +137,10 @@ impl Follower {
                 let flushed = acknowledged_offset(shared);
                 let log_start = shared.log.start;
                 let cleaned = shared.log.cleaned.offset;
-                let offsets = AckedOffsets { flushed, log_start, cleaned };
+                let offsets = AckedOffsets { flushed, log_start, cleaned, headroom: shared.headroom };
                 if *acknowledged != Some(offsets) {
                     *acknowledged = Some(offsets);
-                    let disk = shared.disk.report(now);
+                    let disk = shared.disk.report(now).with_headroom(shared.headroom);
                     exchange.send(Body::Ack { flushed, log_start, cleaned, disk }, actions);
                 }
             }

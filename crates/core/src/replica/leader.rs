@@ -39,7 +39,7 @@ pub(super) struct Leader {
     until_deleted: PendingAcks,
     /// When the high watermark no longer waits for replicas that are about to join the ISR; `None` if it does not.
     waits_for_joiners_until: Option<Instant>,
-    /// Whether this leader has resigned because its disk hangs or is slow. It leads on until the image shows another leader.
+    /// Whether this leader has resigned because its disk hangs, is slow or is full. It leads on until the image shows another leader.
     has_resigned: bool,
     departure: Departure,
     /// The end of the records that this leader or an earlier one may have acknowledged for `acks=1`.
@@ -292,7 +292,7 @@ impl Leader {
         }
     }
 
-    /// Asks the controller for another leader, since this replica's disk hangs or is slow.
+    /// Asks the controller for another leader, since this replica's disk hangs, is slow or is full.
     fn resign(&mut self, actions: &mut Vec<Action>) {
         self.has_resigned = true;
         actions.push(Action::Resign { epoch: self.lead.epoch, is_offline: false });
@@ -323,7 +323,7 @@ impl Leader {
         members.filter_map(|member| member.lags_at(shared.log.end, shared.settings.lag_time_max)).min()
     }
 
-    /// When the leader resigns because a write or flush takes too long. `None` if no other replica is in sync.
+    /// When the leader resigns because a disk operation takes too long. `None` if no other replica is in sync.
     fn resigns_at(&self, shared: &Shared) -> Option<Instant> {
         let has_successor = shared.isr().any(|node| *node != shared.node);
         if self.has_resigned || !has_successor {
@@ -355,7 +355,8 @@ impl Leader {
 
         self.answer(shared, actions);
         self.departure = self.departure.next(&self.successors(shared), now);
-        if !self.has_resigned && is_spared(shared.node, &self.followers, shared, now) {
+        let is_slow = is_spared(shared.node, &self.followers, shared, now);
+        if !self.has_resigned && (is_slow || self.successors(shared).have_more_space(now)) {
             self.resign(actions);
         }
         self.replicate(shared, now, actions);

@@ -5,13 +5,14 @@ use std::time::Instant;
 
 use norn_protocol::types::{BrokerEpoch, NodeId, Offset};
 
+use super::disk_space::{headroom_of, is_too_full, Headroom};
 use super::followers::Followers;
 use super::progress::Progress;
 use super::shared::Shared;
 use super::successors::Successors;
 use crate::metadata::{Partition, KNOWN_MEMBER};
 
-/// The fewest other members that must remain for a slow replica to leave the ISR, whatever `min.insync.replicas` permits.
+/// The fewest other members that must remain for a slow or full replica to leave the ISR, whatever `min.insync.replicas` permits.
 const REPLICAS_BESIDE_SLOW_MIN: usize = 2;
 
 /// The ISR that the leader wants.
@@ -72,11 +73,15 @@ fn has_to_leave(follower: &Progress, successors: &Successors<'_>, now: Instant) 
         || successors.excludes(follower.node)
 }
 
-/// Whether a replica belongs outside the ISR because of its slow disk: enough others are in it. The replica still gets all records.
+/// Whether a replica belongs outside the ISR because of its slow or full disk: enough others are in it. The replica still gets all records.
 ///
 /// A member leaves only on a recent verdict, and only for replicas that have shown to be there. Otherwise, of disks that stalled
 /// together, the one whose verdict ends last would have to leave.
 pub(super) fn is_spared(node: NodeId, followers: &Followers, shared: &Shared, now: Instant) -> bool {
+    if followers.get(&node).is_some_and(|follower| is_too_full(follower, followers, shared, now)) {
+        return true;
+    }
+
     let slow_until = |node: NodeId| match followers.get(&node) {
         Some(follower) => follower.slow_until,
         None => shared.disk.slow_until,
@@ -87,17 +92,26 @@ pub(super) fn is_spared(node: NodeId, followers: &Followers, shared: &Shared, no
         return false;
     }
 
-    let can_stand_in = |follower: &Progress| {
-        let has_answered = follower.broker_epoch.is_some() && follower.flushed.is_some();
-        !lags(follower, shared, now) && (!is_member || has_answered)
-    };
+    let can_stand_in =
+        |follower: &Progress| !lags(follower, shared, now) && (!is_member || has_answered(follower));
     let fast = shared.isr().filter(|member| slow_until(**member).is_none_or(|until| until <= now));
-    let others = fast.filter(|member| followers.get(member).is_none_or(can_stand_in));
-    others.count() >= shared.settings.min_insync_replicas.max(REPLICAS_BESIDE_SLOW_MIN)
+    let writable = fast.filter(|member| headroom_of(**member, followers, shared) == Headroom::Enough);
+    let others = writable.filter(|member| followers.get(member).is_none_or(can_stand_in));
+    others.count() >= stand_ins_min(shared)
 }
 
-/// Whether the follower is offline, or has not been caught up for `replica.lag.time.max.ms`.
-fn lags(follower: &Progress, shared: &Shared, now: Instant) -> bool {
+/// The fewest healthy members that let a slow or full replica stay outside the ISR.
+pub(super) fn stand_ins_min(shared: &Shared) -> usize {
+    shared.settings.min_insync_replicas.max(REPLICAS_BESIDE_SLOW_MIN)
+}
+
+/// Whether the follower is connected, and has sent an Ack in this leader epoch.
+pub(super) fn has_answered(follower: &Progress) -> bool {
+    follower.broker_epoch.is_some() && follower.flushed.is_some()
+}
+
+/// Whether the follower is offline or stalled, or has not been caught up for `replica.lag.time.max.ms`.
+pub(super) fn lags(follower: &Progress, shared: &Shared, now: Instant) -> bool {
     let lags_at = follower.lags_at(shared.log.end, shared.settings.lag_time_max);
     follower.is_offline || lags_at.is_some_and(|at| at <= now)
 }

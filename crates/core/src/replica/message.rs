@@ -47,7 +47,7 @@ pub struct Settings {
     pub min_insync_replicas: usize,
     /// `replica.lag.time.max.ms`: a follower that has not caught up for so long leaves the ISR.
     pub lag_time_max: Duration,
-    /// A leader whose oldest write or flush takes longer resigns, if another replica is in sync. A follower leaves the ISR.
+    /// A leader whose oldest disk operation takes longer resigns, if another replica is in sync. A follower leaves the ISR.
     pub write_time_max: Duration,
     /// A replica whose disk is this many times slower than those of the others, for `write_time_max`, leaves the ISR if enough of them
     /// remain. 0: never.

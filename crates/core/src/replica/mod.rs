@@ -8,6 +8,7 @@ mod bounds;
 mod cleaned;
 mod cleaning;
 mod departure;
+mod disk_space;
 mod disk_speed;
 mod disk_times;
 mod epochs;
@@ -22,6 +23,7 @@ mod log;
 mod membership;
 mod message;
 mod offline;
+mod operation;
 mod peer;
 mod pending;
 mod progress;
@@ -37,6 +39,8 @@ mod tier;
 
 pub use bounds::{check_epoch, fetch_answers_at_once, offset_lag, Bounds, FetchAt};
 pub use cleaned::{Cleaned, LeaderCleaned};
+#[doc(hidden)]
+pub use disk_space::Headroom;
 pub use epochs::{EpochEnd, EpochStart};
 pub use follower::Followed;
 pub use message::{Acks, Action, AlterOutcome, Event, OfflineReason, OpenedLog, Settings, Slot};

@@ -61,7 +61,7 @@ pub enum Body {
 pub struct DiskReport {
     /// How long its latest records took to be flushed.
     pub time: Option<Duration>,
-    /// How much longer the disk counts as slow, if it does.
+    /// How much longer the disk counts as slow, if it does. Values of more than 71 minutes stand for a lack of space.
     pub slow_for: Option<Duration>,
 }
 

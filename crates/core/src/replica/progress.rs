@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 
 use super::cleaned::LeaderCleaned;
+use super::disk_space::Headroom;
 use super::epochs::EpochEnd;
 use super::log::Log;
 use super::message::Action;
@@ -19,7 +20,7 @@ pub(super) const RETRY: Duration = Duration::from_secs(1);
 /// Each unanswered Open doubles that time, up to this. A follower with very many partitions may need seconds to answer all, and
 /// another Open voids the answer that is on its way.
 const RETRY_MAX: Duration = Duration::from_secs(4);
-/// After this time the leader asks again whether an offline replica has its log open.
+/// After this time the leader asks again whether an offline replica has its log open, or a full one has space.
 const OFFLINE_RETRY: Duration = Duration::from_secs(5);
 /// How long after it was last caught up a replica holds up the high watermark to join the ISR.
 const JOIN_TIME: Duration = Duration::from_millis(200);
@@ -55,6 +56,9 @@ pub(super) struct Progress {
     /// The follower's latest disk time, and until when its disk counts as slow.
     pub disk_time: Option<Duration>,
     pub slow_until: Option<Instant>,
+    pub headroom: Headroom,
+    /// Whether the follower has reported that its disk does not respond, and has sent no Ack since.
+    is_stalled: bool,
     attempt: u32,
     state: State,
     retry_at: Option<Instant>,
@@ -116,6 +120,8 @@ impl Progress {
             is_offline: false,
             disk_time: None,
             slow_until: None,
+            headroom: Headroom::Enough,
+            is_stalled: false,
             attempt: 0,
             state: State::Idle,
             retry_at: None,
@@ -228,7 +234,8 @@ impl Progress {
             Body::Ack { flushed, log_start, cleaned, disk } => {
                 self.cleaned = Some(cleaned);
                 self.disk_time = disk.time;
-                self.slow_until = disk.slow_for.map(|time| now + time);
+                self.slow_until = disk.slow_until(now);
+                self.headroom = disk.headroom();
                 self.acknowledged(flushed, log_start, log, now);
             }
             // The follower has a newer image. When this node gets it, it stops leading or opens the exchange again.
@@ -246,6 +253,11 @@ impl Progress {
                 self.caught_up_at = None;
                 self.target = (now, log.end);
                 self.has_caught_up = false;
+                self.is_stalled = true;
+                // The Ack that ends the stall may be lost, and an idle partition would send no other.
+                if self.broker_epoch.is_some() {
+                    self.retry_at.get_or_insert(now + RETRY);
+                }
             }
             // The follower sends Ready once its image is new enough. If that is lost, the next Open asks again.
             Body::NotYet => {}
@@ -300,6 +312,10 @@ impl Progress {
 
         let is_complete = self.flushed >= Some(log.end) && self.log_start >= log.start;
         self.retry_at = if is_complete { None } else { Some(now + RETRY) };
+        if self.headroom != Headroom::Enough {
+            self.retry_at.get_or_insert(now + OFFLINE_RETRY);
+        }
+        self.is_stalled = false;
         self.update_caught_up(log.end, now);
     }
 
@@ -385,6 +401,7 @@ impl Progress {
         let overdue = now.checked_duration_since(self.retry_at()?)?;
         match self.state {
             State::Idle => None,
+            State::Replicating { .. } if self.headroom != Headroom::Enough => None,
             State::Opening if self.open_timeout == RETRY_MAX => Some(RETRY_MAX + overdue),
             State::Opening | State::Replicating { .. } => Some(RETRY + overdue),
         }
@@ -412,7 +429,7 @@ impl Progress {
 
     /// Updates when the follower was last caught up, by its flushed offset and the leader's present and earlier log ends.
     pub fn update_caught_up(&mut self, log_end: Offset, now: Instant) {
-        if self.broker_epoch.is_none() {
+        if self.broker_epoch.is_none() || self.is_stalled {
             return;
         }
         if self.flushed >= Some(log_end) {
@@ -439,7 +456,7 @@ impl Progress {
 
     /// When the follower begins to count as lagging, unless it catches up before. `None` if it is connected and caught up.
     pub fn lags_at(&self, log_end: Offset, lag_time_max: Duration) -> Option<Instant> {
-        let is_behind = self.broker_epoch.is_none() || self.flushed < Some(log_end);
+        let is_behind = self.broker_epoch.is_none() || self.is_stalled || self.flushed < Some(log_end);
         is_behind.then(|| self.caught_up_at.map_or(self.target.0, |at| at + lag_time_max))
     }
 }

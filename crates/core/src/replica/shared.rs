@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use norn_protocol::types::{BrokerEpoch, NodeId, Offset};
 
+use super::disk_space::Headroom;
 use super::disk_speed::DiskSpeed;
 use super::follower::PendingOpen;
 use super::log::Log;
@@ -27,6 +28,9 @@ pub(super) struct Shared {
     /// The number of the last AlterPartition request.
     pub last_request: u64,
     pub disk: DiskSpeed,
+    pub headroom: Headroom,
+    /// When the operation that has the log began.
+    pub busy_since: Option<Instant>,
     /// The value of the last [`super::Event::Repairing`].
     pub is_repairing: bool,
     pub handovers: Handovers,
@@ -65,9 +69,10 @@ impl Shared {
         })
     }
 
-    /// When the disk begins to count as stalled, unless the oldest write or flush ends before.
+    /// When the disk begins to count as stalled, unless the oldest operation or flush ends before.
     pub fn stalls_at(&self) -> Option<Instant> {
-        Some(self.log.oldest_operation()? + self.settings.write_time_max)
+        let oldest = self.log.oldest_operation().into_iter().chain(self.busy_since).min()?;
+        Some(oldest + self.settings.write_time_max)
     }
 
     pub fn raise_high_watermark(&mut self, to: Offset, actions: &mut Vec<Action>) {

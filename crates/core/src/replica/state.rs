@@ -8,6 +8,7 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
 
 use super::bounds::Bounds;
+use super::disk_space::Headroom;
 use super::disk_speed::DiskSpeed;
 use super::follower::{answer_open, Followed, Follower, PendingOpen};
 use super::leader::Leader;
@@ -49,6 +50,8 @@ impl Replica {
             pending_open: None,
             last_request: 0,
             disk: DiskSpeed::default(),
+            headroom: Headroom::Enough,
+            busy_since: None,
             is_repairing: false,
             handovers: Handovers::default(),
             high_watermark_delay: Duration::ZERO,
@@ -189,10 +192,12 @@ impl Replica {
         self.leader().is_none_or(|leader| leader.successors(&self.shared).are_drained())
     }
 
-    /// Whether this replica leads and is drained, and the preferred one is another member of the ISR.
+    /// Whether this replica leads and is drained, and the preferred one is another member of the ISR. A preferred replica with
+    /// less headroom does not count, since it would hand the partition back.
     pub fn awaits_preferred(&self) -> bool {
-        self.leader().is_some_and(|leader| leader.successors(&self.shared).has_preferred())
-            && self.is_drained()
+        let Some(leader) = self.leader() else { return false };
+        let successors = leader.successors(&self.shared);
+        successors.has_preferred() && !successors.is_preferred_fuller() && successors.are_drained()
     }
 
     /// Lets a handover go to any member of the ISR until this time, and not only to the preferred replica.

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use norn_protocol::types::{NodeId, Offset};
 
+use super::disk_space::{headroom_of, is_responsive, successor_headroom};
 use super::followers::Followers;
 use super::isr::IsrRequests;
 use super::progress::Progress;
@@ -145,6 +146,23 @@ impl Successors<'_> {
     pub fn has_preferred(&self) -> bool {
         let first = self.shared.partition.as_ref().and_then(|partition| partition.replicas.first());
         first.is_some_and(|first| self.members().any(|node| node == *first))
+    }
+
+    /// Whether the preferred replica has less headroom than the leader.
+    pub fn is_preferred_fuller(&self) -> bool {
+        let first = self.shared.partition.as_ref().and_then(|partition| partition.replicas.first());
+        first.is_some_and(|first| headroom_of(*first, self.followers, self.shared) < self.shared.headroom)
+    }
+
+    /// Whether each member that the controller may elect has more headroom than the leader, and all acknowledged records.
+    pub fn have_more_space(&self, now: Instant) -> bool {
+        let Some(needed) = successor_headroom(self.followers, self.shared, now) else { return false };
+        let can_take_over = |member: &Progress| {
+            member.headroom == needed
+                && is_responsive(member, self.shared, now)
+                && self.end_on(member.node) >= self.acknowledged
+        };
+        self.members().all(|node| self.followers.get(&node).is_some_and(can_take_over))
     }
 
     /// Whether a shutdown needs this follower outside the ISR, since its election would lose acknowledged records.

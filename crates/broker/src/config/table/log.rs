@@ -29,7 +29,8 @@ pub(super) const STORAGE: [ConfigDef; 9] = [
         Long,
         "268435456",
         Allowed::AtLeast(0),
-        "Minimum free space on the volume of a data directory. Below it, producers are rejected with KAFKA_STORAGE_ERROR, \
+        "Minimum free space on the volume of a data directory. Below it, in-sync replicas with space take over as leaders. \
+         Without one, producers are rejected with KAFKA_STORAGE_ERROR, \
          while metadata, committed offsets and retention still work. Kafka writes until the disk is full, and then stops. \
          By default at most a tenth of the smallest such volume. Not a setting of Kafka.",
     ),
@@ -38,7 +39,7 @@ pub(super) const STORAGE: [ConfigDef; 9] = [
         Long,
         "10000",
         Allowed::AtLeast(1),
-        "How long a write or sync of a partition may take. Then the disk counts as stalled: /healthz reports it, and another \
+        "How long a disk operation of a partition may take. Then the disk counts as stalled: /healthz reports it, and another \
          in-sync replica becomes the leader. Not a setting of Kafka.",
     ),
     with_default(

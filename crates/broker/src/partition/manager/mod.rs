@@ -22,6 +22,7 @@ mod reconcile;
 mod start;
 mod strays;
 mod table_publisher;
+mod unopened;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -54,6 +55,7 @@ pub(crate) use strays::identify_logs;
 use table_publisher::TablePublisher;
 use tokio::sync::watch;
 use tracing::error;
+use unopened::UnopenedLeaders;
 
 use super::{
     ready_set::ReadySet, shard::Shards, shared_dir::SharedDir, stop::PartitionExit, view::PublishedView,
@@ -138,6 +140,7 @@ pub(crate) struct PartitionManager {
     offline: OfflinePartitions,
     deletions: Deletions,
     disk_space: DiskSpace,
+    unopened: UnopenedLeaders,
 
     /// Futures without a result, such as removals of files. A shutdown drops them.
     background: FuturesUnordered<BoxFuture<'static, ()>>,
@@ -159,6 +162,7 @@ impl PartitionManager {
             to_open: OpenQueue::new(setup.dirs.len(), setup.recovery_threads),
             deletions: Deletions::new(&setup.dirs),
             disk_space: DiskSpace::new(&setup),
+            unopened: UnopenedLeaders::new(setup.storage.stall_timeout),
             shards: Shards::spawn(setup.workers, &retention),
             shared_dirs: setup.dirs.iter().cloned().map(SharedDir::new).collect(),
             setup,
@@ -224,6 +228,7 @@ impl PartitionManager {
             }
             shown.show(|| self.pending_work());
             let reopen_at = self.offline.reopen_at();
+            let unopened_at = self.unopened.check_at();
             select! {
                 _ = shutdown.signaled() => break,
                 Some(opened) = self.opening.next(), if !self.opening.is_empty() => {
@@ -237,6 +242,8 @@ impl PartitionManager {
                 Some(renamed) = self.deletions.next_renamed(), if self.deletions.renaming_count() > 0 => self.log_renamed(renamed),
                 Some((id, exit)) = self.shards.next_exit() => self.task_ended(id, exit),
                 _ = self.started.changed(), if !self.starting.is_empty() => self.publish_started(),
+                () = self.disk_space.changed() => self.announce_headroom(),
+                _ = clock::idle_until(unopened_at.unwrap_or(retention)), if unopened_at.is_some() => self.resign_unopened(),
                 // Each partition checks its files first.
                 Some(()) = failed_write_backs.next() => self.trigger_retention(),
                 _ = clock::idle_until(retention) => {
@@ -289,6 +296,12 @@ impl PartitionManager {
         self.take_offline(open.log.clone(), Some(open.dir), cause);
         self.release_name(&open.log);
         self.reconcile(id);
+    }
+
+    fn announce_headroom(&self) {
+        for open in self.open.values() {
+            open.partition.control.headroom_changed();
+        }
     }
 
     /// Has all partitions enforce their retention now, and updates the metric of compacted topics.

@@ -37,6 +37,11 @@ impl OpenQueue {
         self.next.contains(&id) || self.dirs.iter().any(|dir| dir.waiting.contains(&id))
     }
 
+    /// The data directory in which the partition waits for other logs to open.
+    pub fn awaited_dir(&self, id: PartitionId) -> Option<usize> {
+        self.dirs.iter().position(|dir| dir.waiting.contains(&id))
+    }
+
     pub fn waiting(&self) -> usize {
         self.next.len() + self.dirs.iter().map(|dir| dir.waiting.len()).sum::<usize>()
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::FutureExt;
 use norn_core::metadata::{Image, ImageDelta, Topic, TopicConfig};
-use norn_env::task;
+use norn_env::{clock, task};
 use norn_log::LogId;
 use norn_protocol::types::{PartitionId, PartitionIndex};
 use tracing::info;
@@ -145,6 +145,11 @@ impl PartitionManager {
                 return self.resign_offline(id);
             }
             self.offline.begin_reopening(id);
+        }
+
+        let is_open = self.open.get(&id).is_some_and(|open| !open.is_deleted);
+        if !is_open && assignment.leader == Some(node) && assignment.isr.len() > 1 {
+            self.unopened.insert(id, clock::now());
         }
 
         let config = self.config_of(topic);

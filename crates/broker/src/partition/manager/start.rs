@@ -6,6 +6,7 @@ use norn_core::{
     metadata::{self, TopicConfig},
     record_rules::RecordRules,
 };
+use norn_env::clock;
 use norn_log::{LogError, LogId};
 use norn_protocol::types::PartitionId;
 use tracing::error;
@@ -48,11 +49,14 @@ impl PartitionManager {
 
     fn begin_open(&mut self, log: LogId, config: Arc<TopicConfig>) {
         let existing = self.logs_on_disk.get(&log).copied();
-        let dirs = match existing {
+        let mut dirs = match existing {
             Some(dir) if is_outdated(&self.image, self.setup.node, &log, &self.setup.dirs, dir) => vec![],
             Some(dir) => vec![dir],
             None => self.dirs_for_new_log(&log),
         };
+        dirs.sort_by_key(|dir| {
+            self.setup.stalls[*dir].is_any() || !self.disk_space.of(*dir).admits_clients()
+        });
         let Some(first) = dirs.first() else {
             error!(
                 code = "log-directory-missing",
@@ -66,6 +70,7 @@ impl PartitionManager {
             return;
         }
         self.names.reserve(&log, *first);
+        self.unopened.opening_began(id, *first, clock::now());
 
         let dirs = dirs.into_iter().map(|dir| (dir, self.setup.dirs[dir].clone())).collect();
         let origin = match existing {
@@ -83,6 +88,7 @@ impl PartitionManager {
         let OpenOutcome { log, first_dir, dir, opened } = outcome;
         self.to_open.end(first_dir);
         let id = log.partition_id();
+        self.unopened.remove(id);
         let former_cause = self.offline.end_reopening(id).map(|offline| offline.cause);
         let opened = match opened {
             Ok(opened) => opened,

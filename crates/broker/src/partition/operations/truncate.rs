@@ -74,7 +74,8 @@ pub(super) async fn restart(
     truncated(log, state, from, start, lost).await?;
     if let Some(epoch) = state.replica.leads_in() {
         // The election has waited for this.
-        log.assign_epoch(epoch, start).await?;
+        let Some(assigned) = serve_during(state, log.assign_epoch(epoch, start)).await else { return Ok(()) };
+        assigned?;
         state.log_changed(log);
     }
     Ok(())
@@ -109,7 +110,11 @@ async fn truncated(
     let earlier = earlier_producers(state, end);
     if matches!(state.producers.truncate_to(end), Rollback::Rebuild) {
         norn_env::sometimes!("producers rebuilt after a truncation");
-        (state.producers, hidden) = replay(log).await?;
+        let Some(replayed) = serve_during(state, replay(log)).await else {
+            // The producers' states are incomplete, so the shutdown must not store them.
+            return Err(LogError::Offline { reason: "its disk did not respond during the shutdown".into() });
+        };
+        (state.producers, hidden) = replayed?;
         keep_producers(log, state, earlier);
     }
     renew_snapshot(log, state);

@@ -31,7 +31,12 @@ impl Follower {
     fn check_in_step(&self, shared: &Shared, acknowledged: Option<AckedOffsets>) {
         let log = &shared.log;
         let flushed = acknowledged_offset(shared);
-        let offsets = AckedOffsets { flushed, log_start: log.start, cleaned: log.cleaned.offset };
+        let offsets = AckedOffsets {
+            flushed,
+            log_start: log.start,
+            cleaned: log.cleaned.offset,
+            headroom: shared.headroom,
+        };
         assert_eq!(acknowledged, Some(offsets), "a follower reports each change of its offsets");
 
         assert!(self.leader_sparse_end.is_some(), "a follower knows how far its leader cleans");

@@ -2,8 +2,10 @@
 
 mod cleaning;
 mod follower;
+mod full_disk;
 mod gathering;
 mod handover;
+mod hanging_disk;
 mod model;
 mod moves;
 mod reads;

@@ -6,13 +6,13 @@ const FAST: Duration = Duration::from_millis(1);
 const SLOW: Duration = Duration::from_millis(100);
 
 /// Three connected replicas with a controller that grants each request. Node 1 leads at first.
-struct Replicas {
-    nodes: Vec<Replica>,
-    now: Instant,
-    leader: i32,
-    leader_epoch: i32,
+pub(super) struct Replicas {
+    pub nodes: Vec<Replica>,
+    pub now: Instant,
+    pub leader: i32,
+    pub leader_epoch: i32,
     partition_epoch: i32,
-    isr: Vec<i32>,
+    pub isr: Vec<i32>,
     /// The nodes that have reported a slow disk.
     reported: Vec<i32>,
     /// The node whose process has ended.
@@ -20,7 +20,7 @@ struct Replicas {
 }
 
 impl Replicas {
-    fn new(settings: Settings) -> Self {
+    pub fn new(settings: Settings) -> Self {
         let Node { now, .. } = Node::new(settings, 0);
         let log = OpenedLog { start: Offset(0), end: Offset(0), high_watermark: Offset(0), epochs: vec![] };
         let nodes = (1..=3).map(|id| Replica::new(NodeId(id), settings, log.clone())).collect();
@@ -52,12 +52,16 @@ impl Replicas {
         }
     }
 
-    fn step(&mut self, node: i32, event: Event) {
+    pub fn step(&mut self, node: i32, event: Event) {
         if self.dead == Some(node) {
             return;
         }
         let mut actions = vec![];
         self.nodes[node as usize - 1].step(event, self.now, &mut actions);
+        self.execute(node, actions);
+    }
+
+    pub fn execute(&mut self, node: i32, actions: Vec<Action>) {
         for action in actions {
             match action {
                 Action::Send { to, message } => {
@@ -103,7 +107,7 @@ impl Replicas {
         }
     }
 
-    fn wait(&mut self, time: Duration) {
+    pub fn wait(&mut self, time: Duration) {
         self.now += time;
         if self.nodes[self.leader as usize - 1].next_deadline().is_some_and(|at| at <= self.now) {
             self.step(self.leader, Event::Tick);

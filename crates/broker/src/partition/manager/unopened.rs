@@ -1,0 +1,144 @@
+//! Hands over the partitions that this node is to lead, but whose logs it cannot open because a disk hangs.
+//!
+//! Such a partition has no task yet that could notice the stall. A long queue alone is no reason to resign: when a large topic is
+//! created, the successors have the same queue. So a queued partition counts as stalled only if its directory makes no progress.
+
+use std::collections::BTreeMap;
+
+use futures::FutureExt;
+use norn_env::clock::{self, Duration, Instant};
+use norn_protocol::types::PartitionId;
+use tracing::warn;
+
+use super::{assigned, PartitionManager};
+
+/// The shortest wait, whatever the stall timeout. Opening a log takes several syncs in a row.
+const TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// The most checks per stall timeout. Each reads all partitions that wait.
+const CHECKS_MAX: u32 = 10;
+
+/// The partitions that wait for their logs while this node is their leader.
+pub(super) struct UnopenedLeaders {
+    timeout: Duration,
+    /// When each partition began to wait, or to open its log.
+    since: BTreeMap<PartitionId, Instant>,
+    /// When each data directory last began to open a log.
+    progress: BTreeMap<usize, Instant>,
+    check_at: Option<Instant>,
+}
+
+impl UnopenedLeaders {
+    pub fn new(stall_timeout: Duration) -> Self {
+        let timeout = stall_timeout.max(TIMEOUT_MIN);
+        UnopenedLeaders { timeout, since: BTreeMap::new(), progress: BTreeMap::new(), check_at: None }
+    }
+
+    pub fn insert(&mut self, id: PartitionId, now: Instant) {
+        self.since.entry(id).or_insert(now);
+        self.check_at.get_or_insert(now + self.timeout);
+    }
+
+    pub fn opening_began(&mut self, id: PartitionId, dir: usize, now: Instant) {
+        self.progress.insert(dir, now);
+        if let Some(since) = self.since.get_mut(&id) {
+            *since = now;
+        }
+    }
+
+    pub fn remove(&mut self, id: PartitionId) {
+        self.since.remove(&id);
+        if self.since.is_empty() {
+            self.check_at = None;
+        }
+    }
+
+    /// When to call [`Self::take_stalled`] next.
+    pub fn check_at(&self) -> Option<Instant> {
+        self.check_at
+    }
+
+    /// Removes the partitions that have made no progress for the timeout. `awaited_dir` gives the directory of a queued one.
+    fn take_stalled(
+        &mut self,
+        now: Instant,
+        awaited_dir: impl Fn(PartitionId) -> Option<usize>,
+    ) -> Vec<PartitionId> {
+        let mut stalled = vec![];
+        for (id, since) in &mut self.since {
+            if let Some(progress) = awaited_dir(*id).and_then(|dir| self.progress.get(&dir)) {
+                *since = Instant::max(*since, *progress);
+            }
+            if *since + self.timeout <= now {
+                stalled.push(*id);
+            }
+        }
+        for id in &stalled {
+            self.since.remove(id);
+        }
+
+        let earliest = now + self.timeout / CHECKS_MAX;
+        let oldest = self.since.values().min().copied();
+        self.check_at = oldest.map(|since| earliest.max(since + self.timeout));
+        stalled
+    }
+}
+
+impl PartitionManager {
+    /// Resigns the leadership of each partition whose log has not opened in time, if another replica is in sync.
+    pub(super) fn resign_unopened(&mut self) {
+        let stalled = self.unopened.take_stalled(clock::now(), |id| self.to_open.awaited_dir(id));
+        let mut count = 0_usize;
+        for id in stalled {
+            let Some(partition) = assigned(&self.image, id) else { continue };
+            let is_offline = self.offline.get(id).is_some();
+            if is_offline || partition.leader != Some(self.setup.node) || partition.isr.len() < 2 {
+                continue;
+            }
+
+            let epoch = partition.leader_epoch;
+            let controller = self.setup.controller.clone();
+            let (topic, index) = id;
+            let resigning =
+                async move { controller.resign_leadership(topic, index.0, epoch, is_offline).await };
+            self.background.push(resigning.boxed());
+            count += 1;
+        }
+        if count > 0 {
+            norn_env::sometimes!("leader resigns because its log does not open");
+            warn!(
+                "the logs of {count} partition(s) have not opened within log.dir.stall.timeout.ms, so other replicas take over as \
+                 leaders; check the disks"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_protocol::types::{PartitionIndex, TopicId};
+
+    use super::*;
+
+    #[test]
+    fn a_queued_partition_is_stalled_only_if_its_directory_makes_no_progress() {
+        norn_env::testing::run(|| async {
+            let id = |index| (TopicId::NONE, PartitionIndex(index));
+            let began = clock::now();
+            let at = |seconds| began + Duration::from_secs(seconds);
+            let mut unopened = UnopenedLeaders::new(Duration::from_secs(10));
+            for index in 0..3 {
+                unopened.insert(id(index), at(0));
+            }
+            let awaited_dir = |queued: PartitionId| (queued == id(2)).then_some(0);
+            unopened.opening_began(id(0), 0, at(0));
+            unopened.opening_began(id(1), 0, at(7));
+            unopened.remove(id(1));
+
+            assert_eq!(unopened.check_at(), Some(at(10)));
+            assert_eq!(unopened.take_stalled(at(10), awaited_dir), [id(0)]);
+            assert_eq!(unopened.check_at(), Some(at(17)));
+            assert_eq!(unopened.take_stalled(at(17), awaited_dir), [id(2)]);
+            assert_eq!(unopened.check_at(), None);
+        });
+    }
+}

@@ -1,0 +1,111 @@
+//! Moves leadership away from a disk that is short of space.
+//!
+//! Each follower reports its [`Headroom`] in its Acks. A leader hands over only to a replica with more headroom than its own, so
+//! leadership stays where it is when all disks are equally full. The controller knows nothing of space, and may elect any member of
+//! the ISR. So the leader first removes the other full replicas from the ISR, and then resigns.
+
+use std::time::{Duration, Instant};
+
+use norn_protocol::types::NodeId;
+
+use super::followers::Followers;
+use super::membership::{has_answered, lags, stand_ins_min};
+use super::message::Action;
+use super::peer::DiskReport;
+use super::progress::Progress;
+use super::shared::Shared;
+use super::state::Replica;
+
+/// The two highest values of [`DiskReport::slow_for`] that a frame can carry stand for a lack of space. A leader of version 0.5 takes
+/// them for a slow disk, and so keeps the replica out of the ISR as well.
+const EXHAUSTED: Duration = Duration::from_micros(u32::MAX as u64);
+const LOW: Duration = Duration::from_micros(u32::MAX as u64 - 1);
+/// The highest value that stands for a slow disk.
+const SLOW_FOR_MAX: Duration = Duration::from_micros(u32::MAX as u64 - 2);
+
+/// Which writes a replica's disk has space for. A greater value is better.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum Headroom {
+    /// The replica takes no records.
+    Exhausted,
+    /// The replica takes the records of coordinators and of its leader, but rejects producers.
+    Low,
+    #[default]
+    Enough,
+}
+
+impl DiskReport {
+    pub(super) fn with_headroom(self, headroom: Headroom) -> DiskReport {
+        let slow_for = match headroom {
+            Headroom::Exhausted => Some(EXHAUSTED),
+            Headroom::Low => Some(LOW),
+            Headroom::Enough => self.slow_for.map(|time| time.min(SLOW_FOR_MAX)),
+        };
+        DiskReport { slow_for, ..self }
+    }
+
+    pub(super) fn headroom(self) -> Headroom {
+        match self.slow_for {
+            Some(EXHAUSTED) => Headroom::Exhausted,
+            Some(LOW) => Headroom::Low,
+            _ => Headroom::Enough,
+        }
+    }
+
+    /// When the disk ceases to count as slow, if it does at `now`.
+    pub(super) fn slow_until(self, now: Instant) -> Option<Instant> {
+        self.slow_for.filter(|time| *time <= SLOW_FOR_MAX).map(|time| now + time)
+    }
+}
+
+impl Replica {
+    /// Takes a new measurement of the disk's free space.
+    #[doc(hidden)]
+    pub fn set_headroom(&mut self, headroom: Headroom, now: Instant, actions: &mut Vec<Action>) {
+        self.shared.headroom = headroom;
+        self.advance(now, actions);
+    }
+}
+
+/// The headroom of a follower, or of the leader itself.
+pub(super) fn headroom_of(node: NodeId, followers: &Followers, shared: &Shared) -> Headroom {
+    followers.get(&node).map_or(shared.headroom, |follower| follower.headroom)
+}
+
+/// The headroom that the leader's successor must have. `None` unless a member of the ISR has more than the leader.
+pub(super) fn successor_headroom(followers: &Followers, shared: &Shared, now: Instant) -> Option<Headroom> {
+    if shared.headroom == Headroom::Enough {
+        return None;
+    }
+    let members = shared.isr().filter_map(|node| followers.get(node));
+    let responsive = members.filter(|member| is_responsive(member, shared, now));
+    responsive.map(|member| member.headroom).max().filter(|best| *best > shared.headroom)
+}
+
+/// Whether a follower belongs outside the ISR, so that no election chooses its full disk. That is the case while its leader hands
+/// over to a better replica, and while enough healthy members remain.
+pub(super) fn is_too_full(follower: &Progress, followers: &Followers, shared: &Shared, now: Instant) -> bool {
+    if follower.headroom == Headroom::Enough {
+        return false;
+    }
+    if let Some(needed) = successor_headroom(followers, shared, now) {
+        return follower.headroom < needed;
+    }
+
+    // A member leaves only for replicas that have answered. A replica that is outside does not join while a new leader awaits them.
+    let is_member = shared.isr().any(|node| *node == follower.node);
+    let is_healthy = |node: &&NodeId| match followers.get(node) {
+        Some(member) => {
+            let is_slow = member.slow_until.is_some_and(|until| now < until);
+            let is_present = !lags(member, shared, now) && (!is_member || has_answered(member));
+            member.headroom == Headroom::Enough && !is_slow && is_present
+        }
+        None => shared.headroom == Headroom::Enough && !shared.disk.is_slow(now),
+    };
+    shared.isr().filter(is_healthy).count() >= stand_ins_min(shared)
+}
+
+pub(super) fn is_responsive(follower: &Progress, shared: &Shared, now: Instant) -> bool {
+    has_answered(follower) && !lags(follower, shared, now)
+}

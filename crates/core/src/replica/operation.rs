@@ -1,0 +1,28 @@
+//! Times the operations that occupy a replica's log.
+//!
+//! Writes queue behind a deletion, a snapshot or the swap of a cleaned segment, so they never start if that operation hangs. The
+//! partition therefore reports every operation, whatever its kind, and each can make the disk count as stalled.
+
+use std::time::Instant;
+
+use super::message::Action;
+use super::state::Replica;
+
+impl Replica {
+    /// An operation has the log from now on. One runs at a time.
+    #[doc(hidden)]
+    pub fn operation_began(&mut self, now: Instant) {
+        self.shared.busy_since = Some(now);
+    }
+
+    /// The operation has ended. If it had stalled, a follower tells its leader that the disk responds again.
+    #[doc(hidden)]
+    pub fn operation_ended(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let Some(began) = self.shared.busy_since.take() else { return };
+        let took = now - began;
+        if took >= self.shared.settings.write_time_max {
+            self.shared.disk.check_stall(took, &self.shared.settings, now);
+            self.advance(now, actions);
+        }
+    }
+}

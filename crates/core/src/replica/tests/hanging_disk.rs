@@ -1,0 +1,30 @@
+//! What becomes of a replica whose log hangs in an operation that is neither a write nor a flush.
+
+use super::slow_disk::Replicas;
+use super::*;
+
+#[test]
+fn a_leader_resigns_after_the_stall_timeout() {
+    let mut node = Node::leading(sync(), &[1, 2], &[1, 2]);
+    node.acked(2, 5, 0);
+    node.replica.operation_began(node.now);
+    assert_eq!(node.replica.next_deadline(), Some(node.at(10_000)));
+    node.now = node.at(9_999);
+    assert_eq!(node.step(Event::Tick), []);
+    node.now = node.at(10_000);
+    assert_eq!(node.step(Event::Tick), [Action::Resign { epoch: LeaderEpoch(5), is_offline: false }]);
+}
+
+#[test]
+fn a_follower_that_has_all_records_leaves_the_isr_until_the_operation_ends() {
+    let mut all = Replicas::new(Settings { slow_disk_factor: 0, ..sync() });
+    all.nodes[1].operation_began(all.now);
+    all.wait(sync().write_time_max);
+    all.step(2, Event::Tick);
+    assert_eq!(all.isr, [1, 3]);
+
+    let mut actions = vec![];
+    all.nodes[1].operation_ended(all.now, &mut actions);
+    all.execute(2, actions);
+    assert_eq!(all.isr, [1, 2, 3]);
+}

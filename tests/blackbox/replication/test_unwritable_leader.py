@@ -1,0 +1,72 @@
+"""A leader whose disk is full or hangs hands its partition to a replica that can write."""
+
+import pytest
+from broker import Cluster, admin_of, wait_until_healthy
+from confluent_kafka import TopicPartition
+from peer_links import create, in_sync, produce
+from waiting import wait_for
+
+
+@pytest.fixture(scope="module")
+def cluster(module_path, preload):
+    """Three nodes. The disk of the first is full while it has the file `cramped`, and hangs at the paths that `hang` names."""
+    cluster = Cluster(3, module_path, **{"log.dir.stall.timeout.ms": 2000})
+    first = cluster.nodes[0]
+    first.env = {**preload, "NORN_TEST_CRAMPED": "cramped", "NORN_TEST_HANG_AT": str(first.directory / "hang")}
+    with cluster:
+        wait_until_healthy(cluster.bootstrap)
+        yield cluster
+
+
+@pytest.fixture
+def hang(cluster):
+    path = cluster.nodes[0].directory / "hang"
+    yield path
+    path.unlink(missing_ok=True)
+
+
+def leader(admin, topic):
+    found = admin.list_topics(timeout=30).topics.get(topic)
+    return found.partitions[0].leader if found else None
+
+
+def test_a_leader_that_hangs_in_a_deletion_hands_over(cluster, hang):
+    second = cluster.nodes[1]
+    admin = admin_of(second.bootstrap)
+    create(second, "trimmed", [1, 2, 3])
+    produce(second, "trimmed", [10, 10])
+    assert leader(admin, "trimmed") == 1
+
+    hang.write_text("trimmed-0/log-start-offset")
+    # The request blocks its connection until its timeout, so it gets a client of its own.
+    trimmer = admin_of(second.bootstrap)
+    trimmer.delete_records([TopicPartition("trimmed", 0, 1)])
+    wait_for(lambda: leader(admin, "trimmed") == 2)
+    produce(second, "trimmed", [10])
+    assert in_sync(second, "trimmed") == {2, 3}
+
+
+def test_a_leader_whose_log_does_not_open_hands_over(cluster, hang):
+    second = cluster.nodes[1]
+    admin = admin_of(second.bootstrap)
+    hang.write_text("unopened-0")
+    create(second, "unopened", [1, 2, 3])
+    wait_for(lambda: leader(admin, "unopened") == 2)
+    produce(second, "unopened", [10])
+
+
+def test_a_full_leader_hands_over_and_rejoins_the_isr_once_it_has_space(cluster):
+    first, second, _ = cluster.nodes
+    admin = admin_of(second.bootstrap)
+    create(second, "full", [1, 2, 3])
+    produce(second, "full", [10])
+    assert leader(admin, "full") == 1
+
+    cramped = first.directory / "data" / "cramped"
+    cramped.touch()
+    wait_for(lambda: leader(admin, "full") == 2)
+    produce(second, "full", [10])
+    assert in_sync(second, "full") == {2, 3}
+
+    cramped.unlink()
+    wait_for(lambda: in_sync(second, "full") == {1, 2, 3})
