@@ -113,11 +113,17 @@ impl<'a> Images<'a> {
             let Some(former_leader) = former.leader else { continue };
             let is_eligible = |replica: &NodeId| self.after.is_eligible(next, *replica);
             match next.leader {
-                Some(leader) => assert!(
-                    next.isr.iter().all(is_eligible)
-                        || (next.isr.len() == 1 && self.after.serves(next, leader)),
-                    "only a leader without a successor stays in sync while it is not eligible: {next:?}"
-                ),
+                Some(leader) => {
+                    // Followers may have joined a leader that began to shut down as the only member. It hands over when it ends.
+                    let was_joined = leader != node
+                        && former == next
+                        && next.isr.iter().all(|member| *member == leader || is_eligible(member));
+                    let may_stay = (next.isr.len() == 1 || was_joined) && self.after.serves(next, leader);
+                    assert!(
+                        next.isr.iter().all(is_eligible) || may_stay,
+                        "only a leader without a successor stays in sync while it is not eligible: {next:?}"
+                    );
+                }
                 None => assert!(
                     !former.isr.union(&next.elr).any(is_eligible),
                     "a partition with an eligible replica gets a leader: {former:?} to {next:?}"

@@ -217,6 +217,22 @@ fn a_broker_that_shuts_down_hands_over_what_others_can_lead_and_serves_the_rest(
 }
 
 #[test]
+fn a_leader_that_gains_followers_during_its_shutdown_hands_over_when_it_ends() {
+    let mut cluster = Cluster::of(4);
+    cluster.fence(4);
+    cluster.assign("joined", 1, &[&[1, 2, 3]]).unwrap();
+    cluster.ask(alter_isr(1, 0, 0, &[(1, -1)]));
+    cluster.ask(shut_down(1, 1));
+    cluster.ask(alter_isr(1, 0, 1, &[(1, -1), (2, 2), (3, 3)]));
+
+    // Another broker's registration concerns only its own replicas.
+    cluster.ask(register(4, 7));
+    assert_eq!(cluster.led(1), (Some(1), 0, 2, vec![1, 2, 3]));
+    cluster.ask(end_shutdown(1, 1));
+    assert_eq!(cluster.led(1), (Some(2), 1, 3, vec![2, 3]));
+}
+
+#[test]
 fn a_broker_that_has_shut_down_is_fenced_at_once() {
     type End = fn(&mut Cluster);
     let asks: End = |cluster| assert_eq!(cluster.ask(end_shutdown(1, 1)), Response::Done);

@@ -53,7 +53,10 @@ pub fn check_leaders(image: &Image) {
     for (_, partition) in image.topics().flat_map(|topic| topic.partitions()) {
         let Some(leader) = partition.leader else { continue };
         assert!(image.has_directory(partition, leader), "every leader has its data directory");
-        let eligible = partition.isr.iter().all(|node| image.is_eligible(partition, *node));
+        // A leader that shuts down as the last member may gain followers before it ends.
+        let may_stay = |node: NodeId| node == leader && image.serves(partition, node);
+        let eligible =
+            partition.isr.iter().all(|node| image.is_eligible(partition, *node) || may_stay(*node));
         assert!(
             eligible || partition.isr.len() == 1,
             "whoever is not eligible leaves the ISR, but for the last"
