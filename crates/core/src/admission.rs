@@ -51,8 +51,7 @@ impl Admission<'_> {
             }
             return verdict;
         };
-        rejections.add(producers, &batch.header, error);
-        Verdict::Rejected(error)
+        Verdict::Rejected(rejections.reject(producers, &batch.header, error))
     }
 
     /// Decides on a marker for the leader of `epoch`.

@@ -1,4 +1,4 @@
-"""No batch overtakes the first one of its producer, wherever that was rejected."""
+"""No batch overtakes a rejected one of its producer, and the errors that ensure this harm no client."""
 
 import struct
 import time
@@ -10,7 +10,7 @@ from confluent_kafka.admin import NewTopic
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from waiting import TIMEOUT_S, wait_for
 
-UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, MESSAGE_TOO_LARGE = 3, 6, 10
+UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, MESSAGE_TOO_LARGE, OUT_OF_ORDER_SEQUENCE_NUMBER = 3, 6, 10, 45
 RETRY = (NOT_LEADER_OR_FOLLOWER, -1)
 LAST_OFFSET_DELTA_AT = 23
 
@@ -69,6 +69,17 @@ def test_the_first_batch_was_too_large_and_is_split(node):
     with Connection(node.port) as connection:
         assert send(connection, 0, value=bytes(2000)) == (MESSAGE_TOO_LARGE, -1)
         check_order(connection)
+
+
+def test_a_known_producer_gets_a_transient_error_behind_a_rejected_batch(node):
+    create(node, [1])
+    with Connection(node.port) as connection:
+        assert send(connection, 0) == (0, 1)
+        assert send(connection, 1, value=bytes(2000)) == (MESSAGE_TOO_LARGE, -1)
+        assert [send(connection, sequence) for sequence in [2, 3]] == [RETRY, RETRY]
+        # A client that gives the first batch up learns of the gap.
+        assert send(connection, 2) == (OUT_OF_ORDER_SEQUENCE_NUMBER, -1)
+        assert [send(connection, sequence) for sequence in [1, 2, 3]] == [(0, 2), (0, 3), (0, 4)]
 
 
 def test_the_first_batch_went_to_the_previous_leader(tmp_path):

@@ -86,8 +86,7 @@ impl Appender {
     pub fn leader_changed(&mut self, context: &PartitionContext, replica: &Replica) {
         let is_later_leader = replica.leads_in() > Some(LeaderEpoch(0));
         if is_later_leader && context.controller.image().brokers().count() > 1 {
-            // Producers have gone on elsewhere since these rejections.
-            self.rejections = Rejections::default();
+            self.rejections.forget_unchecked();
             self.new_leader_until = Some(clock::now() + PREVIOUS_LEADER_IN_USE);
         }
         self.markers = Markers::default();
@@ -148,8 +147,11 @@ impl Appender {
 
     /// Rejects a request without checking it.
     pub fn reject(&mut self, producers: &ProducerTable, request: Produce, error: ErrorCode) {
-        self.rejections.add(producers, &request.batch.header, error);
-        reject(request.reply, error);
+        let header = &request.batch.header;
+        if request.follows_gap && error == ErrorCode::OutOfOrderSequenceNumber {
+            self.rejections.add_predecessor(producers, header);
+        }
+        reject(request.reply, self.rejections.reject(producers, header, error));
     }
 
     /// Checks one request, while this replica leads. A new batch gets its offsets and is added to `write`. The response to a

@@ -29,11 +29,15 @@ struct Leader {
 
 impl Leader {
     fn appends(&mut self, header: BatchHeader, trouble: Trouble) -> bool {
+        self.error(header, trouble).is_none()
+    }
+
+    fn error(&mut self, header: BatchHeader, trouble: Trouble) -> Option<ErrorCode> {
         let topic = TopicRef::Name("orders".into());
         let follows_gap = self.gaps.take(&topic, 0, &header);
         if trouble == Trouble::InHandler {
             self.gaps.add(&topic, 0, &header);
-            return false;
+            return Some(ErrorCode::NotLeaderOrFollower);
         }
         if follows_gap {
             self.rejections.add_predecessor(&self.table, &header);
@@ -45,11 +49,10 @@ impl Leader {
             Verdict::Rejected(error) => Some(error),
             _ => self.rejections.overtaken_by(&self.table, &header),
         };
-        match error {
-            Some(error) => self.rejections.add(&self.table, &header, error),
-            None => append(&mut self.table, header, NOW),
+        if error.is_none() {
+            append(&mut self.table, header, NOW);
         }
-        error.is_none()
+        error.map(|error| self.rejections.reject(&self.table, &header, error))
     }
 }
 
@@ -134,5 +137,46 @@ fn any_number_of_expired_producers_continue_after_one_retry() {
     for expected in [PRODUCERS_MAX, 0] {
         waiting.retain(|producer| !leader.appends(batch(*producer, 0, 8, 2), Trouble::None));
         assert_eq!(waiting.len(), expected);
+    }
+}
+
+#[test]
+fn the_batches_behind_a_transient_error_repeat_it_and_a_real_gap_is_reported() {
+    for trouble in [Trouble::InHandler, Trouble::InPartition] {
+        let mut leader = Leader::default();
+        assert!(leader.appends(batch(1, 0, 0, 2), Trouble::None));
+        let transient = leader.error(batch(1, 0, 2, 2), trouble);
+        leader.rejections.forget_unchecked();
+        for sequence in [4, 6] {
+            assert_eq!(leader.error(batch(1, 0, sequence, 2), Trouble::None), transient);
+        }
+
+        let after_abandoning = leader.error(batch(1, 0, 4, 2), Trouble::None);
+        assert_eq!(after_abandoning, Some(ErrorCode::OutOfOrderSequenceNumber));
+        assert!(leader.appends(batch(1, 0, 2, 2), Trouble::None));
+        assert_eq!(leader.error(batch(1, 0, 8, 2), Trouble::None), Some(ErrorCode::OutOfOrderSequenceNumber));
+    }
+}
+
+#[test]
+fn an_error_is_not_repeated_once_another_leader_has_appended_its_batch() {
+    let mut leader = Leader::default();
+    assert!(leader.appends(batch(1, 0, 0, 2), Trouble::None));
+    assert!(!leader.appends(batch(1, 0, 2, 2), Trouble::InPartition));
+    append(&mut leader.table, batch(1, 0, 2, 2), NOW);
+    assert_eq!(leader.error(batch(1, 0, 6, 2), Trouble::None), Some(ErrorCode::OutOfOrderSequenceNumber));
+}
+
+#[test]
+fn known_producers_displace_neither_each_other_nor_a_new_one() {
+    let mut leader = Leader::default();
+    let known = 1..4 * PRODUCERS_MAX as i64;
+    assert!(!leader.appends(batch(0, 0, 0, 2), Trouble::InPartition));
+    for producer in known.clone() {
+        assert!(leader.appends(batch(producer, 0, 0, 2), Trouble::None));
+        assert!(!leader.appends(batch(producer, 0, 2, 2), Trouble::InPartition));
+    }
+    for producer in 0..known.end {
+        assert_eq!(leader.error(batch(producer, 0, 4, 2), Trouble::None), Some(ErrorCode::NotEnoughReplicas));
     }
 }

@@ -3,6 +3,9 @@
 //! A producer without a state may begin with any sequence (KIP-360). If its first batch is rejected, or has gone to the previous leader,
 //! the second would be appended, and the first never could. Apache Kafka does that. Here the second is rejected too, and so are all
 //! later ones, until the client goes back. A client that goes back resumes with its oldest unacknowledged batch.
+//!
+//! The table does reject the second batch of a known producer, but with OUT_OF_ORDER_SEQUENCE_NUMBER. librdkafka then bumps its epoch,
+//! and duplicates the unacknowledged batches of its other partitions. So that batch gets the transient error of the first instead.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -16,19 +19,23 @@ use super::table::ProducerTable;
 /// The producers that one partition remembers. The lowest ids, which are the oldest, are forgotten first.
 pub(super) const PRODUCERS_MAX: usize = 256;
 
-/// The last rejected batch of each producer whose next sequence is unknown. Not persisted, since the batches behind it end with
-/// their connection.
+/// The last batch of each producer that got a transient error. Not persisted, since the batches behind it end with their connection.
 #[derive(Debug, Default)]
-pub struct Rejections(BTreeMap<ProducerId, Rejected>);
+pub struct Rejections {
+    /// The producers whose next sequence is unknown. Their order depends on these entries, so known producers must not displace them.
+    unchecked: BTreeMap<ProducerId, Rejected>,
+    /// All producers. These entries only choose the error for a batch that is rejected in any case.
+    latest: BTreeMap<ProducerId, Rejected>,
+}
 
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 struct Rejected {
     gap: Gap,
     error: ErrorCode,
 }
 
 /// The end of a batch that the log lacks.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Gap {
     epoch: ProducerEpoch,
     next_sequence: Sequence,
@@ -41,6 +48,16 @@ impl Gap {
 
     fn before(batch: &BatchHeader) -> Gap {
         Gap { epoch: batch.producer_epoch, next_sequence: batch.base_sequence }
+    }
+
+    /// Whether the log has got the missing batch since, for example through another leader.
+    fn is_closed(&self, table: &ProducerTable, producer_id: ProducerId) -> bool {
+        let Some(entry) = table.producers.get(&producer_id) else { return false };
+        match self.epoch.cmp(&entry.epoch) {
+            Ordering::Less => true,
+            Ordering::Equal => !self.next_sequence.is_after(entry.next_sequence()),
+            Ordering::Greater => false,
+        }
     }
 
     /// Whether a batch of the same producer lies behind the gap.
@@ -57,45 +74,86 @@ impl Gap {
 impl Rejections {
     /// Notes that a batch was rejected.
     pub fn add(&mut self, table: &ProducerTable, batch: &BatchHeader, error: ErrorCode) {
-        if is_sequenced(batch) && error.is_retriable() && !table.knows_sequence(batch.producer_id) {
-            self.insert(batch.producer_id, Gap::of(batch), error);
+        if !is_sequenced(batch) || !error.is_retriable() {
+            return;
+        }
+        let rejected = Rejected { gap: Gap::of(batch), error };
+        self.insert_latest(table, batch.producer_id, rejected);
+        if !table.knows_sequence(batch.producer_id) {
+            self.insert_unchecked(batch.producer_id, rejected);
         }
     }
 
     /// Notes that a batch before this one was rejected on its way to the partition.
     pub fn add_predecessor(&mut self, table: &ProducerTable, batch: &BatchHeader) {
-        if is_sequenced(batch) && table.may_lack_predecessor(batch) {
-            self.insert(batch.producer_id, Gap::before(batch), ErrorCode::NotLeaderOrFollower);
+        if !is_sequenced(batch) {
+            return;
+        }
+        let rejected = Rejected { gap: Gap::before(batch), error: ErrorCode::NotLeaderOrFollower };
+        self.insert_latest(table, batch.producer_id, rejected);
+        if table.may_lack_predecessor(batch) {
+            self.insert_unchecked(batch.producer_id, rejected);
         }
     }
 
-    /// Notes that a batch before this one may have gone to the previous leader. This costs each producer one retry.
+    /// Notes that a batch before this one may have gone to the previous leader. This costs each unknown producer one retry.
     pub fn suspect_predecessor(&mut self, table: &ProducerTable, batch: &BatchHeader) {
-        if batch.base_sequence == Sequence(0) {
+        if batch.base_sequence == Sequence(0) || !table.may_lack_predecessor(batch) {
             return;
         }
-        let rejected = self.0.get(&batch.producer_id);
+        let rejected = self.unchecked.get(&batch.producer_id);
         let is_noted = rejected.is_some_and(|rejected| rejected.gap.epoch == batch.producer_epoch);
         // Producers that displaced each other's entries would be rejected forever.
-        if !is_noted && self.0.len() < PRODUCERS_MAX {
+        if !is_noted && self.unchecked.len() < PRODUCERS_MAX {
             self.add_predecessor(table, batch);
         }
     }
 
     /// The error for a batch that would overtake a rejected one, which is then forgotten. The caller adds this batch in its place.
     pub fn overtaken_by(&mut self, table: &ProducerTable, batch: &BatchHeader) -> Option<ErrorCode> {
-        let rejected = self.0.remove(&batch.producer_id)?;
+        self.latest.remove(&batch.producer_id);
+        let rejected = self.unchecked.remove(&batch.producer_id)?;
         if !rejected.gap.precedes(batch) || !table.may_lack_predecessor(batch) {
             return None;
         }
         Some(rejected.error)
     }
 
-    fn insert(&mut self, producer_id: ProducerId, gap: Gap, error: ErrorCode) {
-        if self.0.len() >= PRODUCERS_MAX && !self.0.contains_key(&producer_id) {
-            self.0.pop_first();
+    /// Notes that a batch is rejected with `error`, and returns the error for its response. A batch that is out of order because an
+    /// earlier one got a transient error gets that error too. Its own retry does not, so a real gap is still reported.
+    #[doc(hidden)]
+    pub fn reject(&mut self, table: &ProducerTable, batch: &BatchHeader, mut error: ErrorCode) -> ErrorCode {
+        if let (ErrorCode::OutOfOrderSequenceNumber, Some(earlier)) =
+            (error, self.latest.get(&batch.producer_id))
+        {
+            if earlier.gap.precedes(batch) && !earlier.gap.is_closed(table, batch.producer_id) {
+                error = earlier.error;
+            }
         }
-        self.0.insert(producer_id, Rejected { gap, error });
+        self.add(table, batch, error);
+        error
+    }
+
+    /// This replica has become the leader. Unknown producers may have continued elsewhere since their rejections. For the others
+    /// the table shows that, and a batch that was rejected just before the election still explains the next one.
+    #[doc(hidden)]
+    pub fn forget_unchecked(&mut self) {
+        self.unchecked.clear();
+    }
+
+    fn insert_unchecked(&mut self, producer_id: ProducerId, rejected: Rejected) {
+        if self.unchecked.len() >= PRODUCERS_MAX && !self.unchecked.contains_key(&producer_id) {
+            self.unchecked.pop_first();
+        }
+        self.unchecked.insert(producer_id, rejected);
+    }
+
+    /// The size of the table bounds these entries, so that each known producer has space for one.
+    fn insert_latest(&mut self, table: &ProducerTable, producer_id: ProducerId, rejected: Rejected) {
+        if self.latest.len() >= table.len() + PRODUCERS_MAX {
+            self.latest.retain(|id, _| table.producers.contains_key(id));
+        }
+        self.latest.insert(producer_id, rejected);
     }
 }
 

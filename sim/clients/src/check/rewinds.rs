@@ -1,4 +1,4 @@
-//! The errors with which a leader makes an idempotent producer resume with its oldest batch, because it cannot check the sequence.
+//! The errors with which a leader makes an idempotent producer resume with its oldest batch, since an earlier one may be missing.
 //! They can come long after their cause, so `undisturbed` finds no fault for them.
 
 use std::collections::BTreeMap;
@@ -66,6 +66,12 @@ impl<'a> Rewinds<'a> {
         let Event::Errored { client, error, span, route, .. } = event else { return false };
         let Some(producer) = self.0.get_mut(client) else { return false };
         let Some(subject) = route.needs.last() else { return false };
+        let is_not_leader = *error == ResponseError::NotLeaderOrFollower.code();
+        let last = producer.last_rejections.get(subject);
+        if last.is_some_and(|last| span.sent <= last.at && (is_not_leader || last.error == *error)) {
+            return true;
+        }
+
         let mut unchecked: Vec<&TopicPartition> = vec![];
         for (&tp, stream) in &producer.streams {
             if may_name(log, subject, tp) && stream.may_be_unknown(log, ctx, tp, span.done) {
@@ -76,11 +82,6 @@ impl<'a> Rewinds<'a> {
             return false;
         }
 
-        let is_not_leader = *error == ResponseError::NotLeaderOrFollower.code();
-        let last = producer.last_rejections.get(subject);
-        if last.is_some_and(|last| span.sent <= last.at && (is_not_leader || last.error == *error)) {
-            return true;
-        }
         if !is_not_leader || ctx.single_broker || !ctx.had_fault(span.done) {
             return false;
         }
@@ -150,5 +151,12 @@ mod tests {
         let events = |trim| [topic(true, trim), produced(0, 3), acked(0, 3, 0), rejected(5)];
         assert_eq!(excused(false, &events(Trim::Never)), [false]);
         assert_eq!(excused(false, &events(Trim::Retention)), [true]);
+    }
+
+    #[test]
+    fn a_known_producer_gets_an_error_again_only_for_its_batches_in_flight() {
+        let known = [topic(true, Trim::Never), produced(0, 3), acked(0, 3, 0)];
+        let events: Vec<_> = known.into_iter().chain([5, 6, 9].map(rejected)).collect();
+        assert_eq!(excused(false, &events), [false, true, false]);
     }
 }
