@@ -13,6 +13,7 @@ from waiting import TIMEOUT_S, wait_for
 UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, MESSAGE_TOO_LARGE, OUT_OF_ORDER_SEQUENCE_NUMBER = 3, 6, 10, 45
 RETRY = (NOT_LEADER_OR_FOLLOWER, -1)
 LAST_OFFSET_DELTA_AT = 23
+EXPIRATION_S = 4
 
 
 def batch(sequence, producer=7, value=b"record"):
@@ -25,9 +26,9 @@ def send(connection, sequence, **options):
     return produce(connection, batch(sequence, **options))
 
 
-def produce(connection, records):
+def produce(connection, records, topic="t"):
     """The error code and the offset."""
-    data = [{"name": "t", "partition_data": [{"index": 0, "records": records}]}]
+    data = [{"name": topic, "partition_data": [{"index": 0, "records": records}]}]
     response = connection.ask("Produce", 8, acks=-1, timeout_ms=60_000, topic_data=data)
     answer = response["responses"][0]["partition_responses"][0]
     return answer["error_code"], answer["base_offset"]
@@ -83,7 +84,7 @@ def test_a_known_producer_gets_a_transient_error_behind_a_rejected_batch(node):
 
 
 def test_the_first_batch_went_to_the_previous_leader(tmp_path):
-    with Cluster(3, tmp_path) as cluster:
+    with Cluster(3, tmp_path, **{"producer.id.expiration.ms": EXPIRATION_S * 1000}) as cluster:
         wait_until_healthy(cluster.bootstrap)
         previous, successor, _ = cluster.nodes
         create(previous, [1, 2])
@@ -94,6 +95,19 @@ def test_the_first_batch_went_to_the_previous_leader(tmp_path):
             check_order(connection)
             # An expired producer has no first batch to send.
             assert [send(connection, 40, producer=8) for _ in range(2)] == [RETRY, (0, 4)]
+
+        # Two producers write to another topic here, for longer than a request is in flight. Only Java's may still overtake.
+        admin = admin_of(successor.bootstrap)
+        admin.create_topics([NewTopic("busy", 1, replica_assignment=[[2]])])["busy"].result(TIMEOUT_S)
+        with Connection(successor.port) as connection, Connection(successor.port) as java:
+            java.ask("ApiVersions", 3, client_software_name="apache-kafka-java", client_software_version="4")
+            wait_for(lambda: produce(connection, batch(0, producer=9), "busy") == (0, 0))
+            assert produce(java, batch(0, producer=10), "busy") == (0, 1)
+            time.sleep(EXPIRATION_S / 4)
+            assert send(java, 40, producer=10) == RETRY
+        with Connection(successor.port) as connection:
+            assert send(connection, 40, producer=9) == (0, 5)
+            assert send(connection, 40, producer=11) == RETRY
 
 
 def test_an_expired_producer_needs_no_retry_on_a_single_node(node):

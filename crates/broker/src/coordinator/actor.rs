@@ -349,7 +349,15 @@ impl<M: Machine> Actor<M> {
                         Origin::CoordinatorMarker { epoch, incarnation, ending }
                     }
                 };
-                let produce = Produce { batch, acks: Acks::All, deadline, origin, follows_gap: false, reply };
+                let produce = Produce {
+                    batch,
+                    acks: Acks::All,
+                    deadline,
+                    origin,
+                    follows_gap: false,
+                    follows_elections_until: None,
+                    reply,
+                };
                 self.setup.partition.produce(produce, deadline).await
             }
             Err(error) => Err(error),

@@ -439,6 +439,7 @@ fn context(
     let remote = RemoteCache::new(&config.tier(), objects, controller.images(), effective, metrics.clone());
     let replicas = Replicas {
         remote: remote.clone(),
+        arrivals: Default::default(),
         tables: partitions.table.clone(),
         controller: controller.clone(),
         board: partitions.board.clone(),

@@ -55,8 +55,8 @@ pub(super) struct Appender {
     /// The offset of the next record, after those of the write in progress.
     next_offset: Offset,
     rejections: Rejections,
-    /// Until then, the batch before a client's may have gone to the previous leader.
-    new_leader_until: Option<Instant>,
+    /// The time of this leader's election, while the batch before a client's may have gone to the previous leader.
+    elected_at: Option<Instant>,
     markers: Markers,
     suspects: Suspects,
     /// The end of the log after a loss of power that may have taken acknowledged markers.
@@ -70,7 +70,7 @@ impl Appender {
         Appender {
             next_offset: log_end,
             rejections: Rejections::default(),
-            new_leader_until: None,
+            elected_at: None,
             markers: Markers::default(),
             suspects: Suspects::default(),
             end_after_power_loss: Offset::ZERO,
@@ -87,7 +87,7 @@ impl Appender {
         let is_later_leader = replica.leads_in() > Some(LeaderEpoch(0));
         if is_later_leader && context.controller.image().brokers().count() > 1 {
             self.rejections.forget_unchecked();
-            self.new_leader_until = Some(clock::now() + PREVIOUS_LEADER_IN_USE);
+            self.elected_at = Some(clock::now());
         }
         self.markers = Markers::default();
         self.suspects = match replica.leads_in() {
@@ -205,10 +205,12 @@ impl Appender {
 
     /// Tells the rejections of an earlier batch that this partition has not seen.
     fn note_predecessor(&mut self, producers: &ProducerTable, request: &Produce) {
-        self.new_leader_until.take_if(|until| *until <= clock::now());
+        self.elected_at.take_if(|at| *at + PREVIOUS_LEADER_IN_USE <= clock::now());
+        let follows =
+            |elected_at: Instant| request.follows_elections_until.is_some_and(|until| elected_at <= until);
         if request.follows_gap {
             self.rejections.add_predecessor(producers, &request.batch.header);
-        } else if self.new_leader_until.is_some() {
+        } else if self.elected_at.is_some_and(|at| !follows(at)) {
             self.rejections.suspect_predecessor(producers, &request.batch.header);
         }
     }

@@ -240,7 +240,15 @@ impl Partition {
         let (reply, receiver) = oneshot::channel();
         let batch = ending.marker.batch(clock::wall_ms());
         let origin = Origin::Marker(ending);
-        let produce = Produce { batch, acks: Acks::All, deadline, origin, follows_gap: false, reply };
+        let produce = Produce {
+            batch,
+            acks: Acks::All,
+            deadline,
+            origin,
+            follows_gap: false,
+            follows_elections_until: None,
+            reply,
+        };
         self.produce(produce, deadline).await?;
         let name = || format!("a marker in {}-{}", self.topic, self.index);
         let work = Work::new("commit a marker", awaits_partition(self.id()));

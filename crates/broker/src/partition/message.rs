@@ -77,6 +77,8 @@ pub(crate) struct Produce {
     pub origin: Origin,
     /// An earlier batch of this producer was rejected before it reached the partition.
     pub follows_gap: bool,
+    /// If this replica was elected by then, the producer has no batch in flight to the previous leader.
+    pub follows_elections_until: Option<Instant>,
     pub reply: oneshot::Sender<Result<Produced, ErrorCode>>,
 }
 

@@ -232,7 +232,18 @@ type Answer = oneshot::Receiver<Result<Produced, ErrorCode>>;
 
 fn produce(batch: Batch, origin: Origin, deadline: clock::Instant) -> (Produce, Answer) {
     let (reply, answer) = oneshot::channel();
-    (Produce { batch, acks: Acks::All, deadline, origin, follows_gap: false, reply }, answer)
+    (
+        Produce {
+            batch,
+            acks: Acks::All,
+            deadline,
+            origin,
+            follows_gap: false,
+            follows_elections_until: None,
+            reply,
+        },
+        answer,
+    )
 }
 
 #[test]

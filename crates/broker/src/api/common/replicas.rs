@@ -5,14 +5,15 @@ use std::sync::Arc;
 use norn_env::{
     clock::{self, Instant},
     select,
+    sync::Mutex,
     task::{self, Shutdown},
 };
 use norn_protocol::types::{PartitionIndex, TopicId};
 use tokio::sync::watch;
 
 use crate::{
-    budgets::Budgets, controller::Controller, metrics::Metrics, partition::PartitionTable,
-    remote::RemoteCache, status::Board,
+    api::produce::Arrivals, budgets::Budgets, controller::Controller, metrics::Metrics,
+    partition::PartitionTable, remote::RemoteCache, status::Board,
 };
 
 /// Everything that a pending Produce or Fetch response needs, so that the response clones one `Arc`.
@@ -26,6 +27,7 @@ pub(crate) struct Replicas {
     pub budgets: Budgets,
     /// The cache for records of tiered partitions below their local log start offsets.
     pub remote: Arc<RemoteCache>,
+    pub arrivals: Mutex<Arrivals>,
     /// Signaled when the broker stops serving clients. Long polls end then.
     pub stopping: Shutdown,
 }

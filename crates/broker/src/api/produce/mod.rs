@@ -6,6 +6,7 @@
 //! As in Kafka 4, Produce does not create topics, and closes the connection after an error with `acks=0`.
 
 mod access;
+mod arrivals;
 mod legacy;
 mod new_leaders;
 mod rejection;
@@ -30,12 +31,13 @@ use norn_protocol::{
     },
     compression::{Compression, Decompressor},
     produce::{ProduceRequest, TopicRef},
-    types::TopicId,
+    types::{ProducerId, TopicId},
     ErrorCode,
 };
 use rejection::Rejection;
 use tokio::sync::oneshot;
 
+pub(crate) use self::arrivals::Arrivals;
 use super::{common::partition_lookup::missing_here, Call, FrameMemory, Replicas, Yielder, REQUEST_TIMEOUT};
 use crate::{
     budgets::Budgets,
@@ -73,7 +75,16 @@ pub(super) async fn handle(
     };
     let transactional_id = request.transactional_id.as_ref().map(|id| id.as_str());
     let may_transact = access::check_transaction(&call.access, transactional_id).await;
-    let appender = Appender { call: &call, budgets, config, replicas, transactional_id, deadline };
+    let mut appender = Appender {
+        call: &call,
+        budgets,
+        config,
+        replicas,
+        transactional_id,
+        deadline,
+        producer: ProducerId::NONE,
+        follows_elections_until: None,
+    };
     let mut table = replicas.table();
     let mut yielder = Yielder::default();
     let mut record_errors_left = RECORD_ERRORS_MAX;
@@ -103,6 +114,9 @@ pub(super) async fn handle(
             let (partition, enqueued) = match found {
                 Err(error) => (None, Err(error.into())),
                 Ok((partition, acks)) => {
+                    if let Some(header) = &header {
+                        appender.note_producer(header.producer_id);
+                    }
                     let enqueued = appender
                         .enqueue(&partition, data.records, acks, follows_gap, record_errors_left)
                         .await;
@@ -229,9 +243,25 @@ struct Appender<'a> {
     replicas: &'a Replicas,
     transactional_id: Option<&'a str>,
     deadline: Instant,
+    /// The producer of the current batch.
+    producer: ProducerId,
+    /// See [`Produce::follows_elections_until`].
+    follows_elections_until: Option<Instant>,
 }
 
 impl Appender<'_> {
+    /// Notes the producer of the next batch, which is usually the same for the whole request.
+    fn note_producer(&mut self, producer: ProducerId) {
+        // Java's client does send to a new leader while a batch is in flight to the former one, and a retry does not harm it.
+        if !producer.is_some() || producer == self.producer || self.call.client.is_java() {
+            return;
+        }
+        let id_expiration = self.config.producers.id_expiration;
+        self.producer = producer;
+        self.follows_elections_until =
+            self.replicas.arrivals.lock().note(producer, self.call.received, id_expiration);
+    }
+
     /// Validates one partition's batch and puts it into the partition's queue. Waits while the memory budget of the log
     /// directory is exhausted or the queue is full. A rejection lists at most `record_errors_max` invalid records.
     async fn enqueue(
@@ -242,7 +272,7 @@ impl Appender<'_> {
         follows_gap: bool,
         record_errors_max: usize,
     ) -> Result<oneshot::Receiver<Result<Produced, ErrorCode>>, Rejection> {
-        let Appender { call, budgets, deadline, .. } = *self;
+        let Appender { call, budgets, deadline, follows_elections_until, .. } = *self;
         let (batch, converted_at) = match records {
             Some(set) if is_message_set(&set, call.version) => {
                 // Boxed, so that the futures of all other requests stay small.
@@ -276,7 +306,7 @@ impl Appender<'_> {
         };
         let batch = Batch { bytes, ..batch };
         let (reply, answered) = oneshot::channel();
-        let produce = Produce { batch, acks, deadline, origin, follows_gap, reply };
+        let produce = Produce { batch, acks, deadline, origin, follows_gap, follows_elections_until, reply };
         partition.produce(produce, deadline).await?;
         Ok(answered)
     }

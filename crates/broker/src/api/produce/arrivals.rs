@@ -1,0 +1,93 @@
+//! Tells which idempotent producers have followed this broker since an election.
+//!
+//! A new leader asks an unknown producer for one retry, since its previous batch may be in flight to the former leader. That is not
+//! harmless: if only some partitions of a request fail, KafkaJS reuses the sequences of the others, and loses records. So a producer
+//! is exempt if it has kept sending here since the election, for longer than a request stays in flight.
+
+use std::collections::BTreeMap;
+
+use norn_env::clock::{Duration, Instant};
+use norn_protocol::types::ProducerId;
+
+/// The default `request.timeout.ms` of Kafka's clients.
+const IN_FLIGHT_MAX: Duration = Duration::from_secs(30);
+/// `producer.id.expiration.ms` must cover the clients' `delivery.timeout.ms`, which by default lasts for four requests.
+const REQUESTS_PER_EXPIRATION: u32 = 4;
+/// The producers of one generation. A forgotten producer only loses its exemption for a while.
+const GENERATION_MAX: usize = 16_384;
+
+/// When each recent producer has sent requests to this broker, on any connection.
+#[derive(Default)]
+pub(crate) struct Arrivals {
+    current: BTreeMap<ProducerId, Seen>,
+    previous: BTreeMap<ProducerId, Seen>,
+}
+
+#[derive(Clone, Copy)]
+struct Seen {
+    first: Instant,
+    last: Instant,
+}
+
+impl Arrivals {
+    /// Notes a producer's request. Returns a time such that the producer follows each leader that was elected here before it.
+    pub(super) fn note(
+        &mut self,
+        producer: ProducerId,
+        now: Instant,
+        id_expiration: Duration,
+    ) -> Option<Instant> {
+        let earlier = self.current.get(&producer).or_else(|| self.previous.get(&producer)).copied();
+        let first = earlier.map_or(now, |seen| seen.first);
+        self.current.insert(producer, Seen { first, last: now });
+        if self.current.len() >= GENERATION_MAX {
+            self.previous = std::mem::take(&mut self.current);
+        }
+
+        let earlier = earlier?;
+        let in_flight = IN_FLIGHT_MAX.min(id_expiration / REQUESTS_PER_EXPIRATION);
+        if now < earlier.first + in_flight {
+            return None;
+        }
+        Some(earlier.last.min(now - in_flight))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_env::{clock, testing::run};
+
+    use super::*;
+
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    #[test]
+    fn a_producer_follows_the_leaders_from_before_its_last_request_and_a_request_timeout() {
+        run(|| async {
+            let start = clock::now();
+            let at = |second| start + Duration::from_secs(second);
+            let mut arrivals = Arrivals::default();
+            let followed = [0, 29, 40, 500].map(|second| arrivals.note(ProducerId(1), at(second), DAY));
+            assert_eq!(followed, [None, None, Some(at(10)), Some(at(40))]);
+            assert_eq!(arrivals.note(ProducerId(2), at(500), DAY), None);
+            assert_eq!(arrivals.note(ProducerId(2), at(502), Duration::from_secs(8)), Some(at(500)));
+        });
+    }
+
+    #[test]
+    fn short_lived_producers_do_not_displace_an_active_one() {
+        run(|| async {
+            let start = clock::now();
+            let later = start + IN_FLIGHT_MAX;
+            let mut arrivals = Arrivals::default();
+            arrivals.note(ProducerId(0), start, DAY);
+            for id in 1..3 * GENERATION_MAX as i64 {
+                arrivals.note(ProducerId(id), later, DAY);
+                if id % 1000 == 0 {
+                    assert_eq!(arrivals.note(ProducerId(0), later, DAY), Some(start));
+                }
+            }
+            assert!(arrivals.current.len() + arrivals.previous.len() <= 2 * GENERATION_MAX);
+        });
+    }
+}
