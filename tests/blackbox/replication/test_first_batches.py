@@ -119,6 +119,18 @@ def test_an_expired_producer_needs_no_retry_on_a_single_node(node):
         assert send(connection, 40) == (0, 1)
 
 
+def test_a_gauge_counts_producer_ids_until_they_expire(tmp_path):
+    settings = {"producer.id.expiration.ms": 3000, "log.retention.check.interval.ms": 100, "transaction.max.timeout.ms": 1000}
+    with Broker(tmp_path, **settings) as node, Connection(node.port) as connection:
+        def count():
+            return node.metric("kafka_server_replicamanager_produceridcount")
+
+        create(node, [1])
+        assert [send(connection, 0, producer=producer)[0] for producer in [7, 8]] == [0, 0]
+        wait_for(count, lambda ids: ids == 3)
+        wait_for(count, lambda ids: ids == 0)
+
+
 @pytest.mark.parametrize("last_offset_delta", [-(2**31), -1, 2**31 - 1])
 def test_a_connection_survives_the_gap_of_a_batch_that_was_never_validated(node, last_offset_delta):
     records = bytearray(batch(2**31 - 1))

@@ -1,4 +1,4 @@
-//! The transactions in this broker's partitions.
+//! The producers and transactions in this broker's partitions.
 
 use prometheus_client::{
     metrics::{counter::Counter, gauge::Gauge},
@@ -13,6 +13,7 @@ pub(crate) struct TransactionMetrics {
     pub late_partitions: Gauge,
     pub last_stable_lag_max: Gauge,
     pub aborted: Gauge,
+    pub producer_ids: Gauge,
 }
 
 impl TransactionMetrics {
@@ -24,6 +25,8 @@ impl TransactionMetrics {
         let name = "kafka_server_replicamanager_partitionswithlatetransactionscount";
         let help = "Led partitions with a transaction that is open for five minutes beyond transaction.max.timeout.ms";
         registry.register(name, help, self.late_partitions.clone());
+        let help = "Producer ids whose state this broker keeps, counted once for each partition";
+        registry.register("kafka_server_replicamanager_produceridcount", help, self.producer_ids.clone());
 
         let help = "Transactions that this broker has aborted since no coordinator knew them";
         registry.register("norn_hanging_transactions_aborted", help, self.hanging_aborted.clone());

@@ -48,6 +48,7 @@ pub(super) fn view_with_position(state: &PartitionState, high_watermark_at: File
         oldest_open: transactions.oldest_open(),
         has_suspects: state.appender.suspects().is_any(&state.producers),
         lacks_producers: state.producers.unknown_below().is_some(),
+        producer_count: state.producers.len(),
         high_watermark: bounds.high_watermark,
         high_watermark_at,
         is_position_exact: log.knows_position_of(bounds.high_watermark),

@@ -69,6 +69,8 @@ pub(crate) struct View {
     pub has_suspects: bool,
     /// Whether the replica waits for the producers of batches that only the object store has.
     pub lacks_producers: bool,
+    /// The producer ids whose state the replica keeps.
+    pub producer_count: usize,
     pub high_watermark: Offset,
     /// The position of the high watermark in the segment files, or an earlier one. Readers use [`View::committed_limit`].
     pub(super) high_watermark_at: FilePosition,
@@ -132,6 +134,7 @@ impl View {
             oldest_open: None,
             has_suspects: false,
             lacks_producers: false,
+            producer_count: 0,
             high_watermark: log.start(),
             high_watermark_at: log.position_of(log.start()),
             is_position_exact: false,

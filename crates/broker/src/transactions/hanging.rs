@@ -116,10 +116,12 @@ impl HangingTransactions {
         let mut late = 0;
         let mut lag_max = 0;
         let mut aborted = 0;
+        let mut producer_ids = 0;
         for partition in table.iter() {
             let view = partition.view();
             let key = partition.id();
             aborted += view.aborted.len() as i64;
+            producer_ids += view.producer_count as i64;
             let Some(first) = view.oldest_open else { continue };
             let known = earlier.get(&key).copied().filter(|known| known.first == first);
             let mut sighting =
@@ -151,6 +153,7 @@ impl HangingTransactions {
         gauges.late_partitions.set(late);
         gauges.last_stable_lag_max.set(lag_max);
         gauges.aborted.set(aborted);
+        gauges.producer_ids.set(producer_ids);
         overdue
     }
 

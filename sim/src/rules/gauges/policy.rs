@@ -26,6 +26,7 @@ const EXEMPT: &[&str] = &[
     "kafka_log_log_size",
     "kafka_server_brokermetadatametrics_",
     "kafka_server_raftmetrics_",
+    "kafka_server_replicamanager_produceridcount",
     "norn_consumer_lag_",
     "norn_groups",
     "norn_log_aborted_transactions",

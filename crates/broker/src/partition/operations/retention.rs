@@ -132,6 +132,7 @@ fn expire_producers(log: &mut PartitionLog, state: &mut PartitionState, producer
     if expired > 0 {
         state.context.observe_derived(|| DerivedObservation::Expired(log.end()));
         norn_env::sometimes!("idle producers expired");
+        state.publisher.invalidate();
         // A start after a crash would replay their batches, and count their time anew. A full disk must not fail for this.
         if state.context.free_space.admits_clients() {
             log.make_snapshot_due();
