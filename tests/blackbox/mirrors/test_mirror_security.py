@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from broker import Broker
 from commands import Commands, numbers
 from mirrored import QUICK, Mirror
@@ -101,3 +102,32 @@ def test_the_acls_of_a_promoted_topic_stop_following_and_all_others_with_the_las
         source.create("stray")
         mirror.wait_for("stray", state="copying")
         assert mirror.promote()["warnings"] == [] and len(target.json("acl", "list")) == 2
+
+
+@pytest.mark.parametrize("ending", ["halted", "excluded and deleted"])
+def test_a_move_stays_finished_if_its_last_topic_is_not_promoted(tmp_path, ending):
+    settings = {**QUICK, "authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"}
+    with Broker(tmp_path / "source", **settings) as there, Broker(tmp_path / "target", **settings) as here:
+        source, target = Commands(there.bootstrap), Commands(here.bootstrap)
+        grant = ["--allow", "app", "--operation", "read", "--group", "billing"]
+        for topic in ("orders", "scratch"):
+            source.create(topic)
+        source.done("acl", "add", *grant)
+        mirror = Mirror("old", source, target).create(".*", "--acls", "--wait")
+        wait_for(lambda: "billing" in target.done("acl", "list"))
+        mirror.promote("orders", "--force")
+        if ending == "halted":
+            source.done("topic", "delete", "scratch")
+            mirror.wait_for("scratch", state="halted")
+        else:
+            mirror.create(".*", "--acls", "--replace", "--exclude-topics", "scratch")
+            target.done("topic", "delete", "scratch")
+        here.stop()
+        mirror.target = Commands(here.start().bootstrap)
+
+        source.done("acl", "remove", *grant)
+        # The round that copies the second topic begins after the one that copied the first has compared the ACLs.
+        for topic in ("stray", "later"):
+            source.create(topic)
+            mirror.wait_for(topic, state="copying")
+        assert "billing" in mirror.target.done("acl", "list")

@@ -173,6 +173,8 @@ pub(super) fn decide(
                 MirrorStep::Updates(updates) => {
                     return mirror_topics::update_topics(config, draft, meter, &mirror.name, updates);
                 }
+                // The move has ended while the supervisor read the source.
+                MirrorStep::Acls { .. } if mirror.was_promoted => {}
                 MirrorStep::Acls { added, removed } => replace_acls(draft, &mirror.name, added, removed)?,
                 MirrorStep::RaiseEpochs(raises) => raise_epochs(draft, raises),
                 MirrorStep::Promote(topics) => {
@@ -209,10 +211,10 @@ fn create(
     let mut records = vec![match image.mirror(&mirror.name) {
         Some(former) if former.options == mirror.options && keeps_exclusions => return Ok(()),
         Some(former) => {
-            // Only other topics begin another move, in which the ACLs follow again.
-            let keeps_topics = former.options.topics == mirror.options.topics
-                && image.mirror_exclusions(&name).topics == exclusions.topics;
-            let was_promoted = former.was_promoted && keeps_topics;
+            // Only further topics begin another move, in which the ACLs follow again.
+            let adds_no_topics = definition::includes(&former.options.topics, &mirror.options.topics)
+                && definition::excludes_as_much(&exclusions, &image.mirror_exclusions(&name));
+            let was_promoted = former.was_promoted && adds_no_topics;
             defined(Mirror { id: former.id, epoch: former.epoch + 1, was_promoted, ..mirror })
         }
         None => defined(mirror),
@@ -256,7 +258,27 @@ pub(super) fn copying(image: &Image, id: TopicId) -> Option<(&Topic, &Mirrored)>
 }
 
 pub(super) fn halt(draft: &mut Draft<'_>, id: TopicId, reason: &str) {
+    let before = draft.image().clone();
     change_origin(draft, id, |origin| origin.stage = MirrorStage::Halted { reason: one_line(reason) });
+    if copying(&before, id).is_some() {
+        finish_moves(draft, &before, &[id]);
+    }
+}
+
+/// Finishes each move whose last copying topic is among `ended`, which were halted or deleted since `before`. A mirror that has
+/// promoted nothing is a standby, and goes on.
+pub(super) fn finish_moves(draft: &mut Draft<'_>, before: &Image, ended: &[TopicId]) {
+    let origins = ended.iter().filter_map(|id| before.topic(*id)?.mirrored());
+    let names: BTreeSet<&str> = origins.map(|origin| origin.mirror.as_str()).collect();
+    for name in names {
+        let image = draft.image();
+        let Some(mirror) = image.mirror(name).cloned() else { continue };
+        let is_copied = |origin: &Mirrored| origin.mirror == name && origin.is_copying();
+        let is_copying = image.topics().any(|topic| topic.origin().is_some_and(is_copied));
+        if !mirror.was_promoted && !is_copying && !before.promoted_by_mirror(name).is_empty() {
+            draft.write_splitting(&defined(Mirror { was_promoted: true, ..Mirror::clone(&mirror) }));
+        }
+    }
 }
 
 /// Changes a topic's origin, if the topic is being copied.
@@ -339,7 +361,10 @@ fn promote(draft: &mut Draft<'_>, topics: Vec<Promotion>, is_forced: bool) -> Re
     for mirror in image.mirrors() {
         let mut left = image.topics_of_mirror(&mirror.name);
         left.retain(|(topic, _)| topic.mirrored().is_some());
-        if !left.is_empty() && left.iter().all(|(topic, _)| seen.contains(&topic.id)) {
+        let promotes_any = left.iter().any(|(topic, _)| seen.contains(&topic.id));
+        let keeps_copying =
+            left.iter().any(|(topic, origin)| origin.is_copying() && !seen.contains(&topic.id));
+        if promotes_any && !keeps_copying {
             records.push(defined(Mirror { was_promoted: true, ..Mirror::clone(mirror) }));
         }
     }

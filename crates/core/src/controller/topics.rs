@@ -410,6 +410,7 @@ pub(super) fn delete_topics(
     meter: &mut Meter<'_>,
     ids: &[TopicId],
 ) -> Response {
+    let before = draft.image().clone();
     let delete = |id: &TopicId| -> Result<(), ControllerError> {
         let topic = draft.image().topic(*id).ok_or(ControllerError::UnknownTopicId { id: *id })?;
         if !config.change_internal_topics {
@@ -422,5 +423,9 @@ pub(super) fn delete_topics(
             .collect();
         meter.charge(draft, |draft| draft.write(&records))
     };
-    Response::Items(ids.iter().map(delete).map(|deleted| deleted.map_err(Failure::from)).collect())
+    let results = ids.iter().map(delete).map(|deleted| deleted.map_err(Failure::from)).collect();
+
+    let deleted: Vec<_> = ids.iter().copied().filter(|id| draft.image().topic(*id).is_none()).collect();
+    mirrors::finish_moves(draft, &before, &deleted);
+    Response::Items(results)
 }

@@ -46,7 +46,8 @@ pub struct Mirror {
     pub options: MirrorOptions,
     /// Rises with each new supervisor, which fences the requests of the former one.
     pub epoch: u64,
-    /// All its topics have been promoted once. The ACLs then belong to this cluster, also if further topics appear.
+    /// The move is finished: a topic was promoted, and all others were promoted, halted or deleted. The ACLs then belong to this
+    /// cluster, also if further topics appear.
     pub was_promoted: bool,
 }
 

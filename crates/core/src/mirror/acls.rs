@@ -22,7 +22,7 @@ fn by_stage<'a>(image: &'a Image, mirror: &str) -> (Vec<&'a str>, Vec<&'a str>) 
 /// The ACLs to add, and those to remove.
 pub fn changes(image: &Image, mirror: &str, source: &BTreeSet<Acl>) -> (Vec<Acl>, Vec<Acl>) {
     let (promoted, mirrored) = by_stage(image, mirror);
-    // A move also ends when its last mirrored topic is deleted instead of promoted.
+    // After a change of the patterns, the next move begins only with its first topic.
     if mirrored.is_empty() && !promoted.is_empty() {
         return (vec![], vec![]);
     }

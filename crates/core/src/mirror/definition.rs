@@ -235,13 +235,40 @@ fn compile(flag: &'static str, text: &str) -> Result<Pattern, MirrorError> {
 /// The text with which each alternative of a pattern begins. A source hides what a user may not describe, so only a request for
 /// such a name reveals the missing grant.
 pub fn prefixes(pattern: &str) -> Vec<String> {
-    let alternatives = if pattern.contains('(') { vec![pattern] } else { pattern.split('|').collect() };
     let prefix = |alternative: &str| {
         let literal =
             alternative.split(".*").next().unwrap_or_default().split(".+").next().unwrap_or_default();
         literal.replace(r"\.", ".").trim_start_matches('^').chars().take_while(|c| is_name_char(*c)).collect()
     };
-    alternatives.into_iter().map(prefix).collect()
+    alternatives(pattern).into_iter().map(prefix).collect()
+}
+
+/// Whether the pattern `wide` evidently matches each topic that `narrow` does. Only their alternatives are compared, so the answer
+/// may be a false no.
+pub(crate) fn includes(wide: &str, narrow: &str) -> bool {
+    let of_wide = alternatives(wide);
+    if narrow.is_empty() || of_wide.contains(&".*") || wide.starts_with(&format!("{narrow}|")) {
+        return true;
+    }
+    let Ok(pattern) = compile("topics", wide) else { return false };
+    let is_plain_name = |text: &str| text.chars().all(|c| is_name_char(c) && c != '.');
+    let is_included = |text: &str| of_wide.contains(&text) || (is_plain_name(text) && pattern.matches(text));
+    alternatives(narrow).into_iter().all(is_included)
+}
+
+/// Whether `new` evidently excludes the topics that `former` does. The default exclusion has none that an application moves.
+pub(crate) fn excludes_as_much(new: &Exclusions, former: &Exclusions) -> bool {
+    let replaces_default = former.topics == EXCLUDED_BY_DEFAULT && !new.topics.is_empty();
+    replaces_default || includes(&new.topics, &former.topics)
+}
+
+/// A pattern with groups counts as one alternative.
+fn alternatives(pattern: &str) -> Vec<&str> {
+    if pattern.contains('(') {
+        vec![pattern]
+    } else {
+        pattern.split('|').collect()
+    }
 }
 
 /// Whether the cluster may get this mirror.

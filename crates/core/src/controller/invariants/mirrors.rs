@@ -96,6 +96,9 @@ fn check_step(images: Images<'_>, mirror: &Mirror, step: &MirrorStep, response: 
                 check_update(images, update, is_ok);
             }
         }
+        MirrorStep::Acls { .. } if mirror.was_promoted => {
+            assert!(before.acls() == after.acls(), "no ACL follows after the end of a move")
+        }
         MirrorStep::Acls { added, removed } => {
             let own = Some(mirror.name.as_str());
             for acl in added.iter().filter(|acl| !before.acls().contains(acl)) {
@@ -167,11 +170,12 @@ fn check_promoted(images: Images<'_>, promotions: &[Promotion], is_forced: bool)
         }
     }
     for (former, next) in before.mirrors().zip(after.mirrors()) {
-        let [had_topics, has_topics] = [before, after].map(|image| {
-            image.topics_of_mirror(&next.name).iter().any(|(topic, _)| topic.mirrored().is_some())
+        let [left_before, left_after] = [before, after].map(|image| {
+            image.topics_of_mirror(&next.name).iter().filter(|(topic, _)| topic.mirrored().is_some()).count()
         });
-        let is_promoted = former.was_promoted || (had_topics && !has_topics);
-        assert_eq!(next.was_promoted, is_promoted, "a mirror is promoted with its last topic");
+        let is_copying = after.topics_of_mirror(&next.name).iter().any(|(_, origin)| origin.is_copying());
+        let is_promoted = former.was_promoted || (left_after < left_before && !is_copying);
+        assert_eq!(next.was_promoted, is_promoted, "a mirror is promoted with its last copying topic");
     }
 }
 

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType};
-use crate::metadata::{FeatureLevel, ImageDelta, Mirror, MirrorOptions};
+use crate::metadata::{Exclusions, FeatureLevel, ImageDelta, Mirror, MirrorOptions};
 use crate::mirror::acls;
 use crate::mirror::definition::{Selection, PRODUCER_ID_STEP};
 use crate::mirror::epochs::raises;
@@ -179,6 +179,69 @@ fn no_acl_follows_once_only_promoted_topics_are_left() {
     assert_eq!(added(&cluster), 1);
     cluster.ask(delete(2));
     assert_eq!(added(&cluster), 0);
+}
+
+fn force(cluster: &Cluster, number: u128) -> Request {
+    let topics = vec![Promotion::of(cluster.image().topic(id(number)).unwrap(), vec![Offset(9)])];
+    Request::ChangeMirrors(MirrorRequest::Force { topics })
+}
+
+fn is_finished(cluster: &Cluster) -> bool {
+    cluster.image().mirror("old").unwrap().was_promoted
+}
+
+#[test]
+fn a_move_stays_finished_however_its_last_topic_ends() {
+    let halt = Request::ChangeMirrors(MirrorRequest::Halt { topic: id(2), reason: "diverged".into() });
+    let gone = supervised(MirrorStep::Topics(vec![TopicChange::Halt { id: id(2), reason: "gone".into() }]));
+    for ending in [delete(2), halt, gone] {
+        for is_promotion_first in [true, false] {
+            let mut cluster = mirroring();
+            add_topic(&mut cluster, "tt", 2);
+            let mut requests = [ending.clone(), force(&cluster, 1)];
+            if is_promotion_first {
+                requests.reverse();
+            }
+            for request in requests {
+                assert!(!is_finished(&cluster));
+                assert_eq!(cluster.ask_for(None, request).batches.len(), 1);
+            }
+
+            add_topic(&mut cluster, "ttt", 3);
+            cluster.ask(supervised(MirrorStep::Acls { added: vec![acl(0)], removed: vec![] }));
+            assert!(is_finished(&cluster) && !cluster.image().acls().contains(&acl(0)));
+            assert_restores(&cluster);
+        }
+    }
+}
+
+#[test]
+fn a_standby_goes_on_without_topics() {
+    let mut cluster = mirroring();
+    cluster.ask(delete(1));
+    assert!(!is_finished(&cluster));
+}
+
+#[test]
+fn only_patterns_that_may_add_topics_begin_another_move() {
+    let mut cluster = at_level(FeatureLevel::CHECKED_MIRRORS);
+    let replace = |topics: &str, excluded: &str| {
+        let options = MirrorOptions { topics: topics.into(), ..MirrorOptions::default() };
+        let mirror = Box::new(Mirror { options, ..mirror() });
+        let exclusions = Exclusions { topics: excluded.into(), groups: String::new() };
+        Request::ChangeMirrors(MirrorRequest::CreateExcluding { mirror, exclusions, replace: true })
+    };
+    cluster.ask(replace(".*", "__.*"));
+    add_topic(&mut cluster, "t", 1);
+    cluster.ask(force(&cluster, 1));
+    for (topics, excluded) in
+        [(".*", "a"), (".*", "b|a"), ("t.*|u.*", "b|a"), ("t.*", "[ab]"), ("t|tt", "[ab]")]
+    {
+        assert_eq!(cluster.ask(replace(topics, excluded)), Response::Done);
+        assert!(is_finished(&cluster), "{topics} without {excluded}");
+    }
+    cluster.ask(replace("t|tt", "a"));
+    assert!(!is_finished(&cluster));
 }
 
 fn listed() -> impl Strategy<Value = Listed> {
