@@ -8,9 +8,11 @@ from broker import Broker, Cluster, partitions_of, wait_until_healthy
 from commands import Commands, numbers
 from disguised import SET_ON_TOPIC, described, disguised
 from mirrored import QUICK, Mirror
+from profiles import AUTO_CREATE
 from secured import AUTHORIZER
 from waiting import wait_for
 
+UNKNOWN_TOPIC_OR_PARTITION = 3
 UNLIMITED = str(2**63 - 1)
 GUARDED = {"authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"}
 REDPANDA = {
@@ -199,3 +201,29 @@ def test_the_source_checks_permitted_operations_only_on_selected_topics(answers,
     answers[3] = ("Metadata", note)
     Mirror("old", source, target).create("selected", "--wait")
     assert checked == {"selected"}
+
+
+def test_automatic_creation_takes_no_name_that_the_mirror_is_about_to_copy(tmp_path):
+    # After its first round the supervisor rests, so that it does not see the later topics.
+    settings = {**QUICK, **AUTO_CREATE, "mirror.sync.interval.ms": 600_000}
+    with Broker(tmp_path / "source", **QUICK) as old, Broker(tmp_path / "target", **settings) as new, Connection(new.port) as raw:
+        def is_created(name):
+            [topic] = raw.ask("Metadata", 4, topics=[{"name": name}], allow_auto_topic_creation=True)["topics"]
+            assert topic["error_code"] in (0, UNKNOWN_TOPIC_OR_PARTITION)
+            return topic["error_code"] == 0
+
+        source, target = Commands(old.bootstrap), Commands(new.bootstrap)
+        source.create("app.first")
+        mirror = Mirror("old", source, target).create(r"app\..*", "--exclude-topics", r"app\.local")
+        mirror.wait_for("app.first", state="copying")
+        source.create("app.new")
+        assert [name for name in ("app.new", "app_new", "app.future") if is_created(name)] == []
+        assert [name for name in ("other", "app.local", "app_other") if not is_created(name)] == []
+        new.wait_for_log("topic app.new is not created automatically")
+
+        mirror.promote("--force")
+        source.create("app.stray")
+        assert not is_created("app.stray")
+        assert is_created("app.future")
+        old.kill()
+        assert is_created("app.after-failover")

@@ -1,5 +1,5 @@
 //! Metadata (key 3): brokers and topics from the image. A missing topic is created if both the client and the broker allow
-//! it. The connection reads no further request until then, so the next one finds the topic.
+//! it, and no mirror needs its name. The connection reads no further request until then, so the next one finds the topic.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +26,7 @@ use super::{
     },
     error_code, Call, Replicas, TopicCreator, Yielder,
 };
-use crate::{config::Config, controller::Controller, server::Reply};
+use crate::{config::Config, controller::Controller, mirror::control::Mirrors, server::Reply};
 
 /// How long the creation of missing topics may take. Then the client gets LEADER_NOT_AVAILABLE, and retries.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,6 +49,7 @@ pub(super) async fn handle(
     request: MetadataRequest,
     replicas: &Replicas,
     creator: &TopicCreator,
+    mirrors: &Mirrors,
     config: &Config,
     cluster_id: &str,
 ) -> Reply {
@@ -57,7 +58,10 @@ pub(super) async fn handle(
     let requested = if all { vec![] } else { requested_topics(&request) };
     let may_create = config.topics.auto_create && (call.version < 4 || request.allow_auto_topic_creation);
     controller.await_elections().await;
-    let (denied, missing) = check_names(&call, controller, &requested, may_create).await;
+    let (denied, mut missing) = check_names(&call, controller, &requested, may_create).await;
+    if !missing.is_empty() {
+        missing = mirrors.unreserved(missing).await;
+    }
     let mut failed: BTreeMap<String, ErrorCode> = BTreeMap::new();
     if !missing.is_empty() {
         failed.extend(

@@ -161,7 +161,7 @@ handlers! {
     Produce => produce(replicas, budgets, config) needs items,
     Fetch => fetch(replicas, fetch_sessions, config, budgets) needs items,
     ListOffsets => list_offsets(replicas, budgets) needs items,
-    Metadata => metadata(replicas, topic_creator, config, cluster_id) needs items,
+    Metadata => metadata(replicas, topic_creator, mirrors, config, cluster_id) needs items,
     OffsetCommit => offset_commit(coordinators, controller) needs group(Read) and items,
     OffsetFetch => offset_fetch(coordinators, controller, budgets) needs items,
     FindCoordinator => find_coordinator(controller, board, topic_creator) needs items,

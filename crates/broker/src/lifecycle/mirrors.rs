@@ -60,6 +60,7 @@ pub(super) fn assemble(
         board: board.clone(),
         interval: config.mirror().sync_interval,
         mailboxes: Default::default(),
+        reserved_log: Default::default(),
     })
 }
 

@@ -226,7 +226,7 @@ pub enum Request {
     CreateTopics {
         topics: Vec<CreatableTopic>,
         validate_only: bool,
-        /// A client asks: internal topics must not lose records.
+        /// A client asks: internal topics must not lose records. Otherwise the creation is automatic, and yields to mirrors.
         protect_internal: bool,
     },
     CreatePartitions {

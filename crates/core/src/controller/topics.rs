@@ -21,6 +21,7 @@ use crate::metadata::{
     check_sync_intervals, is_tiered, Broker, ConfigLayers, ConfigMap, ConfigResource, Image, Partition,
     Record, Tier, TopicConfig, TOPIC_CONFIGS,
 };
+use crate::mirror::internal::Reservation;
 use serde::{Deserialize, Serialize};
 
 /// The most partitions that one request may add, to all topics (Kafka's `MAX_PARTITIONS_PER_BATCH`).
@@ -70,8 +71,14 @@ pub(super) fn create_topics(
 ) -> Response {
     let mut settings = CheckedConfigs::default();
     let mut placement = Placement::of(draft.image());
+    // Only automatic creation comes without `protect_internal`. The broker's image may have lacked a new mirror.
+    let before = draft.image().clone();
+    let reservations = if protect_internal { vec![] } else { Reservation::all(&before) };
     let create = |topic: &CreatableTopic| -> Result<CreatedTopic, Failure> {
         let configs = check_new(config, draft.image(), &mut settings, topic)?;
+        if reservations.iter().any(|reservation| reservation.covers(&topic.name)) {
+            return Err(ControllerError::UnknownTopic.into());
+        }
         if protect_internal && !config.change_internal_topics {
             protect_from_expiry(&topic.name, &configs, &config.layers(draft.image()))?;
         }

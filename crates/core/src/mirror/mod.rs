@@ -29,8 +29,14 @@ mod divergence;
 #[cfg(test)]
 mod failover_tests;
 mod invariants;
+mod reservation;
 
 pub use convert::{
     convert, skip_to, source_epoch, ConvertError, Converted, Fetched, Position, Run, MARKER_PRODUCER,
 };
 pub use divergence::{Continuity, SourceLog};
+
+#[doc(hidden)]
+pub mod internal {
+    pub use super::reservation::Reservation;
+}

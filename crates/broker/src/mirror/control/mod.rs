@@ -25,6 +25,7 @@ mod probe;
 mod promoted;
 mod reader;
 mod report;
+mod reserved;
 mod round;
 mod shares;
 mod supervisor;
@@ -64,4 +65,5 @@ pub(crate) struct Mirrors {
     /// `mirror.sync.interval.ms`
     pub interval: Duration,
     pub mailboxes: Mailboxes,
+    pub reserved_log: reserved::ReservedLog,
 }

@@ -213,6 +213,12 @@ impl Reader {
         }
     }
 
+    /// These topics, as any broker sees them now.
+    pub async fn find(&mut self, names: &[String]) -> Result<Listing, RoundError> {
+        let request = self.metadata_request(Some(names)).await?;
+        Ok(view_of(self.call(None, &request).await?)?.topics)
+    }
+
     async fn metadata_request(&mut self, names: Option<&[String]>) -> Result<MetadataRequest, RoundError> {
         let version =
             answered(&self.mirror, async { self.client.any().await?.version_of::<OffsetFetchRequest>() })

@@ -244,6 +244,21 @@ fn only_patterns_that_may_add_topics_begin_another_move() {
     assert!(!is_finished(&cluster));
 }
 
+#[test]
+fn automatic_creation_leaves_the_selected_names_to_a_mirror_until_its_move_is_finished() {
+    let mut cluster = mirroring();
+    let creates = |cluster: &mut Cluster, name: &str, is_automatic: bool| {
+        let topics = vec![CreatableTopic { replication_factor: 1, ..plain(name) }];
+        cluster.ask(Request::CreateTopics { topics, validate_only: false, protect_internal: !is_automatic });
+        cluster.image().topic_by_name(name).is_some()
+    };
+    assert!(!creates(&mut cluster, "t-new", true));
+    assert!(creates(&mut cluster, "t-explicit", false));
+    assert!(creates(&mut cluster, "other", true));
+    cluster.ask(force(&cluster, 1));
+    assert!(creates(&mut cluster, "t-new", true));
+}
+
 fn listed() -> impl Strategy<Value = Listed> {
     let topic = (1..3_u128, 1..4_usize).prop_map(|(n, count)| {
         Listed::Found(SourceTopic { id: id(n), leaders: vec![(NodeId(1), LeaderEpoch(0)); count] })

@@ -1,0 +1,57 @@
+//! Which names automatic creation leaves to mirrors. A local topic would keep the source's from ever being copied.
+
+use std::sync::Arc;
+
+use super::definition::Selection;
+use crate::metadata::{is_internal, Image, Mirror};
+
+/// The names that one mirror may still copy.
+#[derive(Debug)]
+pub struct Reservation<'a> {
+    image: &'a Image,
+    mirror: &'a Arc<Mirror>,
+    selection: Selection,
+    /// After the move this cluster is the primary, whose applications must be able to create topics.
+    is_finished: bool,
+}
+
+impl<'a> Reservation<'a> {
+    /// The reservations of all mirrors.
+    pub fn all(image: &'a Image) -> Vec<Reservation<'a>> {
+        image.mirrors().filter_map(|mirror| Reservation::of(image, mirror)).collect()
+    }
+
+    /// `None` if the mirror's patterns are invalid, so that it copies nothing.
+    fn of(image: &'a Image, mirror: &'a Arc<Mirror>) -> Option<Reservation<'a>> {
+        let selection = Selection::of(&mirror.name, &mirror.options).ok()?;
+        let selection = selection.excluding(&image.mirror_exclusions(&mirror.name)).ok()?;
+        let is_finished = mirror.was_promoted || image.mirror_is_promoted(&mirror.name);
+        Some(Reservation { image, mirror, selection, is_finished })
+    }
+
+    pub fn mirror(&self) -> &'a Mirror {
+        self.mirror
+    }
+
+    /// Whether the name is reserved, whatever the source has now.
+    pub fn covers(&self, name: &str) -> bool {
+        !self.is_finished && self.would_copy(name)
+    }
+
+    /// The names that the mirror would copy if the source had them, and that a local topic `name` would block. Names collide if
+    /// they differ only in `.` and `_`; of those, the two uniform spellings are considered.
+    pub fn blocked_by(&self, name: &str) -> Vec<String> {
+        if is_internal(name) {
+            return vec![];
+        }
+        let mut spellings = vec![name.to_owned(), name.replace('.', "_"), name.replace('_', ".")];
+        spellings.sort();
+        spellings.dedup();
+        spellings.retain(|spelling| self.would_copy(spelling));
+        spellings
+    }
+
+    fn would_copy(&self, name: &str) -> bool {
+        self.selection.has_topic(name) && !self.image.mirror_has_promoted(&self.mirror.name, name)
+    }
+}
