@@ -7,7 +7,7 @@ from acl_server import Connection
 from broker import Broker
 from commands import Commands, numbers
 from confluent_kafka import Consumer, KafkaError, TopicPartition
-from heartbeats import beat
+from heartbeats import answered, beat, share_beat
 from mirrored import QUICK, Mirror
 from mirrored_records import wait_until_copied
 from tiered import Directory, TieredCluster
@@ -136,7 +136,7 @@ def test_a_tiered_copy_of_a_promoted_topic_ends_the_epochs_of_that_promotion_too
             assert ends(third.nodes[0], [epoch - 1, epoch, epoch + 1000]) == {15}
 
 
-def test_a_member_from_the_source_is_told_to_join_again_if_its_offsets_were_copied(tmp_path):
+def test_a_member_from_the_source_is_told_to_join_again_with_or_without_copied_offsets(tmp_path):
     with Broker(tmp_path / "source", **QUICK) as old, Broker(tmp_path / "target", **QUICK) as new, Connection(new.port) as connection:
         source, target = Commands(old.bootstrap), Commands(new.bootstrap)
         source.create("t")
@@ -144,9 +144,20 @@ def test_a_member_from_the_source_is_told_to_join_again_if_its_offsets_were_copi
         with closing(Consumer({**source.settings, "group.id": "copied"})) as consumer:
             consumer.committed([TopicPartition("t", 0)], 60)
             consumer.commit(offsets=[TopicPartition("t", 0, 3)], asynchronous=False)
-        Mirror("old", source, target).create("t", "--wait")
+        # A cluster that never had a mirror answers as Kafka does.
+        assert beat(connection, "other", "member", 5)["error_code"] == KafkaError.GROUP_ID_NOT_FOUND
+        mirror = Mirror("old", source, target).create("t", "--wait")
         wait_for(lambda: target.committed("copied", "t") == [3])
 
-        # Without offsets, a member that joined again would reset its position in silence.
-        assert beat(connection, "other", "member", 5)["error_code"] == KafkaError.GROUP_ID_NOT_FOUND
-        assert beat(connection, "copied", "member", 5)["error_code"] == KafkaError.UNKNOWN_MEMBER_ID
+        def errors(group):
+            member = {"group_id": group, "member_id": "member"}
+            topics = [{"name": "t", "partitions": [{"partition_index": 0, "committed_offset": 1, "committed_metadata": ""}]}]
+            classic = answered(connection, group, lambda: connection.ask("Heartbeat", 2, generation_id=5, **member))
+            commit = connection.ask("OffsetCommit", 9, generation_id_or_member_epoch=5, topics=topics, **member)
+            answers = [classic, commit["topics"][0]["partitions"][0], beat(connection, group, "member", 5), share_beat(connection, group, 5)]
+            return {answer["error_code"] for answer in answers}
+
+        assert errors("copied") == errors("other") == {KafkaError.UNKNOWN_MEMBER_ID}
+        mirror.promote("--force")
+        target.done("mirror", "delete", "old")
+        assert errors("copied") == errors("other") == {KafkaError.UNKNOWN_MEMBER_ID}

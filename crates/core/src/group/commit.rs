@@ -107,6 +107,10 @@ impl StepContext<'_> {
             // A consumer that assigns its own partitions creates the group with its first commit.
             return match request.generation {
                 ..0 => Ok(()),
+                // The member may come from a mirror's source. It joins again after this error, as if its offsets had been copied.
+                _ if request.knows_group_id_not_found && self.topics.has_had_mirror() => {
+                    Err(ErrorCode::UnknownMemberId)
+                }
                 _ if request.knows_group_id_not_found => Err(ErrorCode::GroupIdNotFound),
                 _ => Err(ErrorCode::IllegalGeneration),
             };

@@ -6,6 +6,7 @@ use norn_protocol::{PartitionIndex, TopicId};
 
 use super::records::OffsetValue;
 use crate::metadata::{ConfigMap, Image};
+use crate::mirror::definition::PRODUCER_ID_STEP;
 use crate::Millis;
 
 /// A partition, by the name of its topic.
@@ -33,6 +34,12 @@ pub trait Topics {
     /// A time as of which the topic's mirror has copied all offsets. It stays after the promotion, until the mirror is deleted.
     fn mirrored_at(&self, _id: TopicId) -> Option<Millis> {
         None
+    }
+
+    /// Whether this cluster has ever had a mirror, so that members of another cluster's groups may arrive here.
+    #[doc(hidden)]
+    fn has_had_mirror(&self) -> bool {
+        false
     }
 
     /// The names of all topics.
@@ -65,6 +72,11 @@ impl Topics for Image {
 
     fn mirrored_at(&self, id: TopicId) -> Option<Millis> {
         Some(self.topic(id)?.origin()?.caught_up_at)
+    }
+
+    fn has_had_mirror(&self) -> bool {
+        // Clients may move after the mirror's deletion. The producer ids that the first mirror has skipped outlast it.
+        self.next_producer_id().0 >= PRODUCER_ID_STEP
     }
 
     fn names(&self) -> Vec<Arc<str>> {

@@ -52,8 +52,8 @@ fn ensure_group(
         Some(group) if group.is_dead() => return Err(ErrorCode::CoordinatorNotAvailable.into()),
         Some(Group::Classic(classic)) if joins => Some(&**classic),
         None if joins => None,
-        // The member comes from a mirror's source. This error makes it join again, while GROUP_ID_NOT_FOUND would end it.
-        Some(Group::Classic(_)) | None if ctx.offsets.has_copies(id) => {
+        // The member may come from a mirror's source. This error makes it join again, while GROUP_ID_NOT_FOUND would end it.
+        Some(Group::Classic(_)) | None if ctx.topics.has_had_mirror() || ctx.offsets.has_copies(id) => {
             return Err(ErrorCode::UnknownMemberId.into())
         }
         Some(_) => {

@@ -49,9 +49,16 @@ pub(in crate::group) fn delete_group(
 
 fn heartbeat(groups: &mut Groups, slot: Slot, request: ShareHeartbeat, ctx: &mut StepContext) {
     let id = request.group_id.clone();
-    match request.validate().and_then(|()| find(groups, &id, request.member_epoch == JOIN, ctx)) {
+    let joins = request.member_epoch == JOIN;
+    match request.validate().and_then(|()| find(groups, &id, joins, ctx)) {
         Ok(group) => group.heartbeat(slot, request, ctx),
-        Err(refusal) => ctx.reply(slot, Response::Share(ShareResponse::Heartbeat(Err(refusal)))),
+        Err(mut refusal) => {
+            // The member may come from a mirror's source. This error makes it join again, while GROUP_ID_NOT_FOUND would end it.
+            if refusal.code == ErrorCode::GroupIdNotFound && !joins && ctx.topics.has_had_mirror() {
+                refusal = ErrorCode::UnknownMemberId.into();
+            }
+            ctx.reply(slot, Response::Share(ShareResponse::Heartbeat(Err(refusal))));
+        }
     }
     remove_if_unused(groups, &id);
 }

@@ -48,6 +48,14 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
     with_member(session, &name).await
 }
 
+/// Whether the cluster tells the members of a missing group to join again. Its producer ids show that.
+async fn has_had_mirror(session: &mut Session) -> Result<bool, Stop> {
+    const FIRST_ID_AFTER_MIRROR: i64 = 1 << 40;
+    let request = InitProducerIdRequest::default().with_transactional_id(None);
+    let response = session.expect(None, (1, request), |r| r.error_code).await?;
+    Ok(response.producer_id.0 >= FIRST_ID_AFTER_MIRROR)
+}
+
 async fn without_group(session: &mut Session, name: &str) -> Result<(), Stop> {
     for (error, request) in [
         (InvalidSessionTimeout, join(name).with_session_timeout_ms(1)),
@@ -58,11 +66,12 @@ async fn without_group(session: &mut Session, name: &str) -> Result<(), Stop> {
         session.expect(Some(error), (3, request), |r| r.error_code).await?;
     }
 
+    let missing_group = if has_had_mirror(session).await? { UnknownMemberId } else { GroupIdNotFound };
     let mut verbose = commit_request(name, 0);
     verbose.topics[0].partitions[0].committed_metadata = Some("x".repeat(4_097).into());
     for (error, request) in [
         (IllegalGeneration, (8, commit_request(name, 0).with_generation_id_or_member_epoch(1))),
-        (GroupIdNotFound, (9, commit_request(name, 0).with_generation_id_or_member_epoch(1))),
+        (missing_group, (9, commit_request(name, 0).with_generation_id_or_member_epoch(1))),
         (UnknownTopicOrPartition, (8, commit_request(name, 2))),
         (OffsetMetadataTooLarge, (8, verbose)),
     ] {
