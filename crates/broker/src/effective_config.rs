@@ -93,6 +93,11 @@ impl EffectiveConfig {
         self.rate(image, "remote.log.manager.fetch.max.bytes.per.second")
     }
 
+    /// How long tiered partitions wait for the store after a start of all brokers; `None` without a limit.
+    pub fn remote_startup_wait(&self, image: &Image) -> Option<Duration> {
+        self.stated(image, "remote.log.startup.wait.ms")?.parse().ok().map(Duration::from_millis)
+    }
+
     /// Whether a new replica of a tiered partition begins at the tiered end (KIP-1023).
     pub fn follows_from_tiered_end(&self, image: &Image) -> bool {
         let stated = self.stated(image, "follower.fetch.last.tiered.offset.enable");

@@ -37,6 +37,12 @@ def back_up(original, clone):
     wait_for(original.is_owner)
 
 
+def forget_addresses(bucket):
+    """Leaves no hint of a clone, as if it had the addresses of its original."""
+    for name in bucket.names("/endpoints-"):
+        del bucket.contents[name]
+
+
 def keep_in_step(bucket, owner):
     """Makes each check of another cluster wait for one of the running owner, so that a pause of a busy machine is no silence."""
     key = owner.nodes[0].settings[KEY]
@@ -97,7 +103,7 @@ def test_the_deletions_of_a_drill_stay_without_effect_when_its_cluster_becomes_t
             clone.cli.done("topic", "delete", "deleted")
             clone.cli.done("topic", "config", "off", *SWITCH_OFF)
 
-    with clone.unchecked():
+    with clone.reclaimed():
         clone.upload("trimmed", "later")
         bucket.wait_for_checks(CHECKS, "clone")
         assert clone.cli.values("trimmed") == ["record of trimmed", "later"]
@@ -132,6 +138,7 @@ def test_of_two_clones_that_start_at_the_same_moment_one_becomes_the_owner(bucke
         original.upload("t", "shared")
         original.stop()
     original.clone_into(clone)
+    forget_addresses(bucket)
     contenders = set()
 
     def wait_for_rival(request):
@@ -169,6 +176,7 @@ def test_a_backup_rejects_records_until_the_store_has_shown_it_the_later_ones(bu
         assert clone.try_write("t", "later") == NOT_LEADER_OR_FOLLOWER
 
         bucket.fault = lambda _: None
+        clone.cli.done("tier", "reclaim")
         clone.upload("t", "new")
         assert clone.cli.values("t") == ["before", "after", "new"]
         clone.drop_local("t")
@@ -190,6 +198,7 @@ def test_a_backup_that_does_not_wait_for_the_store_keeps_its_records_and_leaves_
     with clone.unchecked():
         clone.cli.write("t", numbers(count))
         bucket.fault = lambda _: None
+        clone.cli.done("tier", "reclaim")
         clone.drop_local("t")
         bucket.wait_for_checks(CHECKS, "clone")
         assert clone.cli.values("t") == ["before", *numbers(count)]
@@ -222,7 +231,7 @@ def test_a_backup_does_not_apply_a_retention_that_was_raised_since(bucket, origi
         original.cli.write("t", ["two hours old"], since_ms=int(time.time() - 7200) * 1000)
         original.wait_until_only_tiered("t")
 
-    with clone.unchecked():
+    with clone.reclaimed():
         clone.upload("t", "new")
         bucket.wait_for_checks(CHECKS, "clone")
         assert clone.cli.values("t") == ["two hours old", "new"]
@@ -243,7 +252,7 @@ def test_a_backup_does_not_resume_the_deletion_of_a_tier_that_was_filled_again(b
 
     # With the second start, the clone's leader epoch passes that of the original's objects.
     for _ in range(2):
-        with clone.unchecked():
+        with clone.reclaimed():
             wait_for(clone.is_owner)
             bucket.wait_for_checks(CHECKS, "clone")
             clone.stop()
@@ -258,7 +267,7 @@ def test_a_snapshot_continues_after_the_records_that_its_original_uploaded_befor
         original.upload("t", "after")
         bucket.wait_for_checks(5, "original")
 
-    with clone.unchecked():
+    with clone.reclaimed():
         clone.upload("t", "new")
         clone.drop_local("t")
         assert clone.cli.values("t") == ["before", "after", "new"]
@@ -272,7 +281,7 @@ def test_a_snapshot_spares_the_records_of_which_no_lease_tells(bucket, original,
         bucket.fault = lambda request: 403 if request.kind == "PUT" and request.key == "original" and "/claim-" in request.name else None
         original.upload("t", "after")
 
-    with clone.unchecked():
+    with clone.reclaimed():
         clone.upload("t", "new")
         clone.drop_local("t")
         bucket.wait_for_checks(CHECKS, "clone")
@@ -287,7 +296,7 @@ def test_an_original_that_returns_after_its_clone_took_over_only_reads(bucket, o
         back_up(original, clone)
         original.upload("t", "of the original")
 
-    with clone.unchecked():
+    with clone.reclaimed():
         clone.upload("t", "of the clone")
         clone.wait_until_only_tiered("t")
         changes = bucket.changes_by("original")
@@ -308,7 +317,7 @@ def test_an_original_keeps_the_records_whose_offsets_its_clone_has_reused_and_de
         original.cli.write("t", ["acknowledged"])
 
     bucket.fault = lambda request: 403 if request.key == "original" else None
-    with clone.unchecked():
+    with clone.reclaimed():
         clone.upload("t", "trimmed")
         clone.stop()
     # The next leader epoch lets the trim drop the one that would tell the records apart.
@@ -318,7 +327,7 @@ def test_an_original_keeps_the_records_whose_offsets_its_clone_has_reused_and_de
         wait_for(lambda: not bucket.has_record("trimmed"))
 
     bucket.fault = lambda _: None
-    with original.unchecked():
+    with original.reclaimed():
         original.upload("t", "later")
         original.drop_local("t")
         assert original.cli.values("t") == ["acknowledged", "later"]
@@ -334,7 +343,7 @@ def test_a_backup_finds_the_later_records_although_their_manifest_is_corrupt(buc
     # The server may still be executing the broker's last deletion.
     bucket.contents.update({name: content[:-1] for name, content in bucket.contents.copy().items() if name.endswith(".manifest")})
 
-    with clone.unchecked():
+    with clone.reclaimed():
         clone.upload("t", "new")
         assert clone.cli.values("t") == ["before", "after", "new"]
         clone.cli.done("tier", "verify", "t")
@@ -351,7 +360,7 @@ def test_a_backup_resumes_the_deletion_of_its_only_topic(bucket, original, clone
         back_up(original, clone)
 
     assert bucket.has_record("deleted")
-    with clone.unchecked():
+    with clone.reclaimed():
         wait_for(lambda: not bucket.has_record("deleted"))
 
 
@@ -405,6 +414,7 @@ def diverge(bucket, original, clone, is_kept_locally=False):
         clone.leader("t")
         write_at_noon(clone, "of the clone")
         bucket.fault = lambda _: None
+        clone.cli.done("tier", "reclaim")
         for value in numbers(8):
             clone.wait_until_copied("t")
             write_at_noon(clone, value)
@@ -423,7 +433,7 @@ def test_a_diverged_original_does_not_serve_the_record_of_its_clone_for_a_missin
 
 def test_a_diverged_original_that_owns_the_store_again_finds_the_records_that_its_clone_has_merged(bucket, original, clone):
     diverge(bucket, original, clone)
-    with original.unchecked():
+    with original.reclaimed():
         original.upload("t", "later")
         bucket.wait_for_checks(CHECKS, "original")
         assert fetch_error(original, 0) == 0
@@ -452,7 +462,7 @@ def test_a_diverged_original_whose_fork_is_gone_reports_that_and_serves_no_recor
         for name in bucket.names(manifest.rpartition("/")[2]):
             del bucket.contents[name]
 
-    with original.unchecked():
+    with original.reclaimed():
         wait_for(original.is_owner)
         assert wait_for(lambda: fetch_error(original, 1), lambda error: error != NOT_LEADER_OR_FOLLOWER) == STORAGE_ERROR
         original.wait_for_problem("a clone has tiered other records at the offsets from 1 up to 2")
@@ -466,7 +476,7 @@ def test_a_diverged_original_whose_fork_is_gone_reports_that_and_serves_no_recor
 def test_a_diverged_original_whose_fork_is_purged_uploads_its_local_records_again(bucket, original, clone):
     diverge(bucket, original, clone, is_kept_locally=True)
     purge_fork(bucket, clone)
-    with original.unchecked():
+    with original.reclaimed():
         original.upload("t", "later")
         original.drop_local("t")
         assert original.cli.values("t") == ["shared", "of the original", "later"]

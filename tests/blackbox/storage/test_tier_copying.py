@@ -14,7 +14,11 @@ from kafka.record.util import calc_crc32c
 from tiered import EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, QUICK, TIERED, Directory, TieredCluster, list_offset
 from waiting import wait_for
 
-HASTY = {"remote.log.manager.task.interval.ms": 300, "internal.remote.log.sweep.interval.ms": 500, "internal.remote.log.deletion.grace.ms": 300}
+HASTY = {
+    "remote.log.manager.task.interval.ms": 300,
+    "internal.remote.log.sweep.interval.ms": 500,
+    "internal.remote.log.deletion.grace.ms": 300,
+}
 
 
 @pytest.fixture
@@ -219,6 +223,8 @@ def test_a_copy_of_the_cluster_changes_no_object_until_its_original_is_gone(tmp_
 
     copy.settings["remote.log.manager.task.interval.ms"] = "100"
     with copy:
+        if level > 6:
+            Commands(copy.bootstrap).done("tier", "reclaim")
         write(copy, "kept", 8, 9)
         assert Commands(copy.bootstrap).values("kept") == numbers(9)
         if level == 6:

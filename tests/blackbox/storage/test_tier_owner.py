@@ -37,9 +37,10 @@ def test_a_restart_waits_for_silence_only_after_a_crash_and_accepts_records_mean
     with cluster:
         wait_for(cluster.is_owner)
         assert bucket.names("/owner-")[-1] > first
-    with cluster:
-        cluster.nodes[0].wait_for_log("have fallen silent")
+    with cluster.unchecked():
         cluster.cli.write("t", ["accepted"])
+        wait_for(lambda: "have fallen silent" in cluster.cli.run("tier", "status").stdout)
+        assert cluster.nodes[0].metric("norn_tier_failing") == 1
         assert not cluster.is_owner()
 
 

@@ -182,7 +182,7 @@ def test_partitions_that_were_added_since_a_backup_return_with_their_records(tmp
         original.cli.done("topic", "add-partitions", "t", "--total", 2)
         original.cli.write("t", ["old"], partition=1)
         original.wait_until_copied("t", 1)
-    with TieredCluster(1, tmp_path / "copy", store, **HASTY) as copy:
+    with TieredCluster(1, tmp_path / "copy", store, **HASTY).reclaimed() as copy:
         wait_for(lambda: "norn topic add-partitions t --total 2" in copy.logs())
         copy.cli.done("topic", "add-partitions", "t", "--total", 3)
         copy.cli.write("t", ["new"], partition=1)

@@ -95,6 +95,13 @@ class TieredCluster(Cluster):
         shutil.copytree(node.data, target.data)
         node.process.send_signal(signal.SIGCONT)
 
+    @contextlib.contextmanager
+    def reclaimed(self) -> Iterator[Self]:
+        """The context of a cluster with other addresses than the store's last owner, whose operator confirms that it is no drill."""
+        with self.unchecked():
+            self.cli.done("tier", "reclaim")
+            yield self
+
     def wait_for_problem(self, text: str) -> None:
         wait_for(lambda: self.nodes[0].get("/healthz")[1], lambda health: text in health)
 

@@ -40,7 +40,6 @@ pub struct TierSettings {
     pub(crate) delete_delay: Duration,
     /// `remote.log.delete.unfenced.enable`.
     pub(crate) deletes_unfenced: bool,
-    pub(crate) startup_wait: Duration,
     options: Vec<(String, Secret)>,
 }
 
@@ -88,7 +87,6 @@ impl TierSettings {
             deletion_grace: millis("internal.remote.log.deletion.grace.ms"),
             delete_delay: stated_millis("remote.log.delete.delay.ms").unwrap_or(default_delay),
             deletes_unfenced: values.flag("remote.log.delete.unfenced.enable"),
-            startup_wait: stated_millis("remote.log.startup.wait.ms").unwrap_or(INTERVAL_MAX),
             options,
         }
     }

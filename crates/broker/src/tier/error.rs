@@ -103,7 +103,7 @@ pub(super) enum TierError {
     #[error(
         "this cluster was started from a backup or recovered, so it only reads {0} while its original may use that. It takes the \
          store over after ten times remote.log.manager.task.interval.ms without a sign of the original. If both have run side by \
-         side, that needs `norn tier reclaim` or a restart of its brokers"
+         side, or if its brokers have other addresses than the last owner's, that also needs `norn tier reclaim`"
     )]
     Superseded(String),
     #[error(
@@ -121,6 +121,27 @@ pub(super) enum TierError {
          brokers that reach no controller, and stop any clone of this cluster"
     )]
     Leased(String),
+    #[error(
+        "uploads, retention, trims and purges wait until the leases from before this start have fallen silent in {0}. After a crash \
+         of all brokers, that takes twelve times remote.log.manager.task.interval.ms (six minutes by default), and each further \
+         start of all brokers begins the wait again"
+    )]
+    AwaitsSilence(String),
+    #[error(
+        "this cluster may be a clone, since its brokers advertise other addresses than the last owner of {0}, so it neither uploads \
+         nor deletes there. If this is no drill and the original will not return, confirm that with `norn tier reclaim`"
+    )]
+    Moved(String),
+    #[error(
+        "uploads and deletions wait, since a clone of this cluster also waits to own {0}: stop one of the two, and the other goes on \
+         after ten times remote.log.manager.task.interval.ms"
+    )]
+    Contested(String),
+    #[error(
+        "the remote storage does not accept this cluster's owner epoch, so the cluster only deletes there. If the store is full, \
+         trim or delete topics and run `norn tier purge`: {0}"
+    )]
+    Provisional(Box<TierError>),
     #[error(
         "{location} lacks this cluster's marker and its manifests: mount the store, or correct remote.log.storage.url. If both are \
          right, or the objects are lost for good, create {marker} with the text {id}"

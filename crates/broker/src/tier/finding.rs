@@ -9,14 +9,14 @@ use norn_core::{
 };
 use norn_env::clock;
 use norn_log::LogView;
-use norn_protocol::types::Offset;
+use norn_protocol::{batch::BatchIter, types::Offset};
 use tracing::{error, info, warn};
 
 use super::{
     error::TierError,
     footers::{find_epochs, gather},
     forks,
-    led::{LedPartition, Snapshot},
+    led::{local_batch, segments_from, LedPartition, Snapshot},
     probe::{check_marker, while_mounted},
 };
 use crate::controller::RequestError;
@@ -59,6 +59,7 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
             tier
         }
     };
+    let newest = spare_local_records(led, snapshot, newest).await?;
 
     if tier.is_outdated {
         // A write that was under way has added records, which the next look compares.
@@ -71,6 +72,49 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
     let is_continued = newest.end <= tier.end || continues(log, &newest);
     led.commit(&tier, TierChange::Found { newest, is_continued }).await;
     Ok(())
+}
+
+/// Returns `found`, unless its start is a clone's trim of records that the disk has. The tier then begins anew at the local start, and
+/// this cluster uploads those records again if it becomes the owner.
+async fn spare_local_records(
+    led: &LedPartition,
+    snapshot: &Snapshot,
+    found: Tier,
+) -> Result<Tier, TierError> {
+    let Snapshot { tier, view, image, .. } = snapshot;
+    let log = &view.log;
+    let first = tier.start.max(log.start);
+    let end = found.start.min(log.end);
+    let is_of_clone = image.tier_owner().has_yielded && (tier.is_outdated || snapshot.is_superseded());
+    // A backup catches up with all that its original has done before its start.
+    let is_catching_up = tier.is_outdated && snapshot.is_superseded() && !led.context.standing.has_served();
+    if end <= first || !is_of_clone || is_catching_up || has_expired(led, log, first, end).await? {
+        return Ok(found);
+    }
+
+    warn!(
+        log = %led.name, local_start = %first, trimmed_start = %found.start,
+        "a clone of this cluster has deleted records in the remote storage: the partition keeps those that its disks have"
+    );
+    Ok(Tier { start: first, end: first, manifest: found.manifest, ..Tier::default() })
+}
+
+/// Whether this cluster's own `retention.ms` has expired the local records from `first` up to `end`.
+async fn has_expired(
+    led: &LedPartition,
+    log: &LogView,
+    first: Offset,
+    end: Offset,
+) -> Result<bool, TierError> {
+    // The caller's snapshot lacks a retention that was just adopted.
+    let total = led.snapshot().ok_or(TierError::PartitionUnavailable)?.total;
+    let Some(retention_ms) = total.ms else { return Ok(false) };
+    let batch = local_batch(log, end.plus(-1)).await?.unwrap_or_default();
+    let Some(Ok((last, _))) = BatchIter::new(&batch).next() else { return Ok(false) };
+
+    let earlier = segments_from(log, first).into_iter().filter(|segment| segment.next <= end);
+    let newest_ms = earlier.map(|segment| segment.newest_ms).fold(last.max_timestamp, i64::max);
+    Ok(last.max_timestamp >= 0 && clock::wall_ms().saturating_sub(newest_ms) > retention_ms)
 }
 
 /// `id` is the highest in the folder.

@@ -226,6 +226,7 @@ pub(super) async fn put_ledger(context: &TierContext, ledger: &Ledger) -> Result
     let bytes = task::compute(is_long(ledger), || ledger.encode());
     debug_assert_eq!(Ledger::decode(&bytes).as_ref(), Ok(ledger), "a manifest decodes as it was");
     context.confirm_owner().await?;
+    context.require_lease()?;
     put_while_mounted(context, &name, vec![bytes]).await
 }
 

@@ -324,6 +324,13 @@ pub(super) fn without_early_settings(
     table: &ConfigTable,
     mut changes: Vec<ConfigChange>,
 ) -> Result<Vec<ConfigChange>, ControllerError> {
+    if changes.iter().any(|change| change.name == "remote.log.startup.wait.ms" && change.value.is_some()) {
+        image.require_level(
+            FeatureLevel::SAFEGUARDS,
+            "Changing remote.log.startup.wait.ms without a restart",
+        )?;
+    }
+
     let Err(too_low) = image.require_level(FeatureLevel::TIERS_AND_MIRRORS, "Tiered storage") else {
         return Ok(changes);
     };

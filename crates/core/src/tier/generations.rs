@@ -12,7 +12,7 @@
 //! The names themselves are those of feature level 7, so every release that lists the whole folder sees the same leases.
 //! Overwriting one name instead would hide the renewals from those releases, and would pile up versions under that name.
 
-use super::Claim;
+use super::{candidacy::is_announcement, Claim, Lease};
 
 /// The renewals of one broker in a generation. A listing skips at most twice as many delete markers per broker.
 const RENEWALS_PER_GENERATION: u32 = 64;
@@ -48,8 +48,11 @@ pub fn trial_name(folder: &str, committed: Claim, nonce: u64) -> String {
     Claim::TRIAL.name(&name_before(folder, committed), nonce)
 }
 
-/// The claim of a lease, or of a cluster below feature level 7.
+/// The claim of a lease, or of a cluster below feature level 7. An announcement says nothing of where the leases are.
 pub fn claim_of(name: &str) -> Option<Claim> {
+    if Lease::of_name(name).is_some_and(|lease| is_announcement(&lease)) {
+        return None;
+    }
     Claim::of_name(name).filter(|claim| *claim != Claim::TRIAL)
 }
 
@@ -105,12 +108,12 @@ mod tests {
     use std::{collections::BTreeSet, time::Duration};
 
     use super::*;
-    use crate::tier::{closed_name, marker_name, reopened_name, Lease, OwnerEpoch};
+    use crate::tier::{closed_name, marker_name, reopened_name, OwnerEpoch};
 
     const FOLDER: &str = "c/store-1";
 
     fn lease(claim: Claim, holder: u64, renewal: u64) -> String {
-        Lease { claim, renewal, ..Lease::new(holder, Duration::from_secs(30)) }.name(FOLDER)
+        Lease { claim, epoch: 1, renewal, ..Lease::new(holder, Duration::from_secs(30)) }.name(FOLDER)
     }
 
     fn in_generation(generation: u64) -> Claim {

@@ -3,7 +3,7 @@
 //! | subject | modules |
 //! | --- | --- |
 //! | formats | `name`, `envelope`, `object`, `footer`, `manifest`, `ledger`, `lease` |
-//! | which clone of a cluster may write | `ownership`; `claim` below feature level 7 |
+//! | which clone of a cluster may write | `ownership`, `candidacy`; `claim` below feature level 7 |
 //! | where a listing of leases begins | `generations` |
 //! | the manifests of other writers | `adoption`, `fork`, `divergence` |
 //! | uploads, and the next manifest | `schedule`, `uploads`, `revision`, `description`, `commit` |
@@ -15,6 +15,8 @@
 mod adoption;
 pub mod api;
 mod attempts;
+#[doc(hidden)]
+pub mod candidacy;
 mod claim;
 mod commit;
 mod deletion;

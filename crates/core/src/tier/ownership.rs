@@ -11,7 +11,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{closed_name, marker_name, Claim, Lease, LeaseState, OwnerEpoch, SILENT_CHECKS};
+use super::{
+    candidacy::{is_announcement, is_endpoints_name},
+    closed_name, marker_name, Claim, Lease, LeaseState, OwnerEpoch, SILENT_CHECKS,
+};
 use crate::metadata::TierStore;
 
 /// The number of lease intervals for which one listing lets a broker change the store.
@@ -20,6 +23,8 @@ pub const CONFIRMED_INTERVALS: u32 = 2;
 const RENEWALS_OF_LIVING: u32 = 2;
 /// The same for a cluster below feature level 7, which repeats a put under another name.
 const CLAIMS_OF_LIVING: u32 = 3;
+/// The number of intervals without a renewal after which the owner seems gone. A take-over waits for five.
+const QUIET_INTERVALS: u32 = 3;
 
 /// What one listing of a [`store_folder`](super::store_folder) shows.
 #[derive(Debug, Default)]
@@ -29,6 +34,8 @@ pub struct OwnerListing {
     reopenings: BTreeSet<String>,
     epochs: BTreeMap<u64, String>,
     leases: BTreeMap<String, Lease>,
+    announcements: BTreeMap<String, Lease>,
+    endpoints: BTreeSet<String>,
     /// The claims of clusters below feature level 7.
     claims: BTreeMap<String, Claim>,
     /// The trials of probes, and unfinished puts.
@@ -49,6 +56,10 @@ impl OwnerListing {
                 listing.reopenings.insert(name);
             } else if let Some(number) = OwnerEpoch::number_of(&name) {
                 listing.epochs.insert(number, name);
+            } else if is_endpoints_name(&name) {
+                listing.endpoints.insert(name);
+            } else if let Some(announcement) = Lease::of_name(&name).filter(is_announcement) {
+                listing.announcements.insert(name, announcement);
             } else if let Some(lease) = Lease::of_name(&name) {
                 listing.leases.insert(name, lease);
             } else if let Some(claim) = Claim::of_name(&name) {
@@ -66,6 +77,18 @@ impl OwnerListing {
     /// The traces of take-overs that no longer close the folder. When they change, further topics may have been taken.
     pub fn reopenings(&self) -> &BTreeSet<String> {
         &self.reopenings
+    }
+
+    /// The announcements of brokers that wait for the store, by their names.
+    #[doc(hidden)]
+    pub fn announcements(&self) -> &BTreeMap<String, Lease> {
+        &self.announcements
+    }
+
+    /// The names of the objects with the endpoints of the last owner's brokers.
+    #[doc(hidden)]
+    pub fn endpoints(&self) -> &BTreeSet<String> {
+        &self.endpoints
     }
 
     /// The number after that of each epoch in the store. Leases may outlast the object of their epoch.
@@ -210,6 +233,13 @@ impl OwnerWatch {
     /// Whether any lease has appeared since this process's first listing.
     pub fn has_seen_renewal(&self) -> bool {
         self.has_seen_renewal
+    }
+
+    /// Whether no lease shows that a cluster uses the folder.
+    #[doc(hidden)]
+    pub fn is_quiet(&self, listing: &OwnerListing) -> bool {
+        let interval = listing.interval().unwrap_or(self.interval);
+        listing.is_released() || self.silence >= interval.saturating_mul(QUIET_INTERVALS)
     }
 
     /// Decides the next step. `now` is when the listing began.
@@ -359,6 +389,7 @@ impl OwnerWatch {
         self.temporary = listing.temporary.clone();
         names.extend(listing.epochs.range(..own.epoch).map(|(_, name)| name.clone()));
         names.extend(listing.claims.keys().cloned());
+        names.extend(listing.announcements.keys().cloned());
         for (name, lease) in &listing.leases {
             let has_ended = if lease.holder == own.holder {
                 lease.renewal < own.renewal

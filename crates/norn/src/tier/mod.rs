@@ -14,6 +14,7 @@ use norn_core::tier::api::ExtendedCommand;
 use serde_json::json;
 
 use self::ask::{ask_extended, too_old};
+pub(crate) use self::status::error_of;
 use crate::client::{Client, ClientError};
 use crate::columns::Format;
 use crate::failed::Failed;
@@ -57,7 +58,7 @@ pub(crate) enum TierCommand {
     Restore(restore::RestoreArgs),
     /// Remove deleted records and topics from the object store now; they can no longer be restored
     Purge(purge::PurgeArgs),
-    /// Let this cluster change the object store again, after a take-over or a clone has stopped that
+    /// Let this cluster change the object store again, after a take-over, a clone or a change of its addresses
     Reclaim {
         #[command(flatten)]
         format: Format,

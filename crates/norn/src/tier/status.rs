@@ -27,6 +27,20 @@ pub(super) async fn select(client: &mut Client, topics: &[String]) -> Result<Par
     Ok(partitions)
 }
 
+/// What a leader of the topic reports about its work on the store. `None` also if that cannot be found out.
+pub(crate) async fn error_of(client: &mut Client, topic: &str) -> Option<String> {
+    client.brokers().await.ok()?;
+    let partitions = select(client, &[topic.to_owned()]).await.ok()?;
+    for leader in partitions.values().filter_map(|partition| partition.leader).collect::<BTreeSet<_>>() {
+        let led = read(client, Some(leader.0)).await.unwrap_or_default();
+        let error = led.into_values().filter(|status| status.topic == topic).find_map(|status| status.error);
+        if error.is_some() {
+            return error;
+        }
+    }
+    None
+}
+
 /// The partitions of one leader, or all.
 async fn read(client: &mut Client, leader: Option<i32>) -> Result<Partitions, ClientError> {
     let mut all = Partitions::new();

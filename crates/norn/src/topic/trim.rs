@@ -4,14 +4,17 @@ use clap::Args;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::DeleteRecordsRequest;
 use norn_core::acl::Operation;
+use norn_protocol::ErrorCode;
 use serde_json::json;
 
 use crate::client::offsets::{self, Offsets};
 use crate::client::{through_failover, ByTopic, Client, ClientError, Grant, Leaders};
 use crate::columns::{count, Columns, Format};
 use crate::failed::Failed;
+use crate::output::printable;
 use crate::position::Position;
 use crate::target::Bootstrap;
+use crate::tier;
 
 /// How long the replicas may take to follow their leader.
 const TIMEOUT_MS: i32 = 15_000;
@@ -72,12 +75,26 @@ pub(super) async fn run(asked: &TrimArgs) -> Result<String, Failed> {
         } else {
             format!("trimmed {done} of {partitions} partitions\n")
         };
-        deleted.map_err(|error| Failed { output, error: error.to_string() })?;
+        if let Err(error) = deleted {
+            return Err(Failed { output, error: explain(&mut client, topic, &error).await });
+        }
     }
 
     let verb = if asked.dry_run { "would trim" } else { "trimmed" };
     let total = count(total as usize, "offset");
     Ok(asked.format.either(|| columns.to_json(), || format!("{columns}{verb} {total} of topic {topic}\n")))
+}
+
+/// DeleteRecords has no error message, so its code cannot say that a trim waits for the object store.
+async fn explain(client: &mut Client, topic: &str, error: &ClientError) -> String {
+    let Some(cause) = tier::error_of(client, topic).await else { return error.to_string() };
+    let cause = printable(&cause);
+    match error {
+        ClientError::GaveUp { seconds, last } if last.code() == Some(ErrorCode::NotLeaderOrFollower) => {
+            format!("gave up after {seconds} s: could not trim topic {topic}: {cause}")
+        }
+        _ => format!("{error}; its leader reports: {cause}"),
+    }
 }
 
 /// Asks the leaders to delete the records before these offsets, and removes the partitions that are done.

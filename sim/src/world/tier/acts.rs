@@ -125,6 +125,7 @@ impl Stage {
         original.stop(self.is_killed).await?;
         let mut successor = self.start(Some(disk)).await?;
         successor.batches = original.batches.clone();
+        successor.reclaim().await?;
         successor.write_and_verify().await?;
         original.start().await?;
         withstand(&mut successor, original).await

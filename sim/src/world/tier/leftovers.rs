@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::metadata::Image;
+use norn_core::tier::candidacy::is_endpoints_name;
 use norn_core::tier::{is_fork, Claim, DropCause, Ledger, ObjectKind, ObjectName, OwnerEpoch, Prefix};
 use norn_protocol::types::TopicId;
 
@@ -93,6 +94,7 @@ impl Leftovers<'_> {
     fn check_bookkeeping(&self, names: &BTreeSet<String>) -> Result<(), String> {
         let mut claims = vec![];
         let mut epochs = vec![];
+        let mut endpoints = vec![];
         let mut snapshots: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
         // A probe that was interrupted may leave its marker.
         for name in names.iter().filter(|name| !name.ends_with("/marker")) {
@@ -100,6 +102,8 @@ impl Leftovers<'_> {
                 claims.push(name);
             } else if OwnerEpoch::number_of(name).is_some() {
                 epochs.push(name);
+            } else if is_endpoints_name(name) {
+                endpoints.push(name);
             } else if name.contains("/groups-") {
                 let coordinator = name.rsplit_once('/').map_or("", |(folder, _)| folder);
                 snapshots.entry(coordinator).or_default().push(name);
@@ -115,7 +119,7 @@ impl Leftovers<'_> {
         let topics = present + self.image.deleted_tiers().count() + self.forgotten.len();
         let snapshots_max = SNAPSHOTS_BETWEEN + SNAPSHOTS_OF_TOPIC * topics;
         let claims_max = if epochs.is_empty() { CLAIMS_MAX } else { LEASES_OF_BROKER * self.brokers };
-        let mut limits = vec![(claims, claims_max), (epochs, 1)];
+        let mut limits = vec![(claims, claims_max), (epochs, 1), (endpoints, self.brokers)];
         limits.extend(snapshots.into_values().map(|kept| (kept, snapshots_max)));
         for (kept, max) in limits {
             if kept.len() > max {

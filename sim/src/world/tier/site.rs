@@ -236,6 +236,11 @@ impl Site {
         Ok(())
     }
 
+    /// Confirms that this cluster is no drill, as the operator of a cluster with new addresses must.
+    pub async fn reclaim(&mut self) -> Result<(), String> {
+        self.command(json!(ExtendedCommand::Reclaim {})).await
+    }
+
     pub async fn delete(&mut self) -> Result<(), String> {
         let topic = self.prefix()?.topic_id;
         self.tools.delete(topic.0).await;

@@ -76,14 +76,14 @@ pub(super) const STORE: [ConfigDef; 19] = [
         "Whether records are deleted from an object store without conditional puts. Two clones of a cluster that start at the same \
          moment can both own such a store. Not a setting of Kafka.",
     ),
-    with_default(
+    dynamic(with_default(
         "remote.log.startup.wait.ms",
         Long,
         "-1",
         Allowed::AtLeast(-1),
         "How long tiered partitions reject records after a start of all brokers, while the object store has not answered; -1 is no \
          limit. Not a setting of Kafka.",
-    ),
+    )),
     with_default(
         "remote.log.cache.bytes",
         Long,

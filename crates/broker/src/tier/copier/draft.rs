@@ -153,6 +153,7 @@ impl<'a> Draft<'a> {
     pub async fn put(&mut self, object: BuiltObject) -> Result<(), TierError> {
         let led = self.led;
         let entry = object.entry;
+        led.context.require_lease()?;
         led.context.pace(entry.bytes).await;
         let _permit = led.context.permits.acquire(1).await;
         if let Err(error) = put_while_mounted(&led.context, &led.prefix.records(entry.id), object.parts).await

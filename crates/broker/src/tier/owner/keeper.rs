@@ -2,8 +2,10 @@
 //!
 //! The owner writes before it lists, and so does a cluster that creates the next epoch. At least one of them therefore sees the other.
 
+mod candidate;
 mod invariants;
 mod listing;
+mod provisional;
 
 use std::{
     collections::BTreeSet,
@@ -29,6 +31,7 @@ use norn_protocol::types::{parse_uuid, TopicId};
 use tracing::info;
 use uuid::Uuid;
 
+use self::candidate::{record_endpoints, Candidate, Doubt};
 use super::standing::Confirmation;
 use crate::tier::{
     error::TierError,
@@ -41,7 +44,9 @@ use crate::tier::{
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A broker without a lease has more time, and needs the controller to get one.
 const JOINING_TIMEOUT: Duration = Duration::from_secs(5);
-/// A wait for silence counts as a failure after this number of checks, which is three times the usual one.
+/// A wait for the ownership that lasts this long is reported.
+pub(super) const REPORTED_AFTER: Duration = Duration::from_secs(2);
+/// A wait for silence needs an operator after this number of checks, which is three times the usual one.
 const WAITING_CHECKS_MAX: u32 = 36;
 const EPOCH_BYTES_MAX: u64 = 1024;
 /// An epoch's object has no checksum. It counts as foreign once this number of reads has brought the same other bytes.
@@ -53,6 +58,8 @@ const CHECKS_AT_ONCE_MAX: u32 = 6;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
     AtOnce,
+    /// After [`REPORTED_AFTER`] at the latest.
+    Soon,
     Later,
 }
 
@@ -70,6 +77,7 @@ pub(super) struct Keeper {
     id: Uuid,
     folder: String,
     watch: OwnerWatch,
+    candidate: Candidate,
     generations: Generations,
     reach: Reach,
     tenure: Option<Tenure>,
@@ -88,14 +96,17 @@ pub(super) struct Keeper {
 impl Keeper {
     pub fn new(context: Arc<TierContext>, id: Uuid) -> Keeper {
         let interval = context.manifest_interval();
+        let folder = store_folder(&context.cluster, id);
+        let own_holder = holder(context.controller.incarnation());
         Keeper {
             id,
-            folder: store_folder(&context.cluster, id),
+            candidate: Candidate::new(folder.clone(), own_holder, interval),
+            folder,
             watch: OwnerWatch::new(interval, context.settings.task_interval),
             generations: Generations::default(),
             reach: Reach::default(),
             tenure: None,
-            lease: Lease::new(holder(context.controller.incarnation()), interval),
+            lease: Lease::new(own_holder, interval),
             written: None,
             named: None,
             is_fenced: None,
@@ -111,6 +122,7 @@ impl Keeper {
         self.context.board.tier.end_wait_for_owner();
         self.context.release_lease().await;
         self.reach = Reach::default();
+        self.candidate.end_wait();
         if self.tenure.take().is_some() {
             // The next lease must outrank the released one.
             self.lease.renewal += 2;
@@ -123,13 +135,14 @@ impl Keeper {
         }
         // A full store takes no lease, and its owner must still be able to delete.
         let renewed = self.renew().await;
+        let is_full = renewed.as_ref().is_err_and(|error| self.may_be_full(error));
         // If this check fails before it reaches the controller, the broker may be fenced without knowing.
         self.lease.state = LeaseState::Isolated;
         let listed_at = clock::now();
         let listed = listing::list(&self.context, &self.folder, &mut self.generations).await;
         let is_reached = listed.as_ref().is_ok_and(|names| names.contains(&marker_name(&self.folder)));
         let outcome = match listed {
-            Ok(names) => self.decide(&OwnerListing::new(&self.folder, names), listed_at).await,
+            Ok(names) => self.decide(&OwnerListing::new(&self.folder, names), listed_at, is_full).await,
             Err(error) => Err(error),
         };
         if matches!(outcome, Ok(Next::AtOnce)) && self.checks_at_once < CHECKS_AT_ONCE_MAX {
@@ -139,8 +152,8 @@ impl Keeper {
 
         self.checks_at_once = 0;
         self.reach.report(&self.context, is_reached).await;
-        outcome?;
-        renewed.map(|()| Next::Later)
+        let next = if outcome? == Next::Soon { Next::Soon } else { Next::Later };
+        renewed.map(|()| next)
     }
 
     async fn renew(&mut self) -> Result<(), TierError> {
@@ -187,7 +200,13 @@ impl Keeper {
         }
     }
 
-    async fn decide(&mut self, listing: &OwnerListing, listed_at: Instant) -> Result<Next, TierError> {
+    /// `is_full` tells whether the store may have had no space for the last lease.
+    async fn decide(
+        &mut self,
+        listing: &OwnerListing,
+        listed_at: Instant,
+        is_full: bool,
+    ) -> Result<Next, TierError> {
         let context = self.context.clone();
         let timeout = if self.tenure.is_some() { CONTROLLER_TIMEOUT } else { JOINING_TIMEOUT };
         let current = context.controller.current_image(clock::now() + timeout).await;
@@ -198,15 +217,23 @@ impl Keeper {
         self.lease.state = if is_active { LeaseState::Held } else { LeaseState::Isolated };
         if context.standing.is_reclaimed.swap(false, SeqCst) {
             self.watch.forget_clone();
+            self.candidate.is_confirmed = true;
         }
 
         // In an old image, the cluster's own epochs, claims and brokers can seem foreign. It only suffices to go on as the owner.
         if self.tenure.is_none() && current.is_err() {
+            if self.candidate.has_announced() {
+                self.candidate.announce(&context, listing, &facts, LeaseState::Isolated).await;
+            }
             // The wait for the controller spaces these checks.
             self.checks_at_once = 0;
             return Ok(Next::AtOnce);
         }
-        let step = self.watch.step(listing, &facts, listed_at);
+        let doubt = self.candidate.doubt(&context, listing, &facts, listed_at);
+        let step = match self.watch.step(listing, &facts, listed_at) {
+            OwnerStep::Acquire { .. } | OwnerStep::Create if doubt.is_some() => OwnerStep::Wait,
+            step => step,
+        };
         if step == OwnerStep::Resign && current.is_err() {
             // Further renewals would keep the next owner waiting for as long as this broker has no controller.
             self.step_down();
@@ -214,13 +241,50 @@ impl Keeper {
         }
 
         let is_waiting = step == OwnerStep::Wait && !facts.store.is_superseded;
+        let is_provisional = self.tenure.is_none() && self.is_provisional(facts.epoch);
         self.waiting_checks = if is_waiting { self.waiting_checks.saturating_add(1) } else { 0 };
         if self.waiting_checks == 1 && !facts.is_member {
             info!("trims of tiered topics and uploads to the remote storage wait until the leases from before this start have fallen silent");
         }
+        if step != OwnerStep::Wait {
+            self.candidate.end_wait();
+        }
         match step {
-            OwnerStep::Own => self.own(listing, &facts, listed_at).await,
+            OwnerStep::Own => self.own(listing, &facts, listed_at, is_full).await,
+            OwnerStep::Create => self.begin_epoch(facts.epoch, listed_at).await,
+            // Deletions go on while the former owner gets its time to notice the new epoch.
+            OwnerStep::Wait if is_waiting && facts.is_named && is_provisional => {
+                self.confirm_provisionally(facts.epoch, listed_at);
+                Ok(Next::Later)
+            }
+            OwnerStep::Wait => self.wait(listing, &facts, doubt).await,
             other => self.execute(other, &facts).await,
+        }
+    }
+
+    async fn wait(
+        &mut self,
+        listing: &OwnerListing,
+        facts: &OwnerFacts,
+        doubt: Option<Doubt>,
+    ) -> Result<Next, TierError> {
+        self.step_down();
+        self.found_store();
+        let has_seen_renewal = self.watch.has_seen_renewal();
+        let only_reads = facts.store.is_superseded || doubt == Some(Doubt::Moved);
+        // A drill beside its running original changes nothing in the store.
+        if self.watch.is_quiet(listing) || !(only_reads || has_seen_renewal) {
+            let state = if only_reads { LeaseState::Isolated } else { self.lease.state };
+            self.candidate.announce(&self.context, listing, facts, state).await;
+        }
+
+        let location = self.context.store.objects.location().to_owned();
+        if facts.store.is_superseded {
+            Err(TierError::Superseded(location))
+        } else if doubt.is_none() && has_seen_renewal && self.waiting_checks > WAITING_CHECKS_MAX {
+            Err(TierError::Leased(location))
+        } else {
+            self.candidate.wait(doubt, location)
         }
     }
 
@@ -275,7 +339,7 @@ impl Keeper {
         self.step_down();
         let context = &*self.context;
         let location = context.store.objects.location().to_owned();
-        if matches!(step, OwnerStep::Wait | OwnerStep::Acquire { .. } | OwnerStep::Create) {
+        if matches!(step, OwnerStep::Acquire { .. }) {
             self.found_store();
         } else {
             context.verified.send_replace(None);
@@ -301,15 +365,6 @@ impl Keeper {
                     context.log_take_over();
                 }
             }
-            OwnerStep::Create => {
-                if self.create(facts.epoch).await? == Created::Unsupported {
-                    self.put_epoch(facts.epoch).await?;
-                }
-            }
-            _ if facts.store.is_superseded => return Err(TierError::Superseded(location)),
-            _ if self.waiting_checks > WAITING_CHECKS_MAX && self.watch.has_seen_renewal() => {
-                return Err(TierError::Leased(location))
-            }
             _ => return Ok(Next::Later),
         }
         Ok(Next::AtOnce)
@@ -320,6 +375,7 @@ impl Keeper {
         listing: &OwnerListing,
         facts: &OwnerFacts,
         listed_at: Instant,
+        is_full: bool,
     ) -> Result<Next, TierError> {
         self.found_store();
         let context = self.context.clone();
@@ -339,21 +395,29 @@ impl Keeper {
         self.tenure = Some(tenure);
         if listing.is_released() {
             // The renewal has failed, which the caller reports.
+            if is_full {
+                self.confirm_provisionally(epoch, listed_at);
+            }
             return Ok(Next::Later);
         }
         let former = context.standing.confirmation.send_replace(Some(Confirmation {
             epoch,
             at: listed_at,
             may_delete,
+            is_provisional: false,
         }));
+        self.candidate.is_confirmed = false;
         let location = context.store.objects.location();
-        if former.is_none() {
+        if former.is_none_or(|former| former.is_provisional) {
             context.metrics.tier.owner.set(1);
             info!(epoch = epoch.number, "this cluster owns its folder in the remote storage {location}");
         }
 
         let obsolete = self.watch.obsolete(listing, facts);
         context.store.objects.delete(&obsolete, context.store.deadline()).await?;
+        if !facts.is_private && !is_full {
+            record_endpoints(&context, &self.folder, listing, self.lease.state == LeaseState::Held).await?;
+        }
         maintained?;
         if may_delete {
             Ok(Next::Later)
@@ -420,7 +484,7 @@ impl Keeper {
     /// Notes that this is the cluster's store, and that the metadata says whether it is older than the store.
     fn found_store(&self) {
         self.context.verified.send_replace(Some(self.id));
-        self.context.board.tier.end_wait();
+        self.context.accept_records();
     }
 
     fn step_down(&mut self) {

@@ -17,7 +17,7 @@ use norn_env::{
 };
 use uuid::Uuid;
 
-use self::keeper::{Keeper, Next};
+use self::keeper::{Keeper, Next, REPORTED_AFTER};
 pub(super) use self::{keeper::holder, standing::Standing};
 use super::{claims::Checker, error::TierError, reporter::Reporter, TierContext};
 use crate::status::TierWork;
@@ -49,7 +49,8 @@ async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
 
         let began = clock::now();
         let is_guarded = context.is_guarded();
-        let interval = if is_guarded { context.manifest_interval() } else { context.settings.task_interval };
+        let mut interval =
+            if is_guarded { context.manifest_interval() } else { context.settings.task_interval };
         let outcome = if is_guarded {
             Box::pin(keeper.check()).await
         } else {
@@ -65,12 +66,19 @@ async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
         match outcome {
             Ok(Next::AtOnce) => continue,
             Ok(Next::Later) => reporter.succeeded(),
+            Ok(Next::Soon) => {
+                reporter.succeeded();
+                interval = interval.min(REPORTED_AFTER);
+            }
             // These are states of the store, which an earlier check would not change.
             Err(
                 error @ (TierError::Superseded(_)
                 | TierError::Closed(_)
                 | TierError::Unfenced(_)
-                | TierError::Leased(_)),
+                | TierError::Leased(_)
+                | TierError::AwaitsSilence(_)
+                | TierError::Moved(_)
+                | TierError::Contested(_)),
             ) => {
                 reporter.report(&error);
             }

@@ -48,6 +48,8 @@ pub(super) struct Confirmation {
     /// When its listing began.
     pub at: Instant,
     pub may_delete: bool,
+    /// Whether the store has not accepted this cluster's epoch or lease. The broker then only deletes.
+    pub is_provisional: bool,
 }
 
 /// The state that the keeper shares with the other tasks. No field is locked across an await.
@@ -55,6 +57,8 @@ pub(in crate::tier) struct Standing {
     /// The store and the owner epoch in the metadata with which this process has started.
     at_start: Option<(Uuid, OwnerEpoch)>,
     is_vouched: AtomicBool,
+    /// Whether this process has accepted records before its cluster resigned.
+    has_served: AtomicBool,
     is_used: AtomicBool,
     wanted_until: Mutex<Option<Instant>>,
     /// Makes the keeper check the store at once.
@@ -76,6 +80,7 @@ impl Standing {
         Standing {
             at_start: epoch_of(image),
             is_vouched: AtomicBool::new(false),
+            has_served: AtomicBool::new(false),
             is_used: AtomicBool::new(false),
             wanted_until: Mutex::default(),
             changed: Notify::new(),
@@ -96,6 +101,11 @@ impl Standing {
     /// Notes that a peer is a member, or that the cluster has the store by the rules of feature level 6.
     pub fn set_vouched(&self, is_vouched: bool) {
         self.is_vouched.store(is_vouched, SeqCst);
+    }
+
+    /// Whether this process has run in a cluster that had not resigned. One from an outdated backup resigns before that.
+    pub fn has_served(&self) -> bool {
+        self.has_served.load(SeqCst)
     }
 
     pub fn set_used(&self, is_used: bool) {
@@ -135,6 +145,22 @@ impl TierContext {
         let is_permitted =
             self.standing.confirmation.borrow().is_some_and(|confirmation| confirmation.may_delete);
         self.may_change() && (is_permitted || !self.is_guarded())
+    }
+
+    /// Fails while this broker is only the provisional owner, which must write neither records nor manifests.
+    pub(in crate::tier) fn require_lease(&self) -> Result<(), TierError> {
+        if self.standing.confirmation.borrow().is_some_and(|confirmation| confirmation.is_provisional) {
+            return Err(self.not_owner());
+        }
+        Ok(())
+    }
+
+    /// Ends the wait in which tiered partitions reject records after a start.
+    pub(super) fn accept_records(&self) {
+        if self.controller.image().tier_store().is_some_and(|store| !store.is_superseded) {
+            self.standing.has_served.store(true, SeqCst);
+        }
+        self.board.tier.end_wait();
     }
 
     /// Whether the objects of this topic belong to a topic that was restored from it.
@@ -198,7 +224,7 @@ impl TierContext {
         }
     }
 
-    /// Opens the cluster's folder again. The cluster still becomes the owner only after all other leases have fallen silent.
+    /// Confirms that this cluster is no drill, and opens its folder again. It still becomes the owner only after all other leases have fallen silent.
     pub(in crate::tier) async fn reclaim(&self) -> Result<(), TierError> {
         let Some(store) = self.controller.image().tier_store() else { return Ok(()) };
         let objects = &self.store.objects;
@@ -268,7 +294,8 @@ impl TierContext {
 
     /// Tells the next start that this process no longer changes the store.
     pub(crate) async fn release_lease(&self) {
-        let was_owner = self.standing.confirmation.send_replace(None).is_some();
+        let former = self.standing.confirmation.send_replace(None);
+        let was_owner = former.is_some_and(|confirmation| !confirmation.is_provisional);
         self.metrics.tier.owner.set(0);
         let last = self.standing.lease.lock().take();
         let Some((folder, mut lease)) = last else { return };

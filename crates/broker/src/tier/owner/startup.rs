@@ -76,7 +76,7 @@ async fn ask_peers(context: &TierContext) {
         if controller.current_image(clock::now() + ASK_TIMEOUT).await.is_err() {
             return;
         }
-        context.board.tier.end_wait();
+        context.accept_records();
         if answer.is_member {
             context.board.tier.end_wait_for_owner();
             context.standing.set_vouched(true);
@@ -91,9 +91,10 @@ async fn limit_wait(context: &TierContext) {
     let began = clock::now();
     while failures.awaits_store() {
         let waited = clock::now() - began;
-        if waited >= context.settings.startup_wait {
+        let limit = context.effective_config.remote_startup_wait(&context.controller.image());
+        if limit.is_some_and(|limit| waited >= limit) {
             warn!("tiered partitions accept records without the remote storage, since remote.log.startup.wait.ms has passed");
-            failures.end_wait();
+            context.accept_records();
             break;
         }
         if waited >= REPORTED_AFTER {

@@ -17,6 +17,9 @@ pub(super) fn check_keeper(keeper: &Keeper) {
     assert!(written.epoch > 0, "a lease names its owner epoch");
 
     let Some(confirmation) = *context.standing.confirmation.borrow() else { return };
+    if confirmation.is_provisional {
+        return;
+    }
     assert_eq!(tenure, Some(confirmation.epoch), "a broker changes the store only while it renews a lease");
     assert!(
         !confirmation.may_delete || keeper.is_fenced == Some(true) || context.settings.deletes_unfenced,

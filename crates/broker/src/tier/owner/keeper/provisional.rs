@@ -1,0 +1,68 @@
+//! Lets a restarted cluster free a store that accepts neither its owner epoch nor its lease.
+//!
+//! The cluster has passed every other test by then: the leases are released or silent, its endpoints are the last owner's, and no
+//! rival has announced itself. It becomes the *provisional* owner, which deletes but writes no records and no manifests. So the first
+//! free space goes to the epoch, and two clones cannot both extend a log.
+//!
+//! A reserve object would keep the fence, but a store can exceed its quota by any amount.
+
+use norn_core::tier::OwnerEpoch;
+use norn_env::{
+    clock::Instant,
+    objects::{Created, StoreErrorKind},
+};
+
+use super::{Confirmation, Keeper, Next};
+use crate::tier::error::TierError;
+
+impl Keeper {
+    /// Creates the object of the committed epoch.
+    pub(super) async fn begin_epoch(
+        &mut self,
+        epoch: OwnerEpoch,
+        listed_at: Instant,
+    ) -> Result<Next, TierError> {
+        if !self.is_provisional(epoch) {
+            self.step_down();
+        }
+        self.found_store();
+        let created = match self.create(epoch).await {
+            Ok(Created::Unsupported) => self.put_epoch(epoch).await,
+            other => other.map(drop),
+        };
+        let Err(error) = created else { return Ok(Next::AtOnce) };
+        if !self.may_be_full(&error) {
+            self.step_down();
+            return Err(error);
+        }
+
+        if !self.is_provisional(epoch) {
+            self.load_taken().await?;
+        }
+        self.confirm_provisionally(epoch, listed_at);
+        Err(TierError::Provisional(Box::new(error)))
+    }
+
+    /// Whether a put may have failed for lack of space. Some stores deny puts above a quota, but so do the credentials of a drill.
+    pub(super) fn may_be_full(&self, error: &TierError) -> bool {
+        let TierError::Store(cause) = error else { return false };
+        match cause.kind() {
+            StoreErrorKind::Unavailable => true,
+            StoreErrorKind::Denied | StoreErrorKind::Settings => self.candidate.is_confirmed,
+            _ => false,
+        }
+    }
+
+    pub(super) fn is_provisional(&self, epoch: OwnerEpoch) -> bool {
+        let confirmation = *self.context.standing.confirmation.borrow();
+        confirmation.is_some_and(|confirmation| confirmation.is_provisional && confirmation.epoch == epoch)
+    }
+
+    pub(super) fn confirm_provisionally(&self, epoch: OwnerEpoch, listed_at: Instant) {
+        let context = &self.context;
+        let may_delete = self.is_fenced != Some(false) || context.settings.deletes_unfenced;
+        let confirmation = Confirmation { epoch, at: listed_at, may_delete, is_provisional: true };
+        context.standing.confirmation.send_replace(Some(confirmation));
+        context.board.tier.end_wait_for_owner();
+    }
+}
