@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Self
 
 from acl_server import Connection, batch
-from broker import Cluster, freeze, running, wait_until_healthy
+from broker import Broker, Cluster, freeze, running, wait_until_healthy
 from commands import Commands
 from waiting import wait_for
 
@@ -109,10 +109,10 @@ class TieredCluster(Cluster):
         """Whether all running brokers act for the store's owner."""
         return all(node.metric("norn_tier_owner") == 1 for node in self.running())
 
-    def try_write(self, topic: str, value: str) -> int:
+    def try_write(self, topic: str, value: str, leader: Broker | None = None) -> int:
         """Sends a record to its leader once, and returns the error code."""
         data = [{"name": topic, "partition_data": [{"index": 0, "records": batch(value.encode())}]}]
-        with Connection(self.leader(topic).port) as connection:
+        with Connection((leader or self.leader(topic)).port) as connection:
             response = connection.ask("Produce", 8, acks=-1, timeout_ms=30_000, topic_data=data)
         return response["responses"][0]["partition_responses"][0]["error_code"]
 

@@ -13,7 +13,6 @@ use norn_core::{
     controller::{Failure, Request},
     metadata::{Image, Topic},
 };
-use norn_env::clock::Instant;
 use norn_protocol::{types::TopicId, ErrorCode};
 
 use super::{
@@ -25,7 +24,9 @@ use super::{
     },
     Call, Change, Yielder,
 };
-use crate::{config::Config, controller::Controller, security::quotas::mutate, server::Reply};
+use crate::{
+    config::Config, controller::Controller, security::quotas::mutate, server::Reply, tier::flush_tiers,
+};
 
 /// From this version on, clients know the error TOPIC_DELETION_DISABLED.
 const DELETION_DISABLED_SINCE: i16 = 3;
@@ -39,7 +40,6 @@ pub(super) async fn handle(
     controller: &Controller,
     config: &Config,
 ) -> Reply {
-    let deadline = call.deadline(request.timeout_ms);
     let keys: Vec<TopicKey> = if call.version >= 6 {
         request.topics.iter().map(|topic| (topic.name.clone(), TopicId(topic.topic_id))).collect()
     } else {
@@ -63,7 +63,7 @@ pub(super) async fn handle(
     let ids: Vec<TopicId> = topics.iter().flatten().map(|topic| topic.id).collect();
     let change = |topic: &Arc<Topic>| Change::new(&call.client, format_args!("delete topic {}", topic.name));
     let mut changes = topics.iter().flatten().map(change).collect::<Vec<_>>().into_iter();
-    let mut deleted = delete(&call, controller, config, ids, deadline).await;
+    let mut deleted = delete(&call, controller, config, ids, request.timeout_ms).await;
     for ((name, id), topic) in keys.into_iter().zip(topics) {
         let response = DeletableTopicResult::default();
         responses.push(match topic {
@@ -199,7 +199,7 @@ async fn delete(
     controller: &Controller,
     config: &Config,
     ids: Vec<TopicId>,
-    deadline: Instant,
+    timeout_ms: i32,
 ) -> ItemResults<()> {
     if !config.topics.delete_enable {
         let message = "Topic deletion is disabled (delete.topic.enable).".to_owned();
@@ -210,8 +210,13 @@ async fn delete(
     if ids.is_empty() {
         return ItemResults::Each(vec![].into_iter());
     }
+
+    let own_deadline = call.deadline_of_replicas(timeout_ms);
+    let unflushed = Box::pin(flush_tiers(controller, config, &ids, own_deadline)).await;
     let request = Request::DeleteTopics { ids };
-    ItemResults::from(mutate(call.quota.as_ref(), controller, request, deadline).await)
+    let deleted = mutate(call.quota.as_ref(), controller, request, call.deadline(timeout_ms)).await;
+    Box::pin(unflushed.record(controller, own_deadline)).await;
+    ItemResults::from(deleted)
 }
 
 #[cfg(test)]

@@ -95,6 +95,9 @@ fn restore(client: &Arc<Client>, asked: &TopicRestore) -> Option<Change> {
     if asked.with_deleted {
         change.add("include its deleted records");
     }
+    if asked.accepts_loss {
+        change.add("accept the loss of records");
+    }
     for (name, value) in &restore.configs {
         change.add_setting("set", name, Some(value));
     }

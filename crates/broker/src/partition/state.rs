@@ -174,6 +174,12 @@ impl PartitionState {
         if self.producers.unknown_below().is_some() && header.producer_id.is_some() && !header.is_control() {
             return self.appender.reject(&self.producers, request, ErrorCode::NotLeaderOrFollower);
         }
+        // The topic is about to be deleted, and a restore would lack a record that follows its last upload.
+        let is_flushing =
+            self.tiering.is_on() && self.context.board.tier.is_flushing(self.context.id.topic_id);
+        if is_flushing && !header.is_control() {
+            return self.appender.reject(&self.producers, request, ErrorCode::NotLeaderOrFollower);
+        }
 
         let next_offset = self.appender.next_offset();
         let request = match self.verifications.hold(&self.context, &self.producers, request, next_offset) {

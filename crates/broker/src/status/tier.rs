@@ -49,6 +49,8 @@ pub(crate) struct TierFailures {
     failures: Mutex<BTreeMap<TierWork, Failure>>,
     awaits_store: AtomicBool,
     awaits_owner: AtomicBool,
+    /// The topics that are about to be deleted, each with the time at which it accepts records again if that fails.
+    flushes: Mutex<BTreeMap<TopicId, Instant>>,
 }
 
 impl TierFailures {
@@ -78,6 +80,21 @@ impl TierFailures {
 
     pub fn end_wait(&self) {
         self.awaits_store.store(false, SeqCst);
+    }
+
+    /// Makes the led partitions of these topics reject records, and upload those that they have.
+    pub fn begin_flush(&self, topics: impl Iterator<Item = TopicId>, until: Instant) {
+        let now = clock::now();
+        let mut flushes = self.flushes.lock();
+        flushes.retain(|_, until| now < *until);
+        for topic in topics {
+            let known = flushes.entry(topic).or_insert(until);
+            *known = until.max(*known);
+        }
+    }
+
+    pub fn is_flushing(&self, topic: TopicId) -> bool {
+        self.flushes.lock().get(&topic).is_some_and(|until| clock::now() < *until)
     }
 
     /// Records a failure. `subject` names the work for the operator, such as by its partition.

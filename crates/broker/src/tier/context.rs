@@ -15,7 +15,7 @@ use norn_env::{
     task,
 };
 use norn_protocol::types::TopicId;
-use tokio::sync::watch;
+use tokio::sync::{watch, Notify};
 use tracing::info;
 use uuid::Uuid;
 
@@ -54,6 +54,8 @@ pub(crate) struct TierContext {
     pub(super) verified: watch::Sender<Option<Uuid>>,
     pub(super) standing: Standing,
     pub(super) waiting: WaitingDeletions,
+    /// Wakes the copiers when a topic is about to be deleted.
+    pub(super) flush_began: Notify,
     /// For the records of objects that are being put.
     pub(super) buffer: Budget,
     /// A task that has one of these never waits for the buffer.
@@ -92,6 +94,7 @@ impl TierContext {
             store: Store::new(&settings, &metrics),
             standing: Standing::new(&image),
             waiting: WaitingDeletions::default(),
+            flush_began: Notify::new(),
             verified: watch::Sender::new(None),
             buffer: Budget::of_pending_work("tier copy buffer", settings.copy_buffer_bytes),
             permits: Budget::new("tier requests", PARTITIONS_AT_ONCE),

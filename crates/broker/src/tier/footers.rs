@@ -6,7 +6,12 @@ use norn_core::tier::{
     Amendments, EpochSearch, EpochStart, Ledger, Manifest, ObjectEntry, ObjectKind, ObjectName,
 };
 
-use super::{error::TierError, forks, led::LedPartition, store::manifest_ids};
+use super::{
+    error::TierError,
+    forks,
+    led::LedPartition,
+    store::{manifest_ids, Store},
+};
 
 /// The newest readable ledger with all forks, and the objects that it does not know.
 pub(super) async fn gather(led: &LedPartition) -> Result<(Ledger, Vec<ObjectEntry>), TierError> {
@@ -36,10 +41,18 @@ pub(super) async fn find_epochs(
     led: &LedPartition,
     manifest: &Manifest,
 ) -> Result<Vec<EpochStart>, TierError> {
-    let store = &led.context.store;
-    let mut search = EpochSearch::new(manifest.objects.len());
+    epochs_of(&led.context.store, manifest, &manifest.objects).await
+}
+
+/// The leader epochs of these objects of the manifest.
+pub(super) async fn epochs_of(
+    store: &Store,
+    manifest: &Manifest,
+    objects: &[ObjectEntry],
+) -> Result<Vec<EpochStart>, TierError> {
+    let mut search = EpochSearch::new(objects.len());
     while let Some(index) = search.take_next() {
-        let object = &manifest.objects[index];
+        let object = &objects[index];
         let name = manifest.name_of(object);
         let footer = store.footer(&name, object).await?.unwrap_or_default();
         for chunk in &footer.chunks {

@@ -79,6 +79,11 @@ impl LedPartition {
         Some(Snapshot { partition, view, image, topic, tier, config, total })
     }
 
+    /// Whether the topic is about to be deleted, so that no record may wait for its upload.
+    pub fn is_flushing(&self) -> bool {
+        self.context.board.tier.is_flushing(self.prefix.topic_id)
+    }
+
     /// The tier in the latest image.
     pub fn tier(&self) -> Option<Tier> {
         self.context.controller.image().topic(self.prefix.topic_id)?.tier(self.index)

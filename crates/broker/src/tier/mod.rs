@@ -1,6 +1,7 @@
 //! Tiered storage: everything that changes the object store. `remote` reads it for clients, and [`norn_core::tier`] has the rules.
 //!
-//! The `supervisor` starts the tasks. The `probe` runs before a topic becomes tiered, and `admin` serves `norn tier`.
+//! The `supervisor` starts the tasks. The `probe` runs before a topic becomes tiered, and the `flush` before it is deleted.
+//! `admin` serves `norn tier`.
 //!
 //! | for | tasks |
 //! | --- | --- |
@@ -17,6 +18,7 @@ mod deleted;
 mod error;
 mod expiry;
 mod finding;
+mod flush;
 mod footers;
 mod forks;
 mod groups;
@@ -36,6 +38,7 @@ mod waiting;
 
 pub(crate) use admin::TierAdmin;
 pub(crate) use context::TierContext;
+pub(crate) use flush::flush_tiers;
 pub(crate) use groups::TierGroups;
 pub(crate) use probe::{enables_tiering, probe_folder, probe_store};
 pub(crate) use reach::confirm_reach;

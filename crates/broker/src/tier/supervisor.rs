@@ -21,7 +21,7 @@ use super::{
     led::LedPartition,
     owner, producers, TierContext,
 };
-use crate::rpc::{ProbeStoreRequest, ReadProducersRequest, StoreStandingRequest};
+use crate::rpc::{FlushTiersRequest, ProbeStoreRequest, ReadProducersRequest, StoreStandingRequest};
 
 struct LeaderTask {
     epoch: LeaderEpoch,
@@ -48,6 +48,7 @@ pub(crate) async fn supervise(context: Arc<TierContext>) {
     let _probes = context.controller.calls().serve::<ProbeStoreRequest>(context.clone());
     let _producers = context.controller.calls().serve::<ReadProducersRequest>(context.partitions.clone());
     let _standing = context.controller.calls().serve::<StoreStandingRequest>(context.clone());
+    let _flushes = context.controller.calls().serve::<FlushTiersRequest>(context.clone());
     let mut images = context.controller.images();
     let mut supervisor = Supervisor {
         context,

@@ -1,7 +1,9 @@
 //! Keeps tiered partitions on brokers that have found the object store: the reports about them, and the rules for placement,
 //! elections, moves and removals. No rule has an effect below feature level 7.
 
-use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, TopicId};
+use std::ops::Range;
+
+use norn_protocol::types::{BrokerEpoch, NodeId, Offset, PartitionId, TopicId};
 use norn_protocol::ErrorCode;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -29,6 +31,9 @@ pub enum ReachRequest {
     Lacking { store: Uuid, node: NodeId, broker_epoch: BrokerEpoch },
     /// The leaders of these partitions lack the store, and are drained. The `successors` have just read its marker.
     HandOver { partitions: Vec<(PartitionId, PartitionEpoch)>, successors: Vec<NodeId> },
+    /// These offsets have not reached the store before their topics were deleted. Needs feature level 8.
+    #[doc(hidden)]
+    Unflushed { partitions: Vec<(PartitionId, Range<Offset>)> },
 }
 
 pub(super) fn decide(
@@ -52,6 +57,15 @@ pub(super) fn decide(
                 let is_successor = |node| successors.contains(&node) && !sessions.is_offline(node, id);
                 if let Some(record) = record_of_handover(draft.image(), id, epoch, is_successor) {
                     draft.write_splitting(&record);
+                }
+            }
+        }
+        ReachRequest::Unflushed { partitions } => {
+            draft.image().require_level(FeatureLevel::SAFEGUARDS, "A report about a deletion")?;
+            for (partition, offsets) in partitions {
+                let (topic, _) = partition;
+                if draft.image().is_only_in_store(topic) {
+                    draft.write_splitting(&Record::unflushed(partition, offsets));
                 }
             }
         }

@@ -76,6 +76,9 @@ impl Image {
             }
             Record::RemoveTopic { id } => self.topics.remove(*id),
 
+            Record::Tier { topic, index, tier } if self.is_only_in_store(*topic) => {
+                Ok(self.tiers.set_unflushed((*topic, *index), tier.start..tier.end))
+            }
             Record::Tier { topic, index, tier } => self.topics.set_tier(*topic, *index, *tier),
             Record::TierStore(store) => Ok(self.tiers.set_store(*store)),
             Record::TierOwner(owner) => Ok(self.tiers.set_owner(*owner)),

@@ -1,8 +1,10 @@
 //! What the metadata says about tiered storage: which offsets of each partition the object store has, and which store that is.
 //! [`crate::tier`] has the rules by which both change.
 
+use std::ops::Range;
+
 use imbl::{OrdMap, OrdSet};
-use norn_protocol::types::{LeaderEpoch, Offset, TopicId};
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -98,6 +100,8 @@ pub(super) struct TiersImage {
     owner: Option<TierOwner>,
     deleted: OrdSet<TopicId>,
     purged_ms: OrdMap<TopicId, i64>,
+    /// Only deleted topics have entries.
+    unflushed: OrdMap<PartitionId, Range<Offset>>,
 }
 
 impl TiersImage {
@@ -123,15 +127,27 @@ impl TiersImage {
     pub fn set_deleted(&mut self, topic: TopicId, is_purged: bool) -> Resize {
         let before = self.bytes();
         if is_purged {
-            self.deleted.remove(&topic)
+            self.deleted.remove(&topic);
+            let partitions: Vec<_> = self.unflushed.keys().copied().filter(|(id, _)| *id == topic).collect();
+            for partition in partitions {
+                self.unflushed.remove(&partition);
+            }
         } else {
-            self.deleted.insert(topic)
-        };
+            self.deleted.insert(topic);
+        }
+        Resize { before, after: self.bytes() }
+    }
+
+    pub fn set_unflushed(&mut self, partition: PartitionId, offsets: Range<Offset>) -> Resize {
+        let before = self.bytes();
+        self.unflushed.insert(partition, offsets);
         Resize { before, after: self.bytes() }
     }
 
     pub fn bytes(&self) -> usize {
-        self.deleted.len() * size_of::<TopicId>() + self.purged_ms.len() * size_of::<(TopicId, i64)>()
+        self.deleted.len() * size_of::<TopicId>()
+            + self.purged_ms.len() * size_of::<(TopicId, i64)>()
+            + self.unflushed.len() * TIER_BYTES
     }
 
     /// The records of a snapshot.
@@ -141,7 +157,21 @@ impl TiersImage {
             self.purged_ms.into_iter().map(|(topic, ms)| Record::TierPurge { topic, before_ms: Some(ms) });
         let store = self.store.map(Record::TierStore);
         let owner = self.owner.map(Record::TierOwner);
-        store.into_iter().chain(owner).chain(deleted).chain(purged)
+        let unflushed =
+            self.unflushed.into_iter().map(|(partition, offsets)| Record::unflushed(partition, offsets));
+        store.into_iter().chain(owner).chain(deleted).chain(purged).chain(unflushed)
+    }
+}
+
+impl Record {
+    /// The record of [`Image::unflushed`]. It needs feature level 8, and a topic among [`Image::deleted_tiers`].
+    pub(crate) fn unflushed(partition: PartitionId, offsets: Range<Offset>) -> Record {
+        let (topic, index) = partition;
+        Record::Tier {
+            topic,
+            index,
+            tier: Tier { start: offsets.start, end: offsets.end, ..Tier::default() },
+        }
     }
 }
 
@@ -169,6 +199,18 @@ impl Image {
     /// Whether the topic is among [`Image::deleted_tiers`].
     pub fn is_deleted_tier(&self, topic: TopicId) -> bool {
         self.tiers.deleted.contains(&topic)
+    }
+
+    /// The offsets of a deleted partition that could not be uploaded before its deletion. They end with `NONE` if its log end
+    /// offset is unknown.
+    #[doc(hidden)]
+    pub fn unflushed(&self, partition: PartitionId) -> Option<Range<Offset>> {
+        self.tiers.unflushed.get(&partition).cloned()
+    }
+
+    /// Whether only the store has the topic.
+    pub(crate) fn is_only_in_store(&self, topic: TopicId) -> bool {
+        self.is_deleted_tier(topic) && self.topic(topic).is_none()
     }
 
     /// The deleted topics that may still have objects in the store.

@@ -123,7 +123,10 @@ async fn targets(client: &mut Client, cluster: &str, named: &[String]) -> Result
         for entry in Catalog::read(client, cluster, is_brief).await?.topics {
             let id = entry.source.topic_id;
             if let Some(target) = targets.get_mut(&id) {
-                target.name = entry.topic.name;
+                // A topic without manifests has only its id as its name there.
+                if entry.topic.manifests > 0 || target.name.is_empty() {
+                    target.name = entry.topic.name;
+                }
             } else if named.contains(&id.to_string()) || (entry.is_own && entry.state == TopicState::Deleted)
             {
                 targets.insert(id, Target::new(entry.topic.name, entry.state));

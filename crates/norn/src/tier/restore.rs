@@ -58,6 +58,9 @@ pub(crate) struct RestoreArgs {
     /// Also bring back trimmed and expired records that still await their deletion
     #[arg(long)]
     with_deleted: bool,
+    /// Restore the rest of a topic whose records the store is known to lack
+    #[arg(long)]
+    accept_loss: bool,
     /// Replicas of each partition [default: as before, but at most one on each broker]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
@@ -184,6 +187,14 @@ async fn restore(client: &mut Client, asked: &RestoreArgs, entry: &Entry) -> Res
     extended.new_name = asked.new_name.clone();
     extended.with_deleted = asked.with_deleted;
     extended.with_groups = true;
+    if asked.accept_loss {
+        let mut accepting = extended.clone();
+        accepting.accepts_loss = true;
+        // A broker that does not know the flag refuses no restore for a gap.
+        if let Some(restored) = ask_extended(client, None, &ExtendedCommand::Restore(accepting)).await? {
+            return Ok(restored);
+        }
+    }
     match ask_extended(client, None, &ExtendedCommand::Restore(extended)).await? {
         Some(restored) => Ok(restored),
         None if asked.new_name.is_some() || asked.with_deleted => {

@@ -99,6 +99,7 @@ const SITES: &[(&str, Clause)] = &[
     ("/norn.Broker/ShareState", Clause::Only(Needs::ReportedAndTopic(SHARE_STATE_TOPIC))),
     ("/norn.Broker/AwaitLeaders", Clause::Only(Needs::Cluster)),
     ("/norn.Broker/DrainLeaders", Clause::Only(Needs::Cluster)),
+    ("/norn.Broker/FlushTiers", Clause::Exempt),
     ("/norn.Broker/ProbeStore", Clause::Only(Needs::Cluster)),
     ("/norn.Broker/RestoreOffsets", Clause::Only(Needs::Cluster)),
     ("/norn.Broker/Transactions", Clause::Only(Needs::Cluster)),

@@ -5,6 +5,7 @@ mod await_leaders;
 mod change_members;
 mod committed_ends;
 mod drain_leaders;
+mod flush_tiers;
 mod forward;
 mod high_watermarks;
 mod log_end;
@@ -22,9 +23,9 @@ use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 pub(crate) use self::{
-    await_leaders::*, change_members::*, committed_ends::*, drain_leaders::*, forward::*, high_watermarks::*,
-    log_end::*, mirrors::*, probe_store::*, read_producers::*, read_records::*, restore_offsets::*,
-    share_state::*, store_standing::*, transactions::*, usage::*,
+    await_leaders::*, change_members::*, committed_ends::*, drain_leaders::*, flush_tiers::*, forward::*,
+    high_watermarks::*, log_end::*, mirrors::*, probe_store::*, read_producers::*, read_records::*,
+    restore_offsets::*, share_state::*, store_standing::*, transactions::*, usage::*,
 };
 use super::services::Route;
 
@@ -36,6 +37,7 @@ pub(super) fn all() -> Vec<Route> {
         Route::of::<ChangeRequest>(),
         Route::of::<CommittedEnds>(),
         Route::of::<DrainRequest>(),
+        Route::of::<FlushTiersRequest>(),
         Route::of::<ForwardRequest>(),
         Route::of::<HighWatermarks>(),
         Route::of::<LogEndRequest>(),

@@ -7,7 +7,7 @@ use norn_core::{
         api::{Claims, Entry, Source, TopicState, PAGE},
         cluster_folder, cluster_of_folder, is_fork, newest_manifest,
         restoring::{unfinished_name, Taken, TopicSurvey},
-        store_folder, topic_folder, Claim, Lease, LeaseState, Ledger, ObjectName, Prefix,
+        store_folder, topic_folder, Claim, Lease, LeaseState, Ledger, ObjectKind, ObjectName, Prefix,
     },
 };
 use norn_protocol::types::{parse_uuid, PartitionIndex, TopicId};
@@ -23,6 +23,8 @@ use crate::tier::{error::TierError, owner::holder, sealed, store::Store, TierCon
 const LISTINGS_MAX: usize = 5;
 /// The names that show whether a folder is in use. The first few may be foreign.
 const NAMES_CHECKED: usize = 100;
+/// The replicas of a topic whose manifests are all lost, if the cluster has enough brokers.
+const UNKNOWN_REPLICAS: usize = 3;
 
 /// All that the store and this cluster's metadata say of a topic's folder.
 pub(super) struct Found {
@@ -109,7 +111,62 @@ pub(super) async fn inspect(
         let Some(taken) = &taken else { return Ok(None) };
         survey.topic.name = taken.name.clone();
     }
+    classify(context, source, survey, taken).await.map(Some)
+}
 
+/// As [`inspect`], but also finds a topic that has records and has lost all manifests. Its id then stands for its name.
+pub(super) async fn inspect_records(
+    context: &TierContext,
+    source: &Source,
+    is_brief: bool,
+) -> Result<Option<Found>, TierError> {
+    if let Some(found) = inspect(context, source, is_brief).await? {
+        return Ok(Some(found));
+    }
+    let mut survey = TopicSurvey::default();
+    survey.topic.name = source.topic_id.to_string();
+    guess_layout(context, source, &mut survey).await?;
+    if survey.topic.partitions == 0 {
+        return Ok(None);
+    }
+
+    let found = classify(context, source, survey, None).await?;
+    // The leaders of a present topic put new manifests, and a purge deletes the manifests first.
+    let is_restorable = match found.state {
+        TopicState::Tiered => !found.is_own,
+        state => state == TopicState::Deleted,
+    };
+    Ok(is_restorable.then_some(found))
+}
+
+/// Gives a topic without manifests the partitions that have a folder, if it has any records.
+pub(super) async fn guess_layout(
+    context: &TierContext,
+    source: &Source,
+    survey: &mut TopicSurvey,
+) -> Result<(), TierError> {
+    let store = &context.store;
+    let folder = topic_folder(&source.cluster, source.topic_id);
+    let listed = store.objects.list(&folder, None, NAMES_CHECKED, store.deadline()).await?;
+    let mut names = listed.iter().filter_map(|object| ObjectName::parse(&object.name));
+    if !names.any(|name| name.kind == ObjectKind::Records) {
+        return Ok(());
+    }
+
+    let last = partitions(store, source).await?.into_iter().max().unwrap_or(0);
+    let brokers = context.controller.image().brokers().count();
+    survey.topic.partitions = last.saturating_add(1);
+    survey.topic.replication_factor = brokers.min(UNKNOWN_REPLICAS) as i16;
+    Ok(())
+}
+
+async fn classify(
+    context: &TierContext,
+    source: &Source,
+    survey: TopicSurvey,
+    taken: Option<Taken>,
+) -> Result<Found, TierError> {
+    let store = &context.store;
     let image = context.controller.catch_up().await;
     let known = state_in(&image, source.topic_id);
     let state = if taken.is_some() {
@@ -131,7 +188,7 @@ pub(super) async fn inspect(
     // The metadata forgets a deletion at a start from a backup, and after an interrupted restore.
     let was_deleted_here = survey.store == Some(own) && (survey.is_deleted || is_taken_here);
     let is_own = known.is_some() || was_deleted_here;
-    Ok(Some(Found { source: source.clone(), survey, state, taken, is_own, is_taken_here }))
+    Ok(Found { source: source.clone(), survey, state, taken, is_own, is_taken_here })
 }
 
 async fn is_unfinished(store: &Store, source: &Source) -> Result<bool, TierError> {

@@ -18,7 +18,7 @@ use super::{
     concurrent::{self, PARTITIONS_AT_ONCE},
     fence, refusal,
     revival::{self, Uncopied},
-    CLUSTER_TIMEOUT,
+    stored, CLUSTER_TIMEOUT,
 };
 use crate::{
     controller::RequestError,
@@ -61,6 +61,7 @@ pub(super) struct Creation<'a> {
     /// Whether the metadata has the source among its deleted topics.
     pub was_pending: bool,
     pub with_deleted: bool,
+    pub accepts_loss: bool,
     pub with_groups: bool,
 }
 
@@ -146,8 +147,16 @@ impl Creation<'_> {
     async fn put_manifest(&self, partition: i32, attempt: Attempt) -> Result<(Tier, Uncopied), Failure> {
         let mut uncopied = Uncopied::default();
         let context = self.context;
-        let newest = catalog::newest(&context.store, catalog::prefix_of(&self.found.source, partition));
-        let Some(old) = while_mounted(context, newest).await? else { return Ok((Tier::default(), uncopied)) };
+        let source = catalog::prefix_of(&self.found.source, partition);
+        let read = Box::pin(stored::read(&context.store, &source));
+        let Some(stored) = while_mounted(context, read).await? else {
+            return Ok((Tier::default(), uncopied));
+        };
+        let holes = stored.holes.clone();
+        if !holes.is_empty() && !self.accepts_loss {
+            return Err(refusal("it has just lost objects: repeat the command".to_owned()));
+        }
+        let old = Box::pin(stored.into_ledger(&context.store)).await?;
         if old.manifest.partitions > self.topic.partitions {
             return Err(refusal("it has just got more partitions: repeat the command".to_owned()));
         }
@@ -164,6 +173,7 @@ impl Creation<'_> {
         if self.with_deleted {
             Box::pin(revival::revive(context, &mut new)).await?;
         }
+        Box::pin(revival::fill(context, &mut new.manifest, holes)).await?;
 
         if context.is_guarded() {
             new.annex.store = Some(catalog::own_store(context));

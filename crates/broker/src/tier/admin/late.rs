@@ -12,7 +12,7 @@ use norn_protocol::types::{PartitionIndex, TopicId};
 use super::{
     catalog::{self, Found},
     concurrent::{self, PARTITIONS_AT_ONCE},
-    fence, refusal,
+    fence, refusal, stored,
 };
 use crate::tier::{
     error::TierError,
@@ -98,9 +98,10 @@ async fn next_step(
     let is_direct =
         origins.iter().find(|origin| !origin.is_owned).is_some_and(|origin| origin.prefix == folder);
 
-    let Some(theirs) = while_mounted(context, catalog::newest(&context.store, folder)).await? else {
+    let Some(theirs) = while_mounted(context, Box::pin(stored::read(&context.store, &folder))).await? else {
         return Ok(Step::Leave);
     };
+    let theirs = Box::pin(theirs.into_ledger(&context.store)).await?;
     let decision = match own {
         Some(own) if is_direct => own.taking_over(&theirs, clock::wall_ms()),
         _ if theirs.manifest.objects.is_empty() => return Ok(Step::Nothing),

@@ -1,7 +1,7 @@
 //! Executes the commands of `norn tier`. Brokers do this work, so that only they need the store's credentials.
 //!
-//! A `restore` looks its source up in the `catalog`, puts a `fence` before the old cluster, and ends in the `creation` of a topic
-//! or in a `late` take-over. The offsets of `groups` follow once all topics are there.
+//! A `restore` looks its source up in the `catalog`, checks what is `stored`, puts a `fence` before the old cluster, and ends in the
+//! `creation` of a topic or in a `late` take-over. The offsets of `groups` follow once all topics are there.
 
 mod catalog;
 mod concurrent;
@@ -14,6 +14,7 @@ mod readers;
 mod restore;
 mod revival;
 mod status;
+mod stored;
 mod verify;
 
 use std::{future::Future, sync::Arc};
@@ -150,7 +151,7 @@ async fn describe(context: &TierContext, source: &Source, is_brief: bool) -> Res
 }
 
 async fn entries(context: &TierContext, source: &Source, is_brief: bool) -> Result<Vec<Entry>, TierError> {
-    let Some(found) = catalog::inspect(context, source, is_brief).await? else { return Ok(vec![]) };
+    let Some(found) = catalog::inspect_records(context, source, is_brief).await? else { return Ok(vec![]) };
     // The record of a take-over outlasts the objects.
     if found.survey.topic.manifests == 0 && !has_objects(&context.store, source).await? {
         return Ok(vec![]);

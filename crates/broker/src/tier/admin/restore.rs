@@ -21,7 +21,9 @@ use super::{
     creation::{request, Creation},
     fence, late,
     readers::Readers,
-    refusal, CLUSTER_TIMEOUT, SUCCESSORS_MAX,
+    refusal,
+    stored::StoredRecords,
+    CLUSTER_TIMEOUT, SUCCESSORS_MAX,
 };
 use crate::tier::{error::TierError, probe_store, sealed, TierContext};
 
@@ -30,14 +32,14 @@ pub(super) async fn restore(
     readers: &Readers,
     asked: &TopicRestore,
 ) -> Result<Restored, Failure> {
-    let found = catalog::inspect(context, &asked.restore.source, false).await?;
+    let found = catalog::inspect_records(context, &asked.restore.source, false).await?;
     let found = found.filter(|found| found.survey.topic.name == asked.restore.name);
     let found = found.ok_or_else(|| no_such_topic(context))?;
     let image = prepare(context, asked).await?;
 
     let mut warnings = vec![];
     let existing = image.topic_by_name(asked.name());
-    let found =
+    let mut found =
         follow_successors(context, asked, found, existing.map(|topic| topic.id), &mut warnings).await?;
     let owns = check_source(context, &image, asked, &found).await?;
     if owns && !found.is_own && !found.is_taken_here {
@@ -46,14 +48,20 @@ pub(super) async fn restore(
     if let Some(existing) = existing {
         return repeat(context, asked, &found, existing, owns).await;
     }
-    if found.survey.topic.manifests == 0 {
-        return Err(no_such_topic(context));
+    let has_manifests = found.survey.topic.manifests > 0;
+    if !has_manifests {
+        warnings.push(check_without_manifests(context, asked, &mut found).await?);
     }
 
-    let mut fitted = found.survey.clone();
-    warnings.extend(fit(context, &image, asked, &mut fitted, found.is_own)?);
     // The source goes on deleting its objects, whoever else reads them.
     let copies = image.topic(found.source.topic_id).is_some();
+    let records = Box::pin(StoredRecords::read(context, &image, &found, copies)).await?;
+    if records.survey.topic.manifests == 0 {
+        return Err(no_such_topic(context));
+    }
+    warnings.extend(records.check(asked.accepts_loss)?);
+    let mut fitted = records.survey;
+    warnings.extend(fit(context, &image, asked, &mut fitted, found.is_own && has_manifests)?);
     if copies {
         image.require_level(FeatureLevel::GUARDED_STORE, "A restore beside its source")?;
         if !fitted.is_copyable() {
@@ -89,6 +97,7 @@ pub(super) async fn restore(
         copies,
         was_pending: image.is_deleted_tier(found.source.topic_id),
         with_deleted: asked.with_deleted,
+        accepts_loss: asked.accepts_loss,
         with_groups: obstacle.is_none(),
     };
     let (tiers, uncopied) = Box::pin(creation.run()).await?;
@@ -96,6 +105,29 @@ pub(super) async fn restore(
     stored.offsets = tiers.iter().map(|tier| tier.end.0.abs_diff(tier.start.0)).fold(0, u64::saturating_add);
     stored.bytes = tiers.iter().map(|tier| tier.bytes).fold(0, u64::saturating_add);
     Ok(Restored { topic: stored, warnings })
+}
+
+/// Fails unless a topic without manifests can be rebuilt from its objects. Returns a warning.
+async fn check_without_manifests(
+    context: &TierContext,
+    asked: &TopicRestore,
+    found: &mut Found,
+) -> Result<String, Failure> {
+    // Any other successor has deleted the manifests, and owns the objects.
+    if found.is_taken_here {
+        catalog::guess_layout(context, &found.source, &mut found.survey).await?;
+    }
+    if found.survey.topic.partitions == 0 {
+        return Err(no_such_topic(context));
+    }
+
+    let id = found.source.topic_id.to_string();
+    if asked.name() == id {
+        return Err(refusal(format!(
+            "it has records, but no manifest with its name: restore it alone, with `--as NAME -- {id}`"
+        )));
+    }
+    Ok("it has no manifest, so its settings are unknown, and it may have had further partitions".to_owned())
 }
 
 fn no_such_topic(context: &TierContext) -> Failure {
@@ -295,7 +327,7 @@ fn new_id(found: &Found) -> TopicId {
 fn source_warnings(asked: &TopicRestore, found: &Found, owns: bool, copies: bool) -> Vec<String> {
     let topic = &found.survey.topic;
     let mut warnings = vec![];
-    if topic.manifests < topic.partitions {
+    if is_fork(found.source.topic_id) && topic.manifests < topic.partitions {
         let missing = topic.partitions - topic.manifests;
         warnings.push(format!(
             "{missing} of its partitions have no manifest in the store, and begin empty at offset 0"
@@ -355,6 +387,8 @@ fn fit(
 fn obstacle_to_groups(context: &TierContext, asked: &TopicRestore, found: &Found) -> Option<&'static str> {
     if is_fork(found.source.topic_id) {
         Some("it is a fork")
+    } else if found.survey.topic.manifests == 0 {
+        Some("it has no manifest")
     } else if found.survey.store.is_none() {
         Some("its cluster was below feature level 7")
     } else if !context.is_guarded() {

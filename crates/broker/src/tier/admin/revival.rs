@@ -15,11 +15,15 @@ use norn_protocol::{
 };
 use tracing::warn;
 
+use super::refusal;
 use crate::tier::{
     error::TierError,
     probe::{put_while_mounted, while_mounted},
     TierContext,
 };
+
+/// The most offsets in one batch without records.
+const BATCH_OFFSETS_MAX: u64 = 1 << 31;
 
 /// The objects that were missing or corrupt when they were to be copied.
 #[derive(Default)]
@@ -70,13 +74,40 @@ pub(super) async fn revive(context: &TierContext, ledger: &mut Ledger) -> Result
     Ok(())
 }
 
+/// Puts an object without records for each range of lost offsets, so that consumers pass it.
+pub(super) async fn fill(
+    context: &TierContext,
+    manifest: &mut Manifest,
+    holes: Vec<Range<Offset>>,
+) -> Result<(), Failure> {
+    let mut id = unused_id(manifest);
+    for hole in holes {
+        if hole.end.0.abs_diff(hole.start.0) > BATCH_OFFSETS_MAX {
+            return Err(refusal(format!(
+                "too many offsets are missing before {}: move the older objects away",
+                hole.end
+            )));
+        }
+        let built = gap(context, manifest, hole, id);
+        put_while_mounted(context, &manifest.prefix.records(id), built.parts).await?;
+        let index = manifest.objects.partition_point(|object| object.first < built.entry.first);
+        manifest.objects.insert(index, built.entry);
+        id.nonce += 1;
+    }
+    Ok(())
+}
+
+/// The id of the next object of a restore. Those that it has put so far have used the first ids.
+fn unused_id(manifest: &Manifest) -> ObjectId {
+    let own = manifest.objects.iter().filter(|object| object.origin == 0).count() as u64;
+    ObjectId { sequence: 0, nonce: manifest.id.nonce + own, ..manifest.id }
+}
+
 /// Replaces the objects of other folders by copies in the restored partition's own.
 pub(super) async fn copy(context: &TierContext, manifest: &mut Manifest) -> Result<Uncopied, Failure> {
     let mut uncopied = Uncopied::default();
     let mut objects = manifest.objects.clone();
-    let mut id = ObjectId { sequence: 0, ..manifest.id };
-    // `revive` has used the first ids.
-    id.nonce += objects.iter().filter(|object| object.origin == 0).count() as u64;
+    let mut id = unused_id(manifest);
     for object in &mut objects {
         if object.origin == 0 {
             continue;

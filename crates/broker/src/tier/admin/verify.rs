@@ -14,7 +14,7 @@ use norn_env::{
 };
 use norn_protocol::types::{Offset, PartitionIndex};
 
-use super::catalog;
+use super::{catalog, stored};
 use crate::tier::{error::TierError, TierContext};
 
 /// A command ends after this time or `PROBLEMS_MAX` problems. Its client then shows its progress, and other commands get the permit.
@@ -28,6 +28,12 @@ struct Problem {
     object: ObjectEntry,
     offsets: Range<Offset>,
     cause: String,
+}
+
+/// The manifest to verify, and the problems that none of its objects shows.
+struct Current {
+    manifest: Manifest,
+    problems: Vec<String>,
 }
 
 pub(super) async fn partitions(
@@ -49,7 +55,12 @@ pub(super) async fn from_offset(
 ) -> Result<Verified, TierError> {
     let mut verified = Verified::default();
     let manifest = match current_manifest(context, &prefix).await {
-        Ok(Some(manifest)) => manifest,
+        Ok(Some(Current { manifest, problems })) => {
+            if from == Offset::ZERO {
+                verified.problems = problems;
+            }
+            manifest
+        }
         // A fork has only the partitions in which the clones differ.
         Ok(None) if is_fork(prefix.topic_id) => return Ok(verified),
         Ok(None) => {
@@ -118,7 +129,7 @@ async fn confirm(
 /// The partition's present manifest, and those of the origins whose objects another topic maintains.
 async fn newer_manifests(context: &TierContext, manifest: &Manifest) -> Result<Vec<Manifest>, TierError> {
     let mut newer = vec![];
-    newer.extend(current_manifest(context, &manifest.prefix).await?);
+    newer.extend(current_manifest(context, &manifest.prefix).await?.map(|current| current.manifest));
     for origin in &manifest.origins {
         if origin.is_owned {
             continue;
@@ -146,17 +157,24 @@ fn replaces(newer: &Manifest, verified: &Manifest, problem: &Problem, start: Off
 }
 
 /// For a tiered topic of this cluster, the manifest that consumers need. For any other, the one that a restore would take.
-async fn current_manifest(context: &TierContext, prefix: &Prefix) -> Result<Option<Manifest>, TierError> {
+async fn current_manifest(context: &TierContext, prefix: &Prefix) -> Result<Option<Current>, TierError> {
     let image = context.controller.catch_up().await;
     let topic = image.topic(prefix.topic_id).filter(|topic| topic.is_tiered());
     let Some(tier) = topic.and_then(|topic| topic.tier(PartitionIndex(prefix.partition))) else {
-        return Ok(catalog::newest(&context.store, prefix.clone()).await?.map(|ledger| ledger.manifest));
+        let Some(stored) = Box::pin(stored::read(&context.store, prefix)).await? else { return Ok(None) };
+        let mut problems: Vec<_> =
+            stored.gaps(&image).iter().take(PROBLEMS_MAX).map(|gap| gap.describe()).collect();
+        if !stored.has_manifest {
+            problems
+                .push(format!("{} has no manifest: a restore rebuilds it from the objects", prefix.folder()));
+        }
+        return Ok(Some(Current { manifest: stored.ledger.manifest, problems }));
     };
     let ledger = catalog::committed(context, prefix.clone()).await?;
     let mut manifest =
         ledger.map_or_else(|| Manifest::new(prefix.clone(), tier.start), |ledger| ledger.manifest);
     manifest.trim(tier.start);
-    Ok(Some(manifest))
+    Ok(Some(Current { manifest, problems: vec![] }))
 }
 
 /// The bytes may have changed on their way.

@@ -15,9 +15,13 @@ mod replacer;
 mod sweeper;
 mod uploader;
 
+use std::pin::pin;
+
+use futures::future::select;
 use norn_core::{metadata::Tier, tier::TierChange};
 use norn_env::clock::{self, Instant};
 use norn_env::duty::Duty;
+use norn_env::task;
 
 use self::{
     clearing::Clearing,
@@ -30,6 +34,7 @@ use self::{
 use super::{
     error::TierError,
     finding::{find_forgotten, find_manifest, may_have_forgotten},
+    flush::POLL_INTERVAL,
     led::{LedPartition, Snapshot},
     reporter::Reporter,
 };
@@ -72,6 +77,7 @@ pub(super) async fn run(led: &LedPartition) {
     let duty = Duty::about("tier copier rounds", || (led.prefix.topic_id, led.index));
     loop {
         duty.due_in(led.context.manifest_interval());
+        let flush_began = pin!(led.context.flush_began.notified());
         // Boxed, so that an idle partition does not keep the memory of a step.
         match Box::pin(copier.step()).await {
             Ok(uploaded) => {
@@ -81,11 +87,22 @@ pub(super) async fn run(led: &LedPartition) {
                     copier.reporter.succeeded();
                 }
                 if uploaded == Uploaded::Nothing {
-                    led.context.tick().await;
+                    select(pin!(pause(led)), flush_began).await;
                 }
             }
-            Err(error) => copier.reporter.failed(error).await,
+            Err(error) => {
+                select(pin!(copier.reporter.failed(error)), flush_began).await;
+            }
         }
+    }
+}
+
+/// Waits for the next look at a partition that has nothing to upload.
+async fn pause(led: &LedPartition) {
+    if led.is_flushing() {
+        task::idle(|| "the last records of a deleted topic".into(), clock::idle_for(POLL_INTERVAL)).await;
+    } else {
+        led.context.tick().await;
     }
 }
 
@@ -148,12 +165,17 @@ impl Copier<'_> {
     async fn copy(&mut self, is_manifest_due: bool) -> Result<Uploaded, TierError> {
         // Neither a failed put nor a failed deletion may keep earlier objects from their commit.
         let uploaded = self.uploader.step(&mut self.draft, is_manifest_due).await;
-        if is_manifest_due {
-            let may_merge = matches!(uploaded, Ok(Uploaded::Nothing | Uploaded::All));
+        let is_flushing = self.draft.led.is_flushing();
+        // A flush needs no upkeep, except for the listing that precedes any manifest.
+        if is_manifest_due || (is_flushing && !self.draft.base.is_inspected) {
+            let may_merge = !is_flushing && matches!(uploaded, Ok(Uploaded::Nothing | Uploaded::All));
             self.keep_up(may_merge).await;
-            if self.publisher.step(&mut self.draft).await? {
-                self.manifest_at = clock::now() + self.draft.led.context.manifest_interval();
-            }
+        }
+        if is_flushing {
+            self.publisher.waive_interval();
+        }
+        if (is_manifest_due || is_flushing) && self.publisher.step(&mut self.draft).await? {
+            self.manifest_at = clock::now() + self.draft.led.context.manifest_interval();
         }
         uploaded
     }

@@ -86,6 +86,11 @@ impl Publisher {
         Ok(true)
     }
 
+    /// Permits a commit within the interval after the last one.
+    pub fn waive_interval(&mut self) {
+        self.last_commit = invariants::LastCommit::default();
+    }
+
     /// The partition and its description, if it needs a manifest and may have one.
     fn due(&mut self, draft: &mut Draft<'_>) -> Option<(Snapshot, Description)> {
         let snapshot = draft.owned_snapshot()?;

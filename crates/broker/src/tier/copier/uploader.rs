@@ -117,7 +117,8 @@ impl Uploader {
             return None;
         }
         let is_expired = snapshot.locally_expired(clock::wall_ms(), view.log_end) > Some(first);
-        let is_urgent = is_manifest_due && (is_expired || self.timer.is_due(clock::now()));
+        let is_due = is_manifest_due && (is_expired || self.timer.is_due(clock::now()));
+        let is_urgent = is_due || draft.led.is_flushing();
         let waiting = self.measure(&snapshot, offsets.clone()).await;
         let full = draft.put_size.bytes();
         // Corrupt records hide the size.

@@ -1,6 +1,9 @@
 //! The restore of a deleted topic, and its race with the purge.
 
+use norn_protocol::types::Offset;
+
 use super::*;
+use crate::controller::ReachRequest;
 use crate::metadata::{FeatureLevel, TIERED_SETTING};
 
 fn tiered(topic: u128) -> CreatableTopic {
@@ -11,7 +14,7 @@ fn tiered(topic: u128) -> CreatableTopic {
 /// One broker, and the deleted topic with id 1.
 fn deleted() -> Cluster {
     let mut cluster = Cluster::with(settings());
-    let level = FeatureLevel::GUARDED_STORE;
+    let level = FeatureLevel::HIGHEST;
     cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
     cluster.start(Request::RegisterBroker(Registration {
         features: level.and_below(),
@@ -38,6 +41,22 @@ fn one_entry_creates_the_topic_and_makes_a_later_purge_void() {
     cluster.ask(purge());
     assert!(cluster.image().topic(id(2)).is_some() && !cluster.image().is_deleted_tier(id(1)));
     assert_eq!(cluster.image().tier_purged_ms(id(1)), None);
+}
+
+#[test]
+fn the_offsets_that_a_deletion_could_not_upload_are_kept_as_long_as_the_deleted_topic() {
+    let mut cluster = deleted();
+    cluster.create(tiered(3)).unwrap();
+    let gone = (id(1), PartitionIndex(0));
+    let present = (id(3), PartitionIndex(0));
+    let partitions = vec![(gone, Offset(5)..Offset(9)), (present, Offset(5)..Offset(9))];
+    cluster.ask(Request::Tier(TierRequest::Reach(ReachRequest::Unflushed { partitions })));
+    assert_eq!(cluster.image().unflushed(gone), Some(Offset(5)..Offset(9)));
+    assert_eq!(cluster.image().unflushed(present), None);
+    assert_eq!(cluster.image().topic(id(3)).unwrap().tier(PartitionIndex(0)).unwrap().end, Offset::ZERO);
+
+    cluster.ask(Request::Tier(TierRequest::Purged(id(1))));
+    assert_eq!(cluster.image().unflushed(gone), None);
 }
 
 #[test]

@@ -70,7 +70,8 @@ pub enum Record {
     ReplicaDirectory { topic: TopicId, index: PartitionIndex, node: NodeId, directory: Uuid },
     /// A topic and its partitions and settings are gone.
     RemoveTopic { id: TopicId },
-    /// The object store has this part of a partition.
+    /// The object store has this part of a partition. For a deleted topic, from feature level 8 on, it lacks the offsets from the
+    /// tier's start to its end.
     Tier { topic: TopicId, index: PartitionIndex, tier: Tier },
     /// Tiered topics use this store.
     TierStore(TierStore),

@@ -48,11 +48,15 @@ pub struct TopicRestore {
     pub with_deleted: bool,
     /// Whether [`ExtendedCommand::RestoreGroups`] follows.
     pub with_groups: bool,
+    /// Whether the topic is restored although the store is known to lack records. Norn 0.5 rejects the field.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_loss: bool,
 }
 
 impl From<Restore> for TopicRestore {
     fn from(restore: Restore) -> TopicRestore {
-        TopicRestore { restore, new_name: None, with_deleted: false, with_groups: false }
+        TopicRestore { restore, new_name: None, with_deleted: false, with_groups: false, accepts_loss: false }
     }
 }
 
