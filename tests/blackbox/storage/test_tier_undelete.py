@@ -40,6 +40,9 @@ def test_a_deleted_topic_comes_back_each_time_until_it_is_purged(cluster, bucket
 
     cli.done("topic", "delete", "t")
     wait_for(lambda: waiting(cluster) == {"t": "deleted"})
+    planned = cli.json("tier", "purge", "t", "--dry-run")
+    assert [(row["topic"], row["state"], row["bytes"] > 0) for row in planned] == [("t", "deleted", True)]
+    assert [row["offsets"] for row in cli.json("tier", "restore", "t", "--dry-run")] == [3]
     assert [row["bytes"] > 0 for row in cli.json("tier", "purge", "t")] == [True]
     assert not bucket.names(".records")
     assert "no topic t" in cli.failed("tier", "restore", "t")
@@ -197,4 +200,5 @@ def test_a_purge_says_why_it_cannot_delete(tmp_path, bucket, level, conditions, 
     with TieredCluster(1, tmp_path, bucket, internal__feature__level__max=level) as cluster:
         cluster.create("t")
         assert cause in cluster.cli.failed("tier", "purge", "t")
+        assert cause in cluster.cli.failed("tier", "purge", "t", "--dry-run")
         assert "no topic other" in cluster.cli.failed("tier", "purge", "other")

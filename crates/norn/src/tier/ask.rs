@@ -66,7 +66,9 @@ pub(super) async fn ask_extended<T: DeserializeOwned>(
         ExtendedCommand::Verify { .. } => Purpose::alter("verify the store"),
         ExtendedCommand::Restore(asked) => Purpose::alter(&format!("restore topic {}", asked.restore.name)),
         ExtendedCommand::RestoreGroups {} => Purpose::alter("restore the offsets of groups"),
-        ExtendedCommand::Purge { source } => Purpose::alter(&format!("purge topic {}", source.topic_id)),
+        ExtendedCommand::Purge { source } | ExtendedCommand::CheckPurge { source } => {
+            Purpose::alter(&format!("purge topic {}", source.topic_id))
+        }
         ExtendedCommand::Reclaim {} => Purpose::alter("reclaim the store"),
         _ => Purpose::read(),
     };

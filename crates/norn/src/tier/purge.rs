@@ -15,9 +15,10 @@ use super::waiting::{self, WaitingRows};
 use crate::client::{Client, ClientError};
 use crate::columns::{count, Columns, Format};
 use crate::failed::Failed;
-use crate::output::{printable, Meter};
+use crate::output::{note, printable, warn, Meter};
 use crate::target::Bootstrap;
 
+const COLUMNS: [&str; 4] = ["TOPIC", "TOPIC-ID", "STATE", "BYTES"];
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 /// Each repetition is an entry of the metadata and a line of the audit log.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -36,6 +37,9 @@ pub(crate) struct PurgeArgs {
     /// How long to wait for the deletions
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     timeout: u32,
+    /// Show what would be removed, but remove nothing
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     format: Format,
     #[command(flatten)]
@@ -60,10 +64,13 @@ pub(super) async fn run(asked: &PurgeArgs) -> Result<String, Failed> {
         Some(cluster) => cluster.clone(),
         None => cluster_id(client).await?,
     };
-    let mut targets = targets(client, &cluster, &asked.topics).await?;
+    let mut targets = targets(client, &cluster, asked).await?;
+    if asked.dry_run {
+        return dry_run(client, &cluster, targets, asked.format).await;
+    }
 
     let deadline = clock::now() + Duration::from_secs(asked.timeout.into());
-    let mut columns = Columns::new(&["TOPIC", "TOPIC-ID", "STATE", "BYTES"]);
+    let mut columns = Columns::new(&COLUMNS);
     let mut errors = vec![];
     let mut meter = Meter::start();
     let mut pause = PAUSE_MIN;
@@ -96,12 +103,40 @@ pub(super) async fn run(asked: &PurgeArgs) -> Result<String, Failed> {
     outcome(asked.format.table(&columns), errors)
 }
 
+async fn dry_run(
+    client: &mut Client,
+    cluster: &str,
+    targets: Targets,
+    format: Format,
+) -> Result<String, Failed> {
+    let mut columns = Columns::new(&COLUMNS);
+    let mut errors = vec![];
+    let mut is_checked = true;
+    for (topic_id, target) in targets {
+        let source = Source { cluster: cluster.to_owned(), topic_id };
+        match ask_extended::<bool>(client, None, &ExtendedCommand::CheckPurge { source }).await {
+            Ok(answer) => {
+                is_checked &= answer.is_some();
+                columns.values(json!([target.name, topic_id.to_string(), target.state, target.bytes]));
+            }
+            Err(error) => errors.push(error.to_string()),
+        }
+    }
+
+    if !is_checked {
+        warn("a broker of Norn 0.5 cannot check whether it would refuse the purge");
+    }
+    note("This was a dry run: nothing was removed.");
+    outcome(format.table(&columns), errors)
+}
+
 async fn read(client: &mut Client) -> Result<WaitingRows, ClientError> {
     waiting::read(client).await?.ok_or_else(|| too_old("purge"))
 }
 
 /// The topics with these names or ids, or all if none is named.
-async fn targets(client: &mut Client, cluster: &str, named: &[String]) -> Result<Targets, Failed> {
+async fn targets(client: &mut Client, cluster: &str, asked: &PurgeArgs) -> Result<Targets, Failed> {
+    let named = &asked.topics;
     let mut targets = Targets::new();
     for row in read(client).await?.into_values() {
         let target = targets.entry(row.topic_id).or_insert_with(|| Target::new(row.topic.clone(), row.state));
@@ -119,7 +154,8 @@ async fn targets(client: &mut Client, cluster: &str, named: &[String]) -> Result
     };
     // Only the store has forks, and the name of a topic that was deleted just now.
     if missing(&targets).is_some() || targets.values().any(|target| target.name.is_empty()) {
-        let is_brief = true;
+        // A dry run needs the bytes of all partitions.
+        let is_brief = !asked.dry_run;
         for entry in Catalog::read(client, cluster, is_brief).await?.topics {
             let id = entry.source.topic_id;
             if let Some(target) = targets.get_mut(&id) {
@@ -129,7 +165,8 @@ async fn targets(client: &mut Client, cluster: &str, named: &[String]) -> Result
                 }
             } else if named.contains(&id.to_string()) || (entry.is_own && entry.state == TopicState::Deleted)
             {
-                targets.insert(id, Target::new(entry.topic.name, entry.state));
+                let bytes = if is_brief { 0 } else { entry.topic.bytes };
+                targets.insert(id, Target { bytes, ..Target::new(entry.topic.name, entry.state) });
             }
         }
     }

@@ -33,7 +33,10 @@ use norn_protocol::ErrorCode;
 use serde_json::{json, Value};
 
 pub(super) use self::catalog::has_objects;
-use self::readers::Readers;
+use self::{
+    purge::{purge, Mode},
+    readers::Readers,
+};
 use super::{error::TierError, TierContext, TierGroups};
 
 /// How long a command may take. The longest is the restore of a topic with thousands of partitions.
@@ -134,7 +137,12 @@ impl TierAdmin {
             }
             ExtendedCommand::Restore(asked) => json!(restore::restore(context, &self.readers, &asked).await?),
             ExtendedCommand::RestoreGroups {} => json!(groups::restore(context, &self.groups).await?),
-            ExtendedCommand::Purge { source } => json!(purge::purge(context, &source, asked_state).await?),
+            ExtendedCommand::Purge { source } => {
+                json!(purge(context, &source, asked_state, Mode::Remove).await?)
+            }
+            ExtendedCommand::CheckPurge { source } => {
+                json!(purge(context, &source, None, Mode::Check).await?)
+            }
             ExtendedCommand::Reclaim {} => json!(reclaim(context).await?),
             _ => return Err(refusal(format!("one command verifies at most {VERIFIED_AT_ONCE} partitions"))),
         })

@@ -26,11 +26,19 @@ use crate::tier::{
     sealed, TierContext,
 };
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Remove,
+    /// A dry run, which ends after the last check.
+    Check,
+}
+
 /// Returns whether the topic has left the store. `asked_state` is its state when the command arrived.
 pub(super) async fn purge(
     context: &TierContext,
     source: &Source,
     asked_state: Option<TopicState>,
+    mode: Mode,
 ) -> Result<bool, Failure> {
     let image = context.controller.current_image(clock::now() + CLUSTER_TIMEOUT).await?;
     image.require_level(FeatureLevel::GUARDED_STORE, "A purge")?;
@@ -44,7 +52,7 @@ pub(super) async fn purge(
 
     let topic = source.topic_id;
     if !catalog::is_known(&image, topic) {
-        return purge_unknown(context, &image, source).await;
+        return purge_unknown(context, &image, source, mode).await;
     }
     if *source.cluster != *context.cluster {
         return Err(foreign());
@@ -52,6 +60,9 @@ pub(super) async fn purge(
     let is_tiered = image.topic(topic).is_some_and(|topic| topic.is_tiered());
     if context.is_taken(topic) || (!is_tiered && sealed::taken(&context.store, source).await?.is_some()) {
         return Err(taken());
+    }
+    if mode == Mode::Check {
+        return Ok(false);
     }
 
     let image = context.controller.current_image(clock::now() + CLUSTER_TIMEOUT).await?;
@@ -91,8 +102,13 @@ fn taken() -> Failure {
 }
 
 /// Purges a folder that the metadata does not have.
-async fn purge_unknown(context: &TierContext, image: &Image, source: &Source) -> Result<bool, Failure> {
-    let Some(found) = while_mounted(context, catalog::inspect(context, source, false)).await? else {
+async fn purge_unknown(
+    context: &TierContext,
+    image: &Image,
+    source: &Source,
+    mode: Mode,
+) -> Result<bool, Failure> {
+    let Some(found) = while_mounted(context, catalog::inspect_records(context, source, false)).await? else {
         return Ok(true);
     };
     let is_written_here =
@@ -104,13 +120,21 @@ async fn purge_unknown(context: &TierContext, image: &Image, source: &Source) ->
         // The leaders delete the fork's objects once they miss its manifests.
         _ if is_inherited_fork => {
             check_unread(context, image, &found).await?;
+            if mode == Mode::Check {
+                return Ok(false);
+            }
             remove_folder(context, source).await?;
             Ok(true)
         }
         _ if !is_written_here => Err(foreign()),
-        TopicState::Unfinished => remove_unfinished(context, &found).await.map(|()| true),
+        TopicState::Unfinished => {
+            remove_unfinished(context, &found, mode).await.map(|()| mode == Mode::Remove)
+        }
         TopicState::Fork | TopicState::Deleted => {
             check_unread(context, image, &found).await?;
+            if mode == Mode::Check {
+                return Ok(false);
+            }
             let topic = source.topic_id;
             context.request(TierRequest::Deleted(topic)).await?;
             context.request(TierRequest::Purge { topic, before_ms: clock::wall_ms() }).await?;
@@ -180,7 +204,7 @@ async fn first_missing(context: &TierContext, prefix: &Prefix) -> Result<Option<
 }
 
 /// Gives an interrupted restore up. The purger would also empty the folders that its manifests take over.
-async fn remove_unfinished(context: &TierContext, found: &Found) -> Result<(), Failure> {
+async fn remove_unfinished(context: &TierContext, found: &Found, mode: Mode) -> Result<(), Failure> {
     let age_ms = clock::wall_ms().saturating_sub(found.survey.topic.written_ms);
     if age_ms < COMMAND_TIMEOUT.as_millis() as i64 {
         let minutes = COMMAND_TIMEOUT.as_secs() / 60;
@@ -195,6 +219,12 @@ async fn remove_unfinished(context: &TierContext, found: &Found) -> Result<(), F
         if found.survey.owned.contains(&parent.topic_id) && manifests < found.survey.topic.manifests {
             return Err(refusal("no other manifests list its records: restore it by its id".to_owned()));
         }
+    }
+    if mode == Mode::Check {
+        return Ok(());
+    }
+
+    if let Some(parent) = &found.survey.parent {
         fence::withdraw(context, parent, *topic_id).await?;
     }
     remove_folder(context, &found.source).await?;

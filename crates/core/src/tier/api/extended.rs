@@ -36,6 +36,10 @@ pub enum ExtendedCommand {
     /// Opens this cluster's folder again. The answer says whether the cluster is the owner already.
     #[serde(rename = "tier_reclaim")]
     Reclaim {},
+    /// Fails as a purge would, and removes nothing. Norn 0.5 does not understand it.
+    #[doc(hidden)]
+    #[serde(rename = "tier_check_purge")]
+    CheckPurge { source: Source },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -167,12 +167,13 @@ mod tests {
     use super::*;
 
     /// The reasons why the operator does not draw a command.
-    const NOT_DRAWN: [(&str, &str); 2] = [
+    const NOT_DRAWN: [(&str, &str); 3] = [
         ("it has no arguments, and the act `balance` sends it", "balance cancel_balance"),
         (
             "it changes the store or the clients' groups, and has no dry run",
             "tier_purge tier_reclaim tier_restore_groups",
         ),
+        ("it makes only the checks of a purge, which wait for the owner of the store", "tier_check_purge"),
     ];
 
     /// The names of an enum's commands, which serde lists when it meets an unknown one.
