@@ -3,6 +3,7 @@
 import pytest
 from broker import Cluster, admin_of, wait_until_healthy
 from confluent_kafka import TopicPartition
+from confluent_kafka.admin import NewTopic
 from peer_links import create, in_sync, produce
 from waiting import wait_for
 
@@ -67,6 +68,10 @@ def test_a_full_leader_hands_over_and_rejoins_the_isr_once_it_has_space(cluster)
     wait_for(lambda: leader(admin, "full") == 2)
     produce(second, "full", [10])
     assert in_sync(second, "full") == {2, 3}
+
+    admin.create_topics([NewTopic("placed", 4, 1)])["placed"].result(30)
+    placed = wait_for(lambda: admin.list_topics(timeout=30).topics.get("placed"))
+    assert sorted(partition.leader for partition in placed.partitions.values()) == [2, 2, 3, 3]
 
     cramped.unlink()
     wait_for(lambda: in_sync(second, "full") == {1, 2, 3})

@@ -86,7 +86,7 @@ fn update_topic(
                 CreatableTopic { name, id, partitions, replication_factor, assignments: vec![], configs };
             let protect_internal = true;
             let Response::Topics(mut created) =
-                topics::create_topics(config, draft, meter, None, &[topic], protect_internal)
+                topics::create_topics(config, draft, meter, None, &[topic], protect_internal, &[])
             else {
                 unreachable!("a creation has a result for each topic")
             };

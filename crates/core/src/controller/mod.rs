@@ -415,10 +415,11 @@ fn decide(
             cluster::assign_directories(draft, node, broker_epoch, &replicas)
         }
         Request::CreateTopics { topics, protect_internal, .. } => {
-            Ok(topics::create_topics(config, draft, meter, capacity, &topics, protect_internal))
+            let full = sessions.full_brokers();
+            Ok(topics::create_topics(config, draft, meter, capacity, &topics, protect_internal, &full))
         }
         Request::CreatePartitions { topics, .. } => {
-            Ok(topics::create_partitions(config, draft, meter, capacity, &topics))
+            Ok(topics::create_partitions(config, draft, meter, capacity, &topics, &sessions.full_brokers()))
         }
         Request::DeleteTopics { ids } => Ok(topics::delete_topics(config, draft, meter, &ids)),
         Request::Charged { request, .. } => decide(config, draft, sessions, meter, capacity, *request),

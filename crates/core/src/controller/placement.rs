@@ -79,6 +79,16 @@ impl Placement {
         self.attempted
     }
 
+    /// Treats these brokers like those that are down, unless no other broker is active.
+    pub(super) fn avoiding(mut self, nodes: &[NodeId]) -> Placement {
+        if self.active().any(|(node, _)| !nodes.contains(&node)) {
+            for (node, load) in &mut self.brokers {
+                load.active &= !nodes.contains(node);
+            }
+        }
+        self
+    }
+
     /// The load of the other brokers.
     pub(super) fn without(&self, nodes: &[NodeId]) -> Placement {
         let mut others = self.clone();

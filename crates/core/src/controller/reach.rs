@@ -34,11 +34,17 @@ pub enum ReachRequest {
     /// These offsets have not reached the store before their topics were deleted. Needs feature level 8.
     #[doc(hidden)]
     Unflushed { partitions: Vec<(PartitionId, Range<Offset>)> },
+    /// Whether all data directories of this registration are short of space. The report is not about the store, but [`Request`]
+    /// is exhaustive and can gain no variant.
+    ///
+    /// [`Request`]: super::Request
+    #[doc(hidden)]
+    DisksFull { node: NodeId, broker_epoch: BrokerEpoch, is_full: bool },
 }
 
 pub(super) fn decide(
     draft: &mut Draft<'_>,
-    sessions: &Sessions,
+    sessions: &mut Sessions,
     request: ReachRequest,
 ) -> Result<Response, ControllerError> {
     draft.image().require_level(FeatureLevel::GUARDED_STORE, "A report about the remote storage")?;
@@ -51,6 +57,9 @@ pub(super) fn decide(
         ReachRequest::Lacking { store, node, broker_epoch } => {
             record(draft, node, ReachReport { store, broker_epoch, is_found: false });
             cancel_stranding_moves(draft);
+        }
+        ReachRequest::DisksFull { node, broker_epoch, is_full } => {
+            sessions.set_full(node, broker_epoch, is_full)
         }
         ReachRequest::HandOver { partitions, successors } => {
             for (id, epoch) in partitions {

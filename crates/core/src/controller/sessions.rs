@@ -62,6 +62,8 @@ struct Session {
     /// Replicas that have resigned because their logs are offline. The image does not show this, since their data directory
     /// works.
     offline: BTreeSet<(TopicId, PartitionIndex)>,
+    /// Whether all of the broker's data directories are short of space. It reports that to each new controller.
+    is_full: bool,
 }
 
 /// The evidence for and against the death of a broker's process.
@@ -84,6 +86,7 @@ impl Session {
             suspicion: None,
             successor: None,
             offline: BTreeSet::new(),
+            is_full: false,
         }
     }
 }
@@ -144,6 +147,17 @@ impl Sessions {
     /// Whether the replica has resigned since its log is offline, as far as this controller knows.
     pub fn is_offline(&self, node: NodeId, replica: (TopicId, PartitionIndex)) -> bool {
         self.sessions.get(&node).is_some_and(|session| session.offline.contains(&replica))
+    }
+
+    pub fn set_full(&mut self, node: NodeId, epoch: BrokerEpoch, is_full: bool) {
+        if let Some(session) = self.session_mut(node, epoch) {
+            session.is_full = is_full;
+        }
+    }
+
+    /// The brokers whose data directories are all short of space.
+    pub fn full_brokers(&self) -> Vec<NodeId> {
+        self.sessions.iter().filter(|(_, session)| session.is_full).map(|(node, _)| *node).collect()
     }
 
     /// Counts a tick, and gives the sessions that have timed out.

@@ -68,9 +68,10 @@ pub(super) fn create_topics(
     capacity: Option<LogCapacity>,
     asked: &[CreatableTopic],
     protect_internal: bool,
+    full_brokers: &[NodeId],
 ) -> Response {
     let mut settings = CheckedConfigs::default();
-    let mut placement = Placement::of(draft.image());
+    let mut placement = Placement::of(draft.image()).avoiding(full_brokers);
     // Only automatic creation comes without `protect_internal`. The broker's image may have lacked a new mirror.
     let before = draft.image().clone();
     let reservations = if protect_internal { vec![] } else { Reservation::all(&before) };
@@ -357,8 +358,9 @@ pub(super) fn create_partitions(
     meter: &mut Meter<'_>,
     capacity: Option<LogCapacity>,
     asked: &[PartitionsToCreate],
+    full_brokers: &[NodeId],
 ) -> Response {
-    let mut placement = Placement::of(draft.image());
+    let mut placement = Placement::of(draft.image()).avoiding(full_brokers);
     let grow = |asked: &PartitionsToCreate| -> Result<(), Failure> {
         mirrors::protect(draft.image(), &asked.name, "its partitions")?;
         meter.charge(draft, |draft| grow(config, draft, &mut placement, capacity, asked))

@@ -1,17 +1,25 @@
-//! Has the free space of the data directories measured, and frees reserved space for the shutdown.
+//! Has the free space of the data directories measured, tells the controller when none is left, and frees reserved space for the
+//! shutdown.
 
 use std::sync::Arc;
 
 use futures::future::join_all;
+use norn_core::{
+    controller::{ReachRequest, Request, TierRequest},
+    metadata::FeatureLevel,
+    replica::Headroom,
+};
 use norn_env::{
     clock::{self, Duration},
+    select,
     task::{self, Handle},
 };
 use norn_log::reserve;
-use tokio::sync::Notify;
+use tokio::sync::{watch, Notify};
+use tracing::debug;
 
 use super::ManagerSetup;
-use crate::data_dirs::FreeSpace;
+use crate::{controller::Controller, data_dirs::FreeSpace};
 
 /// How long the shutdown waits until the reserves are freed. A disk that exceeds it does not close its logs either.
 const FREE_RESERVES_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,12 +29,22 @@ pub(super) struct DiskSpace {
     free: Vec<FreeSpace>,
     watchers: Vec<Handle<()>>,
     changed: Arc<Notify>,
+    /// Whether all data directories are short of space.
+    is_full: watch::Sender<bool>,
+    /// Starts when the disks are first full.
+    reporter: Option<Handle<()>>,
 }
 
 impl DiskSpace {
     pub fn new(setup: &ManagerSetup) -> Self {
         let free = setup.dirs.iter().map(|_| FreeSpace::new(setup.storage.min_free_bytes)).collect();
-        DiskSpace { free, watchers: vec![], changed: Arc::default() }
+        DiskSpace {
+            free,
+            watchers: vec![],
+            changed: Arc::default(),
+            is_full: watch::Sender::new(false),
+            reporter: None,
+        }
     }
 
     pub fn of(&self, dir: usize) -> FreeSpace {
@@ -36,6 +54,16 @@ impl DiskSpace {
     /// Waits until the headroom of a data directory has changed. Cancel-safe.
     pub async fn changed(&self) {
         task::idle(|| "a change of the free space".into(), self.changed.notified()).await;
+    }
+
+    /// Must be called after [`Self::changed`]. Has the controller informed if all disks are full, or no longer are.
+    pub fn report(&mut self, controller: &Controller) {
+        let is_full = self.free.iter().all(|space| space.headroom() != Headroom::Enough);
+        self.is_full.send_replace(is_full);
+        if is_full && self.reporter.is_none() {
+            let reports = report_full_disks(controller.clone(), self.is_full.subscribe());
+            self.reporter = Some(task::spawn("reports of full disks", reports));
+        }
     }
 
     /// Starts a task for each data directory that measures its free space.
@@ -51,8 +79,44 @@ impl DiskSpace {
     /// Stops the measurements, and frees the reserves of full disks, so that the shutdown can write.
     pub async fn free_reserves(&mut self, setup: &ManagerSetup) {
         self.watchers.clear();
+        self.reporter = None;
         let full = setup.dirs.iter().zip(&self.free).filter(|(_, space)| !space.admits_clients());
         let freed = full.map(|(dir, _)| reserve::free(dir.disk()));
         let _ = clock::timeout_at(clock::now() + FREE_RESERVES_TIMEOUT, join_all(freed)).await;
+    }
+}
+
+/// Keeps the controller from placing new partitions on this broker while it is full. A controller keeps the report only in memory,
+/// so each new one gets it again.
+async fn report_full_disks(controller: Controller, mut fullness: watch::Receiver<bool>) {
+    let mut images = controller.images();
+    let has_level =
+        async { images.wait_for(|image| image.has_level(FeatureLevel::SAFEGUARDS)).await.is_ok() };
+    if !task::idle(|| "the feature level for reports of full disks".into(), has_level).await {
+        return;
+    }
+    drop(images);
+
+    let mut quorum = controller.quorum_status();
+    loop {
+        let is_full = *fullness.borrow_and_update();
+        let term = quorum.borrow().term;
+        let node = controller.node();
+        let report = ReachRequest::DisksFull { node, broker_epoch: controller.broker_epoch(), is_full };
+        match controller.request_until_answered(Request::Tier(TierRequest::Reach(report))).await {
+            Ok(_) => norn_env::sometimes!("controller told of full disks"),
+            Err(error) => debug!("the controller has rejected the report about free space: {error}"),
+        }
+
+        let is_outdated = async {
+            let has_new_term = async { quorum.wait_for(|status| status.term != term).await.is_ok() };
+            select! {
+                changed = fullness.changed() => changed.is_ok(),
+                is_running = has_new_term, if is_full => is_running,
+            }
+        };
+        if !task::idle(|| "a change of the free space or of the controller".into(), is_outdated).await {
+            return;
+        }
     }
 }

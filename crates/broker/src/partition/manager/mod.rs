@@ -298,7 +298,8 @@ impl PartitionManager {
         self.reconcile(id);
     }
 
-    fn announce_headroom(&self) {
+    fn announce_headroom(&mut self) {
+        self.disk_space.report(&self.setup.controller);
         for open in self.open.values() {
             open.partition.control.headroom_changed();
         }

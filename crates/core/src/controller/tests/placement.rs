@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
+use crate::controller::{ReachRequest, TierRequest};
+use crate::metadata::FeatureLevel;
 
 proptest! {
     #![proptest_config(norn_test_size::config(128))]
@@ -172,4 +174,33 @@ fn a_topic_needs_one_broker_that_is_up() {
         cluster.create(plain("t")).unwrap_err(),
         failed(ControllerError::NoActiveBroker { factor: 1 })
     );
+}
+
+#[test]
+fn a_full_broker_gets_only_the_replicas_that_no_other_can_take() {
+    let mut cluster = Cluster::with(settings());
+    cluster.ask(Request::FormCluster { cluster_id: "full".into(), feature_level: FeatureLevel::HIGHEST.0 });
+    for node in 1..=2 {
+        cluster.start(register(node, node as u128));
+    }
+    let report = |node: i32, is_full| {
+        let broker_epoch = BrokerEpoch(node.into());
+        let report = ReachRequest::DisksFull { node: NodeId(node), broker_epoch, is_full };
+        Request::Tier(TierRequest::Reach(report))
+    };
+    let place = |cluster: &mut Cluster, topic: u128, replication_factor| {
+        let name = format!("t{topic}");
+        cluster
+            .create(CreatableTopic { partitions: 2, replication_factor, id: id(topic), ..plain(&name) })
+            .unwrap();
+        [0, 1].map(|index| cluster.partition(topic, index).replicas)
+    };
+
+    cluster.ask(report(1, true));
+    assert_eq!(place(&mut cluster, 1, 1), [nodes(&[2]), nodes(&[2])]);
+    assert_eq!(place(&mut cluster, 2, 2), [nodes(&[2, 1]), nodes(&[2, 1])]);
+    cluster.ask(report(2, true));
+    assert_eq!(place(&mut cluster, 3, 1), [nodes(&[1]), nodes(&[2])], "all brokers are full");
+    cluster.ask(report(1, false));
+    assert_eq!(place(&mut cluster, 4, 1), [nodes(&[1]), nodes(&[1])]);
 }
