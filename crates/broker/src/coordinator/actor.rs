@@ -42,6 +42,8 @@ pub(crate) struct Setup<M: Machine> {
     pub incarnation: CoordinatorIncarnation,
     pub context: M::Context,
     pub controller: Controller,
+    /// `log.dir.stall.timeout.ms`.
+    pub stall_timeout: Duration,
     pub queue: mpsc::Receiver<Message<M>>,
     /// Set once the partition is read.
     pub loaded: watch::Sender<bool>,
@@ -98,7 +100,10 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
     let context = actor.setup.context.clone();
     let seat = actor.seat;
     let loader = move || M::loader(&context, &seat);
-    let mut loading = load::load::<M>(partition.clone(), epoch, actor.setup.incarnation, loader).boxed();
+    let guard =
+        load::StallGuard { controller: actor.setup.controller.clone(), timeout: actor.setup.stall_timeout };
+    let mut loading =
+        load::load::<M>(partition.clone(), epoch, actor.setup.incarnation, guard, loader).boxed();
     let duty = Duty::about("coordinator loads and timers", || partition.id());
     let end = loop {
         actor.show_pending();

@@ -38,6 +38,8 @@ const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct CoordinatorManager<M: Machine> {
     partitions: watch::Receiver<Arc<PartitionTable>>,
     controller: Controller,
+    /// `log.dir.stall.timeout.ms`.
+    stall_timeout: Duration,
     context: M::Context,
     table: watch::Sender<Arc<CoordinatorTable<M>>>,
     running: BTreeMap<i32, CoordinatorHandle<M>>,
@@ -61,6 +63,7 @@ impl<M: Machine> CoordinatorManager<M> {
         service: &PartitionService,
         board: &Arc<Board>,
         stopping: &Shutdown,
+        stall_timeout: Duration,
         context: M::Context,
     ) -> (Self, Coordinators<M>) {
         let PartitionService { controller, tables } = service;
@@ -68,6 +71,7 @@ impl<M: Machine> CoordinatorManager<M> {
         let manager = CoordinatorManager {
             partitions: tables.clone(),
             controller: controller.clone(),
+            stall_timeout,
             context,
             table,
             running: BTreeMap::new(),
@@ -166,6 +170,7 @@ impl<M: Machine> CoordinatorManager<M> {
             let setup = Setup::<M> {
                 partition: partition.clone(),
                 epoch: view.epoch,
+                stall_timeout: self.stall_timeout,
                 incarnation: CoordinatorIncarnation(self.started),
                 context: self.context.clone(),
                 controller: self.controller.clone(),

@@ -37,6 +37,7 @@ pub(super) fn start(
     let Partitions { service: local, board, metrics, .. } = partitions;
     let controller = &local.controller;
     let producer_ids = Arc::new(ProducerIds::start(controller.clone()));
+    let stall_timeout = config.storage.stall_timeout;
     let timeout_max = config.transactions.max_timeout;
     let id_expiration = config.transactions.id_expiration;
     let context = Arc::new(TxnContext {
@@ -49,10 +50,11 @@ pub(super) fn start(
         producer_ids: producer_ids.clone(),
         metrics: metrics.clone(),
     });
-    let (txn_manager, coordinators) = CoordinatorManager::<TxnMachine>::new(local, board, stopping, context);
+    let (txn_manager, coordinators) =
+        CoordinatorManager::<TxnMachine>::new(local, board, stopping, stall_timeout, context);
     let context = Arc::new(GroupContext::new(group_config(config), controller.clone(), metrics.clone()));
     let (group_manager, groups) =
-        CoordinatorManager::<group::Coordinator>::new(local, board, stopping, context);
+        CoordinatorManager::<group::Coordinator>::new(local, board, stopping, stall_timeout, context);
     let transactions = Arc::new(TxnCoordinators {
         coordinators,
         groups: Arc::new(groups),
@@ -61,7 +63,7 @@ pub(super) fn start(
     });
     let context = ShareContext { controller: controller.clone(), metrics: metrics.clone() };
     let (share_manager, coordinators) =
-        CoordinatorManager::<ShareMachine>::new(local, board, stopping, context);
+        CoordinatorManager::<ShareMachine>::new(local, board, stopping, stall_timeout, context);
     let shares = Arc::new(ShareCoordinators { coordinators, controller: controller.clone() });
     let service = controller.calls().serve::<ShareCall>(shares);
     let managers = Component::spawn("coordinator manager", |shutdown| async move {
