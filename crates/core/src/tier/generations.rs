@@ -82,11 +82,19 @@ impl Generations {
         let newest = claims().max().unwrap_or_default();
         self.oldest = claims().min();
         self.start = Some(previous_generation(newest).min(self.oldest.unwrap_or_default()));
+        for announcement in names.iter().filter_map(|name| Lease::of_name(name)).filter(is_announcement) {
+            self.include(announcement.claim);
+        }
+    }
+
+    /// Makes the next listing include this claim. A cluster from a backup announces itself with a claim of an old generation.
+    pub fn include(&mut self, claim: Claim) {
+        self.start = self.start.map(|start| start.min(claim));
     }
 
     /// Notes that this process puts a lease with this claim.
     pub fn renewing(&mut self, claim: Claim) {
-        self.start = self.start.map(|start| start.min(claim));
+        self.include(claim);
         if self.generation != generation(claim) {
             self.generation = generation(claim);
             self.renewals = 0;
@@ -162,6 +170,19 @@ mod tests {
 
         generations.listed(&[lease(committed, 1, 0)]);
         assert!(generations.is_next_due(committed));
+    }
+
+    #[test]
+    fn an_announcement_with_an_old_claim_is_listed_until_it_is_deleted() {
+        let old = in_generation(2);
+        let announcement = Lease { claim: old, ..Lease::new(2, Duration::from_secs(30)) }.name(FOLDER);
+        let present = lease(in_generation(5), 1, 0);
+        let mut generations = Generations::default();
+        generations.listed(&[announcement.clone(), present.clone()]);
+        assert!(generations.start_after(FOLDER, old) < Some(announcement.clone()));
+
+        generations.listed(&[present]);
+        assert!(generations.start_after(FOLDER, old) > Some(announcement));
     }
 
     #[test]

@@ -139,7 +139,7 @@ impl Keeper {
         // If this check fails before it reaches the controller, the broker may be fenced without knowing.
         self.lease.state = LeaseState::Isolated;
         let listed_at = clock::now();
-        let listed = listing::list(&self.context, &self.folder, &mut self.generations).await;
+        let listed = listing::list(self).await;
         let is_reached = listed.as_ref().is_ok_and(|names| names.contains(&marker_name(&self.folder)));
         let outcome = match listed {
             Ok(names) => self.decide(&OwnerListing::new(&self.folder, names), listed_at, is_full).await,

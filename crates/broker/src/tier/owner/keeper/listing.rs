@@ -1,18 +1,16 @@
-//! Lists the folder with the leases. In a bucket, the listing begins after the names of old [generations](Generations).
+//! Lists the folder with the leases. In a bucket, the listing begins after the names of old [generations](norn_core::tier::generations).
 
-use norn_core::tier::generations::{claim_of, Generations};
+use norn_core::tier::generations::claim_of;
 
-use crate::tier::{error::TierError, TierContext};
+use super::Keeper;
+use crate::tier::error::TierError;
 
 /// The names in one response. A folder with more present objects is listed in full.
 const NAMES_MAX: usize = 1000;
 
-/// The names in `folder` that decide on its owner.
-pub(super) async fn list(
-    context: &TierContext,
-    folder: &str,
-    generations: &mut Generations,
-) -> Result<Vec<String>, TierError> {
+/// The names in the keeper's folder that decide on its owner.
+pub(super) async fn list(keeper: &mut Keeper) -> Result<Vec<String>, TierError> {
+    let Keeper { context, folder, generations, candidate, .. } = keeper;
     let store = &context.store;
     // A directory keeps nothing of a deleted name, so it needs no generations.
     if store.objects.is_directory() {
@@ -20,6 +18,10 @@ pub(super) async fn list(
     }
 
     let committed = context.controller.image().tier_store().map(|store| store.claim).unwrap_or_default();
+    // A broker deletes its earlier announcement only if it sees it.
+    if candidate.has_announced() {
+        generations.include(committed);
+    }
     let mut names: Vec<String> = vec![];
     if let Some(after) = generations.start_after(folder, committed) {
         let listed = store.objects.list(folder, Some(&after), NAMES_MAX, store.deadline()).await?;
