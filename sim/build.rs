@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 const MARK: &str = "sometimes!(\"";
+/// Begins the name of a probe that only a tape of the corpus must reach.
+const RARE_PREFIX: &str = "rare: ";
 /// The directories of the sources, with the names of their crates.
 const SOURCES: [(&str, &str); 8] = [
     ("crates/env/src", "norn_env"),
@@ -34,6 +36,7 @@ fn main() -> io::Result<()> {
     }
 
     let mut names = vec![];
+    let mut others = vec![];
     let mut files = vec![];
     for (dir, krate) in SOURCES {
         let root = here.join("..").join(dir);
@@ -45,17 +48,26 @@ fn main() -> io::Result<()> {
                 .filter(|module| !["lib", "main", "mod"].contains(module));
             let modules: Vec<_> = [krate].into_iter().chain(modules).collect();
             let text = fs::read_to_string(&path)?;
-            // `env` defines the macro, and uses it only in tests.
-            if dir.starts_with("crates/") && krate != "norn_env" && !modules.contains(&"tests") {
-                names.extend(probes(&text).map(str::to_owned));
+            if dir.starts_with("crates/") && !modules.contains(&"tests") {
+                for name in probes(&text) {
+                    // Seeds aim no faults at the probes of `env`.
+                    if krate == "norn_env" || name.starts_with(RARE_PREFIX) {
+                        others.push(name.to_owned());
+                    } else {
+                        names.push(name.to_owned());
+                    }
+                }
             }
             files.push((format!("{dir}/{name}"), functions(&text, &modules.join("::"))));
         }
     }
     names.sort();
     names.dedup();
+    others.sort();
 
-    let list = format!("pub const KNOWN: &[&str] = &{names:#?};\n");
+    let mut list = format!("pub const KNOWN: &[&str] = &{names:#?};\n");
+    list += &format!("const OTHERS: &[&str] = &{others:#?};\n");
+    list += &format!("pub const RARE_PREFIX: &str = {RARE_PREFIX:?};\n");
     let out = PathBuf::from(std::env::var("OUT_DIR").expect("cargo sets it"));
     fs::write(out.join("probes.rs"), list)?;
     files.sort();

@@ -209,6 +209,7 @@ fn report_of(args: &RunArgs) -> Result<Report> {
         return Ok(determinism::run(&job.args(args.which.args())));
     }
 
+    warn_of_unknown_probes(&tape);
     let run_options = RunOptions {
         stall_limit: stall_limit(args.stall_limit),
         first_finding: args.first_finding,
@@ -217,6 +218,13 @@ fn report_of(args: &RunArgs) -> Result<Report> {
         ..RunOptions::default()
     };
     Ok(run(tape, run_options))
+}
+
+/// Reports the faults that cannot strike in this build.
+pub fn warn_of_unknown_probes(tape: &Tape) {
+    for name in tape.unknown_probes() {
+        eprintln!("warning: this build has no probe or fail point {name:?}, so the faults that name it never strike");
+    }
 }
 
 /// The limit in seconds; 0 stands for none.

@@ -135,7 +135,9 @@ fn corpus_tapes_are_compared_with_their_expected_results() {
     let passes = dir.tape("tape", |_| {});
     let fails = dir.tape("other", in_no_time);
     for (name, tape, expect) in [("good", &passes, "pass"), ("late", &fails, "liveness")] {
-        let added = norn_sim(&["corpus", "add", name, "--tape", tape, "--about", "a test", "--dir", &at]);
+        let add = ["corpus", "add", name, "--tape", tape, "--about", "a test", "--dir", &at];
+        assert_eq!(norn_sim(&add).0, HARNESS, "a tape needs a probe, a mutant or --smoke");
+        let added = norn_sim(&[&add[..], &["--smoke"]].concat());
         assert!(added.0 == 0 && added.1.contains(&format!("{name}.json: {expect}")), "{added:?}");
     }
     assert_eq!(norn_sim(&["corpus", "run", "--dir", &at]).0, 0);

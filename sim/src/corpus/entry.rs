@@ -28,6 +28,9 @@ pub struct Entry {
     /// A known bug that the tape detects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finds: Option<Finds>,
+    /// Whether the tape is a smoke test: it must have its result, but nothing shows that it still reaches any particular code.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub smoke: bool,
     pub tape: Value,
 }
 
@@ -85,7 +88,7 @@ mod tests {
         let expect = "pass".to_owned();
         let finds = Some(Finds { mutant: "canary".to_owned(), by: "acked-durable".to_owned() });
         let json = serde_json::to_value(Tape::draw(7)).unwrap();
-        let entry = Entry { about, expect, hash: None, probe: None, finds, tape: json.clone() };
+        let entry = Entry { about, expect, hash: None, probe: None, finds, smoke: false, tape: json.clone() };
         entry.save(&path).unwrap();
         assert_eq!(Entry::load(&path).unwrap().finds, entry.finds);
         assert_eq!(serde_json::to_value(Tape::load(&path).unwrap()).unwrap(), json);
@@ -96,6 +99,29 @@ mod tests {
         assert!(Entry::load(&path).unwrap_err().is::<crate::tape::TapeError>());
         fs::write(&path, r#"{"about":"","expect":"pass","hash":"","expekt":"","tape":{}}"#).unwrap();
         assert!(Entry::load(&path).unwrap_err().to_string().contains("is not a kept tape"));
+    }
+
+    #[test]
+    fn each_tape_of_the_corpus_states_its_purpose_and_names_only_probes_that_exist() {
+        let sim = crate::mutants::source_root().unwrap().join("sim");
+        let paths = crate::cli::files_in(&sim.join("corpus"), "json").unwrap();
+        assert!(!paths.is_empty());
+        for path in paths {
+            let entry = Entry::load(&path).unwrap();
+            let has_proof = entry.probe.is_some() || entry.finds.is_some();
+            assert_ne!(has_proof, entry.smoke, "{path:?} needs a probe or a mutant, or else `smoke`");
+            if let Some(probe) = &entry.probe {
+                assert!(crate::probes::exists(probe), "{path:?}: there is no probe {probe:?}");
+            }
+            if let Some(Finds { mutant, .. }) = &entry.finds {
+                let patch = sim.join(format!("mutants/{mutant}.patch"));
+                assert!(patch.exists(), "{path:?}: there is no mutant {mutant}");
+            }
+
+            let tape = Tape::load(&path).unwrap();
+            let unknown = tape.unknown_probes();
+            assert!(unknown.is_empty(), "{path:?}: faults are aimed at the unknown probes {unknown:?}");
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The corpus: regression tapes with their expected results, mostly for fixed bugs.
 
 mod entry;
+mod reschedule;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use anyhow::{bail, ensure, Result};
 use clap::{Args, Subcommand};
 
 use self::entry::{is_as_expected, outcome, Entry, Finds};
+use self::reschedule::RescheduleArgs;
 use crate::cli::{files_in, Which};
 use crate::mutants;
 use crate::notes::Note;
@@ -30,8 +32,10 @@ const OUTDATED: &str = "it does not find any more what it was kept for: shrink a
 pub enum CorpusCommand {
     /// Run the tapes and compare the results with the expected ones.
     Run(RunArgs),
-    /// Add a tape with its current result. If NORN_MUTANT is set, it runs with and without that mutant.
+    /// Add a tape with its current result. It needs --probe, --smoke, or NORN_MUTANT to run with and without that mutant.
     Add(AddArgs),
+    /// Give each tape that misses its probe the first other schedule that reaches it.
+    Reschedule(RescheduleArgs),
 }
 
 #[derive(Debug, Args)]
@@ -76,6 +80,9 @@ pub struct AddArgs {
     /// The `sometimes!` in the fix of the bug. The tape fails once none of 20 schedules reaches it.
     #[arg(long, value_name = "NAME")]
     probe: Option<String>,
+    /// Keep the tape as a smoke test, although nothing shows whether it still reaches the code that it was written for.
+    #[arg(long, conflicts_with = "probe")]
+    smoke: bool,
     #[arg(long, default_value = "sim/corpus")]
     dir: PathBuf,
     /// The limit on real time without progress of virtual time, in seconds.
@@ -88,6 +95,7 @@ pub fn run(command: &CorpusCommand) -> Result<Verdict> {
     match command {
         CorpusCommand::Run(args) => run_all(args),
         CorpusCommand::Add(args) => add(args),
+        CorpusCommand::Reschedule(args) => reschedule::run(args),
     }
 }
 
@@ -117,10 +125,12 @@ impl Case {
 
     /// This run's tape with other schedules. Any change of the broker shifts the tape's own schedule, which may then miss a race.
     fn other_schedules(&self) -> impl Iterator<Item = Self> + '_ {
-        (1..SCHEDULES_MAX).map(|salt| {
-            let fork = Some(Fork { reseed: Reseed { at_ms: 0, salt }, aim: None });
-            Self { job: Job { fork, ..self.job.clone() }, ..self.clone() }
-        })
+        (1..SCHEDULES_MAX).map(|salt| self.reseeded(Reseed { at_ms: 0, salt }))
+    }
+
+    fn reseeded(&self, reseed: Reseed) -> Self {
+        let fork = Some(Fork { reseed, aim: None });
+        Self { job: Job { fork, ..self.job.clone() }, ..self.clone() }
     }
 
     /// Runs the tape. If it misses its mutant, the first other schedule that detects it counts instead.
@@ -160,8 +170,7 @@ impl Case {
     /// Runs other schedules until one reaches the probe, unless the first has. Returns the failure if none does, or if one fails a check.
     fn misses_probe(&self, first: &Report) -> Option<(Verdict, String)> {
         let probe = self.probe.as_ref()?;
-        let reaches = |report: &Report| report.probes.get(probe).is_some_and(|hits| *hits > 0);
-        if reaches(first) {
+        if reaches(first, probe) {
             return None;
         }
         for other in self.other_schedules() {
@@ -169,29 +178,39 @@ impl Case {
             if report.verdict != Verdict::Pass && !is_as_expected(&self.expect, &report) {
                 return Some(other.evaluate(&report));
             }
-            if reaches(&report) {
+            if reaches(&report, probe) {
                 return None;
             }
         }
 
         let Self { name, about, .. } = self;
         let wrong = format!("WRONG {name}: none of {SCHEDULES_MAX} schedules reaches the probe {probe:?}");
-        Some((Verdict::Harness, format!("{wrong}\n  {about}\n  {OUTDATED}")))
+        let advice = format!("try more with `corpus reschedule {name}`; if that fails, {OUTDATED}");
+        Some((Verdict::Harness, format!("{wrong}\n  {about}\n  {advice}")))
     }
+}
+
+fn reaches(report: &Report, probe: &str) -> bool {
+    report.probes.get(probe).is_some_and(|hits| *hits > 0)
+}
+
+/// The entries of a directory that have these names, or all if there is no name.
+fn load_entries(dir: &Path, only: &[String]) -> Result<Vec<(Entry, PathBuf)>> {
+    let mut entries = vec![];
+    for path in files_in(dir, "json")? {
+        if only.is_empty() || only.contains(&stem(&path)) {
+            entries.push((Entry::load(&path)?, path));
+        }
+    }
+    for name in only {
+        ensure!(entries.iter().any(|(_, path)| stem(path) == *name), "the corpus has no tape {name}");
+    }
+    Ok(entries)
 }
 
 fn run_all(args: &RunArgs) -> Result<Verdict> {
     let job = Job::own(0, args.wall_limit, args.stall_limit)?;
-    let mut entries = vec![];
-    for path in files_in(&args.dir, "json")? {
-        if args.only.is_empty() || args.only.contains(&stem(&path)) {
-            entries.push((Entry::load(&path)?, path));
-        }
-    }
-    for name in &args.only {
-        ensure!(entries.iter().any(|(_, path)| stem(path) == *name), "the corpus has no tape {name}");
-    }
-
+    let entries = load_entries(&args.dir, &args.only)?;
     let unhashed = entries.iter().find(|(entry, path)| args.same_hashes && known_hash(entry, path).is_none());
     if let Some(name) = unhashed.map(|(_, path)| stem(path)) {
         bail!(
@@ -222,6 +241,8 @@ fn run_all(args: &RunArgs) -> Result<Verdict> {
     let changed = compare_hashes(&entries, &reports, args.update)?;
     let tapes = entries.len();
     let runs = cases.len();
+    let smoke_tests = entries.iter().filter(|(entry, _)| entry.probe.is_none() && entry.finds.is_none());
+    println!("{} tapes name a probe or a mutant; the others are smoke tests", tapes - smoke_tests.count());
     println!("{tapes} kept tapes, {runs} runs, {} wrong, {changed} with another hash", wrong().count());
     let by_hashes = if args.same_hashes && changed > 0 { Verdict::Nondeterminism } else { Verdict::Pass };
     Ok(wrong().min().unwrap_or(by_hashes))
@@ -257,16 +278,22 @@ fn add(args: &AddArgs) -> Result<Verdict> {
     if args.name.is_empty() || !args.name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
         bail!("a name may contain only letters, digits and dashes: {}", args.name);
     }
-    if let Some(unknown) = args.probe.as_ref().filter(|probe| probes::names().all(|name| name != *probe)) {
+    if let Some(unknown) = args.probe.as_ref().filter(|probe| !probes::exists(probe)) {
         bail!("this build has no probe {unknown:?}: give the text of a `sometimes!` in the broker's code");
     }
+    let has_proof = args.probe.is_some() || std::env::var(MUTANT_VAR).is_ok();
+    ensure!(
+        has_proof || args.smoke,
+        "nothing would show when the tape stops reaching its bug: give --probe, set {MUTANT_VAR}, or mark it with --smoke"
+    );
 
     let job = Job::own(0, WALL_LIMIT_S, args.stall_limit)?;
     let tape = serde_json::to_value(args.which.tape()?).unwrap_or_default();
     let path = args.dir.join(format!("{}.json", args.name));
     let about = args.about.clone();
     let probe = args.probe.clone();
-    let mut entry = Entry { about, expect: String::new(), hash: None, probe, finds: None, tape };
+    let smoke = !has_proof;
+    let mut entry = Entry { about, expect: String::new(), hash: None, probe, finds: None, smoke, tape };
 
     // The test runs read the tape from a temporary file, so that an untested tape is never added.
     let tried = tempfile::NamedTempFile::with_prefix("norn-sim-corpus-")?;
@@ -281,9 +308,6 @@ fn add(args: &AddArgs) -> Result<Verdict> {
 
     let finds = entry.finds.map_or(String::new(), |finds| format!(", with {} {}", finds.mutant, finds.by));
     println!("{}: {}{finds}", path.display(), entry.expect);
-    if entry.probe.is_none() {
-        println!("without --probe, nothing shows when the tape stops reaching the code that it tests");
-    }
     Ok(Verdict::Pass)
 }
 

@@ -9,7 +9,7 @@ use anyhow::Result;
 use clap::Args;
 
 use self::history::RecordPosition;
-use crate::cli::{print_findings, stall_limit, Which, STALL_LIMIT_S};
+use crate::cli::{print_findings, stall_limit, warn_of_unknown_probes, Which, STALL_LIMIT_S};
 use crate::report::Verdict;
 use crate::run::{run, RunOptions};
 
@@ -68,6 +68,7 @@ pub fn replay(args: &ReplayArgs) -> Result<Verdict> {
         tape.world.brokers.iter().map(|broker| format!("{:?}", broker.config)).collect::<String>()
     );
 
+    warn_of_unknown_probes(&tape);
     let report = run(tape, args.run_options());
     print_findings(&report);
     for line in &report.history {

@@ -86,6 +86,17 @@ impl Tape {
         found
     }
 
+    /// The probes and fail points that faults name and this build lacks. Such a fault never strikes. The tape stays valid, since it may
+    /// have been written by another release.
+    pub fn unknown_probes(&self) -> BTreeSet<&str> {
+        let of_source = self.mirror.iter().flat_map(|mirror| &mirror.faults);
+        let named = self.faults.iter().chain(of_source).filter_map(|timed| match &timed.fault {
+            Fault::AtProbe { probe: name, .. } | Fault::FailPoint { point: name, .. } => Some(name.as_str()),
+            _ => None,
+        });
+        named.filter(|name| !crate::probes::exists(name)).collect()
+    }
+
     /// The partition that a fault or its role names, if the plan lacks it. Internal topics do not belong to the plan.
     pub fn missing_partition(&self, timed: &Timed) -> Option<String> {
         let Timed { role, fault, .. } = timed;
