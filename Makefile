@@ -29,7 +29,7 @@ API_COMMIT := d1bc8dec
 # For builds that deploy/package.sh packs: it moves the line tables into a file of their own.
 LINE_TABLES := CARGO_PROFILE_RELEASE_DEBUG=line-tables-only
 JOBS  ?= $(shell nproc)
-SEEDS ?= 1..2001
+SEEDS ?= 10001..12001
 COVERED ?= 1..201
 MINUTES ?= 5
 MB    ?= 2000
@@ -244,7 +244,7 @@ degraded: build tools ## measure the cost of a dead or slow peer and of a slow d
 
 ##@ Simulation, fuzzing and benchmarks
 .PHONY: sweep sim-coverage mutants board mutants-quick mutants-random model-mutants bench fuzz fuzz-all
-sweep: build-sim ## run the seeds SEEDS=1..2001, or as many as fit into MINUTES=n
+sweep: build-sim ## run the seeds SEEDS=10001..12001, or as many as fit into MINUTES=n
 	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS) $(if $(filter command line,$(origin MINUTES)),--minutes $(MINUTES))
 
 sim-coverage: ## measure which lines the seeds COVERED=1..201 reach, and name the functions that none does; fails for those newer than SINCE=commit

@@ -72,7 +72,11 @@ part_build-sim() { simulated_tests --no-run; }
 # The long searches of the quorum do no I/O, so this build would only repeat what the part `unit` has done.
 part_unit-sim() { simulated_tests --no-fail-fast -- --skip founding::histories --skip histories::raft_is_safe; }
 # The results stay, so that CI can keep the tapes of the failures.
-part_seeds() { rm -rf target/sweep && mkdir target/sweep && $SIM sweep --seeds 1..41 --jobs "$JOBS" --json target/sweep/fixed.json; }
+part_seeds() {
+  rm -rf target/sweep && mkdir target/sweep &&
+    $SIM sweep --seeds 1..41 --jobs "$JOBS" --json target/sweep/fixed.json &&
+    $SIM sweep --seeds 10021..10037 --dense --jobs "$JOBS" --json target/sweep/dense.json
+}
 # Beside `make test`, a tape gets a fraction of a core. At the usual limit, the longest would start again.
 part_corpus() { $SIM corpus run --jobs "$JOBS" --wall-limit 900; }
 

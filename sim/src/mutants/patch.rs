@@ -7,7 +7,7 @@
 //! also: order             (optional: checks that may fail too, but do not suffice)
 //! found: at boot          (optional: the mutant may fail without faults; or `in every seed` of its budget;
 //!                          or `by a tape` of the corpus, if a search takes too long)
-//! budget: 300             (optional: number of seeds)
+//! budget: 300             (optional: number of broad seeds)
 //! needs: cluster          (optional: seeds with one broker cannot detect it, and are left out)
 //! needs: tiers            (optional: the same for seeds without tiered storage)
 //! needs: mirror           (optional: the same for seeds without a mirror)

@@ -9,6 +9,7 @@ use std::fmt;
 use super::ledger::{Outcome, Trial};
 use super::patch::Mutant;
 use crate::report::RunId;
+use crate::tape::is_dense;
 
 /// The time that a mutant gets until it is found, as a multiple of the time of the others.
 const UNFOUND_WEIGHT: f64 = 12.0;
@@ -58,7 +59,7 @@ pub struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// A search through the first `budget` of the `runs` that suit the mutant. It goes on after `trials`.
+    /// A search through the `runs` that suit the mutant, as far as its `budget` goes. It goes on after `trials`.
     pub fn new(
         mutant: &'a Mutant,
         runs: impl Iterator<Item = RunId>,
@@ -66,7 +67,7 @@ impl<'a> Search<'a> {
         detections: usize,
         trials: Vec<Trial>,
     ) -> Self {
-        let runs: Vec<_> = runs.filter(|run| mutant.suits(run.seed)).take(budget as usize).collect();
+        let runs = within_budget(runs.filter(|run| mutant.suits(run.seed)), budget);
         let stored = mutant.seed.map(RunId::from).filter(|run| runs.contains(run) && !mutant.everywhere);
         let begun = trials.iter().map(|trial| (trial.run.clone(), trial.is_counted)).collect();
         Self { mutant, trials, runs, stored, detections, begun, spent_s: 0.0 }
@@ -160,6 +161,21 @@ impl<'a> Search<'a> {
     }
 }
 
+/// The runs up to the last broad world that the budget pays for. A dense world lacks most features and clients, so it may be unable to
+/// reach the mutant. It runs in its turn, and costs no budget.
+fn within_budget(runs: impl Iterator<Item = RunId>, budget: u64) -> Vec<RunId> {
+    let mut taken = vec![];
+    let mut spent = 0;
+    for run in runs {
+        if spent == budget {
+            break;
+        }
+        spent += u64::from(!is_dense(run.seed));
+        taken.push(run);
+    }
+    taken
+}
+
 #[cfg(test)]
 pub(super) mod tests {
     use std::path::Path;
@@ -201,6 +217,15 @@ pub(super) mod tests {
         let earlier = vec![trial(2, true), trial(11, false)];
         let search = Search::new(&mutant, (11..).map(RunId::from), 5, 0, earlier).counted_only();
         assert_eq!((search.status(), search.next()), (Status::Undecided, Some((12.into(), true))));
+    }
+
+    #[test]
+    fn dense_worlds_run_in_their_turn_and_cost_no_budget() {
+        let first = crate::tape::MIXED_FROM;
+        let runs = within_budget((first..).map(RunId::from), 20);
+        assert_eq!(runs.iter().filter(|run| !is_dense(run.seed)).count(), 20);
+        assert!(runs.iter().any(|run| is_dense(run.seed)));
+        assert_eq!(runs.last().map(|run| run.seed), Some(first + runs.len() as u64 - 1));
     }
 
     #[test]

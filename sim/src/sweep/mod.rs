@@ -14,6 +14,7 @@ pub mod progress;
 mod requirements;
 pub mod shard;
 pub mod summary;
+mod tally;
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
@@ -36,6 +37,7 @@ use self::shard::{End, Shard};
 use self::summary::Summary;
 use crate::cli::in_file;
 use crate::report::{Report, RunId, Verdict, COMMIT};
+use crate::tape::{is_dense, MIXED_FROM};
 
 /// The seed of the idle world, which makes hardly any random choices.
 const IDLE_SEED: u64 = 1;
@@ -92,6 +94,12 @@ pub struct SweepArgs {
     /// Leave out the seeds whose world has no mirror.
     #[arg(long)]
     pub mirrored: bool,
+    /// Leave out the seeds whose world is broad. All seeds below 10000 are.
+    #[arg(long)]
+    pub dense: bool,
+    /// Leave out the seeds whose world is dense.
+    #[arg(long, conflicts_with = "dense")]
+    pub broad: bool,
     /// Stop after the first failure.
     #[arg(long)]
     pub fail_fast: bool,
@@ -102,7 +110,7 @@ impl SweepArgs {
     fn range(&self) -> Result<Range<u64>> {
         match (&self.seeds, self.minutes) {
             (Some(seeds), _) => Ok(seeds.clone()),
-            (None, Some(_)) => Ok(1..u64::MAX),
+            (None, Some(_)) => Ok(MIXED_FROM..u64::MAX),
             (None, None) => bail!("say which seeds: --seeds A..B, or --minutes M"),
         }
     }
@@ -113,11 +121,13 @@ impl SweepArgs {
             && (!self.clusters || crate::tape::broker_count(seed) > 1)
             && (!self.tiered || crate::tape::is_tiered(seed))
             && (!self.mirrored || crate::tape::has_mirror(seed))
+            && (!self.dense || is_dense(seed))
+            && (!self.broad || !is_dense(seed))
     }
 
     /// How many of these seeds the sweep runs.
     fn count_in(&self, seeds: &Range<u64>) -> u64 {
-        if self.clusters || self.tiered || self.mirrored {
+        if self.clusters || self.tiered || self.mirrored || self.dense || self.broad {
             seeds.clone().filter(|seed| self.selects(*seed)).count() as u64
         } else {
             self.shard.count_in(seeds)
@@ -129,6 +139,9 @@ impl SweepArgs {
 pub fn run(args: &SweepArgs) -> Result<Verdict> {
     let began = Instant::now();
     let seeds = args.range()?;
+    if args.dense && seeds.end <= MIXED_FROM {
+        bail!("no seed below {MIXED_FROM} has a dense world: give --seeds from there on");
+    }
     let own = Job::own(IDLE_SEED, args.wall_limit, args.stall_limit)?;
     let build = build::id(&own.exe).map_err(in_file(&own.exe))? + if args.no_faults { NO_FAULTS } else { "" };
     let job = if args.no_faults { own.clone().arg("--no-faults") } else { own.clone() };
@@ -365,6 +378,15 @@ mod tests {
             (1..200).filter(|seed| crate::tape::Tape::draw(*seed).mirror.is_some()).collect();
         assert_eq!((1..200).filter(|seed| mirrored.selects(*seed)).collect::<Vec<_>>(), expected);
         assert_eq!(mirrored.count_in(&(1..200)), expected.len() as u64);
+    }
+
+    #[test]
+    fn dense_and_broad_sweeps_divide_a_range() {
+        let seeds = MIXED_FROM..MIXED_FROM + 100;
+        let dense = SweepArgs { dense: true, ..args(0) };
+        let broad = SweepArgs { broad: true, ..args(0) };
+        assert!(seeds.clone().all(|seed| dense.selects(seed) == is_dense(seed)));
+        assert_eq!(dense.count_in(&seeds) + broad.count_in(&seeds), 100);
     }
 
     #[test]

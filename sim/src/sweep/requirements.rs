@@ -1,21 +1,17 @@
 //! The least that a sweep must do to prove anything. Pure.
 //!
 //! Seeds are random, so a healthy simulator falls short of any fixed count now and then. Each requirement is therefore a share of all
-//! seeds, and a sweep fails only if a one-sided binomial test rejects that share. So a small sweep notices only the loss of something
+//! broad seeds, and a sweep fails only if a one-sided binomial test rejects that share. So a small sweep notices only the loss of something
 //! common, and one of 2,000 seeds notices each kind of fault and each probe that is out of reach.
 
 use std::collections::BTreeMap;
 
-use super::summary::FaultCount;
+use super::tally::FaultCount;
 
 /// The highest probability that chance alone fails a requirement whose share is only just met. Most are met by far.
 const SIGNIFICANCE: f64 = 1e-4;
 /// The number of records that half of all seeds must acknowledge.
 pub(super) const ACKED_MEDIAN_MIN: u64 = 250;
-/// The percentage of their faults' time for which half of all seeds must be judged.
-pub(super) const JUDGED_MEDIAN_MIN: u64 = 70;
-/// The percentage for which nine seeds in ten must be judged.
-pub(super) const JUDGED_DECILE_MIN: u64 = 30;
 /// The number of faults that half of all seeds must apply.
 pub(super) const FAULTS_MEDIAN_MIN: u64 = 5;
 /// The least share of seeds that apply a kind of fault. Tapes aim at 3 % and more.
@@ -63,11 +59,6 @@ pub(super) fn is_median_below(values: &[u64], min: u64) -> bool {
     is_too_few(values.iter().filter(|value| **value >= min).count() as u64, values.len(), 0.5)
 }
 
-/// Whether more than a tenth of all seeds is below `min`, judged by the `values` of some.
-pub(super) fn is_decile_below(values: &[u64], min: u64) -> bool {
-    is_too_few(values.iter().filter(|value| **value >= min).count() as u64, values.len(), 0.9)
-}
-
 /// The kinds of faults that too few of the seeds have applied.
 pub(super) fn lacking_kinds(faults: &BTreeMap<String, FaultCount>, seeds: usize) -> Vec<(&str, u64)> {
     let share = |kind: &str| if COMMON_KINDS.contains(&kind) { COMMON_SHARE } else { KIND_SHARE };
@@ -111,12 +102,6 @@ mod tests {
         assert!(!lacks("disk-restore", 3, 700) && !lacks("a new kind", 0, 400));
         assert!(lacks("a new kind", 10, 2_000) && !lacks("a new kind", 25, 2_000));
         assert!(lacks("a new kind", 19_000, 1_000_000) && !lacks("a new kind", 19_900, 1_000_000));
-    }
-
-    #[test]
-    fn a_tenth_of_the_seeds_may_be_hardly_judged() {
-        let fails = |hardly: usize| is_decile_below(&[vec![29; hardly], vec![30; 500 - hardly]].concat(), 30);
-        assert_eq!([0, 60, 100].map(fails), [false, false, true]);
     }
 
     #[test]

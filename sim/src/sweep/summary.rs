@@ -4,18 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::requirements::{self, ACKED_MEDIAN_MIN, FAULTS_MEDIAN_MIN, JUDGED_DECILE_MIN, JUDGED_MEDIAN_MIN};
-use crate::faults::Fault;
+use super::requirements::{self, ACKED_MEDIAN_MIN, FAULTS_MEDIAN_MIN};
+use super::tally::{costs, Cost, FaultCount, Tally};
+use crate::probes::RARE_PREFIX;
 use crate::report::{Finding, Report, Verdict};
-use crate::tape::Class;
-
-/// Statistics of a kind of fault.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct FaultCount {
-    pub applied: u64,
-    /// The number of seeds with this fault.
-    pub seeds: u64,
-}
+use crate::tape::{is_dense, Class};
 
 /// Failures with the same signature.
 #[derive(Clone, Debug, Serialize)]
@@ -39,14 +32,6 @@ pub struct Idle {
     pub virtual_s: f64,
     pub cpu_s: f64,
     pub virtual_per_cpu: f64,
-}
-
-/// What the seeds of one class of worlds have cost.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Cost {
-    pub seeds: u32,
-    pub virtual_s: f64,
-    pub cpu_s: f64,
 }
 
 /// The Raft terms that clusters have spent.
@@ -110,7 +95,10 @@ pub struct Summary {
     pub virtual_per_cpu: f64,
     /// Virtual time per CPU time of the median seed.
     pub virtual_per_cpu_median: f64,
+    /// The costs by class of worlds.
     pub worlds: BTreeMap<&'static str, Cost>,
+    /// The costs of the broad worlds, and those of the dense ones.
+    pub kinds: BTreeMap<&'static str, Cost>,
     pub idle: Idle,
     pub wall_s: f64,
     pub faults: BTreeMap<String, FaultCount>,
@@ -123,22 +111,9 @@ impl Summary {
     /// Summarises `reports`. `default_seeds`: the worlds were complete, so the minimum requirements apply. `again`
     /// returns the command that reproduces a failure.
     pub fn of(reports: &[Report], default_seeds: bool, again: impl Fn(&Report) -> String) -> Self {
-        let mut faults: BTreeMap<String, FaultCount> =
-            Fault::KINDS.iter().map(|kind| ((*kind).to_owned(), FaultCount::default())).collect();
-        let mut probes: BTreeMap<String, u64> =
-            crate::probes::names().map(|name| (name.to_owned(), 0)).collect();
-        let mut probe_seeds: BTreeMap<String, u64> = BTreeMap::new();
+        let Tally { faults, probes, probe_seeds, .. } = Tally::of(reports.iter());
         let mut groups: BTreeMap<String, Vec<&Report>> = BTreeMap::new();
         for report in reports {
-            for (kind, applied) in &report.faults {
-                let count = faults.entry(kind.clone()).or_default();
-                count.applied += applied;
-                count.seeds += 1;
-            }
-            for (probe, hits) in &report.probes {
-                *probes.entry(probe.clone()).or_default() += hits;
-                *probe_seeds.entry(probe.clone()).or_default() += 1;
-            }
             if report.verdict != Verdict::Pass {
                 groups.entry(report.signature()).or_default().push(report);
             }
@@ -169,7 +144,8 @@ impl Summary {
             cpu_s,
             virtual_per_cpu: virtual_s / cpu_s.max(1e-9),
             virtual_per_cpu_median: median(whole().map(|report| report.virtual_s / report.cpu_s.max(1e-9))),
-            worlds: costs(reports),
+            worlds: costs(reports, |seed| Class::of(seed).name),
+            kinds: costs(reports, |seed| if is_dense(seed) { "dense" } else { "broad" }),
             terms: TermsSpent::of(reports),
             faults,
             probes,
@@ -177,7 +153,9 @@ impl Summary {
             ..Self::default()
         };
         if default_seeds {
-            summary.harness = summary.too_little(&whole().collect::<Vec<_>>());
+            let is_broad = |report: &&Report| !is_dense(report.seed);
+            let unforked: Vec<_> = whole().filter(is_broad).collect();
+            summary.harness = too_little(Tally::of(reports.iter().filter(is_broad)), &unforked);
         }
         summary
     }
@@ -197,43 +175,6 @@ impl Summary {
                 again: again.to_owned(),
             });
         }
-    }
-
-    /// The minimum requirements that the sweep has not met. They grow with the number of `unforked` runs, since they are
-    /// made for what seeds draw: a guide leaves out faults and load on purpose.
-    fn too_little(&self, unforked: &[&Report]) -> Vec<String> {
-        let Self { acked_median, faults_median, judged_median, judged_decile, seeds, .. } = self;
-        let mut missing = vec![];
-        let acked: Vec<_> = unforked.iter().map(|report| report.acked_records).collect();
-        if requirements::is_median_below(&acked, ACKED_MEDIAN_MIN) {
-            missing
-                .push(format!("the median seed acknowledges {acked_median} records, not {ACKED_MEDIAN_MIN}"));
-        }
-
-        let faults: Vec<_> = unforked.iter().map(|report| report.faults.values().sum::<u64>()).collect();
-        if requirements::is_median_below(&faults, FAULTS_MEDIAN_MIN) {
-            missing.push(format!("the median seed has {faults_median} faults, not {FAULTS_MEDIAN_MIN}"));
-        }
-
-        let judged: Vec<_> = unforked.iter().map(|report| report.judged_percent).collect();
-        if requirements::is_median_below(&judged, JUDGED_MEDIAN_MIN) {
-            missing.push(format!(
-                "the median seed is judged {judged_median} % of its time, not {JUDGED_MEDIAN_MIN}"
-            ));
-        }
-        if requirements::is_decile_below(&judged, JUDGED_DECILE_MIN) {
-            missing.push(format!("nine seeds in ten are judged {judged_decile} %, not {JUDGED_DECILE_MIN}"));
-        }
-        for (kind, applied_in) in requirements::lacking_kinds(&self.faults, unforked.len()) {
-            missing.push(format!("{kind} was applied in {applied_in} of {seeds} seeds only"));
-        }
-        for name in requirements::lacking_probes(&self.probes, unforked.len()) {
-            missing.push(format!("the probe {name:?} was never met"));
-        }
-        for (name, met_in) in requirements::scarce_probes(&self.probe_seeds, unforked.len()) {
-            missing.push(format!("the probe {name:?} was met in {met_in} of {seeds} seeds only"));
-        }
-        missing
     }
 
     /// The kinds of faults that no seed has applied, and the probes that none has met. A small sweep passes nevertheless.
@@ -274,6 +215,12 @@ impl Summary {
             "loaded: {:.0} virtual s in {:.0} CPU s: {:.0} virtual s per CPU s (median seed {:.0})",
             self.virtual_s, self.cpu_s, self.virtual_per_cpu, self.virtual_per_cpu_median
         );
+        for (kind, Cost { seeds, cpu_s, .. }) in &self.kinds {
+            let each = cpu_s / f64::from(*seeds);
+            let percent = 100.0 * cpu_s / self.cpu_s.max(1e-9);
+            println!("{kind} worlds: {seeds} seeds, {each:.2} CPU s each, {percent:.0} % of the CPU time");
+        }
+        println!("by class:");
         for (kind, Cost { seeds, virtual_s, cpu_s }) in &self.worlds {
             let each = cpu_s / f64::from(*seeds);
             let speed = virtual_s / cpu_s.max(1e-9);
@@ -320,15 +267,34 @@ impl Summary {
     }
 }
 
-fn costs(reports: &[Report]) -> BTreeMap<&'static str, Cost> {
-    let mut costs = BTreeMap::<_, Cost>::new();
-    for report in reports {
-        let cost = costs.entry(Class::of(report.seed).name).or_default();
-        cost.seeds += 1;
-        cost.virtual_s += report.virtual_s;
-        cost.cpu_s += report.cpu_s;
+/// The minimum requirements that the broad worlds have not met. They grow with the number of `unforked` runs, since they are
+/// made for what seeds draw: a guide leaves out faults and load on purpose.
+fn too_little(mut tally: Tally, unforked: &[&Report]) -> Vec<String> {
+    let mut missing = vec![];
+    let acked: Vec<_> = unforked.iter().map(|report| report.acked_records).collect();
+    if requirements::is_median_below(&acked, ACKED_MEDIAN_MIN) {
+        let acked = median(acked.iter().map(|count| *count as f64));
+        missing.push(format!("the median broad seed acknowledges {acked} records, not {ACKED_MEDIAN_MIN}"));
     }
-    costs
+
+    let faults: Vec<_> = unforked.iter().map(|report| report.faults.values().sum::<u64>()).collect();
+    if requirements::is_median_below(&faults, FAULTS_MEDIAN_MIN) {
+        let faults = median(faults.iter().map(|count| *count as f64));
+        missing.push(format!("the median broad seed has {faults} faults, not {FAULTS_MEDIAN_MIN}"));
+    }
+
+    let seeds = tally.runs;
+    for (kind, applied_in) in requirements::lacking_kinds(&tally.faults, unforked.len()) {
+        missing.push(format!("{kind} was applied in {applied_in} of {seeds} seeds only"));
+    }
+    for name in requirements::lacking_probes(&tally.probes, unforked.len()) {
+        missing.push(format!("the probe {name:?} was never met"));
+    }
+    tally.probe_seeds.retain(|name, _| !name.starts_with(RARE_PREFIX));
+    for (name, met_in) in requirements::scarce_probes(&tally.probe_seeds, unforked.len()) {
+        missing.push(format!("the probe {name:?} was met in {met_in} of {seeds} seeds only"));
+    }
+    missing
 }
 
 /// Combines failures with one signature.
@@ -376,6 +342,8 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::faults::Fault;
+    use crate::tape::MIXED_FROM;
 
     fn again(report: &Report) -> String {
         format!("replay --seed {}", report.seed)
@@ -408,6 +376,33 @@ mod tests {
         let light = |seed| Report { fork: fork(), faults: BTreeMap::new(), ..passed(seed, 10) };
         let reports: Vec<_> = (0..20).map(|seed| passed(seed, 5_000)).chain((20..3_000).map(light)).collect();
         assert_eq!(Summary::of(&reports, true, again).verdict(), Verdict::Pass);
+    }
+
+    #[test]
+    fn dense_seeds_have_a_cost_but_neither_fail_nor_meet_a_requirement() {
+        let dense = || (MIXED_FROM..).filter(|seed| is_dense(*seed)).take(300);
+        let summary = |broad_acked, dense_acked| {
+            let broad = (0..100).map(|seed| passed(seed, broad_acked));
+            let reports: Vec<_> = broad.chain(dense().map(|seed| passed(seed, dense_acked))).collect();
+            Summary::of(&reports, true, again)
+        };
+        assert_eq!(summary(10, 5_000).verdict(), Verdict::Harness);
+
+        let summary = summary(5_000, 10);
+        assert_eq!(summary.verdict(), Verdict::Pass);
+        assert_eq!(summary.kinds["broad"], Cost { seeds: 100, virtual_s: 8_000.0, cpu_s: 50.0 });
+        assert_eq!(summary.kinds["dense"], Cost { seeds: 300, virtual_s: 24_000.0, cpu_s: 150.0 });
+    }
+
+    #[test]
+    fn no_sweep_must_meet_a_rare_probe_often() {
+        let verdict = |probe: &str| {
+            let mut reports = vec![passed(1, 5_000); 6_000];
+            reports[0].probes.insert(probe.to_owned(), 1);
+            Summary::of(&reports, true, again).verdict()
+        };
+        assert_eq!(verdict("rare: a race"), Verdict::Pass);
+        assert_eq!(verdict("a race"), Verdict::Harness);
     }
 
     #[test]

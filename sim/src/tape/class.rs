@@ -12,6 +12,7 @@ use super::Tape;
 /// What the worlds of one size have.
 pub struct Class {
     pub name: &'static str,
+    /// The share of the broad worlds.
     percent: u64,
     /// The numbers of brokers with which a world may begin.
     brokers: &'static [usize],
@@ -61,6 +62,14 @@ pub const LARGE: Class = Class {
     partitions_max: i32::MAX,
     experiments_max: usize::MAX,
 };
+/// The class of all [dense](super::dense) worlds. They select their clients, feature and faults themselves.
+pub(super) const DENSE: Class = Class {
+    name: "dense",
+    percent: 0,
+    brokers: &[3, 3, 3, 3, 3, 3, 4, 5],
+    chaos_ms: 26_000..26_001,
+    ..SMALL
+};
 
 /// The settings of brokers and topics that shrink with the time of the faults, each with its least value. So segments, journals and
 /// snapshots turn over in a short world as often as in a long one.
@@ -85,6 +94,9 @@ const TURNOVER: [(&str, u64); 16] = [
 
 impl Class {
     pub fn of(seed: u64) -> &'static Self {
+        if super::is_dense(seed) {
+            return &DENSE;
+        }
         match Stream::detached(seed, "tape/class").below(SMALL.percent + MEDIUM.percent + LARGE.percent) {
             drawn if drawn < SMALL.percent => &SMALL,
             drawn if drawn < SMALL.percent + MEDIUM.percent => &MEDIUM,

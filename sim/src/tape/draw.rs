@@ -12,6 +12,7 @@ use norn_env::sim::net::NetConfig;
 use norn_env::sim::Stream;
 
 use super::changes::Shape;
+use super::dense::{is_dense, DenseFeature};
 use super::features::{self, Feature};
 use super::sequence::Weather;
 use super::{config, limits, replication_factor, strikes, BrokerNode, Class, DiskSpeed, Phases, Tape, World};
@@ -20,7 +21,11 @@ use crate::faults::Fault;
 impl Tape {
     /// The tape of a default seed.
     pub fn draw(seed: u64) -> Self {
-        Self::of_class(seed, Class::of(seed))
+        if is_dense(seed) {
+            Self::dense(seed)
+        } else {
+            Self::of_class(seed, Class::of(seed))
+        }
     }
 
     pub(super) fn of_class(seed: u64, class: &Class) -> Self {
@@ -41,30 +46,9 @@ impl Tape {
             .iter()
             .any(|feature| matches!(feature, Feature::Changes | Feature::Upgrade | Feature::IdlePartitions));
         let only_delays = !restarts && count > 1 && stream("tape/only-delays").chance(ONLY_DELAYS);
-        let world = World {
-            brokers: brokers(seed, count, changes, only_delays),
-            net: net(&stream("tape/net"), only_delays),
-            splits_one_in: NonZeroU64::new(*stream("tape/splits").pick(&SPLITS_ONE_IN)),
-            buggify: stream("tape/buggify").chance(0.7),
-            small_limits: false,
-            security: Default::default(),
-            store: None,
-            phases: phases(&stream("tape/phases"), class),
-        };
-        let mut clients = clients(seed, &world, count);
-        class.reduce(&stream("tape/roles"), &mut clients);
+        let mut tape = Self::without_features(seed, class, changes, only_delays);
+        class.reduce(&stream("tape/roles"), &mut tape.clients);
 
-        let mut tape = Self {
-            seed,
-            focus: None,
-            world,
-            faults: vec![],
-            clients,
-            manners: Default::default(),
-            mirror: None,
-            experiments: None,
-            reseeds: vec![],
-        };
         let add = |tape: &mut Tape, feature, draw: &dyn Fn(&Stream, &mut Tape)| {
             if features.contains(&feature) {
                 draw(&stream(&format!("tape/{feature:?}")), tape);
@@ -108,6 +92,35 @@ impl Tape {
         super::changes::add_requests(&stream("tape/requests"), &mut tape);
         super::manners::draw(&stream("tape/manners"), &mut tape);
         tape
+    }
+
+    /// The hosts and the basic clients of a seed, without faults.
+    pub(super) fn without_features(seed: u64, class: &Class, changes: Shape, is_fast: bool) -> Self {
+        let stream = |name: &str| Stream::detached(seed, name);
+        let count = class.broker_count(seed);
+        let world = World {
+            brokers: brokers(seed, count, changes, is_fast),
+            net: net(&stream("tape/net"), is_fast),
+            splits_one_in: NonZeroU64::new(*stream("tape/splits").pick(&SPLITS_ONE_IN)),
+            buggify: stream("tape/buggify").chance(0.7),
+            small_limits: false,
+            security: Default::default(),
+            store: None,
+            phases: phases(&stream("tape/phases"), class),
+        };
+        let clients = clients(seed, &world, count);
+
+        Self {
+            seed,
+            focus: None,
+            world,
+            faults: vec![],
+            clients,
+            manners: Default::default(),
+            mirror: None,
+            experiments: None,
+            reseeds: vec![],
+        }
     }
 
     /// Adapts the world to its unclean elections. They lose nothing unless a leader commits alone, and the quorum can spare its
@@ -202,6 +215,9 @@ pub fn broker_count(seed: u64) -> usize {
 
 /// Whether the world of a seed has a mirror.
 pub fn has_mirror(seed: u64) -> bool {
+    if is_dense(seed) {
+        return DenseFeature::of(seed) == Some(DenseFeature::Mirror);
+    }
     let stream = |name: &str| Stream::detached(seed, name);
     let others = features::draw(&stream("tape/features"), Class::of(seed), broker_count(seed));
     features::has_mirror(&stream("tape/has-mirror"), &others)

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use norn_env::sim::Stream;
 
 use self::Feature::*;
+use super::dense::{is_dense, DenseFeature};
 use super::{Class, World};
 use crate::faults::operator::LEVEL_MAX;
 
@@ -51,6 +52,9 @@ const FOUNDERS_MAX: usize = 5;
 
 /// Whether the world of a seed has tiered storage. That comes on top of its other features, since it changes where their records are.
 pub fn is_tiered(seed: u64) -> bool {
+    if is_dense(seed) {
+        return DenseFeature::of(seed) == Some(DenseFeature::Tiering);
+    }
     Stream::detached(seed, "tape/tier").chance(TIERED)
 }
 

@@ -284,6 +284,12 @@ pub(super) fn add_step(rng: &Stream, tape: &mut Tape, kind: &'static str) {
     }
 }
 
+/// Adds one step of this kind at `at_ms`. It strikes once, and may strike several nodes.
+pub(super) fn add_step_at(rng: &Stream, tape: &mut Tape, subject: &Subject, kind: &'static str, at_ms: u64) {
+    let step = Step { times: 1, ..Step::of_kind(kind, rng, tape, subject) };
+    play(rng, tape, subject, &[step], at_ms);
+}
+
 /// Adds one strike of this kind at `at_ms`, and returns its end. Only a fault of the store may strike several nodes.
 pub(super) fn strike_once(
     rng: &Stream,

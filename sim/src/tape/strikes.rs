@@ -7,7 +7,7 @@ use norn_env::sim::Stream;
 
 use super::sequence::{self, Weather, RECOVERS_MS};
 use super::subject::Subject;
-use super::{Tape, Timed};
+use super::{is_dense, Tape, Timed};
 use crate::faults::effect::LATE_POINTS;
 use crate::faults::fail_points::{
     FailPoint, FAIL_POINTS, LATE_COMMIT, NO_HIGH_WATERMARK, OF_MIRRORS, OF_TRANSACTIONS,
@@ -17,6 +17,8 @@ use crate::probes::KNOWN;
 
 /// The probability that a seed enables a kind or a fail point that [`odds`] does not name, also a new one.
 const ENABLED: f64 = 0.025;
+/// The probability that a dense world enables a fail point, or a failed sync after a probe.
+const ENABLED_IF_DENSE: f64 = 0.3;
 /// These kinds take data only from a healthy cluster. They come first, and the sequences meet their repair.
 const FIRST: [&str; 3] = ["disk-restore", "disk-replace", "metadata-damage"];
 /// These kinds need a node that serves, and the files that it has written in some time.
@@ -40,6 +42,7 @@ const SHORT_STALL_TIMEOUT_MS: u64 = 1_000;
 /// The probability that a world which permits a kind or a fail point enables it. It is high where few worlds do, or few runs reach it.
 fn odds(name: &str, tape: &Tape) -> f64 {
     match name {
+        _ if is_dense(tape.seed) => ENABLED_IF_DENSE,
         "tls-expiry" | "tls-rotation" | "tls-stall" => 0.7,
         "tls-file-damage" | "tls-stranger" | "mirror append is late" | "mirror round is late" => 0.5,
         "verification is late" | "tier commit is late" => 0.33,
@@ -93,6 +96,12 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
     arm_fail_points(tape, weather, &burst_ms);
     arm_sync_errors(tape, weather, burst_ms.start);
     tape.faults.sort_by_key(|timed| timed.at_ms);
+}
+
+/// Arms the enabled fail points and failed syncs of a dense world, from the start of this span.
+pub(super) fn arm(tape: &mut Tape, span_ms: Range<u64>) {
+    arm_fail_points(tape, Weather::Storm, &span_ms);
+    arm_sync_errors(tape, Weather::Storm, span_ms.start);
 }
 
 /// Adds a fault of each enabled kind after the end of the one before it, and returns the end of the last.

@@ -5,7 +5,7 @@ use norn_core::share_state::SHARE_STATE_TOPIC;
 use norn_core::txn::TRANSACTION_STATE_TOPIC;
 use norn_env::sim::Stream;
 
-use super::{changes, schedule, Tape};
+use super::{changes, is_dense, schedule, Tape};
 use crate::faults::effect::LATE_POINTS;
 use crate::faults::fail_points::{FAIL_POINTS, LATE_COMMIT, LATE_SWAP, OF_MIRRORS, OF_TRANSACTIONS};
 use crate::faults::operator::{Blunder, TierMode};
@@ -17,6 +17,11 @@ const OFFSETS_TOPIC: &str = "__consumer_offsets";
 const OWN: f64 = 0.65;
 /// The longest fault in a world whose faults only delay.
 const DELAY_MS_MAX: u64 = 200;
+/// Parts of the names of the probes in Raft, the logs and replication, at which dense worlds aim.
+const OF_CORE: &[&str] =
+    &[", before", "begins", "elect", "ISR", "leader", "truncat", "voter", "learner", "journal"];
+/// Parts of the names of the probes that need a feature.
+const OF_FEATURES: [&str; 7] = ["cleane", "transaction", "marker", "share", "group ", "group's", "tier"];
 
 #[derive(Clone, Copy, PartialEq)]
 enum Feature {
@@ -111,6 +116,11 @@ impl Subject {
         }
     }
 
+    /// Whether a client of a dense world uses the subject's partition. Most of these worlds have no group.
+    pub fn has_clients(&self, tape: &Tape) -> bool {
+        self.feature != Feature::Groups || tape.clients.groups.is_some()
+    }
+
     pub fn log(&self) -> String {
         format!("{}-{}", self.topic, self.partition)
     }
@@ -169,11 +179,14 @@ impl Subject {
             Feature::Groups if rng.chance(OWN) => &["group"],
             Feature::Tiers if rng.chance(OWN) => &["tier"],
             Feature::Mirror if rng.chance(OWN) => &["mirror"],
+            _ if is_dense(tape.seed) => OF_CORE,
             _ if rng.chance(0.5) => &[", before", "begins"],
             _ => &[""],
         };
         let reachable = KNOWN.iter().filter(|name| tape.world.store.is_some() || !name.contains("tier"));
         let reachable = reachable.filter(|name| tape.mirror.is_some() || !name.contains("mirror"));
+        let needs_feature = |name: &str| OF_FEATURES.iter().any(|part| name.contains(part));
+        let reachable = reachable.filter(|name| parts != OF_CORE || !needs_feature(name));
         let matching: Vec<_> =
             reachable.filter(|name| parts.iter().any(|part| name.contains(part))).collect();
         rng.pick(&matching).to_string()

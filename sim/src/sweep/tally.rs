@@ -1,0 +1,70 @@
+//! Adds up what runs have applied, met and cost. Pure.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use crate::faults::Fault;
+use crate::report::Report;
+
+/// Statistics of a kind of fault.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct FaultCount {
+    pub applied: u64,
+    /// The number of seeds with this fault.
+    pub seeds: u64,
+}
+
+/// The faults and probes of some runs.
+pub(super) struct Tally {
+    pub runs: usize,
+    pub faults: BTreeMap<String, FaultCount>,
+    /// The hits of each probe.
+    pub probes: BTreeMap<String, u64>,
+    /// The number of runs that have met each probe, if any has.
+    pub probe_seeds: BTreeMap<String, u64>,
+}
+
+impl Tally {
+    pub fn of<'a>(reports: impl Iterator<Item = &'a Report>) -> Self {
+        let mut tally = Self {
+            runs: 0,
+            faults: Fault::KINDS.iter().map(|kind| ((*kind).to_owned(), FaultCount::default())).collect(),
+            probes: crate::probes::names().map(|name| (name.to_owned(), 0)).collect(),
+            probe_seeds: BTreeMap::new(),
+        };
+        for report in reports {
+            tally.runs += 1;
+            for (kind, applied) in &report.faults {
+                let count = tally.faults.entry(kind.clone()).or_default();
+                count.applied += applied;
+                count.seeds += 1;
+            }
+            for (probe, hits) in &report.probes {
+                *tally.probes.entry(probe.clone()).or_default() += hits;
+                *tally.probe_seeds.entry(probe.clone()).or_default() += 1;
+            }
+        }
+        tally
+    }
+}
+
+/// What the seeds of one class or kind of worlds have cost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct Cost {
+    pub seeds: u32,
+    pub virtual_s: f64,
+    pub cpu_s: f64,
+}
+
+/// The costs of the runs, grouped by the name of their seed's world.
+pub(super) fn costs(reports: &[Report], name: fn(u64) -> &'static str) -> BTreeMap<&'static str, Cost> {
+    let mut costs = BTreeMap::<_, Cost>::new();
+    for report in reports {
+        let cost = costs.entry(name(report.seed)).or_default();
+        cost.seeds += 1;
+        cost.virtual_s += report.virtual_s;
+        cost.cpu_s += report.cpu_s;
+    }
+    costs
+}
