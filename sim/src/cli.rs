@@ -84,6 +84,9 @@ pub struct Which {
     /// Run without faults.
     #[arg(long)]
     pub no_faults: bool,
+    /// Run without the liveness phase, in which a fault lasts.
+    #[arg(long)]
+    pub no_liveness: bool,
     /// Run the idle world: one broker and an empty topic, no clients, no faults.
     #[arg(long, conflicts_with = "tape")]
     pub idle: bool,
@@ -103,6 +106,9 @@ impl Which {
         for fork in &self.fork {
             fork.apply(&mut tape);
         }
+        if self.no_liveness {
+            tape.liveness = None;
+        }
         Ok(if self.no_faults { tape.without_faults() } else { tape })
     }
 
@@ -110,7 +116,8 @@ impl Which {
     pub fn args(&self) -> Vec<String> {
         let tape = self.tape.iter().map(|path| format!("--tape={}", path.display()));
         let forks = self.fork.iter().map(|fork| format!("--fork={fork}"));
-        let flags = [(self.no_faults, "--no-faults"), (self.idle, "--idle")];
+        let flags =
+            [(self.no_faults, "--no-faults"), (self.no_liveness, "--no-liveness"), (self.idle, "--idle")];
         tape.chain(forks)
             .chain(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| (*flag).to_owned()))
             .collect()
@@ -279,6 +286,15 @@ pub fn parsed<T: Args>(flags: &[&str]) -> T {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_liveness_removes_only_that_phase() {
+        let whole = (1..).map(Tape::draw).find(|tape| tape.liveness.is_some()).unwrap();
+        let which = parsed::<Which>(&["--seed", &whole.seed.to_string(), "--no-liveness"]);
+        let expected = serde_json::to_value(Tape { liveness: None, ..whole }).unwrap();
+        assert_eq!(serde_json::to_value(which.tape().unwrap()).unwrap(), expected);
+        assert_eq!(which.args(), ["--no-liveness"]);
+    }
 
     #[test]
     fn a_replay_has_a_watchdog_by_default() {

@@ -62,7 +62,11 @@ impl FaultInjector {
         let began = world().elapsed();
         host.disk_fault_began();
         let loses = op != DiskVerb::Read;
-        let path = if op == DiskVerb::SegmentSync { ".log" } else { "" }.to_owned();
+        let path = match self.only_dir {
+            _ if op == DiskVerb::SegmentSync => ".log".to_owned(),
+            Some(dir) => format!("{}/", host.data_dirs()[dir]),
+            None => String::new(),
+        };
         let op = match op {
             DiskVerb::Read => DiskOp::Read,
             DiskVerb::Write => DiskOp::Write,
@@ -105,7 +109,11 @@ impl FaultInjector {
             let used = DiskCtl::current().used(host.key, &dir);
             DiskCtl::current().limit(host.key, &dir, used + room_bytes)
         };
-        let limits: Vec<u64> = host.data_dirs().into_iter().map(limit).collect();
+        let mut dirs = host.data_dirs();
+        if let Some(dir) = self.only_dir {
+            dirs = vec![dirs.swap_remove(dir)];
+        }
+        let limits: Vec<u64> = dirs.into_iter().map(limit).collect();
         self.wait_ms(for_ms).await;
         for limit in &limits {
             DiskCtl::current().end_limit(host.key, *limit);

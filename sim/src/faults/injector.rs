@@ -150,6 +150,8 @@ pub struct FaultInjector {
     pub(super) end: Instant,
     pub(super) fault_log: Arc<Mutex<FaultLog>>,
     pub(super) security: Secured,
+    /// The only data directory that fails or fills up. `None` stands for all.
+    pub(super) only_dir: Option<usize>,
     active: Arc<Mutex<ActiveFaults>>,
 }
 
@@ -168,6 +170,7 @@ impl FaultInjector {
             end,
             fault_log,
             security: Secured::current(),
+            only_dir: None,
             active: Arc::default(),
         }
     }
@@ -177,6 +180,24 @@ impl FaultInjector {
         Self {
             mirroring: hosts.iter().filter(|host| host.spec.is_broker()).map(|host| host.key).collect(),
             ..self
+        }
+    }
+
+    /// An injector with the same record, whose faults end at another time.
+    pub fn ending_at(&self, end: Instant) -> Self {
+        Self { end, ..self.clone() }
+    }
+
+    /// An injector whose `disk-error` and `disk-full` strike only this data directory.
+    pub fn confined_to(&self, only_dir: Option<usize>) -> Self {
+        Self { only_dir, ..self.clone() }
+    }
+
+    /// Records that the active faults end now, and not when they were planned to.
+    pub fn close_periods(&self) {
+        let now = sim::world().elapsed();
+        for period in &mut self.fault_log.lock().periods {
+            period.span = *period.span.start()..=now.min(*period.span.end());
         }
     }
 
@@ -294,7 +315,7 @@ impl FaultInjector {
     }
 
     /// Applies a fault, and records when it was active.
-    pub(super) async fn inject(&self, fault: Fault) {
+    pub async fn inject(&self, fault: Fault) {
         let Some(fault) = self.aim(fault).await else { return };
         // A host that is no member has nothing to lose, so its faults excuse nothing. It may join while a link is slow or cut.
         let is_absent = fault.broker().is_some_and(|broker| !self.brokers[broker].is_member());

@@ -251,7 +251,7 @@ pub fn report_of(seed: u64, outcome: Result<Outcome, ConfigRejected>) -> Report 
     let verdict = match outcome.findings.iter().map(|finding| finding.checker.as_str()).next() {
         None if !outcome.judged => Verdict::NotJudged,
         None => Verdict::Pass,
-        Some("liveness") => Verdict::Liveness,
+        Some("liveness" | world::liveness::CHECK) => Verdict::Liveness,
         Some(_) => Verdict::Correctness,
     };
     let mut report = Report::bare(seed, verdict, Finding::new("", ""));

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use crate::tape::{Tape, STORE_URL};
+use crate::tape::{Onset, Tape, STORE_URL};
 
 /// Settings that say who a broker is, or on which the plan or the end of a world relies.
 const NEEDED: [&str; 27] = [
@@ -52,6 +52,7 @@ impl Simplification {
     pub fn no_final_checks() -> Self {
         step("no experiments or scenarios", |tape| {
             tape.experiments = Some(vec![]);
+            tape.liveness = None;
             tape.clients.scenarios.clear();
             remove_store_experiments(tape);
         })
@@ -65,6 +66,7 @@ impl Simplification {
         let fewest = controllers + usize::from(tape.clients.replication_factor.unsigned_abs());
         let mut all = vec![
             step("no experiments", |tape| tape.experiments = Some(vec![])),
+            step("no liveness phase", |tape| tape.liveness = None),
             step("no scenarios", |tape| tape.clients.scenarios.clear()),
             step("no idle partitions", |tape| tape.clients.idle_partitions = 0),
             step("no mirror", |tape| tape.remove_mirrored(crate::tape::mirror::PREFIX)),
@@ -94,6 +96,16 @@ impl Simplification {
         let mut all = Self::large(tape);
         all.extend([
             step("the random choices of its seed", |tape| tape.reseeds.clear()),
+            step("one node with the lasting fault", |tape| {
+                if let Some(phase) = &mut tape.liveness {
+                    phase.nodes_max = 1;
+                }
+            }),
+            step("a lasting fault that begins at once", |tape| {
+                if let Some(phase) = &mut tape.liveness {
+                    phase.onset = Onset::Timed { after_ms: 0 };
+                }
+            }),
             step("no duplicates", |tape| tape.manners.repeat_percent = 0),
             step("no lost responses", |tape| tape.manners.loss_percent = 0),
             step("no fickle members", |tape| tape.manners.has_fickle_members = false),

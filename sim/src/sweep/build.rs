@@ -9,6 +9,8 @@ use super::child::MUTANT_VAR;
 
 /// The end of a build's name if it ran without faults.
 pub const NO_FAULTS: &str = " no-faults";
+/// The end of a build's name if it ran with faults, but without the liveness phase.
+pub const NO_LIVENESS: &str = " no-liveness";
 
 /// The hash of the binary, and the mutant that is enabled.
 pub fn id(exe: &Path) -> io::Result<String> {
@@ -22,6 +24,6 @@ pub fn id(exe: &Path) -> io::Result<String> {
 
 /// The mutant in a build's name.
 pub fn mutant(build: &str) -> Option<&str> {
-    let (_hash, mutant) = build.trim_end_matches(NO_FAULTS).split_once(' ')?;
+    let (_hash, mutant) = build.trim_end_matches(NO_FAULTS).trim_end_matches(NO_LIVENESS).split_once(' ')?;
     Some(mutant)
 }

@@ -85,6 +85,9 @@ pub struct SweepArgs {
     /// Run without faults.
     #[arg(long)]
     pub no_faults: bool,
+    /// Run without the liveness phase, in which a fault lasts.
+    #[arg(long, conflicts_with = "no_faults")]
+    pub no_liveness: bool,
     /// Leave out the seeds whose world has a single broker.
     #[arg(long)]
     pub clusters: bool,
@@ -143,8 +146,14 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
         bail!("no seed below {MIXED_FROM} has a dense world: give --seeds from there on");
     }
     let own = Job::own(IDLE_SEED, args.wall_limit, args.stall_limit)?;
-    let build = build::id(&own.exe).map_err(in_file(&own.exe))? + if args.no_faults { NO_FAULTS } else { "" };
-    let job = if args.no_faults { own.clone().arg("--no-faults") } else { own.clone() };
+    let own_build = build::id(&own.exe).map_err(in_file(&own.exe))?;
+    let (build, job) = if args.no_faults {
+        (own_build.clone() + NO_FAULTS, own.clone().arg("--no-faults"))
+    } else if args.no_liveness {
+        (own_build.clone() + build::NO_LIVENESS, own.clone().arg("--no-liveness"))
+    } else {
+        (own_build.clone(), own.clone())
+    };
     let again = |report: &Report| job.of(&report.id()).again(report.verdict);
     let mut earlier = vec![];
     let mut json = None;
@@ -183,7 +192,7 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
     done.sort_by_key(Report::id);
 
     let (mut idle, idle_again) = idle_world(own);
-    idle.build = build.trim_end_matches(NO_FAULTS).to_owned();
+    idle.build = own_build;
     let mut summary = Summary::of(&done, !args.no_faults, again);
     summary.add_idle(&idle, &idle_again);
     summary.commit = COMMIT.to_owned();

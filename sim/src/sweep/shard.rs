@@ -138,6 +138,7 @@ fn summary_of(files: &[PathBuf], is_ci: bool) -> Result<Summary> {
     let again = |report: &Report| {
         let job = Job { mutant: build::mutant(&report.build).map(str::to_owned), ..own.of(&report.id()) };
         let job = if report.build.ends_with(NO_FAULTS) { job.arg("--no-faults") } else { job };
+        let job = if report.build.ends_with(build::NO_LIVENESS) { job.arg("--no-liveness") } else { job };
         origin.command(&job, report.verdict)
     };
     let has_faults = !reports.iter().any(|report| report.build.ends_with(NO_FAULTS));

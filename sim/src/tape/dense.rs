@@ -150,6 +150,7 @@ impl Tape {
         limits::draw_open_files(&stream("open-files"), &mut tape);
         mirror::draw_acts(&stream("mirror-acts"), &mut tape);
         manners::draw(&stream("manners"), &mut tape);
+        tape.draw_liveness();
         tape
     }
 }

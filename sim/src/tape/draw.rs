@@ -91,6 +91,7 @@ impl Tape {
         tape.draw_bursts(&stream("tape/bursts"));
         super::changes::add_requests(&stream("tape/requests"), &mut tape);
         super::manners::draw(&stream("tape/manners"), &mut tape);
+        tape.draw_liveness();
         tape
     }
 
@@ -119,6 +120,7 @@ impl Tape {
             manners: Default::default(),
             mirror: None,
             experiments: None,
+            liveness: None,
             reseeds: vec![],
         }
     }

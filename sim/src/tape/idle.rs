@@ -57,6 +57,7 @@ impl Tape {
             manners: Default::default(),
             mirror: None,
             experiments: None,
+            liveness: None,
             reseeds: vec![],
             clients: Plan {
                 seed,

@@ -19,6 +19,7 @@ mod idle;
 pub mod layout;
 mod levels;
 mod limits;
+mod liveness;
 mod manners;
 pub mod mirror;
 mod racks;
@@ -47,6 +48,7 @@ pub use draw::{broker_count, has_mirror};
 pub use features::is_tiered;
 pub use fork::{Aim, Fork, More};
 pub use limits::OPEN_FILES_MAX;
+pub use liveness::{Extent, LastingFault, Liveness, Onset};
 use norn_clients::workload::{Manners, Plan};
 use norn_env::sim::disk::Latency;
 use norn_env::sim::net::NetConfig;
@@ -77,6 +79,9 @@ pub struct Tape {
     /// The final experiments, beside the scenarios of the clients. Without a list, the seed selects among all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub experiments: Option<Vec<Experiment>>,
+    /// The last phase, in which a fault lasts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub liveness: Option<Liveness>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reseeds: Vec<Reseed>,
 }
@@ -374,6 +379,7 @@ impl Tape {
     /// The same world and clients without faults, also without losses in the network.
     pub fn without_faults(mut self) -> Self {
         self.faults.clear();
+        self.liveness = None;
         self.manners.repeat_percent = 0;
         self.manners.loss_percent = 0;
         self.manners.has_fickle_members = false;

@@ -90,6 +90,7 @@ impl Tape {
     /// Leaves all records on the disks.
     pub fn remove_tiering(&mut self) {
         self.world.store = None;
+        self.liveness.take_if(|phase| phase.fault.is_of_store());
         for topic in self.mirror.iter_mut().flat_map(|mirror| &mut mirror.topics) {
             topic.local_configs.clear();
         }

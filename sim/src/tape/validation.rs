@@ -80,6 +80,9 @@ impl Tape {
                 STORE_URL.0, STORE_URL.1
             ));
         }
+        if !has_store && self.liveness.as_ref().is_some_and(|phase| phase.fault.is_of_store()) {
+            found.push("liveness: world.store is missing".to_owned());
+        }
         if self.world.brokers.is_empty() {
             found.push("world.brokers: there is none".to_owned());
         }

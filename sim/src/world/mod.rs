@@ -12,6 +12,7 @@ mod ending;
 mod failover;
 mod gauges;
 mod idle;
+pub mod liveness;
 pub mod metadata_logs;
 mod mirror;
 mod newest;
@@ -225,7 +226,7 @@ async fn run_phases(
     enter(Phase::Done);
 
     let so_far = Outcome { findings, waits, fault_log: injector.fault_log(), ..Outcome::default() };
-    conclude(tape, &brokers, &history, began, so_far, ending).await
+    conclude(tape, &brokers, &history, began, so_far, ending, &injector).await
 }
 
 /// Starts the operator, if the tape has changes. The future ends with those that the cluster has not completed.
@@ -267,14 +268,15 @@ fn is_flawless(
     fault_log.findings.is_empty() && history.with(|events| check::violations(events, &context)).is_empty()
 }
 
-/// Runs the checkers, stops the brokers, and combines all findings.
+/// Runs the checkers and the liveness phase, stops the brokers, and combines all findings.
 async fn conclude(
     tape: &Tape,
     brokers: &[BrokerHost],
     history: &History,
     began: Duration,
-    Outcome { mut findings, mut waits, fault_log, .. }: Outcome,
+    Outcome { mut findings, mut waits, mut fault_log, .. }: Outcome,
     ending: Ending,
+    injector: &FaultInjector,
 ) -> Outcome {
     let context = context(tape, brokers, &fault_log, began);
     let violations = history.with(|events| check::violations(events, &context));
@@ -285,6 +287,13 @@ async fn conclude(
 
     // Lost or duplicate records are more informative than operations that did not end.
     findings = violations.into_iter().chain(findings).chain(fault_log.findings.clone()).collect();
+    if findings.is_empty() {
+        findings.extend(liveness::check(tape, brokers, injector, &mut waits).await);
+    }
+    if tape.liveness.is_some() {
+        // The lasting fault explains errors. It is no fault of the healthy nodes, whose shutdown is checked as without it.
+        fault_log = FaultLog { applied: fault_log.applied, ..injector.fault_log() };
+    }
     if !ending.at_first_finding || findings.is_empty() {
         findings.extend(stop_brokers(brokers, &fault_log).await);
     }

@@ -210,10 +210,15 @@ pub(super) async fn await_verdict(hosts: &[BrokerHost], log: &FaultLog) {
     let deadline = clock::now() + log.troubles.flaw_excused_max() + REPORTED_FOR + 2 * LOOK_INTERVAL;
     // The window of such a node has no deadline.
     let is_out = |host: &BrokerHost| host.is_member() && (!host.is_running() || host.met_failing_disk());
-    let is_undecided = || !hosts.iter().any(is_out) && judged_flaw(hosts, log, world().elapsed()).is_some();
+    let is_undecided = || !hosts.iter().any(is_out) && has_flaw(hosts, log);
     while clock::now() < deadline && is_undecided() {
         clock::sleep(LOOK_INTERVAL / 4).await;
     }
+}
+
+/// Whether the cluster lacks a node, a controller or a replica, or is unhealthy, and no lasting damage explains that.
+pub(super) fn has_flaw(hosts: &[BrokerHost], log: &FaultLog) -> bool {
+    judged_flaw(hosts, log, world().elapsed()).is_some()
 }
 
 /// A flaw that no lasting damage explains.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use norn_broker::{Observation, ShareObservation};
 use norn_clients::check::{Event, History, ShareEvent, SharePartition, TopicPartition};
-use norn_clients::workload::Plan;
+use norn_clients::workload::{liveness, Plan};
 use norn_env::sim::node;
 
 use super::{BrokerHost, Newest};
@@ -21,6 +21,10 @@ pub fn watch(plan: &Plan, hosts: Arc<Vec<BrokerHost>>, history: History, newest:
         let Some(Observation::Share(group, topic_id, index, observation)) = value.downcast_ref() else {
             return;
         };
+        // The history has been checked by then.
+        if &**group == liveness::SHARE_GROUP {
+            return;
+        }
         let Some(broker) = hosts.iter().position(|host| host.key == node::current()) else { return };
         let Some(topic) = newest.image().topic(*topic_id).map(|topic| topic.name.to_string()) else { return };
         let at = history.now();

@@ -67,7 +67,7 @@ struct State {
     windows: Vec<Window>,
     courses: Courses,
     known_until: Duration,
-    /// When the simulator began to stop all nodes for good.
+    /// When the simulator began to fail or stop nodes for good.
     stopped_at: Option<Duration>,
     source: Option<TroubleLog>,
     /// The names of the sampled topics. Idle topics are not sampled.
@@ -164,7 +164,7 @@ impl TroubleLog {
         Act { troubles: self.clone(), window: self.open(cause, scopes, Felt::Errors) }
     }
 
-    /// Declares that all nodes are stopped for good from now on.
+    /// Declares that nodes fail or stop for good from now on.
     pub fn declare_stop(&self) {
         self.0.lock().stopped_at.get_or_insert(world().elapsed());
     }

@@ -18,6 +18,8 @@ mod idempotent;
 mod inspection;
 mod keyed;
 mod limits;
+#[doc(hidden)]
+pub mod liveness;
 mod manners;
 mod member;
 mod membership;

@@ -235,6 +235,10 @@ fn observed(shared: Shared) -> Arc<Shared> {
     });
     super::observe(&shared.mirror.hosts, move |value| {
         if let Some(observation) = value.downcast_ref() {
+            // The clients of the liveness phase write to promoted topics too.
+            if *of_mirror.phase.borrow() == Phase::Done {
+                return;
+            }
             of_mirror.note(of_mirror.ledger.lock().observe_mirror(observation));
             of_mirror.causes.lock().observe_mirror(observation);
         }

@@ -15,6 +15,7 @@ use super::faults::DiskOp;
 use super::inspection::ChangeKind;
 use super::node::{length, prefix, Node};
 use super::submit::{Effect, Process, Underway};
+use super::trap::DiskCall;
 use super::tree::{errno, Ino};
 use super::DiskSim;
 use crate::disk::{DirEntry, Open, Space};
@@ -95,6 +96,9 @@ impl Disk {
         let process = self.process.clone();
         let name = path.to_owned();
         let full: Arc<str> = self.full(path).into();
+        if matches!(how, Open::Create | Open::CreateNew) {
+            self.process.announce(DiskCall::Create, &full);
+        }
         self.run(DiskOp::Meta, path, move |node, root| {
             let tree = &mut node.volume(root).tree;
             let changes = tree.changes_made();
@@ -144,6 +148,7 @@ impl Disk {
     pub(crate) async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let old = from.to_owned();
         let new = to.to_owned();
+        self.process.announce(DiskCall::Rename, &self.full(from));
         self.run(DiskOp::Meta, from, move |node, root| {
             node.trace("rename", &old, 0, new.as_bytes());
             node.volume(root).tree.rename(&old, &new)?;
@@ -193,6 +198,7 @@ impl Disk {
 
     async fn remove_one(&self, path: &str, is_dir: bool) -> io::Result<()> {
         let name = path.to_owned();
+        self.process.announce(DiskCall::Remove, &self.full(path));
         self.run(DiskOp::Meta, path, move |node, root| {
             node.trace("remove", &name, 0, &[]);
             node.volume(root).tree.remove(&name, is_dir)?;
@@ -264,6 +270,7 @@ impl File {
         pos.checked_add(len).filter(|end| i64::try_from(*end).is_ok()).ok_or_else(|| errno(libc::EINVAL))?;
 
         let underway = Underway { root: root.clone(), full: full.clone(), ino, pos, bufs: bufs.clone() };
+        self.0.process.announce(DiskCall::Write, &full);
         self.submit(DiskOp::Write, Some(underway), move |node, failure| {
             let free = node.free(&root);
             let rng = node.rng.clone();
@@ -319,6 +326,7 @@ impl File {
         let full = self.0.full.clone();
         let sync_failed = self.0.sync_failed.clone();
         let changes = self.on_cache(|content| content.changes())?;
+        self.0.process.announce(DiskCall::Sync, &full);
         self.submit(DiskOp::Sync, None, move |node, failure| {
             let rng = node.rng.clone();
             let content = node.volume(&root).tree.content(ino)?;
@@ -352,6 +360,7 @@ impl File {
         let root = self.0.root.clone();
         let full = self.0.full.clone();
         let effect = self.on_content(ino, move |content| content.truncate(len));
+        self.0.process.announce(DiskCall::Truncate, &full);
         self.submit(DiskOp::Write, None, move |node, failure| {
             effect(node, failure)?;
             node.trace("truncate", &full, len, &[]);

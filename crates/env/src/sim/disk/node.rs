@@ -11,6 +11,7 @@ use super::faults::Faults;
 use super::image::is_preallocation;
 use super::inspection::{ChangeKind, DiskStep, Interruptions};
 use super::submit::Underway;
+use super::trap::Trap;
 use super::tree::{Ino, Tree};
 use super::unsynced::NameChange;
 use crate::disk::Space;
@@ -70,6 +71,7 @@ pub(super) struct Node {
     pub(super) interruptions: Interruptions,
     /// The change that the present operation shows to observers, once the disks are unlocked.
     pub(super) step: Option<DiskStep>,
+    pub(super) trap: Option<Trap>,
 }
 
 impl Node {
@@ -88,6 +90,7 @@ impl Node {
             name_watchers: vec![],
             interruptions: Interruptions::default(),
             step: None,
+            trap: None,
             world,
         }
     }

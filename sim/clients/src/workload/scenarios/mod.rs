@@ -6,7 +6,7 @@ mod connections;
 mod expiry;
 mod fetches;
 mod followers;
-mod groups;
+pub(super) mod groups;
 mod records;
 mod session;
 mod settings;

@@ -7,7 +7,7 @@ mod offsets;
 mod producer;
 pub mod read_back;
 mod reader;
-mod requests;
+pub(super) mod requests;
 mod writer;
 
 pub(super) use self::requests::Identity;

@@ -1,0 +1,180 @@
+//! The rounds of the liveness clients that need a coordinator.
+
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::messages::share_acknowledge_request::{
+    AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch,
+};
+use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::{
+    JoinGroupRequest, JoinGroupResponse, ShareAcknowledgeRequest, ShareFetchRequest,
+    ShareGroupHeartbeatRequest, SyncGroupRequest,
+};
+
+use super::session::{Failure, Session, FETCH_WAIT_MS};
+use super::{REBALANCE_TIMEOUT, SHARE_GROUP};
+use crate::check::{AckType, TopicPartition};
+use crate::client::{topic_name, Compression, Connection, ProduceAnswer, Sequenced, TxnBatch};
+use crate::workload::errors::{MEMBER_ID_REQUIRED, UNKNOWN_MEMBER_ID};
+use crate::workload::scenarios::groups::{commit_request, group_id};
+use crate::workload::txn::requests::Identity;
+use crate::workload::txn_plan::TIMEOUT_MS_MAX;
+
+/// The key types of FindCoordinator.
+const OF_GROUP: i8 = 0;
+const OF_TRANSACTION: i8 = 1;
+const TRANSACTIONAL_ID: &str = "liveness";
+/// The member sends no heartbeats, so its session must outlast the pause between two rounds.
+const SESSION_TIMEOUT_MS: i32 = 20_000;
+const PROTOCOL_TYPE: &str = "connect";
+const PROTOCOL: &str = "default";
+const SHARE_MEMBER: &str = "bGl2ZW5lc3MtbWVtYmVyLQ";
+
+/// Rebalances the group that has the topic's name, and commits an offset in the new generation.
+pub(super) async fn rebalance_and_commit(session: &mut Session, tp: &TopicPartition) -> Result<(), Failure> {
+    let group = &*tp.topic;
+    let coordinator = session.coordinator(OF_GROUP, group).await?;
+    let mut joined = join(session, &coordinator, group).await?;
+    if joined.error_code == MEMBER_ID_REQUIRED {
+        joined = join(session, &coordinator, group).await?;
+    }
+
+    let sync = SyncGroupRequest::default()
+        .with_group_id(group_id(group))
+        .with_member_id(joined.member_id.clone())
+        .with_generation_id(joined.generation_id)
+        .with_protocol_type(Some(PROTOCOL_TYPE.into()))
+        .with_protocol_name(Some(PROTOCOL.into()));
+    session.call(&coordinator, |_| sync, |response| response.error_code).await?;
+
+    // The newest version names the topic by its id.
+    let (_, topic_id) = session.leader(tp).await?;
+    let mut commit = commit_request(group, tp.partition)
+        .with_member_id(joined.member_id)
+        .with_generation_id_or_member_epoch(joined.generation_id);
+    let request = |version| {
+        if version >= 10 {
+            commit.topics[0].name = Default::default();
+            commit.topics[0].topic_id = topic_id;
+        }
+        commit
+    };
+    session.call(&coordinator, request, |response| response.topics[0].partitions[0].error_code).await?;
+    Ok(())
+}
+
+/// Joins with new metadata, which begins a rebalance. A response that only assigns a member id is no failure.
+async fn join(
+    session: &mut Session,
+    coordinator: &Connection,
+    group: &str,
+) -> Result<JoinGroupResponse, Failure> {
+    let metadata = session.next_number().to_string();
+    let protocol =
+        JoinGroupRequestProtocol::default().with_name(PROTOCOL.into()).with_metadata(metadata.into());
+    let request = JoinGroupRequest::default()
+        .with_group_id(group_id(group))
+        .with_member_id(session.member_id.clone())
+        .with_session_timeout_ms(SESSION_TIMEOUT_MS)
+        .with_rebalance_timeout_ms(REBALANCE_TIMEOUT.as_millis() as i32)
+        .with_protocol_type(PROTOCOL_TYPE.into())
+        .with_protocols(vec![protocol]);
+    let error_of = |response: &JoinGroupResponse| match response.error_code {
+        MEMBER_ID_REQUIRED => 0,
+        error => error,
+    };
+
+    let joined = session.call(coordinator, |_| request, error_of).await;
+    match &joined {
+        Ok(response) => session.member_id = response.member_id.clone(),
+        Err(failure) if failure.error_code() == Some(UNKNOWN_MEMBER_ID) => session.member_id = "".into(),
+        Err(_) => {}
+    }
+    joined
+}
+
+/// Commits a transaction of one record with transaction version 2, and reads the record with `read_committed`.
+pub(super) async fn transact(session: &mut Session, tp: &TopicPartition) -> Result<(), Failure> {
+    let coordinator = session.coordinator(OF_TRANSACTION, TRANSACTIONAL_ID).await?;
+    // A new epoch aborts the transaction that a failed round has left open.
+    let unknown = Identity::unknown(TRANSACTIONAL_ID.into());
+    let init = unknown.init(TIMEOUT_MS_MAX);
+    let granted = session.call(&coordinator, |_| init, |response| response.error_code).await?;
+    let producer = Identity { producer_id: granted.producer_id.0, epoch: granted.producer_epoch, ..unknown };
+
+    let txn = session.next_number();
+    let batch = TxnBatch { txn, indexes: 0..1, has_marker_keys: false, compression: Compression::None };
+    let batch = batch.encode(Sequenced { id: producer.producer_id, epoch: producer.epoch, base: 0 });
+    let (leader, topic_id) = session.leader(tp).await?;
+    let produce = |version| producer.produce(version, tp, topic_id, &batch);
+    let produced = session.call(&leader, produce, |response| ProduceAnswer::all(response)[0].error).await?;
+
+    let commits = true;
+    session.call(&coordinator, |_| producer.end(commits), |response| response.error_code).await?;
+    session.fetch_committed(tp, ProduceAnswer::all(&produced)[0].base_offset).await
+}
+
+/// Joins the share group, and accepts the records that it gets in a new session.
+pub(super) async fn acquire_and_accept(session: &mut Session, tp: &TopicPartition) -> Result<(), Failure> {
+    let coordinator = session.coordinator(OF_GROUP, SHARE_GROUP).await?;
+    let join = ShareGroupHeartbeatRequest::default()
+        .with_group_id(group_id(SHARE_GROUP))
+        .with_member_id(SHARE_MEMBER.into())
+        .with_subscribed_topic_names(Some(vec![topic_name(&tp.topic)]));
+    session.call(&coordinator, |_| join, |response| response.error_code).await?;
+
+    session.produce(tp).await?;
+    let (leader, topic_id) = session.leader(tp).await?;
+    let partition = FetchPartition::default().with_partition_index(tp.partition);
+    let fetch = ShareFetchRequest::default()
+        .with_group_id(Some(group_id(SHARE_GROUP)))
+        .with_member_id(Some(SHARE_MEMBER.into()))
+        .with_max_wait_ms(FETCH_WAIT_MS)
+        .with_min_bytes(1)
+        .with_max_bytes(1 << 20)
+        .with_max_records(100)
+        .with_batch_size(100)
+        .with_topics(vec![FetchTopic::default().with_topic_id(topic_id).with_partitions(vec![partition])]);
+    let fetched = session
+        .call(
+            &leader,
+            |_| fetch,
+            |response| {
+                let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+                partitions.next().map_or(response.error_code, |partition| partition.error_code)
+            },
+        )
+        .await?;
+
+    let partitions = fetched.responses.iter().flat_map(|topic| &topic.partitions);
+    let mut batches = vec![];
+    for range in partitions.flat_map(|partition| &partition.acquired_records) {
+        let batch = AcknowledgementBatch::default()
+            .with_first_offset(range.first_offset)
+            .with_last_offset(range.last_offset);
+        batches.push(batch.with_acknowledge_types(vec![AckType::Accept as i8]));
+    }
+    if batches.is_empty() {
+        return Err(session.no_records::<ShareFetchRequest>(&leader));
+    }
+
+    let partition = AcknowledgePartition::default()
+        .with_partition_index(tp.partition)
+        .with_acknowledgement_batches(batches);
+    let topic = AcknowledgeTopic::default().with_topic_id(topic_id).with_partitions(vec![partition]);
+    let accept = ShareAcknowledgeRequest::default()
+        .with_group_id(Some(group_id(SHARE_GROUP)))
+        .with_member_id(Some(SHARE_MEMBER.into()))
+        .with_share_session_epoch(1)
+        .with_topics(vec![topic]);
+    session
+        .call(
+            &leader,
+            |_| accept,
+            |response| {
+                let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+                partitions.next().map_or(response.error_code, |partition| partition.error_code)
+            },
+        )
+        .await?;
+    Ok(())
+}

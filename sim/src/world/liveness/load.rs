@@ -1,0 +1,211 @@
+//! The topics and clients of the liveness phase, and the conditions under which each client can go on.
+
+use norn_clients::check::TopicPartition;
+use norn_clients::workload::liveness::{Client, NewTopic, Work};
+use norn_core::metadata::{FeatureLevel, Image, TIERED_SETTING};
+use norn_core::share_state::SHARE_STATE_TOPIC;
+use norn_core::txn::TRANSACTION_STATE_TOPIC;
+use norn_env::sim::Stream;
+use norn_protocol::types::PartitionIndex;
+
+use super::victims::Victims;
+use super::Phase;
+use crate::faults::injector::FaultLog;
+use crate::tape::LastingFault;
+use crate::world::BrokerHost;
+
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
+const TRIMMED: &str = "liveness-trimmed";
+const EXPIRING: &str = "liveness-expiring";
+const TIERED: &str = "liveness-tiered";
+const REPLICAS_MAX: usize = 3;
+/// One batch fills a segment, so that the few batches of the phase cause rolls, deletions and cleaning.
+const SEGMENT_BYTES: &str = "300";
+/// The most partitions of an internal topic that a finding describes.
+const DESCRIBED_MAX: usize = 5;
+
+/// What runs during the phase.
+pub struct Load {
+    pub topics: Vec<NewTopic>,
+    pub clients: Vec<Client>,
+}
+
+impl Load {
+    pub fn plan(phase: &Phase<'_>) -> Self {
+        let image = phase.fault_log.newest.image();
+        let replicas = replicas(&phase.victims);
+        let replication_factor = replicas[0].len();
+        let mut topics = vec![];
+        let mut works = vec![];
+        let mut add = |name: &'static str, own: &[(&'static str, &str)], work: fn(TopicPartition) -> Work| {
+            let min_isr = (replication_factor - 1).max(1).to_string();
+            let mut common =
+                vec![("internal.segment.bytes", SEGMENT_BYTES), ("min.insync.replicas", min_isr.as_str())];
+            // Under `async`, replicas compare only their writes, and so miss the slow syncs of each roll.
+            if matches!(phase.spec.fault, LastingFault::DiskSlow { .. }) {
+                common.push(("flush.mode", "sync"));
+            }
+            let settings =
+                common.iter().chain(own).map(|(name, value)| (*name, (*value).to_owned())).collect();
+            topics.push(NewTopic { name, replicas: replicas.clone(), settings });
+            works.extend((0..replicas.len()).map(|index| work(partition(name, index as i32))));
+        };
+
+        add(TRIMMED, &[], Work::Deletions);
+        let policy = if image.has_level(FeatureLevel::EXACTLY_ONCE) { "compact,delete" } else { "delete" };
+        let expiring =
+            [("cleanup.policy", policy), ("retention.bytes", "200"), ("min.cleanable.dirty.ratio", "0")];
+        add(EXPIRING, &expiring, Work::Records);
+        if has_working_store(phase) && image.topics().any(|topic| topic.is_tiered()) {
+            let work = if phase.spec.fault.is_of_store() { Work::Records } else { Work::RemoteReads };
+            add(TIERED, &[(TIERED_SETTING, "true"), ("local.retention.bytes", "1")], work);
+        }
+
+        works.extend(old_partitions(phase, &image));
+        works.extend(coordinated_works(phase, &image));
+        // A new partition must have a healthy replica, wherever the controller places it.
+        if replication_factor > phase.victims.lost_brokers().len() {
+            works.push(Work::Topics { replication_factor: replication_factor as i16 });
+        }
+
+        let client = |work: Work| {
+            let request_timeout = phase.timeouts.request_of(&work);
+            Client::new(work, request_timeout)
+        };
+        Self { topics, clients: works.into_iter().map(client).collect() }
+    }
+}
+
+fn partition(topic: &str, index: i32) -> TopicPartition {
+    TopicPartition::new(&topic.into(), index)
+}
+
+/// The replicas of the two partitions of each new topic. A faulty broker leads the first, and follows in the second.
+fn replicas(victims: &Victims) -> Vec<Vec<i32>> {
+    let ids = |hosts: &[BrokerHost]| -> Vec<i32> {
+        hosts.iter().filter(|host| host.is_broker()).map(|host| host.node().0).collect()
+    };
+    let faulty = ids(&victims.faulty);
+    let healthy = ids(&victims.healthy);
+
+    let led = faulty.first().into_iter().chain(&healthy).take(REPLICAS_MAX);
+    let others = healthy.iter().rev().take(REPLICAS_MAX - faulty.len().min(1));
+    vec![led.copied().collect(), others.chain(faulty.last()).copied().collect()]
+}
+
+fn has_working_store(phase: &Phase<'_>) -> bool {
+    phase.tape.world.store.as_ref().is_some_and(|store| !store.ends_dead)
+}
+
+/// Whether a fault may have left the partition with records that no replica can repair.
+fn is_damaged(log: &FaultLog, topic: &str, index: PartitionIndex) -> bool {
+    log.has_flipped(topic, index.0) || log.damaged_logs.contains(&(topic.to_owned(), index.0))
+}
+
+/// The clients of up to two partitions that have been through the faults of the tape. The idle one has a faulty leader.
+fn old_partitions(phase: &Phase<'_>, image: &Image) -> Vec<Work> {
+    let plan = &phase.tape.clients;
+    let txn_topics = plan.txn_topics();
+    let planned = plan.topics.iter().chain(&txn_topics).chain(phase.tape.mirrored_topics());
+    let reaches_store = has_working_store(phase) && !phase.spec.fault.is_of_store();
+    let lost = phase.victims.lost_brokers();
+    let mut writable = vec![];
+    let mut led_by_faulty = vec![];
+    for topic in planned.filter_map(|planned| image.topic_by_name(&planned.name)) {
+        // A new leader may need the store for the producers of tiered records.
+        if topic.mirrored().is_some() || (topic.uses_store() && !reaches_store) {
+            continue;
+        }
+        for (index, state) in topic.partitions() {
+            if phase.victims.spares(image, topic, state) && !is_damaged(&phase.fault_log, &topic.name, index)
+            {
+                writable.push(partition(&topic.name, index.0));
+                if state.leader.is_some_and(|leader| lost.contains(&leader)) {
+                    led_by_faulty.push(partition(&topic.name, index.0));
+                }
+            }
+        }
+    }
+
+    let rng = Stream::detached(phase.spec.choice, "partitions");
+    let mut works = vec![];
+    if !led_by_faulty.is_empty() {
+        let idle = rng.pick(&led_by_faulty);
+        writable.retain(|other| other != idle);
+        works.push(Work::IdleRecords(idle.clone()));
+    }
+    if !writable.is_empty() {
+        works.push(Work::Records(rng.pick(&writable).clone()));
+    }
+    works
+}
+
+/// The clients of the coordinators that the world has. The first client of another one would create 50 partitions.
+fn coordinated_works(phase: &Phase<'_>, image: &Image) -> Vec<Work> {
+    let all = [
+        (Work::Group(partition(EXPIRING, 0)), FeatureLevel::FIRST, "offsets.topic.num.partitions"),
+        (
+            Work::Transactions(partition(EXPIRING, 0)),
+            FeatureLevel::EXACTLY_ONCE,
+            "transaction.state.log.num.partitions",
+        ),
+        (
+            Work::ShareGroup(partition(EXPIRING, 0)),
+            FeatureLevel::GROUPS,
+            "share.coordinator.state.topic.num.partitions",
+        ),
+    ];
+    let is_intact = |name: &&str| {
+        let Some(topic) = image.topic_by_name(name) else { return true };
+        topic.partitions().all(|(index, _)| !is_damaged(&phase.fault_log, name, index))
+    };
+
+    let mut works = vec![];
+    for (work, level, setting) in all {
+        let is_set_up = phase.victims.faulty[0].setting(setting).is_some();
+        if is_set_up && image.has_level(level) && internal_topics(&work).iter().all(is_intact) {
+            works.push(work);
+        }
+    }
+    works
+}
+
+fn internal_topics(work: &Work) -> &'static [&'static str] {
+    match work {
+        Work::Group(_) => &[OFFSETS_TOPIC],
+        Work::Transactions(_) => &[TRANSACTION_STATE_TOPIC],
+        Work::ShareGroup(_) => &[OFFSETS_TOPIC, SHARE_STATE_TOPIC],
+        _ => &[],
+    }
+}
+
+/// Whether each partition that the work may need can do without the faulty nodes.
+pub fn can_go_on(work: &Work, victims: &Victims, image: &Image) -> bool {
+    let is_spared = |name: &str, index: Option<i32>| {
+        let Some(topic) = image.topic_by_name(name) else { return false };
+        let mut needed = topic.partitions().filter(|(own, _)| index.is_none_or(|index| own.0 == index));
+        needed.all(|(_, state)| victims.spares(image, topic, state))
+    };
+    let has_partition = work.partition().is_none_or(|tp| is_spared(&tp.topic, Some(tp.partition)));
+    has_partition && internal_topics(work).iter().all(|name| is_spared(name, None))
+}
+
+/// The leaders and ISRs of the partitions that the work may need.
+pub fn describe_partitions(work: &Work, image: &Image) -> Vec<String> {
+    let mut lines = vec![];
+    for topic in image.topics() {
+        let name: &str = &topic.name;
+        for (index, state) in topic.partitions().take(DESCRIBED_MAX) {
+            let is_needed = match work.partition() {
+                Some(tp) => *tp == partition(name, index.0) || internal_topics(work).contains(&name),
+                None => name.starts_with("liveness-new"),
+            };
+            if is_needed {
+                let leader = state.leader.map_or(-1, |node| node.0);
+                let isr: Vec<_> = state.isr.iter().map(|node| node.0).collect();
+                lines.push(format!("{name}-{index} has the leader {leader} and the ISR {isr:?}"));
+            }
+        }
+    }
+    lines
+}
