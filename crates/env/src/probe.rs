@@ -1,6 +1,6 @@
 //! Probes for the simulator: `sometimes!`, `buggify!`, `limit!`, `fail_point!` and `observe!`. They cost nothing in production.
 
-/// Says that a rare situation was met. A large sweep that never meets it fails.
+/// Says that a rare situation was met. A large sweep that never meets it fails, unless its name begins with `rare: `.
 #[cfg(madsim)]
 #[macro_export]
 macro_rules! sometimes {
@@ -9,7 +9,7 @@ macro_rules! sometimes {
     };
 }
 
-/// Says that a rare situation was met. A large sweep that never meets it fails.
+/// Says that a rare situation was met. A large sweep that never meets it fails, unless its name begins with `rare: `.
 #[cfg(not(madsim))]
 #[macro_export]
 macro_rules! sometimes {

@@ -272,6 +272,7 @@ impl Remote {
             let change = clock::timeout_at(until, change);
             // Without the quorum there are no elections.
             if let Ok(Err(_)) = wait(|| "a broker that has ended to be fenced".into(), change).await {
+                norn_env::sometimes!("rare: quorum ends during a wait for a fence");
                 return;
             }
         }

@@ -101,8 +101,11 @@ async fn quorum_lost(quorum: &Quorum) {
     while status.wait_for(|status| status.leader.is_none()).await.is_ok() {
         let elected = status.wait_for(|status| status.leader.is_some());
         let deadline = clock::now() + LEADERLESS_MAX;
-        let has_leader = matches!(clock::timeout_at(deadline, elected).await, Ok(Ok(_)));
-        if !has_leader {
+        let elected = clock::timeout_at(deadline, elected).await.map(|status| status.is_ok());
+        if matches!(elected, Ok(false)) {
+            norn_env::sometimes!("rare: quorum ends without a leader during a shutdown");
+        }
+        if !matches!(elected, Ok(true)) {
             return;
         }
     }

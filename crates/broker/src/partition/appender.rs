@@ -176,6 +176,10 @@ impl Appender {
         let verdict = admission.verdict(&batch, producers, &mut self.rejections);
         let (first, last, log_append_time) = match verdict {
             Verdict::Rejected(error) => {
+                // The ISR is large enough here, so a client gets this error only for an earlier batch.
+                if error == ErrorCode::NotEnoughReplicas && matches!(admission.sender, Sender::Client) {
+                    norn_env::sometimes!("rare: batch stays behind one that found too few replicas");
+                }
                 reject(reply, error);
                 return None;
             }

@@ -60,6 +60,9 @@ impl Publisher {
     pub fn release_segments(&mut self) {
         let mut view = View::clone(&self.published.view());
         let Some(last) = view.log.segments.last().map(|last| Arc::new(last.without_file())) else { return };
+        if view.log.segments.len() > 1 {
+            norn_env::sometimes!("rare: deleted replica releases older segments");
+        }
         view.log.start = view.log.start.max(last.base());
         view.log.segments = Arc::from([last]);
         view.compaction.rules = None;

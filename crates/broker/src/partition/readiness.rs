@@ -70,7 +70,10 @@ pub(super) async fn wait_until_topics_led(
             let deleted = images.wait_for(|image| image.topic(topic.id).is_none());
             let table = select! {
                 open = open => open.ok().map(|table| table.clone()),
-                _ = deleted => None,
+                _ = deleted => {
+                    norn_env::sometimes!("rare: topic is deleted before its leader has opened it");
+                    None
+                }
             };
             let Some(table) = table else { break };
             if let Ok(partition) = table.resolve(None, topic.id, index.0) {

@@ -114,6 +114,7 @@ impl Replication {
         isr: Vec<(NodeId, BrokerEpoch)>,
     ) {
         if !context.controller.image().are_joiners_active(&isr) {
+            norn_env::sometimes!("rare: inactive broker is not proposed for an ISR");
             // A broker that shuts down has all records, of thousands of partitions. Each would wait for it until the
             // controller has answered them all.
             return self

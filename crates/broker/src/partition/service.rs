@@ -116,6 +116,9 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
     let sends_dirty = (is_held_back && is_cleanable)
         || (is_leader
             && leader_sends_dirty(offset, cleaned, view.compaction.cleaned, bases, view.last_stable));
+    if view.compaction.rules.is_some() && is_less_cleaned && sends_dirty {
+        norn_env::sometimes!("rare: dirty records sent for a repair");
+    }
     if view.compaction.rules.is_some() && is_less_cleaned && !sends_dirty {
         norn_env::sometimes!("repair waits until its source is compacted");
         partition.want_cleaned(cleaned);
@@ -123,6 +126,9 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
         return is_cleaning.then(|| ReadRecordsResponse { is_cleaning, ..answer(Bytes::new()) });
     }
 
+    if !view.is_position_exact {
+        norn_env::sometimes!("rare: repair reads before the high watermark is located");
+    }
     let limit = match view.committed_limit(offset).await {
         Ok(limit) => limit,
         Err(cause) => {

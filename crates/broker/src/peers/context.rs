@@ -187,7 +187,11 @@ impl PeerContext {
     /// The endpoint of one data directory of a node.
     pub(super) fn endpoint_of_member(&self, member: &Member) -> Option<Endpoint> {
         let known = self.addresses.borrow().of_member(member);
-        known.or_else(|| self.registered_endpoint(member.node))
+        known.or_else(|| {
+            let registered = self.registered_endpoint(member.node)?;
+            norn_env::sometimes!("rare: member is found by its registration");
+            Some(registered)
+        })
     }
 
     pub fn registered_endpoint(&self, node: u64) -> Option<Endpoint> {

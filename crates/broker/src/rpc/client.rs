@@ -89,6 +89,7 @@ impl Clients {
         match self.attempt(to, request.clone(), deadline).await {
             // An error that the other node has sent has no source.
             Err(status) if earlier.is_some() && status.source().is_some() => {
+                norn_env::sometimes!("rare: call repeated on a new connection");
                 debug!(%node, "a call is repeated on a new connection: {status}");
                 if let Some(broken) = &earlier {
                     self.forget(node, broken);

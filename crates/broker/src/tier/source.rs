@@ -70,6 +70,7 @@ impl Source {
                         .filter(|range| range.next > first)
                         .ok_or(cause)?;
                     let mut object = lost(led, view, id, first, range.next.min(limit));
+                    norn_env::sometimes!("rare: lost offsets copied to the store");
                     // Without a time it would expire at once, and consumers would skip the offsets without an error.
                     object.entry.copied_ms = time_of_segment(view, object.entry.next.plus(-1));
                     return Ok(object);

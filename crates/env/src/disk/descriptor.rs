@@ -89,8 +89,11 @@ impl Descriptor {
 
     pub async fn sync_data(&self) -> io::Result<()> {
         // A failed sync has marked its pages clean, so another one succeeds without them.
-        let synced = self.join_or_begin_sync().await.and_then(|()| self.check_trusted());
+        let synced = self.join_or_begin_sync().await.and_then(|()| {
+            self.check_trusted().inspect_err(|_| crate::sometimes!("rare: sync succeeds after a failed one"))
+        });
         if let (Err(_), Some(note)) = (&synced, &self.cache_note) {
+            crate::sometimes!("rare: failed sync empties the cache note");
             // The caller reports the failed sync. A box keeps this rare path out of the future of each sync.
             let _may_fail = Box::pin(self.wait("note the failed sync of", note.empty())).await;
         }

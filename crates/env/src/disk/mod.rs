@@ -247,6 +247,7 @@ impl Disk {
         let temporary = format!("{path}{TEMPORARY_SUFFIX}");
         let replaced = self.wait("replace", path, self.back.replace_file(path, &temporary, content)).await;
         if replaced.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
+            crate::sometimes!("rare: replacement of a file finds no space");
             // A process goes on after a full disk. After other errors the next start removes the temporary file.
             let _ = self.remove(&temporary).await;
         }

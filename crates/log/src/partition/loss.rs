@@ -82,6 +82,9 @@ impl OpenLog {
         }
 
         let path = path(&self.dir, start, LOG_SUFFIX);
+        if end > start && !has_index {
+            norn_env::sometimes!("rare: first segment is lost with its index");
+        }
         // A loss of power during the creation may leave the metadata file without the segment, whose name is synced with it.
         if end > start {
             tracing::error!(
@@ -160,6 +163,9 @@ impl OpenLog {
                 epochs.epoch_at(batch.base_offset).or_else(|| epochs.epoch_at(batch.last_offset()));
             if recorded.is_some_and(|epoch| epoch != batch.leader_epoch) {
                 return Ok(true);
+            }
+            if epochs.epoch_at(batch.last_offset()).is_some_and(|epoch| epoch != batch.leader_epoch) {
+                norn_env::sometimes!("rare: last offset of a batch lies in another epoch");
             }
         }
         Ok(false)

@@ -216,5 +216,7 @@ async fn visit_batches(
 fn report_corrupt(at: Offset, end: Offset, from: Offset, visit: Visitor<'_>) {
     if end > from || at >= from {
         visit(Visit::Corrupt { at });
+    } else {
+        norn_env::sometimes!("rare: producer snapshot covers a corrupt batch");
     }
 }

@@ -66,6 +66,9 @@ impl LogView {
         }
 
         let range = segment.corrupt_range(kept, &self.epochs).await?;
+        if offset < kept && range.as_ref().is_some_and(|range| range.first <= offset) {
+            norn_env::sometimes!("rare: log start lies within a corrupt batch");
+        }
         Ok(range.filter(|range| range.first <= offset))
     }
 

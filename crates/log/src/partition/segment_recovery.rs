@@ -193,11 +193,15 @@ impl SegmentRecovery<'_> {
         if is_closed_and_flushed || size < len || lost_tail {
             file.sync_data().await?;
         }
+        if is_closed_and_flushed && size < len {
+            norn_env::sometimes!("rare: closed segment has surplus bytes");
+        }
         // A closed segment has surplus bytes if a journal that lost the record of a truncation has restored them.
         if !is_closed_and_flushed || size < len {
             self.truncate_and_sync_tail(&file, len, size, verified_from).await?;
         }
         if is_index_longer {
+            norn_env::sometimes!("rare: index reaches beyond the end of its segment");
             // The index has entries or a seal beyond the segment's end. They would be taken for those of the next batches
             // there: retries have the same lengths, and other append times.
             none_if_missing(self.open.disk.remove(&self.name.path(&self.open.dir, INDEX_SUFFIX)).await)?;

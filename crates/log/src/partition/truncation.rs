@@ -116,6 +116,9 @@ impl PartitionLog {
             batch_end_before(&segment, offset).await?;
         // Corrupt records before `offset` may be committed. They stay, until a repair replaces them.
         let (len, end) = corrupt_until.map_or((position, valid_end), |len| (len, offset));
+        if corrupt_until == Some(position) {
+            norn_env::sometimes!("rare: truncation ends within missing records");
+        }
         self.truncations.begin();
         self.truncate_files(&segment, kept, len, end).await?;
         tracing::debug!(log = %self.id(), from = self.end.0, to = end.0, "log truncated");

@@ -154,6 +154,7 @@ impl RecoveryScan<'_> {
         match self.scanner.next_below(ceiling, check).await? {
             // The CRC of this batch confirms its position, so the batch before it needs no second look.
             Next::Batch { header, .. } if expected >= self.flushed && self.has_torn_epoch(&header) => {
+                norn_env::sometimes!("rare: batch with a torn leader epoch truncated");
                 self.result.next = expected;
                 return Ok(true);
             }

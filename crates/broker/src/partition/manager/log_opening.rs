@@ -105,6 +105,9 @@ async fn open_in_first(
         // would then find two logs.
         let is_discarded = matches!(dir.discard_empty(id).await, Ok(true));
         if !is_discarded || dirs.peek().is_none() {
+            if is_discarded {
+                norn_env::sometimes!("rare: new log finds all disks full");
+            }
             return (index, opened);
         }
         let root = dir.disk().root().display();

@@ -126,5 +126,8 @@ fn appended(log: &PartitionLog, state: &mut PartitionState, batches: &[(Batch, O
     context.free_space.appended(bytes);
     state.replication.paces().credit_moves(context, bytes);
     state.log_changed(log);
+    if state.availability.is_offline() {
+        norn_env::sometimes!("rare: write ends after its log has failed");
+    }
     state.step(Event::Appended { end });
 }

@@ -30,6 +30,7 @@ pub(super) async fn truncate(
     let Some(reached) = serve_during(state, log.truncate_to(end)).await else { return Ok(()) };
     let reached = reached?;
     if reached < end && removes_all {
+        norn_env::sometimes!("rare: truncation to a log start within a batch");
         // Records were deleted up to an offset within a batch, and the truncation has removed the whole batch. A restart
         // is for this case only, since it forgets the producers of the deleted records.
         return restart(log, state, end, lost).await;
@@ -103,6 +104,9 @@ async fn truncated(
         ),
     }
     norn_env::sometimes!("follower truncated its log");
+    if state.repairs.is_restoring() {
+        norn_env::sometimes!("rare: log that has lost records is truncated");
+    }
 
     let mut hidden = BTreeSet::new();
     state.expiry.raise(state.producers_active_from());

@@ -38,6 +38,7 @@ pub(super) async fn remove(files: &Files, plan: &mut ReplayPlan) -> Result<(), D
     for (log, state) in &mut plan.logs {
         let is_contradicted = contradicted.contains(log);
         if is_contradicted {
+            norn_env::sometimes!("rare: segment contradicts a corrupt journal");
             state.set_high_watermark(Offset::ZERO);
         }
         if had_power || is_contradicted {
@@ -84,6 +85,7 @@ async fn lower_flushed(files: &Files, log: &str, state: &mut LogState) {
     let segments = listed.iter().filter_map(|file| Some((parse_name(&file.name, LOG_SUFFIX)?, file.len)));
     let last = segments.filter(|(base, _)| *base <= segment).max();
     if let Some((base, _)) = last.filter(|last| *last < (segment, position)) {
+        norn_env::sometimes!("rare: log ends before the flushed offset in a corrupt journal");
         tracing::warn!(
             log,
             flushed = end.0,

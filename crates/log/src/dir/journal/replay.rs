@@ -124,6 +124,7 @@ async fn read_files(files: &Files, config: JournalConfig) -> Result<JournalConte
     if content.newest.is_some() {
         for file in (0..config.files).map(ring_files::path) {
             if !paths.contains(&file) {
+                norn_env::sometimes!("rare: journal file is missing");
                 content.corruptions.push(CorruptFrames { file, at: 0, before: u64::MAX });
             }
         }

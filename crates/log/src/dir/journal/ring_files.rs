@@ -70,6 +70,7 @@ pub(in crate::dir) async fn open_ring(
         ring.written(&write);
     }
     if !ring.is_used() && logs.values().any(LogState::is_needed) {
+        norn_env::sometimes!("rare: startup finds no space for a journal file");
         let error = std::io::Error::other(
             "no journal file can be written to record how much of each log is durable; free as much space as \
              internal.journal.file.bytes says, or lower that setting",
