@@ -69,6 +69,8 @@ pub(super) struct ControlMessages {
     pub standing: StandingMessages,
     /// Whether the free space of the data directory has crossed a limit.
     pub has_headroom_changed: bool,
+    /// Whether the disk has failed to read the log.
+    pub has_read_failed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -131,6 +133,10 @@ impl ControlMailbox {
 
     pub(super) fn headroom_changed(&self) {
         self.add(|messages| messages.has_headroom_changed = true);
+    }
+
+    pub(super) fn report_failed_read(&self) {
+        self.add(|messages| messages.has_read_failed = true);
     }
 
     pub(super) fn change_standing(&self, change: impl FnOnce(&mut StandingMessages)) {

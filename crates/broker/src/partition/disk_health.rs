@@ -37,6 +37,14 @@ impl PartitionState {
         }
     }
 
+    /// Lets a healthy replica serve the consumers, since the disk has failed a read.
+    pub fn note_failed_read(&mut self) {
+        self.replica.read_failed(clock::now(), &mut self.actions);
+        if !self.actions.is_empty() {
+            self.execute_actions();
+        }
+    }
+
     /// Resigns from a leader epoch that cannot start, because the operation that it waits for hangs.
     pub fn decline_election_if_stalled(&mut self) {
         if self.availability.is_stalled() && self.leadership.decline_election(&self.context, &self.replica) {

@@ -158,6 +158,9 @@ fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
     if messages.has_headroom_changed {
         state.follow_headroom();
     }
+    if messages.has_read_failed {
+        state.note_failed_read();
+    }
     if let Some(partition) = assignment {
         state.tiering.follow(messages.tier.map(|tier| *tier));
         state.assign(partition);

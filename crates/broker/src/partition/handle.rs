@@ -131,6 +131,11 @@ impl Partition {
         if let ReadError::Corrupt { first, .. } = cause {
             self.report_corrupt(*first);
         }
+        // Other errors, such as a lack of file descriptors, say nothing about the disk.
+        const EIO: i32 = 5;
+        if matches!(cause, ReadError::Io { source, .. } if source.raw_os_error() == Some(EIO)) {
+            self.control.report_failed_read();
+        }
         let note = match self.read_errors.add(cause) {
             LogLine::Write => "",
             LogLine::WriteLast => "; further read errors of this partition are not logged",

@@ -15,6 +15,14 @@ impl Replica {
         self.shared.busy_since = Some(now);
     }
 
+    /// The disk has failed a read. It counts as slow, like one that has stalled, so a leader resigns if enough healthy replicas remain.
+    #[doc(hidden)]
+    pub fn read_failed(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let settings = &self.shared.settings;
+        self.shared.disk.check_stall(settings.write_time_max, settings, now);
+        self.advance(now, actions);
+    }
+
     /// The operation has ended. If it had stalled, a follower tells its leader that the disk responds again.
     #[doc(hidden)]
     pub fn operation_ended(&mut self, now: Instant, actions: &mut Vec<Action>) {

@@ -1,4 +1,4 @@
-//! What becomes of a replica whose log hangs in an operation that is neither a write nor a flush.
+//! What becomes of a replica whose log hangs in an operation that is neither a write nor a flush, or whose disk fails reads.
 
 use super::slow_disk::Replicas;
 use super::*;
@@ -27,4 +27,15 @@ fn a_follower_that_has_all_records_leaves_the_isr_until_the_operation_ends() {
     all.nodes[1].operation_ended(all.now, &mut actions);
     all.execute(2, actions);
     assert_eq!(all.isr, [1, 2, 3]);
+}
+
+#[test]
+fn a_leader_whose_disk_fails_a_read_resigns_if_enough_replicas_remain() {
+    for (min_insync_replicas, leader) in [(2, 2), (3, 1)] {
+        let mut all = Replicas::new(settings(FlushMode::Sync, min_insync_replicas));
+        let mut actions = vec![];
+        all.nodes[0].read_failed(all.now, &mut actions);
+        all.execute(1, actions);
+        assert_eq!(all.leader, leader, "with min.insync.replicas={min_insync_replicas}");
+    }
 }
