@@ -2,9 +2,10 @@
 
 import pytest
 from broker import Cluster, admin_of, wait_until_healthy
-from confluent_kafka import TopicPartition
+from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
 from peer_links import create, in_sync, produce
+from profiles import QUICK_DETECTION
 from waiting import wait_for
 
 
@@ -75,3 +76,28 @@ def test_a_full_leader_hands_over_and_rejoins_the_isr_once_it_has_space(cluster)
 
     cramped.unlink()
     wait_for(lambda: in_sync(second, "full") == {1, 2, 3})
+
+
+def test_a_node_whose_only_disk_hangs_hands_over_and_is_fenced(tmp_path, preload):
+    """The node repeats its resignation, since its image never shows the outcome. That must not keep its session alive."""
+    stalls = {"log.dir.stall.timeout.ms": 3000, "metadata.log.stall.timeout.ms": 2000}
+    # The session timeout has its default, which is longer than the interval of the retries.
+    cluster = Cluster(3, tmp_path, **{**QUICK_DETECTION, **stalls, "broker.session.timeout.ms": 9000})
+    first, second, _ = cluster.nodes
+    hang = tmp_path / "hang"
+    first.env = {**preload, "NORN_TEST_HANG_AT": str(hang)}
+    with cluster:
+        wait_until_healthy(cluster.bootstrap)
+        admin = admin_of(second.bootstrap)
+        create(second, "t", [1, 2, 3])
+        errors = []
+        producer = Producer({"bootstrap.servers": second.bootstrap, "acks": "all", "log_level": 0})
+        producer.produce("t", b"before", on_delivery=lambda error, _: errors.append(error))
+        assert producer.flush(60) == 0
+
+        hang.write_text(str(first.directory / "data"))
+        producer.produce("t", b"during", on_delivery=lambda error, _: errors.append(error))
+        assert producer.flush(60) == 0
+        assert errors == [None, None]
+        assert leader(admin, "t") == 2
+        wait_for(lambda: sorted(admin.list_topics(timeout=30).brokers) == [2, 3], timeout=40)

@@ -9,7 +9,7 @@
 // NORN_TEST_CRAMPED    While a directory has a file of this name, its file system reports one free block.
 // NORN_TEST_VOLUME_MIB Each file system reports this size, and that all of it is free.
 // NORN_TEST_NO_UNLINK  While this file exists, manifests cannot be removed.
-// NORN_TEST_HANG_AT    While this file contains a text, opens of paths with that text do not return.
+// NORN_TEST_HANG_AT    While this file contains a text, opens and syncs of paths with that text do not return.
 // NORN_TEST_UNMOUNT_AT Before the first open of a path with this text, the directories NORN_TEST_MOUNT and NORN_TEST_AWAY swap places.
 
 #define _GNU_SOURCE
@@ -123,4 +123,13 @@ int close(int fd) {
         fclose(file);
     }
     return NEXT(close)(fd);
+}
+
+int fdatasync(int fd) {
+    char link[64], path[4096] = "";
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    if (getenv("NORN_TEST_HANG_AT") && readlink(link, path, sizeof path - 1) > 0) {
+        while (hangs_at(path)) usleep(20000);
+    }
+    return NEXT(fdatasync)(fd);
 }

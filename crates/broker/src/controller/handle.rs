@@ -232,6 +232,11 @@ impl Controller {
             image.require_level(request.level(), "This request").map_err(Failure::from)?;
         }
 
+        self.await_metadata_log(deadline).await?;
+        self.send_numbered(request, deadline).await
+    }
+
+    async fn send_numbered(&self, request: Request, deadline: Instant) -> Result<Response, RequestError> {
         let inner = &*self.inner;
         let permit = clock::timeout_at(deadline, inner.in_flight.acquire(1)).await;
         let _permit = permit.map_err(|_| RequestError::DeadlineExceeded)?;
@@ -240,6 +245,20 @@ impl Controller {
         let id = RequestId { node: inner.node, broker_epoch: inner.broker_epoch, counter: numbered.counter };
         let header = RequestHeader { id, lowest_unanswered: numbered.lowest_unanswered, is_retry: false };
         inner.sender.request(Some(header), request, deadline).await
+    }
+
+    /// Waits while the metadata log hangs. Each request renews this broker's session, so retries would keep a broker unfenced that
+    /// turns its clients away.
+    async fn await_metadata_log(&self, deadline: Instant) -> Result<(), RequestError> {
+        if !self.quorum().is_stalled {
+            return Ok(());
+        }
+        let mut status = self.quorum_status();
+        let responds = async move {
+            let _ended = status.wait_for(|status| !status.is_stalled).await;
+        };
+        let responds = wait(|| "the disk of the metadata log".into(), responds);
+        clock::timeout_at(deadline, responds).await.map_err(|_| RequestError::DeadlineExceeded)
     }
 
     /// Requests another ISR for a partition that this broker leads.
@@ -386,18 +405,40 @@ impl Controller {
         leader_epoch: LeaderEpoch,
         is_offline: bool,
     ) {
+        self.request_until_decided(self.resignation(topic, partition, leader_epoch, is_offline)).await;
+    }
+
+    /// As [`Self::resign_leadership`], but makes one attempt even while the metadata log hangs. That log often shares its disk with
+    /// the partition, whose producers should not wait until the broker is fenced. The attempt renews the session, so callers must
+    /// not repeat it.
+    pub async fn resign_at_once(
+        &self,
+        topic: TopicId,
+        partition: i32,
+        leader_epoch: LeaderEpoch,
+        is_offline: bool,
+    ) {
+        let request = self.resignation(topic, partition, leader_epoch, is_offline);
+        if self.quorum().is_stalled {
+            let attempt = self.send_numbered(request.clone(), clock::now() + DECISION_TIMEOUT).await;
+            if attempt.is_ok() {
+                return;
+            }
+        }
+        self.request_until_decided(request).await;
+    }
+
+    fn resignation(
+        &self,
+        topic: TopicId,
+        partition: i32,
+        leader_epoch: LeaderEpoch,
+        is_offline: bool,
+    ) -> Request {
         let node = self.inner.node;
         let broker_epoch = self.inner.broker_epoch;
         let partition = PartitionIndex(partition);
-        self.request_until_decided(Request::ResignLeadership {
-            topic,
-            partition,
-            node,
-            broker_epoch,
-            leader_epoch,
-            is_offline,
-        })
-        .await;
+        Request::ResignLeadership { topic, partition, node, broker_epoch, leader_epoch, is_offline }
     }
 
     /// Reports that a replica is no longer offline, and can lead. Repeats the request until the controller has decided.

@@ -71,7 +71,7 @@ impl Leadership {
         let id = context.id.clone();
         self.resigning = Some(
             async move {
-                controller.resign_leadership(id.topic_id, id.partition, epoch, is_offline).await;
+                controller.resign_at_once(id.topic_id, id.partition, epoch, is_offline).await;
                 epoch
             }
             .boxed(),
