@@ -25,7 +25,7 @@ apply() { # PATCH [OPTIONS...]
 # Copies only files that differ, so that cargo compiles nothing else again.
 copy_tree() {
     mkdir -p "$tree"
-    git ls-files -z --cached --others --exclude-standard -- '*.rs' '*.toml' Cargo.lock crates ':!*.patch' |
+    git ls-files -z --cached --others --exclude-standard -- '*.rs' '*.toml' .cargo Cargo.lock crates ':!*.patch' |
         while IFS= read -rd '' file; do
             [[ ! -e $file ]] || cmp -s "$file" "$tree/$file" || cp --parents "$file" "$tree" || exit 1
         done
