@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Violation;
 
-/// The page that lists all others.
-const INDEX: &str = "README.md";
+/// Where `book/build.sh` puts the table of contents: beside the README, so its links start at the root.
+const SUMMARY_IN_SITE: &str = "SUMMARY.md";
 
 /// A link to a file of the tree.
 struct Link<'a> {
@@ -34,15 +34,16 @@ pub fn check_targets(pages: &BTreeMap<String, String>, exists: impl Fn(&str) -> 
     found
 }
 
-/// Finds the pages among `files` that the README does not list, and the other files that no page uses.
-pub fn check_unlinked(pages: &BTreeMap<String, String>, files: &[String]) -> Vec<Violation> {
-    let mut linked = BTreeSet::from([INDEX.to_owned()]);
+/// Finds the pages among `files` that `summary` does not list, and the other files that no page uses.
+/// `summary` is the text of `book/SUMMARY.md`.
+pub fn check_unlinked(summary: &str, pages: &BTreeMap<String, String>, files: &[String]) -> Vec<Violation> {
+    let mut linked: BTreeSet<String> = links(SUMMARY_IN_SITE, summary).map(|link| link.file).collect();
     for (path, text) in pages {
         let targets = links(path, text).map(|link| link.file);
-        linked.extend(targets.filter(|file| path == INDEX || !pages.contains_key(file)));
+        linked.extend(targets.filter(|file| !pages.contains_key(file)));
     }
     let report = |file: &String| {
-        let what = if pages.contains_key(file) { "the README has no link to it" } else { "no page uses it" };
+        let what = if pages.contains_key(file) { "book/SUMMARY.md omits it" } else { "no page uses it" };
         Violation::new(file.as_str(), what)
     };
     files.iter().filter(|file| !linked.contains(*file)).map(report).collect()
@@ -117,17 +118,18 @@ mod tests {
 
     #[test]
     fn an_unlisted_page_and_an_unused_picture_are_reported() {
+        let summary = "- [Norn](README.md)\n- [a](docs/a.md)";
         let pages = pages(&[
-            ("README.md", "[a](docs/a.md)"),
+            ("README.md", "[b](docs/b.md)"),
             ("docs/a.md", "[b](b.md) ![](used.png)"),
             ("docs/b.md", ""),
         ]);
         let files =
             ["README.md", "docs/a.md", "docs/b.md", "docs/used.png", "docs/old.png"].map(str::to_owned);
         assert_eq!(
-            check_unlinked(&pages, &files),
+            check_unlinked(summary, &pages, &files),
             [
-                Violation::new("docs/b.md", "the README has no link to it"),
+                Violation::new("docs/b.md", "book/SUMMARY.md omits it"),
                 Violation::new("docs/old.png", "no page uses it")
             ]
         );

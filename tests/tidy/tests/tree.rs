@@ -125,6 +125,6 @@ fn links_lead_to_files_and_headings_that_exist() {
 }
 
 #[test]
-fn the_readme_links_to_every_page_and_a_page_to_every_picture() {
-    nothing(links::check_unlinked(&pages(), &manual()));
+fn the_summary_lists_every_page_and_a_page_uses_every_picture() {
+    nothing(links::check_unlinked(&text_of("book/SUMMARY.md"), &pages(), &manual()));
 }
