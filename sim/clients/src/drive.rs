@@ -1,4 +1,19 @@
 //! The phases of a run against real brokers. The caller injects the faults, and reports each on standard input.
+//!
+//! No recovery is observed in such a run, so a fault excuses all requests for fixed times, and `undisturbed`
+//! is not checked.
+//!
+//! `--kafka` relaxes the checks for Apache Kafka in these points:
+//!
+//! - Kafka notes the high watermark before it reads (`Partition.readRecords`), so a Fetch response may
+//!   contain records above the high watermark that it states.
+//! - A Kafka broker describes its own copy of the metadata, which may lack an acknowledged change.
+//!   `metadata-linearizable` and its clients are therefore left out.
+//! - CreateTopics of a new name may get TOPIC_ALREADY_EXISTS, because a Kafka broker can forward the request
+//!   twice across a controller change.
+//! - No topic is compacted, because a Kafka replica that was offline can keep a deleted key.
+//! - There are no share groups, whose checks have not been tried on Kafka.
+//! - Segments are larger than any batch, because Kafka otherwise answers RECORD_LIST_TOO_LARGE.
 
 use std::fs::File;
 use std::future::Future;

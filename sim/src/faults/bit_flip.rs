@@ -3,6 +3,20 @@
 //!
 //! A broker that is alone has no other copy: it must answer CORRUPT_MESSAGE at these offsets, and nothing else may go wrong. In a
 //! cluster each record stays valid in one replica, from which the others get it. Those of groups are flipped there too.
+//!
+//! # Not covered
+//!
+//! - No bit flips in the leader epoch of an epoch's last batch. None flips in the base offset, length or
+//!   magic of a segment's first batch, or of a batch in a partition that was corrupt before.
+//! - No record contains bytes that look like a batch, so a scan easily finds the end of corrupt bytes.
+//! - Searches by timestamp hardly ever meet corrupt bytes at a segment's end, or a segment without records.
+//!   No index has valid blocks out of order.
+//! - Corruption never coincides with a reassignment or another repair, and another replica nearly always has
+//!   a valid copy.
+//! - Transactions that follow corrupt records are not checked.
+//! - Few repairs restore one of a producer's last five batches, and a missing one can go unnoticed.
+//! - No check forbids a producer snapshot while a repair blocks producers. After a crash, such a snapshot
+//!   could admit a retried batch twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

@@ -1,4 +1,8 @@
 //! Copies of nodes that run beside the originals, as a cloned machine or the drill of a restore does. They excuse nothing.
+//!
+//! # Not covered
+//!
+//! - Clones run only without TLS, and none starts while its original is down.
 
 use std::time::Duration;
 

@@ -1,4 +1,13 @@
 //! What operators do wrong with data directories: a start with one that is missing, swapped, foreign or corrupt, and an old copy.
+//!
+//! # Not covered
+//!
+//! - No disk returns to an empty mount point, and a single broker never gets an empty disk.
+//! - A node's first data directory, which holds the metadata, is never restored from an old copy.
+//! - Nothing requires that startup reports a missing data directory, or notices the loss of records that a
+//!   killed process wrote without an fsync.
+//! - Nothing checks that a disk keeps its reserve until it is nearly full.
+//! - No file system ignores the case of names.
 
 use norn_clients::broker_name;
 use norn_env::sim::disk::{DiskOp, Failure, When};

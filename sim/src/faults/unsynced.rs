@@ -1,5 +1,10 @@
 //! A power loss that waits for a change of a directory, and strikes while that change is not synced. It needs no probe in the broker,
 //! so it also reaches the places at which nobody has expected a crash to matter.
+//!
+//! # Not covered
+//!
+//! - No fault aims a kill, as opposed to a power loss, at that moment. Few seeds therefore need the directory
+//!   fsyncs of a startup.
 
 use std::time::Duration;
 

@@ -1,5 +1,9 @@
 //! `flushed-durable`: under `flush.mode=sync`, each flushed append is on the disk itself, in its segment or in a frame of the journal
 //! that a start would replay. That is checked when a ticket resolves, and again when the journal gives up frames.
+//!
+//! # Not covered
+//!
+//! - Appends from before the log was opened.
 
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};

@@ -1,6 +1,10 @@
 //! `feature-level`: until the level is raised, a build that knows only the first can read each entry, each snapshot (KAFKA-16583) and
 //! the members of the quorum. All nodes of a world run one build, which reads more. So this check has a decoder of its own.
 //! A snapshot at level 6 has no record of level 7.
+//!
+//! # Not covered
+//!
+//! - The decoder knows only which metadata level 1 permits.
 
 use norn_core::metadata::{Batch, FeatureLevel, MirrorRecord, Record, State};
 use norn_quorum::Members;

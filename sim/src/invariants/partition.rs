@@ -9,6 +9,15 @@
 //! - `isr-membership`: a replica joins the ISR only for what its present incarnation has acknowledged (KIP-903).
 //! - `compaction`: only committed records replace others (KAFKA-13194), and none does below the feature level of compaction.
 //! - `one-coordinator`: once a group coordinator loads the log, no earlier one adds to it.
+//!
+//! # Not covered
+//!
+//! - Once `flush.mode=async` has been used, the invariants on the ISR and on DeleteRecords are off.
+//! - DeleteRecords is not checked across an unclean election or the fault `log-damage`.
+//! - A replica with a slow disk must leave the ISR only if requests would otherwise time out. The tests in
+//!   `world::degraded` are stricter.
+//! - A single broker lacks the invariants on `acks=1`, and on the high watermark across a shutdown. After
+//!   corruption of its logs, the invariants on partitions and groups are off too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,12 @@
 //! `group-reload`, `txn-reload`, `share-reload`: a coordinator without pending changes has the state that its records give, however a
 //! cleaner has left them.
+//!
+//! A state that differs from its log harms clients only after the next failover, so these checks compare the
+//! two during the run. The comparisons are in `crates/core/src/reload/`.
+//!
+//! # Not covered
+//!
+//! - Corrupt partitions, and classic groups that are empty or rebalancing.
 
 use std::any::Any;
 use std::collections::BTreeMap;

@@ -3,6 +3,15 @@
 //! All patches of `sim/mutants` are applied to one copy of the tree, each behind `mutant!("id")`, and built once. An
 //! environment variable enables one of them in a process. [`patch`] describes the files, [`hunt`] what counts as
 //! detected, and [`search`] which seeds are run. [`random`] makes bugs of its own instead.
+//!
+//! Most mutants are kept to show that one check can fail. Others stalled or froze another broker of this
+//! kind, or belong to a regression tape. `canary` and `address-in-message` must fail every seed, which
+//! exposes a sweep that checks nothing.
+//!
+//! A kept mutant does not show how well the simulator covers a feature. To measure that, write a dozen
+//! patches before you read the feature's checkers, search for them with `--first-seed` on unused seeds, and
+//! then delete them. If the broker has several guards against a bug, the patch must remove them all. Answer a
+//! survivor with a general change of the worlds or the checks.
 
 mod hunt;
 mod ledger;

@@ -2,6 +2,9 @@
 //!
 //! The mutant's stored seed comes first, if it has one. The counted runs follow. They go on until the mutant is found or
 //! its budget is spent, and until there are as many detections as were asked for.
+//!
+//! Only broad worlds count against a budget, because a dense world lacks most features and may be unable to
+//! reach the mutant.
 
 use std::collections::BTreeSet;
 use std::fmt;

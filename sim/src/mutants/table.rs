@@ -1,4 +1,12 @@
 //! The scoreboard: how many runs have detected each mutant, in Markdown.
+//!
+//! `make board` writes it to `target/mutants/board.md`. Each search ends at its first detection, or at the
+//! fifth if `MINUTES` is set.
+//!
+//! The table can also compare two kinds of sweep, such as a plain and a guided one. For each sweep, run
+//! `norn-sim mutants --controls SWEEP.json --detections 5 --json RESULT.json`. Then pass both results to
+//! `--table`. Give both searches a `--budget` that their controls cover, because a search that has used up
+//! its controls continues with plain seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 

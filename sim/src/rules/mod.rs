@@ -1,4 +1,14 @@
-//! Rules that hold for every feature. A new timer, job, gauge or file of the broker falls under them without a check of its own.
+//! Rules that hold for every feature. A new timer, job, gauge or file of the broker needs no check of its
+//! own.
+//!
+//! Several rules compare a wait with an *allowance*: the world's latency limit, plus the delay that faults
+//! excuse for whatever the work depends on. A run reports only the first finding for each site or job. Add an
+//! exception to a rule only once you know why the behaviour is correct.
+//!
+//! # Not covered
+//!
+//! - The rules do not watch a mirror's source, clones, or the extra clusters of the tiered storage checks.
+//!   Only the checks in `invariants::stored` also watch a mirror's source.
 
 mod defaults;
 pub mod gauges;

@@ -1,4 +1,14 @@
 //! `no-error-log-unexplained`: each error line and each exit of a broker needs a fault that explains its code.
+//!
+//! Error lines are checked twice per virtual second.
+//!
+//! # Not covered
+//!
+//! - Corruption explains its error codes for the rest of the run, and corrupt records explain them on any
+//!   replica.
+//! - Nothing requires that corruption is logged.
+//! - A process that has met a failing disk may exit with any error.
+//! - The logs of cloned brokers are not checked.
 
 mod causes;
 #[cfg(test)]

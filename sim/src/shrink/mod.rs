@@ -1,5 +1,16 @@
 //! Minimises the tape of a failure: removes faults, clients, topics and operations, and simplifies the rest, as long as it fails in the
 //! same way.
+//!
+//! Large parts are removed first, because each later run is cheaper without them:
+//!
+//! 1. The final experiments, and all faults after the last one that is needed.
+//! 2. Two thirds of the faults, in one or a few large steps, which `suspects` guesses.
+//! 3. TLS, logins and brokers.
+//! 4. Clients, whole kinds of faults, topics, and then single faults.
+//! 5. Partitions, unusual settings and operations.
+//!
+//! Each run ends at its first finding. If the failure is not the first finding in time, all runs go through
+//! all phases instead.
 
 mod ddmin;
 mod operations;

@@ -1,4 +1,19 @@
 //! Checks determinism: one seed must produce the same trace in two processes, with and without address randomisation.
+//!
+//! These details of std reach the trace. A release of Rust that changes one of them changes the hashes, and
+//! each build then still replays its own seeds.
+//!
+//! - The layout of `HashMap`: raft-rs sends to its peers, and lists its voters, in the order of hash tables
+//!   with a fixed hash function.
+//! - SipHash 1-3 in `RandomState`: it seeds the generator from which tokio's `watch` takes the order of
+//!   wake-ups.
+//! - The order of equal keys in `BinaryHeap`: madsim fires timers with equal deadlines in that order.
+//! - The growth of `Vec`: the spare capacity of a buffer limits a socket read.
+//! - The sizes of types: memory budgets count some structs with `size_of`.
+//! - The text of errors: some responses contain the message of an error of std or libc.
+//!
+//! Simulation binaries replace libc's `syscall`, because raft-rs would otherwise use real randomness for its
+//! election timeouts. In a simulation, `task::cores` is always two and `memory::limit` is `None`.
 
 use super::child::Job;
 use super::first_difference::FirstDifference;

@@ -2,6 +2,10 @@
 //!
 //! A probe that few runs meet marks code that the sweep has hardly tested. The guide forks passed runs just before such
 //! a probe, and gives new seeds more faults under a lighter load. It knows nothing of mutants.
+//!
+//! The choice of runs depends on the order in which earlier runs end, but each run is reproducible from its
+//! seed and fork. No fork runs twice to compare traces, and only the plain seeds count towards the sweep's
+//! requirements.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

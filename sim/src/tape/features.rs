@@ -1,4 +1,6 @@
 //! The features of a world. Each seed draws a random subset, so that any feature meets any other.
+//!
+//! A test generates 5,000 tapes, and fails if two features never meet, unless this module excludes the pair.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,13 @@
 //! Generates the faults of a tape. Independent faults rarely meet in the order that a bug needs. So a seed draws a subject and a short
 //! sequence of steps around it, and repeats that with new timings. Any kind of step may follow any other, for any subject.
+//!
+//! A seed has one to four sequences of two to five steps. A step hits the subject's node, a leader, a
+//! follower, the controller, a rack, or several nodes. It lasts up to 1.5 s, or in a third of the cases until
+//! a timeout has noticed it. The next step begins at once, during this step, or after it.
+//!
+//! `Weather` selects how the sequences are scheduled. `Delays` are too brief to cause a timeout, so any
+//! timeout reveals tasks that wait for each other. A `Storm` finds bugs that need overlapping faults, and
+//! `Showers` find recoveries that take too long.
 
 use std::ops::Range;
 

@@ -1,6 +1,11 @@
 //! `norn-sim report`: a run as one HTML page, with everything that happened over its virtual time.
 //!
 //! The run is recorded, which changes nothing in it. The page needs no other file and no network. `page/` has its parts.
+//!
+//! A simulated node computes in almost no time. The page therefore takes the message or disk operation that
+//! has just arrived as the cause of an event. The chart library is copied into each page from `target/chart`,
+//! where `make chart` installs it. That folder is searched for above the binary and above the working
+//! directory.
 
 mod disks;
 mod facts;

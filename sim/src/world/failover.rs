@@ -6,6 +6,15 @@
 //!
 //! While a process that was killed or stopped is down, a topic must be created, grown and filled. The process is then started again, and
 //! must return to its ISRs while clients produce. The other phases let it wait for the end of the load.
+//!
+//! For a process that has exited, the time limit follows from the world's disks and network. It is at most
+//! one second, or two for a controller on hard disks. In half of the kills, the process's last frame reaches
+//! the controller late, which may add 150 ms.
+//!
+//! # Not covered
+//!
+//! - Clusters with fewer than three replicas or three voters.
+//! - Voters that miss the exit of their leader's process, and wait for its timeout, pass nearly all seeds.
 
 use std::future::Future;
 use std::sync::Arc;

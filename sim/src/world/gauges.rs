@@ -1,4 +1,9 @@
 //! Measures what must stay bounded while the clients run, for the checker `bounded`.
+//!
+//! # Not covered
+//!
+//! - `bounded` sees neither buffers without a memory permit nor queues between tasks.
+//! - No startup waits long enough to show a slow leak.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,17 @@
 //! Executes a tape: creates the world, runs its phases, and calls the checkers.
+//!
+//! After the faults, groups read to the end and the operator completes its changes. A new client reads all
+//! records, and the disks are compared. The experiments that the tape lists run next, and the idle gauges
+//! must reach zero. The checkers, the liveness phase and a clean shutdown end the run.
+//!
+//! A world has all its hosts from the start, and a host's position gives its node id. A new fault or check
+//! takes the current members from `broker::presence`, and the voters from `newest`.
+//!
+//! # Not covered
+//!
+//! - No world varies `auto.create.topics.enable`, `delete.topic.enable` or the default replication factors.
+//! - The queue of a partition is never full.
+//! - No node starts on data of format 1.
 
 mod broker;
 mod changes;

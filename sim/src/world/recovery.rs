@@ -1,6 +1,12 @@
 //! Sees when a cluster has recovered, which ends the windows of its faults early, and what it lacks when they have ended.
 //!
 //! A cluster has recovered when it is whole, the network has drained, and each table of pending work has been empty since.
+//!
+//! The cluster is *whole* when all of these hold:
+//!
+//! - All brokers serve and are healthy, and one is the controller.
+//! - All brokers have the same metadata, and all replicas are in sync, except those that a reassignment adds.
+//! - No coordinator is loading or waiting for its restart.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -3,6 +3,23 @@
 //!
 //! Clients hardly notice a cluster that elects or shrinks without a reason, since it heals at once. Its operators get alerts, and a
 //! real failure at such a moment is the second one.
+//!
+//! Outside the grace periods of faults, an absent node, a missing replica or a health failure may last for
+//! 3 s plus twice the latency limit. Planned changes always pass: new topics, reassignments, preferred
+//! elections, a mirror's epochs, and the handover of a leader that has lost the object store.
+//!
+//! Such a problem keeps a grace period open until its deadline. Before and after its last experiments, a run
+//! therefore waits until the problem has ended or can be reported. It does not wait while a node is down, or
+//! is still running after a disk error.
+//!
+//! A single node that stays dead stops excusing the others. No other node may then be fenced, and a
+//! partition's leader may be replaced by force only if the dead node is in its ISR.
+//!
+//! # Not covered
+//!
+//! - Health failures of the object store and of OAuth are recognised by their text, and ignored.
+//! - Only health failures count as false alarms, and warnings do not. After corruption or lost records, only
+//!   failures of nodes, of the quorum, and of full or stalled disks count.
 
 use std::time::Duration;
 

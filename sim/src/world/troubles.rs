@@ -1,8 +1,71 @@
-//! The one model of excuses. All rules ask it, and the clients' checkers get it in the form of a history file.
+//! Decides which delays and errors a fault excuses. The rules query this model directly, and the clients'
+//! checkers receive it as part of the history.
 //!
-//! Each fault and each act of the simulator opens a [`Window`], whose end follows from the fault, the world and the settings. Within a
-//! window the [`sampler`] narrows the excuse to the nodes, links and partitions that are affected, so that a cluster is judged while a
-//! node is down. A cluster that recovers ends a window early. Nothing that a broker does prolongs one.
+//! A *trouble* is a period in which a node, link or partition is slow or unavailable. It arises in four
+//! steps:
+//!
+//! 1. `faults::effect` says which nodes or links a fault affects, and how much delay it adds.
+//! 2. The fault opens a [`Window`], its grace period. Cluster changes, experiments, process starts and stops,
+//!    and random connection resets open windows too.
+//! 3. During a window, the [`sampler`] records every 100 ms which nodes, links and partitions are affected.
+//!    The rest of the cluster is still checked.
+//! 4. A client records what each late or failed request depended on, and the checkers look up the troubles of
+//!    those parts.
+//!
+//! A rule calls `TroubleLog::delay` with a scope and a span of time. The answer is final up to `known_until`.
+//! An experiment opens its window with `declare`, or with `plan` if clients must see no delay. Killing or
+//! starting a member needs neither call.
+//!
+//! # The end of a window
+//!
+//! A window's deadline is the end of its cause plus the following times. Nothing that a broker does can
+//! extend it.
+//!
+//! - The time for operations that the fault has left in progress.
+//! - 12 s plus a broker's session, for the timeouts and pauses of one recovery.
+//! - 25 times the world's latency limit, and 15 ms per idle partition, for the work of the recovery.
+//! - 5 s, and after `disk-slow` also the stall timeout, for timers that the fault has started. This is the
+//!   *echo*.
+//!
+//! Clients' requests are excused only until the cluster has recovered, as `world::recovery` defines it.
+//! Leaders and ISRs may change for one more echo. Even without a recovery, a fault excuses clients' delays
+//! for at most 6 s after its end, stale metadata for 5 s, and deleted records for 40 s. No window applies to
+//! the clients of the liveness phase.
+//!
+//! # What a trouble excuses
+//!
+//! - A short stall, a slightly slower disk or link, or a late step excuses a proportional delay, and no
+//!   error.
+//! - Any other fault that clients can notice is an *outage*, which excuses errors and any delay. So are the
+//!   startup of the brokers, the creation of a topic, a preferred election and a random connection reset.
+//! - A node's trouble extends to each partition that has the node in its ISR, or in a pending ISR change. It
+//!   also extends to the metadata until the node is fenced. A single dead node thus excuses others for its
+//!   session plus about 2 s.
+//! - A change of the cluster explains new leaders, the errors that announce them, and the closed connections
+//!   of a departing node. It excuses no delay and no loss, even with `acks=1`.
+//! - A single broker may close an `acks=0` connection only during an outage of the metadata, or of a
+//!   partition that the client wrote to.
+//! - No fault excuses a wrong response to a metadata change. Only a description that took about a second may
+//!   be stale, because a broker that reaches no controller answers from its own copy.
+//!
+//! # The judged share
+//!
+//! A partition is *judged* while no error is excused for it and its responses must take less than 2 s. A run
+//! reports the share of such samples. The share includes the quiet period after the faults, so a high value
+//! does not mean that much is checked during a fault. A world whose latency limit is 2 s or more scores 0.
+//! Sweeps require no minimum.
+//!
+//! # Not covered
+//!
+//! - A fault anywhere excuses the clients' admin requests and `txn-progress`.
+//! - In a world with idle partitions, all nodes count as unavailable until the cluster has recovered.
+//! - A fault that may change leaders or ISRs permits such changes in the whole cluster. So do several nodes
+//!   that are down.
+//! - A slow world, or one with idle partitions, needs no fault for such a change. There `stable` finds only
+//!   problems that outlast the time limit of a recovery.
+//! - A partition that was once corrupt may lack a replica.
+//! - In a cluster, a closed `acks=0` connection is always excused.
+//! - Once the liveness phase or the final shutdown begins, the rules excuse all delays.
 
 mod causes;
 mod changes;

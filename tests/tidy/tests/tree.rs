@@ -103,7 +103,7 @@ fn at_most_80_mutants_are_kept() {
     let count = source::mutants(&source::root()).expect("the mutants can be listed").len();
     assert!(
         (1..=80).contains(&count),
-        "{count} mutants: drop one whose check has another (docs/simulator/mutants.md)"
+        "{count} mutants: drop one whose check has another (docs/simulator/sweeps.md)"
     );
 }
 

@@ -1,5 +1,13 @@
 //! `compaction`: a reader misses a committed record only if it is a tombstone, or a later one of its key was sent. A deleted key does
 //! not return: once its tombstone is gone, so are its older records, and they have been for `delete.retention.ms`.
+//!
+//! # Not covered
+//!
+//! - The minimum and maximum compaction lag are checked only in the plan of a cleaner pass, by the timestamps
+//!   that the cleaner has found.
+//! - Producers with old message formats never repeat a key.
+//! - After a power loss with `flush.mode=async`, only the files on disk are checked. After a flipped bit,
+//!   only the clients' reads are checked.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

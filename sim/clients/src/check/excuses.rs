@@ -2,6 +2,50 @@
 //!
 //! A file has one model at three levels of detail: when faults were active, until when they were felt, and what they affected. A level
 //! that is missing, as with real processes, stands for the widest excuse that the levels before it permit.
+//!
+//! # Lost records
+//!
+//! - A flipped bit or a lost segment excuses the offsets of the affected batches.
+//! - A power loss excuses the loss of earlier records whose topic does not promise to survive it. With
+//!   `flush.mode=async`, a leader may also abort a hanging transaction. A share group's offsets may then name
+//!   other records, and a deletion of its offsets may be incomplete or repeated.
+//! - An isolated or suspended broker may give responses that lack what other brokers have acknowledged since.
+//! - `unclean-election`, `lost-majority` and `recreate` give up records on purpose. Such a *declared loss*
+//!   names a partition, a time and a first offset, and excuses only earlier records from that offset on. The
+//!   invariants declare it when the first new leader begins, since only then is the offset known. An unclean
+//!   leader must keep the committed records that it had on an intact disk. No loss excuses the read of an
+//!   aborted record.
+//!
+//! A leader may lack a producer's sequence number before its first acknowledgement, in a topic that deletes
+//! records, and after a loss or a flipped bit. It may then reject the batches in flight behind a rejected
+//! batch. After a cluster's first fault or election it may also answer NOT_LEADER_OR_FOLLOWER, but not to the
+//! retry in the same leader epoch.
+//!
+//! # Anomalies that Kafka has too
+//!
+//! - A client learns of a new leader only with its next request. After the first fault it may therefore get
+//!   FENCED_LEADER_EPOCH at any time. It may also get NOT_LEADER_OR_FOLLOWER or NOT_COORDINATOR from a broker
+//!   that did not lead throughout the request.
+//! - A group keeps lost members for a session. GROUP_MAX_SIZE_REACHED and INCONSISTENT_GROUP_PROTOCOL are
+//!   therefore accepted after the first fault.
+//! - In transaction version 1, a delayed EndTxn can end the next transaction. Only `txn-progress` checks a
+//!   transaction that may meet such a request.
+//! - A late heartbeat can end a revocation. After a lost request, `group-exclusive` therefore checks only the
+//!   member's assigned partitions.
+//! - A Fetch without a leader epoch may get OFFSET_OUT_OF_RANGE from a broker with stale metadata, as before
+//!   KIP-320.
+//! - A leader may have deleted records that its successor still has. `offset-for-time` allows for that in
+//!   topics with retention.
+//!
+//! # Not covered
+//!
+//! - After a declared loss in `__transaction_state`, earlier transactions are not checked. After one in
+//!   `__consumer_offsets`, their offsets are not checked.
+//! - After a loss in `__share_group_state`, the outcome of each record is not checked until the next
+//!   acknowledged reset.
+//! - Any loss in a topic disables parts of the checks of compaction, tiered storage and mirrors for it.
+//! - The acknowledged records and share groups of a topic that was deleted and created again are not checked.
+//! - A simulated recovery from a lost majority never loses metadata.
 
 use std::time::Duration;
 

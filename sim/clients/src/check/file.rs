@@ -1,5 +1,8 @@
 //! A history as a file, with one JSON object per line. Simulated and real runs write the same format, and `norn-sim check-history`
 //! reads it. Times count from the beginning of the history.
+//!
+//! Each object has one key. `run` describes the run, `event` is an observation of a client, `fault` is a
+//! fault, and `log` is a line of a broker's log.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Write};

@@ -2,6 +2,9 @@
 //!
 //! `tier-isolated`: while the store fails, all other requests are in time, and those reads end with an error or empty. They keep the
 //! size limits of a Fetch, and the memory of the cache.
+//!
+//! Such a read may get KAFKA_STORAGE_ERROR or no records. A Fetch may take 0.5 s longer, and an offset search
+//! 5 s longer.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

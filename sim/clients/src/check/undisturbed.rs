@@ -2,6 +2,10 @@
 //! fault or another client explains it.
 //!
 //! Clients retry, reconnect and rejoin, so that no other check notices a broker that makes them do so all the time.
+//!
+//! # Not covered
+//!
+//! - Admin clients, Metadata requests, and a cluster's producers without idempotence are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,16 @@
 //! What the answer to a request depends on, beside its broker.
+//!
+//! - Produce, Fetch and ListOffsets depend on their partitions. An error needs a trouble of the partition
+//!   that got it.
+//! - A group's joins, heartbeats and commits depend on its partition of `__consumer_offsets`.
+//! - The steps of a transaction depend on `__transaction_state`, `__consumer_offsets` and the transactions'
+//!   topics. InitProducerId and EndTxn also depend on the metadata.
+//! - The requests of a share group depend on `__share_group_state`, and on the partitions of their session.
+//! - Any other request, and one for a partition without a leader, depends on the metadata and all partitions.
+//!
+//! A request of a user who may lack a permission also depends on the metadata, because a broker waits for
+//! current metadata before a denial. A request that times out also depends on what the earlier requests on
+//! its connection depended on.
 
 use std::any::Any;
 use std::collections::BTreeSet;

@@ -2,6 +2,10 @@
 //! vanish after any step, and return as new processes. Their group is their own, so they excuse nothing in other groups.
 //!
 //! Any error code is right for them. The coordinator's invariants, the checks of reloads and the rules see what they cause.
+//!
+//! # Not covered
+//!
+//! - These members use no share groups or transactions, and their responses are not checked.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! The compacted topic of a plan, and its clients. They have the usual roles: only their records differ.
+//!
+//! The topic is `k0`. A few of its keys are replaced all the time and hundreds hardly ever, and two equal the
+//! keys of transaction markers. A quarter of the records are tombstones. Three producers pause until their
+//! last batch has been cleaned, and consumers seek back into cleaned segments.
 
 use std::collections::BTreeMap;
 

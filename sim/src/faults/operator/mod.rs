@@ -3,6 +3,17 @@
 //! A change is no fault. It explains new leaders and the errors that tell clients of them, but no delay and no loss. The operator
 //! repeats each until it has taken effect, also after the faults. Each change checks its own conditions, so that any others may be
 //! left out of a tape.
+//!
+//! # Not covered
+//!
+//! - The operator changes one node at a time, and never in a world with idle partitions, a `blunder` or a
+//!   `lost-majority`.
+//! - The moves of a plan seldom wait, so a plan hardly ever outlives a change of the brokers.
+//! - Few steps of a removal or a balance fail, and nothing aims the deletion of a topic at a shutdown.
+//! - The id of a removed node is never reused, and a single broker never grows into a cluster.
+//! - No call between brokers lacks the name of its process, and no joint change of the quorum changes only
+//!   learners.
+//! - No metadata log is lost in a cluster that has changed from or to fewer than three voters.
 
 mod blunders;
 mod losses;

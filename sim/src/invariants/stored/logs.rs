@@ -1,5 +1,10 @@
 //! `log-files`: an open log has the segments, snapshots and checkpoints of its directory, and its indexes and epochs fit its batches.
 //! A replay of the journal would leave the log as it is, and a read returns as much as it may.
+//!
+//! # Not covered
+//!
+//! - Corrupt partitions, and a process that has met a failing or full disk.
+//! - Epoch files and the content of producer snapshots, until they are loaded.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -7,6 +7,13 @@
 //! - A process syncs what a killed one has left, before it relies on that.
 //!
 //! A failed or cancelled operation excuses the changes that were unsynced on its node at that moment.
+//!
+//! # Not covered
+//!
+//! - The fsyncs of `.metadata-log-end`, of a journal's preallocation and of a format migration.
+//! - The fsyncs of a recovery, unless a kill has left something unsynced.
+//! - An earlier process's truncations, and its overwrite of a log start offset. Recovery syncs the latter
+//!   only if it hides records.
 
 use std::collections::BTreeSet;
 use std::time::Instant;

@@ -1,5 +1,9 @@
 //! `raft-safety`: a power loss at this moment would leave a metadata log from which its node starts, with each vote and entry that
 //! the node has promised. Without a write under way, that log equals the one in memory, and a new snapshot has replaced the older ones.
+//!
+//! # Not covered
+//!
+//! - The replay compares neither the content of snapshot files nor the payloads of entries.
 
 use norn_env::sim::disk::{ChangeKind, DiskStep, DiskView};
 use norn_env::sim::DiskCtl;

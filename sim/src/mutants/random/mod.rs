@@ -2,6 +2,23 @@
 //!
 //! [`places`] lists the possible bugs, [`draw`] chooses some, and [`bug`] puts them behind switches in one build. [`search`] decides
 //! which runs the [`runner`] executes, and [`results`] says which lines are guarded.
+//!
+//! A bug is a constant condition, a forgotten operand of `&&` or `||`, a shifted comparison, or a dropped
+//! statement in `core`, `log`, `quorum` or `broker`.
+//!
+//! 1. One build has all bugs behind switches. A bug that does not compile is replaced by another one in its
+//!    crate.
+//! 2. One sweep with all switches off notes the seeds in which each bug would make a difference.
+//! 3. Each bug runs alone in the first three of its seeds.
+//! 4. The remaining bugs run together in their other seeds, and a failed run is bisected.
+//!
+//! A bug is *guarded* if a seed fails with it alone, and *not guarded* if seeds reach it and pass. The
+//! reported rate counts only these two results. A bug is *trivial* if the seed fails even without faults, and
+//! *harmless* if it survives and `sim/mutants/harmless.txt` gives a reason. The rate is an estimate, because
+//! bugs that run together can hide each other, and a bug's new schedule can expose a real bug.
+//!
+//! The exit code is 0 even with survivors, and 16 if `--minutes` ended the search early. The same command on
+//! the same tree resumes the search.
 
 mod bug;
 mod draw;

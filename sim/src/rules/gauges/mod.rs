@@ -3,6 +3,16 @@
 //! - `idle-zero`: once the clients have gone, each gauge becomes zero, or what the metadata imply, unless [`policy`] exempts it.
 //!   A leak hurts clients only when it reaches a limit, long after a run has ended.
 //! - `metrics-valid`: no metric is negative or has wrapped, no counter falls within a process, and counters agree with [`tallies`].
+//!
+//! A gauge has 320 s to reach zero. Only the experiment `idle-empty` waits for most of the gauges that a
+//! timer resets. Some of its runs wait for a minute, until fetch sessions and the cache of tiered storage
+//! have expired.
+//!
+//! # Not covered
+//!
+//! - Tables without a gauge, and the exempt gauges, such as those of mirrors, groups and quota buckets.
+//! - The times in histograms, most request counters that are too high, and counters that `tallies` does not
+//!   list.
 
 mod load;
 pub(super) mod metrics;

@@ -2,6 +2,18 @@
 //!
 //! A frozen job cannot report itself. So the `survey` takes due times that the jobs have stated beforehand ([`norn_env::duty`]), and derives
 //! the other due work from the state of `replication`, `storage` and `tiers`. The `ledger` measures each wait, and `jobs` has the bounds.
+//!
+//! The survey runs once per second. Due work may wait for 2.5 s, plus twice the allowance, plus the job's own
+//! interval. An outage restarts that time.
+//!
+//! # Not covered
+//!
+//! - Worlds with idle partitions, and most jobs of a partition that had a flipped bit.
+//! - Slow bulk work, which only has to advance, and a short stall that begins with a fault.
+//! - A wrong deadline of a lock or a producer. Only their timers must run.
+//! - A checkpoint or a repair that never begins.
+//! - Retention and cleaning by broker defaults, cleaning with a minimum lag, and throttled replicas outside
+//!   the ISR.
 
 mod jobs;
 mod ledger;

@@ -1,4 +1,9 @@
 //! `audited`: the audit log has one line for each change that a response confirms, and calls no other change of that request done. Pure.
+//!
+//! # Not covered
+//!
+//! - Logins, denials, requests with an unknown outcome, and the fields of an audit line.
+//! - Changes of offsets, replicas, nodes, features, mirrors and the object store.
 
 use std::net::SocketAddr;
 use std::time::Duration;

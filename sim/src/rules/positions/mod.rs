@@ -4,6 +4,14 @@
 //! Committed offsets, the start offsets of share groups and the base offset of a retry are no present positions.
 //!
 //! Responses are also compared with their requests ([`forms`]), the [`audit`] log and the metrics ([`counts`]).
+//!
+//! A leader's log start offset, last stable offset, high watermark and log end offset must also be in that
+//! order. A read must be served or rejected as its leader epoch and offset require.
+//!
+//! # Not covered
+//!
+//! - A view that is stale but consistent, a share group's lag that is too small, and the sizes of logs.
+//! - ListOffsets v0, late duplicates, and the listed partitions of a topic beyond its first 16.
 
 mod audit;
 mod counts;

@@ -1,4 +1,10 @@
 //! Which nodes have work that corrupt records may hold up.
+//!
+//! - A flipped bit in a tiered partition excuses the retries of tiered storage on its replicas, until the
+//!   uploads have passed the bit. With `store-damage` it excuses them for longer.
+//! - A flipped bit in an internal topic excuses the retries of tiered storage on all brokers from then on.
+//! - A flipped bit in a mirrored partition excuses the mirror's retries on its replicas, while the partition
+//!   is mirrored.
 
 use norn_core::metadata::Topic;
 use norn_protocol::types::{NodeId, PartitionIndex};

@@ -2,6 +2,28 @@
 //!
 //! A timeout or a retry turns a lost message, a lost wake-up or a wait cycle into a delay that clients may never notice. So the brokers
 //! report each such rescue ([`norn_env::rescue`]), and the troubles of what the work has waited for must explain its wait.
+//!
+//! Sleeps and deadlines report each wait of 50 ms or more. The seed fails in these cases:
+//!
+//! - A deadline ended a wait, or a task waited although it had work, for longer than the allowance.
+//! - A wait ended before its deadline, or the pauses between attempts added up, to more than twice the
+//!   allowance.
+//! - A connection between nodes failed while the allowance was below 1 s.
+//! - A timer found work whose event should have come first, or new records did not wake a waiting Fetch.
+//!
+//! A call between nodes depends on both nodes, their link and the metadata. `policy` lists the calls that
+//! depend on more. A call that `buggify!` delivers twice excuses nothing.
+//!
+//! # Not covered
+//!
+//! - Nodes that are starting or stopping, including the drain of a shutdown.
+//! - A stall that a timer ends within the bound, such as the next Raft heartbeat.
+//! - Short sleeps in a loop without `Retries`, and waits that are dropped.
+//! - Timers in the coordinators' cores, which show only as late responses.
+//! - A trouble of any node excuses calls whose handlers wait for further nodes. Any trouble excuses a wait
+//!   that does not name what it awaits, such as a connection attempt or `Calls::ask`.
+//! - The retries of tiered storage and mirrors name no partition, so a flipped bit excuses all of them on the
+//!   partition's brokers.
 
 mod corruption;
 mod isr;

@@ -1,6 +1,15 @@
 //! The rule `trouble-shown`: a trouble that lasts shows in the health of its node, and in its gauge.
 //!
 //! The other rules only require silence of a healthy cluster, so a node that never reports anything would pass them.
+//!
+//! `signs` has the delay for each problem. A report may be late by a further 0.5 s plus twice the latency
+//! limit. Rendering the metrics is expensive, so a run confirms each kind of problem at most twice.
+//!
+//! # Not covered
+//!
+//! - Worlds with idle partitions, and problems that `signs` does not list.
+//! - Exact counts, log lines, and the output of `norn cluster health`.
+//! - A missing gauge of halted topics, and an offline directory or replica that the health report omits.
 
 mod signs;
 

@@ -2,6 +2,15 @@
 //!
 //! A loop that has lost its pause or its end still gives right answers. But it costs polls, connections, writes or requests to the
 //! store. The simulated world counts all these, so a feature needs no hook to fall under the rule.
+//!
+//! The counts cover periods of 3 s. In a third of the seeds, the cluster must also come to rest once its
+//! clients have left. `norn-sim replay --seed N --trace norn_sim::rules::waste=debug` prints each figure with
+//! its bound.
+//!
+//! # Not covered
+//!
+//! - Writes at rest with a period above 3 s, and a busy loop that ends with the load.
+//! - Single needless wake-ups, refused connections and repeated warnings.
 
 mod repeats;
 mod rest;

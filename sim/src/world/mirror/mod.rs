@@ -3,6 +3,32 @@
 //! that must stay behind.
 //!
 //! These clients are no part of the world's history. The mirror is deleted and its source stopped before the final read.
+//!
+//! The source's hosts are `source-1` to `source-3`, with the same node ids as the mirroring brokers. A tape
+//! lists their faults in `mirror.faults`, where a `link-` fault affects the link between the two clusters. In
+//! two of three worlds the source imitates Kafka's responses. To see whether a failure depends on that, set
+//! `mirror.dialect` to `norn`.
+//!
+//! Corrupt records excuse a step that does not finish, but never a wrong record.
+//!
+//! # Not covered
+//!
+//! - The source is always Norn, without TLS. It always has topic ids and leader epochs, and sends no batch
+//!   beyond the last stable offset.
+//! - The source's cluster id never changes, and none of its ACLs denies the mirror. Its groups have no
+//!   members, and commit no offsets in transactions.
+//! - No mirror logs in with SCRAM. Nothing counts its connections, or requires that it returns to its
+//!   bootstrap addresses.
+//! - Nothing requires that the mirror asks the source's brokers for leaders in turn, which matters only while
+//!   one of them is isolated.
+//! - The rate limit is checked only within each broker. The reported lag is not compared with the logs, and
+//!   most warnings are not checked.
+//! - A missing incompatibility is noticed only for a taken name, fewer replicas and `flush.mode`.
+//! - Nothing checks that a promoted topic inherits defaults, or that the start offsets of share groups are
+//!   held back.
+//! - A divergence may go unnoticed in a compacted or tiered copy, which may lack its last batch.
+//! - No source was itself promoted, no group is excluded, and nobody runs `norn mirror recopy`.
+//! - Few mirrors begin at feature level 6, where a promoted topic may be copied again after its deletion.
 
 mod acts;
 mod commands;

@@ -2,6 +2,14 @@
 //! commit, in any topic that is being copied.
 //!
 //! The metadata of a commit have its offset and its number, so a copy tells from which commit it comes.
+//!
+//! A copied offset may be ahead of the following records:
+//!
+//! - The records of a topic that has halted or was promoted, or whose source may have lost records.
+//! - The records of other topics, once a planned promotion of its own topic was requested, or if the cluster
+//!   had too few brokers to create a copy.
+//! - The records of a partition whose leader the group's coordinator may not have known at the time of the
+//!   commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,10 @@
 //! What a healed world with TLS must withstand: a new authority, a reset of all connections, strangers, and handshakes that never end.
+//!
+//! - `admission`: the peer port admits only nodes. No port accepts plaintext, an untrusted certificate, or
+//!   one that expired 2 s ago or more by the broker's clock.
+//! - `liveness`: with the new authority, the nodes reconnect within 30 s, and each port admits a valid
+//!   certificate.
+//! - `bounded`: a stalled handshake is closed within 15 s.
 
 use std::time::Duration;
 

@@ -1,4 +1,16 @@
 //! The security of a running world: how far it has come, the keys, and the settings of brokers and clients that follow.
+//!
+//! TLS is the real `rustls` over the simulated TCP. `ring` takes its random numbers from a stream of the
+//! calling node, so a seed has the same encrypted bytes in each run. Each broker checks certificates against
+//! its own wall clock, which may be wrong. A setting in a broker's own `config` overrides a derived security
+//! setting.
+//!
+//! # Not covered
+//!
+//! - TLS keys are always Ed25519 in unencrypted PEM files, which disk faults do not affect.
+//! - No key exchange uses P-384, although brokers offer it in production.
+//! - No world has revocation lists, intermediate CAs, principal mapping rules, or a host that poses as a
+//!   broker.
 
 pub mod auth;
 mod authority;

@@ -2,6 +2,13 @@
 //!
 //! Clusters of one broker play the act, with the world's settings. They start when the world's own cluster has stopped, so their
 //! long waits cost few events. `tier-owner` watches them too.
+//!
+//! - `live-clone`, `backup-beside`: a snapshot or a backup runs beside its original, and writes and deletes
+//!   records.
+//! - `backup-instead`, `take-over`: a backup or a new cluster replaces the original, which then returns.
+//! - `undelete`: a topic is deleted, restored, deleted and purged.
+//! - `rollback`, `unmount`, `expiry`: the store returns to an earlier state, is unmounted, or loses its
+//!   marker and its owner epoch.
 
 use std::time::Duration;
 

@@ -1,6 +1,26 @@
 //! The object store of a world: what the checkers must know of it, and its final checks. `invariants/tier` has the others.
 //!
 //! `damage` and `clones` serve faults, and `waits` finds what the store excuses beside reads. `tidy`, `upkeep`, `drill` and `acts` end a run.
+//!
+//! # Not covered
+//!
+//! - All brokers share one simulated store. It always supports conditional puts, never loses the only copy of
+//!   a record, and never returns a stale listing.
+//! - Any power loss or permitted unclean election disables the checks of forks, markers and producers in the
+//!   store.
+//! - Drills and acts run without other faults, and the clusters of an act have one broker.
+//! - No restore fails after its take-over, is repeated, or revives overlapping objects. No lost manifest
+//!   returns during its rebuild.
+//! - Readers hardly ever miss an object that the newest manifest lists, or ask for offsets below that
+//!   manifest's start.
+//! - Nothing notices stale broker defaults in a manifest, a needless listing, or a snapshot of offsets that
+//!   does not wait for high watermarks.
+//! - Nothing aims at the purge of a partition that is no longer tiered, and has objects with higher sequence
+//!   numbers than its leader's.
+//! - The cache may exceed its limit by half, and nothing requires that it reads ahead.
+//! - No drill restores group offsets. Their snapshots are not checked for share groups, or once a coordinator
+//!   has no offsets left.
+//! - Objects with mirrored or compacted records are checked only through what consumers read.
 
 pub mod acts;
 mod clones;

@@ -1,4 +1,8 @@
 //! A flipped bit troubles its partition from the moment at which the disk serves it, for as long as a repair may take.
+//!
+//! In a cluster, the partition counts as unavailable for 6 s plus twice the latency limit, at most three
+//! times between two faults. A read during the repair restarts that time. Otherwise the bit excuses only
+//! storage errors of offset searches, and of fetches at or before its batch.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

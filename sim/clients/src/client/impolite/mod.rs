@@ -2,6 +2,27 @@
 //!
 //! A duplicate goes right before another request, on its connection. So it also reaches the successor of a leader or a coordinator, and
 //! has been answered when that request is. The checkers know of neither act, so neither excuses anything.
+//!
+//! A broker that has accepted a later epoch on the connection must reject the duplicate, and a repeated batch
+//! must never get another offset. The check `well-formed` reports both. `fence` says when each request is
+//! repeated. The clients that test access, the clients of a mirror's source, and `norn-drive` never misbehave
+//! in this way.
+//!
+//! # Not covered
+//!
+//! - No request is repeated that Kafka does not fence, and none after its member has rejoined or its session
+//!   was reopened.
+//! - No duplicate races on a second connection.
+//! - No producer sends a new batch to a new leader while an earlier batch is in flight to the old leader, as
+//!   Java's producer does. No seed therefore needs a new leader's rejection of an unknown producer, and
+//!   nothing checks that those rejections end after 10 minutes.
+//! - Idempotent producers get a new id only after a rejected sequence number, so few faults meet a producer's
+//!   first batches.
+//! - Between nodes, `buggify!` delivers repeatable calls again up to 3 s later. `Forward`, `ChangeMembers`
+//!   and a node's calls to itself are not repeated, and calls to the controller are hardly ever reordered.
+//! - Some late calls between nodes have no fence. They can renew a handover, or bring back offsets that were
+//!   just deleted. The fence of a deleted share state does not survive a reload of its coordinator. A call
+//!   that first reaches a mirror's supervisor after its timeout can repeat a rejected promotion.
 
 mod epochs;
 mod fence;

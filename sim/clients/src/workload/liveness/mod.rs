@@ -1,6 +1,16 @@
 //! The clients of the liveness phase. Each has one round of requests, which it sends on demand, and retries until it succeeds.
 //!
 //! After any failure a client closes its connections and asks the next broker for metadata, which may be a faulty one.
+//!
+//! # Not covered
+//!
+//! - These clients' records are in no history, so only the invariants would notice their loss.
+//! - The phase checks two rounds of requests, and mostly ends before its deadline. Retention may not run in
+//!   that time, and short outages that recur mostly pass.
+//! - No mirror copies, no replica moves, and no node joins or restarts. Groups use the classic protocol, with
+//!   one member.
+//! - No lasting fault cuts only some of a node's peer links, slows a link, or makes only reads hang.
+//! - These clients turn to another broker sooner than most real clients do.
 
 mod coordinated;
 mod session;

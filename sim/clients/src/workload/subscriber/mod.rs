@@ -1,5 +1,15 @@
 //! The clients of groups with the consumer protocol (KIP-848). Members join and leave all the time, with either protocol, so that their
 //! groups migrate. They read no records, and commit rising numbers for the partitions that they own.
+//!
+//! Below feature level 5 a member is rejected, and joins with the classic protocol.
+//!
+//! # Not covered
+//!
+//! - No change of a group is large enough to need several batches.
+//! - Evictions of classic members are not checked while their group changes its protocol.
+//! - Responses are compared with the coordinator's state before a handler encodes them. In consumer and share
+//!   groups, only immediate responses are compared.
+//! - No ACL hides a topic from a subscription's pattern.
 
 mod admin;
 mod classic;

@@ -1,4 +1,12 @@
 //! The clients of transactions: writers, copiers and `read_committed` readers. They have two topics of their own.
+//!
+//! The topics are `txn-in` and `txn-out`. Each new producer uses transaction version 1 or 2 (KIP-890).
+//! Writers commit, abort, stall beyond their timeout, or are replaced during an open transaction. In half of
+//! the worlds their epochs begin near 32,767. Below feature level 3 the clients are rejected, and retry.
+//!
+//! # Not covered
+//!
+//! - No producer writes to these topics outside a transaction.
 
 mod calls;
 mod copier;

@@ -3,6 +3,20 @@
 //! The [`catalog`] names the requests, each file of [`apis`] draws their arguments and says what Kafka answers, and [`case`] has the
 //! rules. The act excuses nothing. A request may arrive at any later time, so it aims at an object of the clients only if it just
 //! validates, or if no state of the cluster makes it legal.
+//!
+//! The operator's own topics, groups and users have names that begin with `op-`. A test fails if a served API
+//! or a command of `norn` is neither generated nor listed with a reason.
+//!
+//! # Not covered
+//!
+//! - The operator is a super user, and its topics have no records. It only validates brokers' settings, and
+//!   changes no log levels.
+//! - It sends changes of nodes, mirrors and the object store only where they must be rejected, and then
+//!   accepts any error. It sends only those transaction aborts that must be rejected.
+//! - It does not check inherited settings, authorized operations, or the descriptions of tiered topics and
+//!   mirrors.
+//! - Descriptions of the clients' groups and transactions are compared with the coordinators' own cores,
+//!   whose bugs they share.
 
 mod apis;
 mod case;
