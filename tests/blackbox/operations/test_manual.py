@@ -70,8 +70,8 @@ def output_until_ctrl_c(command, directory, awaited):
 
 
 def follow(heading, node):
-    """Runs the commands in a section of the page on backups, with this node's paths."""
-    section = (ROOT / "docs/operating/backups.md").read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    """Runs the commands in a section of the page on disaster recovery, with this node's paths."""
+    section = (ROOT / "docs/operating/disaster-recovery.md").read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
     script = "\n".join(re.findall(r"(?m)^    (.+)", section))
     for path, name in {"/var/lib/norn": "data", "/backup": "backup", "/mnt/spare": "spare"}.items():
         (node.directory / name).mkdir(exist_ok=True)

@@ -76,7 +76,7 @@ impl Operator {
         !topics.is_empty()
     }
 
-    /// Follows `docs/operating/lost-majority.md`. Each step is repeated until no fault interrupts it.
+    /// Follows `docs/operating/disaster-recovery.md`. Each step is repeated until no fault interrupts it.
     pub(super) async fn lost_majority(&mut self, change: &Fault) {
         let Fault::LostMajority { broker, is_wiped } = *change else { return };
         let injector = self.injector.clone();
