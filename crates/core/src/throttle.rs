@@ -2,6 +2,10 @@
 //!
 //! Leaders push, so they enforce all limits. That of a follower's broker is divided among the leaders that copy to it, which each
 //! of them reads from the image.
+//!
+//! A leader cannot see a follower's settings file, so it uses the rate from its own file instead. Replicas in
+//! the ISR or the ELR, and those about to join the ISR, are never throttled, and their bytes do not count. A
+//! batch is never split, so a rate holds only as an average over several batches.
 
 mod invariants;
 

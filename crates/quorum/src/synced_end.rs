@@ -5,6 +5,11 @@
 //!
 //! The note follows each sync of the WAL, and is not synced itself. So it is a lower bound: after a loss of power it may be old or
 //! unreadable, but never ahead. It is one frame, with the WAL's next sequence as its own, and the log's id as its payload.
+//!
+//! The check has two limits. If the note is outdated after a power loss, only the quorum's leader notices
+//! that later entries were truncated. An older copy of the whole data directory contains a matching note, so
+//! only the leader that the node last followed notices it. If the node is the only voter, an intact older log
+//! starts with a warning.
 
 use crate::config::QuorumConfig;
 use crate::error::QuorumError;

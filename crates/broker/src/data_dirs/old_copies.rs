@@ -8,6 +8,10 @@
 //! it. So a crash or a full disk leaves a directory without a record, but never with an old one.
 //!
 //! A copy from the broker's latest run has the right epoch. Only other replicas can reveal it: see `partition::committed`.
+//!
+//! The recorded epoch reveals a copy only if the broker's latest run used a version after 0.5, and ended with
+//! that directory online. It does not reveal a copy made by an earlier version, or before a recovery from a
+//! lost majority.
 
 use futures::future::join_all;
 use norn_core::metadata::{Broker, FeatureLevel, Image};

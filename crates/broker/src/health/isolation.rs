@@ -1,4 +1,15 @@
 //! Tells the partitions when this node's session with the controller may have ended, and collects what they make of it.
+//!
+//! An isolated leader decides for each partition by the other replicas that could be elected:
+//!
+//! - If there are none, or all are connected and still follow this node, it serves the partition as before.
+//! - If one is unreachable or has reported a later leader epoch, it sends clients to the replica that was
+//!   most likely elected.
+//! - If all unreachable replicas refuse connections, as ended processes do, it serves consumers but rejects
+//!   new records.
+//!
+//! A firewall that resets connections makes running nodes look like ended processes. The isolated node then
+//! acknowledges nothing, but does not redirect its clients.
 
 use std::{
     collections::BTreeSet,

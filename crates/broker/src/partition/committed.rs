@@ -2,6 +2,15 @@
 //!
 //! A snapshot of a running node looks like a crash to the node itself. But a replica in the ISR or ELR has flushed every committed
 //! record, so a higher watermark elsewhere proves a loss. Replicas that do not answer in time prove nothing, and the start continues.
+//!
+//! The comparison misses a loss in these cases:
+//!
+//! - No other replica knows that the missing records were committed. A follower learns the high watermark up
+//!   to 250 ms late.
+//! - The replicas that know are down, run an earlier version, or do not respond within 3 s.
+//! - The topic has `flush.mode=async`, or was mirrored and has had an unclean election.
+//! - The log takes more than 60 s to open.
+//! - The metadata was rolled back together with the logs, as in the restore of a whole cluster.
 
 use std::collections::BTreeMap;
 

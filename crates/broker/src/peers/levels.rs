@@ -1,4 +1,7 @@
 //! The feature level between nodes: whom this node accepts, and at which level a new cluster begins.
+//!
+//! A new cluster begins at the highest level that all initial voters support. It begins at level 1 in one
+//! rare case: one voter stays silent during the bootstrap, and all the others restart.
 
 use std::{collections::BTreeMap, sync::Arc};
 

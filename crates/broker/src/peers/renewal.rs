@@ -1,6 +1,11 @@
 //! Replaces a metadata log that is corrupt or missing by an empty one, which the quorum then fills.
 //!
 //! The node's port for other nodes is closed meanwhile, since it has nothing to answer with.
+//!
+//! The node first waits for a majority of the voters, not counting itself, to run with intact logs. It then
+//! copies the metadata under a new Raft id, so that it cannot contradict a vote that it has forgotten. It
+//! keeps its partition logs, its `directory.id` and its places in ELRs. A log that a newer version wrote, or
+//! that cannot be read because of I/O errors, is not replaced: the startup fails instead.
 
 use futures::future::join_all;
 use norn_core::metadata::Endpoint;

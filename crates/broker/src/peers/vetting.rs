@@ -9,6 +9,12 @@
 //! 3. If none runs, all originals may be down. Then only the greeting itself can show that.
 //! 4. Voters that have moved keep all committed metadata. So a majority at new addresses that lacks this node's registration was
 //!    started from a backup.
+//!
+//! These checks prevent mistakes, not attacks, and have limits. An original counts as down if it does not
+//! respond within `controller.quorum.request.timeout.ms`. If all voters are down, a running node rejects
+//! copies of them that are older than its own startup, but cannot detect newer ones. The checks that apply
+//! while an original is down need feature level 2. A copy remembers that it was refused only until it
+//! restarts.
 
 use std::{collections::BTreeSet, io};
 

@@ -3,6 +3,11 @@
 //! During a move the partition has the replicas of both lists. Replicas are removed in one step at the end, so no move and no
 //! cancellation ever removes one that is needed. Each removal begins a new leader epoch: a leader that skips images would
 //! otherwise count the acknowledgements of a deleted log for a replica that was added again.
+//!
+//! A move completes once all new replicas are in sync. If it removes replicas, the target must also have as
+//! many in-sync replicas as the original list has, and at least `min.insync.replicas`. A shorter target only
+//! needs all of its replicas in sync. A leader that is not in the target hands over first. A cancellation
+//! makes the original replicas the target, so it never needs an unclean election.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,4 +1,8 @@
 //! Decides which ACLs follow the source. Those of promoted topics do not, since the source locks out the clients that have moved.
+//!
+//! All other ACLs follow until the migration is finished: one topic is promoted, and all others are promoted,
+//! halted or deleted. Later topics of the source do not reopen the migration. Only `--replace` does, once it
+//! has added a topic.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,4 +1,7 @@
 //! The defaults of this cluster's brokers, as far as they concern a move. Each broker has a file of its own, which the metadata lack.
+//!
+//! The settings file of a dedicated controller is not compared, although it decides on unclean elections and
+//! the default replication factor.
 
 use norn_protocol::types::NodeId;
 use serde::{Deserialize, Serialize};

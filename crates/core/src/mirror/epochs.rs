@@ -4,6 +4,11 @@
 //! Both count from 0, so the number does not say which. A promotion therefore begins an *era*, a range of epochs above both.
 //! For consumers, each earlier epoch ends where the era's first leader began. The log's own epochs store that offset, so it is
 //! replicated, truncated and tiered with the records. Followers do not use these answers.
+//!
+//! librdkafka does not validate a committed offset. Until the mirror is deleted, a commit beyond the copy
+//! therefore counts as the copy's end, if its leader epoch predates the promotion. This excludes epoch 0, and
+//! partitions that were halted or had no leader. A consumer that was disconnected through two promotions is
+//! compared with the last one only.
 
 use norn_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
 use serde::{Deserialize, Serialize};

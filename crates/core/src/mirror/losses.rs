@@ -1,5 +1,8 @@
 //! The differences that arise while records are copied. No later comparison with the source would find them, so the metadata keep
 //! their causes.
+//!
+//! A lag of up to 16 s is too short to measure, so it never causes `records:T:tombstones`. If a leader fails
+//! right after skipping records, `records:T:skipped` can be missed.
 
 use std::collections::BTreeSet;
 

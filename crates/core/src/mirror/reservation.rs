@@ -1,4 +1,9 @@
 //! Which names automatic creation leaves to mirrors. A local topic would keep the source's from ever being copied.
+//!
+//! Until the migration is finished, a mirror reserves all names that its patterns select, even if the source
+//! lacks them or is unreachable. Excluded and promoted names are free. Afterwards it reserves only the
+//! selected names that the source has. The broker then asks the source, and creates the topic if no response
+//! arrives within 2 s.
 
 use std::sync::Arc;
 

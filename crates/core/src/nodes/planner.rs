@@ -2,6 +2,9 @@
 //!
 //! The planner weighs racks, then disk space, then replica counts, then counts of preferred leaders. A balance consists of steps that
 //! each improve this order, so it ends and never returns to an earlier placement. Equal layouts give equal plans.
+//!
+//! The planner treats the data directories of a broker as one disk, and counts a volume twice if two
+//! directories share it. A broker that does not report its free space within 2 s is assumed to have enough.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

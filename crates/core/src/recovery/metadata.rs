@@ -2,6 +2,11 @@
 //!
 //! Entries may have been committed that no survivor has. So the stored ISRs may be outdated, and clients and lost nodes may know
 //! later epochs and producer ids than the log does.
+//!
+//! The recovery keeps the metadata log with the highest last term and index, including its uncommitted
+//! entries. In each partition, the survivor with the highest last leader epoch and log end becomes the
+//! leader. Epochs and producer ids jump ahead, so that clients need no restart and no id is used twice. The
+//! feature level rises to at least 2, which the operator needs to add and remove nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,6 +3,10 @@
 //! Each follower reports its [`Headroom`] in its Acks. A leader hands over only to a replica with more headroom than its own, so
 //! leadership stays where it is when all disks are equally full. The controller knows nothing of space, and may elect any member of
 //! the ISR. So the leader first removes the other full replicas from the ISR, and then resigns.
+//!
+//! A replica that is short of space stays out of the ISR while `min.insync.replicas` and at least two healthy
+//! replicas remain. If it has to stay in the ISR, preferred elections skip it, and it hands over immediately
+//! after a failover. Below half of `log.dir.min.free.bytes`, a replica stops following its leader.
 
 use std::time::{Duration, Instant};
 

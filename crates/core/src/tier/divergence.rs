@@ -2,6 +2,10 @@
 //!
 //! Clones share offsets, leader epochs and even timestamps. Once a fork is purged or lost, only these entries keep its writer from
 //! taking the owner's records for its own.
+//!
+//! Only the owner's manifest records where a clone has diverged. A manifest that is rebuilt from the objects
+//! alone loses that entry, and none is written if tiering was disabled in between. The other cluster can then
+//! notice the divergence only by leader epochs, timestamps and its local records.
 
 use norn_protocol::types::Offset;
 

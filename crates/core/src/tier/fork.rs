@@ -2,6 +2,10 @@
 //!
 //! It gets a manifest with the same id in the folder of a derived topic id. Its objects stay as long as that manifest does. So does the
 //! original manifest, from which the cluster that wrote it goes on reading.
+//!
+//! If a diverged cluster becomes the owner again, shared records that its clone has merged exist only in the
+//! clone's fork. Consumers read them from there, but `norn tier verify` reports their objects as missing.
+//! That fork cannot be purged until those records are trimmed.
 
 use std::{collections::BTreeSet, ops::Range};
 

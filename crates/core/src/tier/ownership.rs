@@ -3,6 +3,11 @@
 //! A clone has all that its original has on disk. So a broker is a *member* of an owner epoch only by what its process knows: it has
 //! seen the epoch committed, or a running member has told it. Brokers that are no members need a new epoch. They create it only
 //! after the leases in the store have fallen silent, and only one cluster can create it.
+//!
+//! Ownership has two known limits. While the store accepts no puts, no lease shows that the original runs, so
+//! a clone with the same addresses may delete objects. A new owner also forgets that tiering was disabled, if
+//! the store has not recorded that. The topic's deleted records can then return when it is tiered again, and
+//! the operator must trim them.
 
 mod invariants;
 

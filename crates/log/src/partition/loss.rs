@@ -6,6 +6,17 @@
 //! - They do not. The log cannot be compared with its leader's, and is not opened: [`LogError::RecordsLost`].
 //!
 //! Recovery keeps the evidence of both kinds, so the next startup finds the loss again if this one ends early.
+//!
+//! The detection has these limits:
+//!
+//! - Overwritten bytes are found when they are read, not at startup.
+//! - A flipped bit in the leader epoch of the last batch of a segment or epoch can look like an older copy,
+//!   and is handled as one.
+//! - The journal records the end of a log up to 20 ms late. After a kill, a truncation of only those last
+//!   records looks like an unfinished write. They are lost if this replica is elected before it has copied
+//!   them again.
+//! - If the checkpoint of the log start is missing or old, deleted records can become readable again. That
+//!   happens only if this replica is elected before it has followed another leader.
 
 use std::io;
 

@@ -1,4 +1,8 @@
 //! Sums up the ledgers of a topic, and fits its settings to the cluster that restores it.
+//!
+//! The old cluster's defaults become settings of the topic. Norn's own default applies where a default of the
+//! new cluster conflicts with tiering, rejects more records, or allows unclean elections. With too few
+//! brokers, the topic gets fewer replicas and a `min.insync.replicas` that they can meet.
 
 use std::collections::BTreeSet;
 

@@ -2,6 +2,10 @@
 //!
 //! Each object has only stable records, whether or not it was committed. Of the objects with one offset, the one with the highest id
 //! counts, as in `rebuild`.
+//!
+//! A partition without a manifest begins with its oldest object, so trimmed records may return. If the
+//! operator accepts a loss, consumers skip a gap between unlisted objects, and a partition without any object
+//! begins empty at offset 0.
 
 use std::{
     cmp::Reverse,
