@@ -194,7 +194,7 @@ def apis_page(broker: Broker) -> str:
 A broker advertises these {len(rows)} APIs of Kafka's protocol in its ApiVersions response.
 
 {table(["key", "API", "versions"], rows)}
-Kafka 4 has removed Produce 0 to 2, Fetch 0 to 3, ListOffsets 0 and OffsetCommit 1. Norn serves them for [old clients](../operating/old-clients.md).
+Kafka 4 has removed Produce 0 to 2, Fetch 0 to 3, ListOffsets 0 and OffsetCommit 1. Norn serves them for [old clients](../operating/consumers.md#old-clients).
 
 A listener without [SASL](../security/sasl.md) answers SaslHandshake and SaslAuthenticate with ILLEGAL_SASL_STATE. Norn has no delegation
 tokens, so their four APIs get DELEGATION_TOKEN_AUTH_DISABLED, or DELEGATION_TOKEN_REQUEST_NOT_ALLOWED for an anonymous client.

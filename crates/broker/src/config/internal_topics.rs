@@ -1,4 +1,8 @@
 //! The replication factors that the settings ask of the internal topics.
+//!
+//! Without a setting, an internal topic gets one replica per running broker, up to three. A node with both
+//! roles uses at least the number of initial voters, up to three. A broker-only node cannot know how many
+//! brokers will follow. For 15 minutes after it creates such a topic, it adds replicas on brokers that join.
 
 use norn_core::{
     metadata::Image, nodes::InternalFactors, share_state::SHARE_STATE_TOPIC, txn::TRANSACTION_STATE_TOPIC,

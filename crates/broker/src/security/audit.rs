@@ -2,6 +2,14 @@
 //!
 //! Clients cause these lines, so their number is bounded. Each kind has its own bound: a flood of denials hides no change. Texts of
 //! clients are values of fields, which the log escapes.
+//!
+//! Some administrative changes use the same requests as applications:
+//!
+//! - A commit without group membership may be an offset reset. It is logged unless the connection
+//!   committed for the same group within the last minute.
+//! - A removal of members is logged if it names several members, only an instance id, or the default
+//!   reason of Kafka's admin client.
+//! - Fencing a transactional producer is not logged, because every producer does that at startup.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

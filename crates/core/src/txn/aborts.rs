@@ -1,4 +1,7 @@
 //! In which epoch a producer last aborted a transaction, and in which partitions.
+//!
+//! Partitions are hashed to 64 bits, so an abort in one partition may also count for another. A leader that
+//! has lost a marker then aborts a transaction that it could have committed, but never the reverse.
 
 use std::collections::BTreeSet;
 

@@ -3,6 +3,9 @@
 //!
 //! A converted response stays in memory until its client reads it. So it takes a part of the memory for responses at most,
 //! and is short while that memory is exhausted (KAFKA-6927).
+//!
+//! Before Fetch 3, a message that exceeds the client's limit for a partition arrives truncated. Old
+//! consumers advance only by records, so they stop before a gap at the end of a compacted log.
 
 use std::{collections::BTreeSet, io, sync::Arc};
 

@@ -1,4 +1,11 @@
 //! Sends consumers to the replica in their rack, and back to the leader (KIP-392).
+//!
+//! The leader redirects a consumer to a follower in its rack if that follower is in the ISR, is connected,
+//! and has the offset on its disk. The redirect is sent at once and has no records.
+//!
+//! A follower serves records up to its own high watermark. For an offset outside its log it answers
+//! OFFSET_NOT_AVAILABLE, because OFFSET_OUT_OF_RANGE would make the client reset its position. It answers
+//! NOT_LEADER_OR_FOLLOWER if it has left the ISR, has lost its leader, is isolated, or its disk hangs.
 
 use std::sync::Arc;
 

@@ -1,4 +1,9 @@
 //! The variables and defaults that only Bitnami's image has. Its default user is left out, since everybody knows that password.
+//!
+//! As in that image, SSL listeners require client certificates by default, and SASL listeners offer PLAIN and
+//! both SCRAM mechanisms. The stores are `certs/kafka.keystore.jks` and `certs/kafka.truststore.jks`, or PEM
+//! files with `KAFKA_TLS_TYPE=PEM`. A change of the PEM key or certificate needs a restart. A mounted
+//! `kafka_jaas.conf` replaces the PLAIN users.
 
 use std::io;
 use std::path::Path;

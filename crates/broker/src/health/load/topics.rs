@@ -1,4 +1,7 @@
 //! Traffic by topic, and sizes by topic and partition.
+//!
+//! Only `metrics.series.max` topics have their own series. A topic loses its series when a topic without
+//! one has more than twice its traffic between two scrapes. The quietest topics are replaced first.
 
 mod invariants;
 
