@@ -72,7 +72,7 @@ def test_each_metric_and_label_of_the_dashboard_and_the_rules_exists(tmp_path):
         assert names and set(names) <= set(labels), query
         used = re.findall(r'(\w+)[=!][=~]?"', query) + ", ".join(re.findall(r"by \((.*?)\)", query)).replace(",", " ").split()
         assert set(used) - {"job", "instance"} <= set().union(*(labels[name] for name in names)), query
-    assert all((ROOT / rule["annotations"]["manual"]).exists() for rule in alerts())
+    assert all((ROOT / rule["annotations"]["manual"].split("#")[0]).exists() for rule in alerts())
 
 
 def test_lag_counts_the_partitions_of_all_leaders_and_traffic_is_counted_once(tmp_path):
