@@ -2,8 +2,60 @@
 //!
 //! In simulation time is virtual, and each node's wall clock may be wrong.
 //!
-//! The simulator takes a long [`sleep`] or [`timeout_at`] without a fault for a hang ([`crate::rescue`]). Timers whose end is ordinary use
-//! [`idle_for`], [`idle_until`] and [`wait_until`].
+//! # Choosing a timer
+//!
+//! A timeout or a retry can mask a bug. If a wake-up is lost, the timer fires, the work continues, and a test
+//! sees only a delay. The simulator therefore fails a run in which a timer ends a long wait that no injected
+//! fault explains. For that check, it must know whether a timer is expected to fire, and the choice of
+//! function tells it.
+//!
+//! The six functions form three pairs. In production, the two functions of a pair behave the same.
+//!
+//! | to wait | a long wait suggests a bug | a long wait is normal |
+//! | --- | --- | --- |
+//! | for a duration | [`sleep`] | [`idle_for`] |
+//! | until an instant | [`sleep_until`] | [`idle_until`] |
+//! | for a future, with a deadline | [`timeout_at`] | [`wait_until`] |
+//!
+//! Use the left column if work is held up, as when a request waits for another node's response. Use the right
+//! column if time is meant to pass: the period of a loop, a throttle, a long poll or an idle connection. The
+//! simulator does not check the right column, so it cannot find a hang that one of those timers masks.
+//!
+//! If a reported wait is long by design, add it to `SITES` in `sim/src/rules/rescue/policy.rs`, with its
+//! reason.
+//!
+//! # Choosing among `Work`, `Retries`, `Neglect` and `Duty`
+//!
+//! These types give the simulator more information. They report nothing in production.
+//!
+//! - [`Work`] names what a wait depends on, such as one peer. With `Work::timeout_at`, only a fault of that
+//!   dependency or of the waiting node explains a delay. With plain [`timeout_at`], a fault anywhere does.
+//!   Use `Work::report` when a state machine decides on a retry at a tick, without a timer of its own.
+//! - [`Retries`](crate::rescue::Retries) replaces [`sleep`] in a retry loop. It adds up the pauses, so that
+//!   many short retries count as one long stall. The broker's `Backoff` wraps it with exponential backoff.
+//! - [`Neglect`](crate::rescue::Neglect) detects a missed wake-up in an event loop that could go to sleep
+//!   with work pending. Call `note` before each wait, with whether work is ready.
+//! - [`Duty`](crate::duty::Duty) detects a background loop that has stopped running. A stuck loop cannot
+//!   report its own delay, so it declares its next due time in advance.
+//!
+//! # A new loop
+//!
+//! Every background loop holds a `Duty`. A periodic loop looks like this:
+//!
+//! ```text
+//! let duty = Duty::new("free space checks");
+//! loop {
+//!     check().await;
+//!     duty.due_in(interval);
+//!     clock::idle_for(interval).await;
+//! }
+//! ```
+//!
+//! An event-driven loop calls `Duty::due_at` with its next deadline, or with `None` if it has none. It waits
+//! for that deadline with [`idle_until`]. Within either kind of loop, bound each call with [`timeout_at`] or
+//! `Work::timeout_at`, and pause between attempts with `Retries`.
+//!
+//! Any fault explains an overdue duty until `sim/src/rules/lag/jobs.rs` lists what the job depends on.
 
 use std::future::Future;
 pub use std::time::{Duration, Instant};

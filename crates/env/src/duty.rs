@@ -2,6 +2,8 @@
 //!
 //! A job that is frozen cannot report that it is late. So a loop states beforehand when it must come round again, and a single piece of
 //! work states that it has begun. The simulator fails a run in which a duty stays overdue without a fault.
+//!
+//! The module doc of [`crate::clock`] shows how a loop uses a duty.
 
 use std::any::Any;
 #[cfg(madsim)]

@@ -2,6 +2,8 @@
 //!
 //! [`clock::sleep`] and [`clock::timeout_at`] report themselves. This module is for code that knows more: what its work waits for, or
 //! that several pauses belong to the same work. Production reports nothing, and reads no clock for it.
+//!
+//! The module doc of [`crate::clock`] says when to use each of these types.
 
 use std::future::Future;
 use std::panic::Location;

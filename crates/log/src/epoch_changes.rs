@@ -1,5 +1,17 @@
 //! Changes of a log's leader epochs since its checkpoint file was written. The disk's journal records them, so that a new
 //! epoch costs no replacement of a file. Pure.
+//!
+//! Replicas find where their logs diverge by their leader epochs. Invariant: no record is durable without its
+//! epoch, so the first write of an epoch waits until the journal has the change. Replacing
+//! `leader-epoch-checkpoint` for that would cost a file replacement per partition at each failover. Instead,
+//! a new epoch waits up to 20 ms, and one journal write records many partitions.
+//!
+//! The file is rewritten after 32 changes, when epochs fill the journal, or if there is no journal. A crash
+//! can come between that rewrite and the journal's `Saved` entry, so applying the changes twice must have no
+//! effect.
+//!
+//! A batch's CRC does not cover its epoch. Recovery therefore takes the epochs from the batches only if the
+//! file or the journal is corrupt.
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 

@@ -1,4 +1,20 @@
 //! Loads a coordinator's state from its partition.
+//!
+//! A coordinator decides from its state in memory, so that state must include every record that can ever be
+//! committed before the coordinator's own appends. Three races threaten this invariant:
+//!
+//! - An append of the previous coordinator may still be in the partition's queue. The leader epoch alone does
+//!   not fence it, since a coordinator can be replaced within one epoch. So the new coordinator first
+//!   announces its incarnation. The partition returns its log end, and rejects earlier coordinators from then
+//!   on.
+//! - The high watermark of a new leader may lag behind committed records, and records above it may still be
+//!   lost. So the load waits until the high watermark has reached that log end, and then reads up to it.
+//! - Compaction may run during the load, and remove the tombstone of a record that was already read. So all
+//!   reads use one view of the log, which keeps the replaced segments readable. If a repair replaces a
+//!   corrupt segment, the load starts over with a new view.
+//!
+//! A corrupt batch blocks the load while another replica may still repair it. After that, the state machine
+//! decides whether the batch may be skipped.
 
 use std::{convert::Infallible, sync::Arc};
 

@@ -186,7 +186,31 @@ impl Actor {
         Next::Wait(before_wait(&mut self.state))
     }
 
-    /// Handles one event, or returns the operation for it.
+    /// Handles the partition's most urgent event.
+    ///
+    /// A shard runs many partitions on one task, so a partition cannot await its events in a loop of its own.
+    /// This function takes the place of that loop's biased `select!`. Its result is one of:
+    ///
+    /// - `Ready(None)`: an event was handled. The caller runs `after_event`, which publishes the changes.
+    /// - `Ready(Some(operation))`: the next work must await the disk, so it needs a task of its own.
+    /// - `Pending`: nothing is left to handle or to publish.
+    ///
+    /// The sources are polled in this order:
+    ///
+    /// 1. The first assignment of a new partition, which the log and the view have yet to follow.
+    /// 2. The write in progress. Its completion returns the log, which step 5 needs.
+    /// 3. Events that need no log: control messages, completed fsyncs and answers to calls. They are handled
+    ///    during a write too, so a partition with a hanging disk can still resign or stop.
+    /// 4. A deadline that has passed. The tick precedes the queue, because a busy queue may never be empty,
+    ///    and would postpone request timeouts and replication retries indefinitely.
+    /// 5. Work that needs the log, including the queue. `use_log` takes nothing while a write owns the log,
+    ///    so at most one operation changes the log at a time.
+    ///
+    /// Invariant: after `Pending`, every future that the partition waits for has been polled with the shard's
+    /// waker. Step 5 can create two kinds of future after steps 2 and 3 have run: a write, and a call such as
+    /// the verification of a transaction. A future that was never polled wakes nobody, and the partition
+    /// would stall until an unrelated event. The end of this function therefore polls both. Deadlines and
+    /// retention checks need no waker here, because the shard watches them for all its partitions.
     fn poll_next(&mut self, cx: &mut Context<'_>, now: Instant) -> Poll<Option<Operation>> {
         let is_new = std::mem::take(&mut self.is_new);
         if is_new || self.poll_write(cx) || poll_event(&mut self.state, cx).is_ready() {

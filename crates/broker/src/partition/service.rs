@@ -93,8 +93,34 @@ impl Handler<ReadRecordsRequest> for PartitionService {
     }
 }
 
-/// Reads the committed batches from `offset` on, for a replica on another broker that has lost them. Empty if the replica here lacks
-/// them too. `None` if it has not reached that offset, or cannot read them yet. A compacted log is first cleaned up to `cleaned`.
+/// Reads the committed batches from `offset` on, for a replica on another broker (the caller) that has lost
+/// them.
+///
+/// The response has no batches if this replica lacks them too. `None` means that this replica has not reached
+/// `offset` or cannot read it yet, and the caller asks again.
+///
+/// # Compacted logs
+///
+/// Each replica compacts its own log, and the caller has cleaned up to `cleaned`. If this replica has cleaned
+/// less (`is_less_cleaned`), it may still have a record whose tombstone the caller has already applied.
+/// Copying that record into the caller's cleaned range could bring a deleted key back. By default, this
+/// replica therefore cleans up to `cleaned` first, and answers `is_cleaning` meanwhile.
+///
+/// Always waiting for the cleaner would be simpler, but in three cases the wait can be long or endless:
+///
+/// 1. Compaction is paused during this log's own repair, which may in turn be waiting for the caller.
+/// 2. `min.compaction.lag.ms` protects a segment that the caller has already cleaned, perhaps with a faster
+///    clock.
+/// 3. This replica leads, and the pass would end above the last stable offset. That offset may not advance
+///    until the caller is repaired and back in the ISR, so the partition would deadlock.
+///
+/// `is_held_back` covers the first two cases, and `leader_sends_dirty` the third. This replica then sends its
+/// uncleaned records (`sends_dirty`), and the caller cleans them again.
+///
+/// Invariant: uncleaned records are sent only from a range in which no replica can have removed a tombstone
+/// or a marker (`is_cleanable`, which `leader_sends_dirty` checks too). The caller then still has every
+/// tombstone that it needs. Tombstones expire only below `cleaned.everywhere`, the offset that all replicas
+/// have cleaned.
 async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<ReadRecordsResponse> {
     let view = partition.view();
     if view.high_watermark <= offset {

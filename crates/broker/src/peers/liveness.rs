@@ -1,4 +1,16 @@
 //! Tracks which other nodes' processes are alive, by the connections for Raft's messages.
+//!
+//! When a broker's process dies, its connections close one by one, and a client often notices before the
+//! other brokers do. The client at once asks a surviving broker for the new leader. If that broker still
+//! names the dead one, librdkafka waits a second before it asks again.
+//!
+//! Before a broker answers Metadata or FindCoordinator, it therefore pings all connected nodes (`ask_all`). A
+//! dead process shows as a closed connection, and the handler then waits briefly for the new leaders. Pings
+//! are numbered, so an answer to an earlier ping does not count for a later one.
+//!
+//! The wait is bounded by `ANSWER_TIMEOUT`, so a frozen node delays a request only that long. The rate of
+//! pings is bounded too, so clients cannot flood the cluster through Metadata requests. This state only
+//! delays responses: the controller alone decides whether a broker is fenced.
 
 use std::collections::BTreeMap;
 

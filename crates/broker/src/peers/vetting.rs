@@ -1,19 +1,38 @@
-//! Decides whether a process that has a member's ids is that member, or was started from a copy of its data.
+//! Decides whether a process with a member's ids is that member, or a clone that was started from a copy of
+//! its data.
 //!
-//! A node that has restarted or moved looks like a copy, except that its former process has ended. So this node asks at the addresses
-//! that it knows itself, and whoever runs there keeps its place:
+//! A clone has the original's node id, directory id and Raft id. If both took part, one Raft id could vote
+//! twice, and a leader could count the clone's acknowledgements for the original. Only the incarnation, a
+//! random id per process, differs. Invariant: this node admits one incarnation per member at a time.
 //!
-//! 1. It asks for the member itself. The new process is admitted if it answers there, and refused if another one does.
-//! 2. If nobody answers, the member may only be down. It then asks for each other member about which the greeting disagrees with
-//!    this node. One that runs shows that the new process belongs to a copy of the cluster.
-//! 3. If none runs, all originals may be down. Then only the greeting itself can show that.
-//! 4. Voters that have moved keep all committed metadata. So a majority at new addresses that lacks this node's registration was
-//!    started from a backup.
+//! Rejecting every new incarnation would also reject restarts and moved nodes. These differ from a clone only
+//! in that the former process has ended. So this node asks at the addresses that it knows itself, with a
+//! greeting that changes nothing there. A process that answers keeps its place:
+//!
+//! 1. This node asks at the member's address. The newcomer is admitted if it answers there, and refused if
+//!    another process does.
+//! 2. If nobody answers, the original may only be down. This node then asks each other member about which the
+//!    newcomer's greeting disagrees with it. If one of them runs, the newcomer belongs to a clone of the
+//!    cluster.
+//! 3. If none runs, only the greeting can reveal a clone. The newcomer may state that it was refused as a
+//!    clone before. Or it may have new addresses for several voters, and omit this node from its list of
+//!    voters.
+//! 4. Voters that have moved keep all committed metadata. So a majority at new addresses that lacks this
+//!    node's registration was started from a backup. Only a node without a vote applies this rule.
+//! 5. Otherwise the member has moved, and is admitted. A clone that passes all these checks is not detected.
+//!
+//! A silent original keeps its place while its connection is open, since it may only be busy. The newcomer
+//! then gets an error and tries again. A refused process ignores the rest of the answer, so it learns nothing
+//! about the original cluster's members.
+//!
+//! The other protocols rely on the outcome. A gRPC caller must be admitted or registered, and a replication
+//! peer must be registered with its broker epoch and incarnation. Both checks wait up to 2 s, because a call
+//! can overtake its sender's greeting or registration.
 //!
 //! These checks prevent mistakes, not attacks, and have limits. An original counts as down if it does not
 //! respond within `controller.quorum.request.timeout.ms`. If all voters are down, a running node rejects
-//! copies of them that are older than its own startup, but cannot detect newer ones. The checks that apply
-//! while an original is down need feature level 2. A copy remembers that it was refused only until it
+//! clones of them that are older than its own startup, but cannot detect newer ones. The checks that apply
+//! while an original is down need feature level 2. A clone remembers that it was refused only until it
 //! restarts.
 
 use std::{collections::BTreeSet, io};

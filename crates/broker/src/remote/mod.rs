@@ -1,5 +1,32 @@
 //! Reads the records that only the object store has: those from a partition's log start up to its local start.
 //!
+//! # Eviction
+//!
+//! A slow consumer can take so long between requests that its chunk is evicted before it returns. With plain
+//! LRU, many slow consumers would evict each other's chunks forever, and none would advance. Protecting every
+//! chunk for a long time would instead let consumers that ask once and leave block the cache.
+//!
+//! So a new chunk is protected for only 100 ms, in which a waiting request takes it. If the chunk is evicted
+//! unread and requested again, its reader is slow but present. The second load reserves the chunk for up to
+//! 10 s. Reservations take at most half of the cache, and further slow readers queue while fast readers pass
+//! them.
+//!
+//! Invariant: no entry depends on another, so any entry can be evicted alone. An evicted chunk still counts
+//! as memory until the last response that contains it is sent. While a load waits for memory, the broker
+//! disconnects consumers that read such a response too slowly.
+//!
+//! # Aborted transactions
+//!
+//! Each chunk carries its own list of aborted transactions. A `read_committed` response ends with the first
+//! chunk that has one, so only a record's own chunk says whether the record is aborted. Merging the lists of
+//! several chunks could hide committed records, because objects can disagree:
+//!
+//! - A replica whose log began within a transaction lists that transaction with a later first offset.
+//! - A restore or an unclean election can lose an abort marker.
+//! - An unclean election can lose a commit marker, and the new leader may then abort that transaction.
+//!
+//! # Modules
+//!
 //! | module | task |
 //! | --- | --- |
 //! | `log` | finds the chunk with an offset, through catalog and footer, and reads ahead |

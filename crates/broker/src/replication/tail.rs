@@ -1,9 +1,22 @@
-//! The latest writes of a leader, which its followers get without a read or a check of the log.
+//! The latest writes of a leader, its *tail*, which followers get without a read of the log.
 //!
-//! Their CRCs were checked when they arrived. The buffers of the requests are not kept: these count as the producers' memory, which
-//! a slow follower must not hold. So small batches are copied, once for all followers. Of a large one only the header is kept, and the
-//! rest leaves the page cache by sendfile. That header has the CRC, so a follower rejects the batch if the file has changed meanwhile.
-//! The leader then reads the records from its log, which reports and repairs corruption.
+//! Reading each batch back from the log would cost a read and a CRC check per follower, although the CRC was
+//! checked on arrival. The leader therefore keeps each write until it has sent the write to all in-sync
+//! followers.
+//!
+//! Keeping the request's own buffer would avoid a copy. That buffer counts against the producers' memory
+//! budget, however, which one slow follower could then exhaust. So the tail has its own budget:
+//!
+//! - Small batches are copied once, and all followers share the copy. With TLS, all batches are copied.
+//! - Of a large batch, only the header is kept. The rest leaves the page cache by sendfile.
+//!
+//! The file can change between the write and the sendfile. The header in memory has the original CRC, so the
+//! follower rejects such a batch, writes nothing and closes the connection. The leader's next attempt reads
+//! the log, which detects corruption and has it repaired.
+//!
+//! Invariant: the tail is only a cache, and may have gaps. If its budget is exhausted or a range has left the
+//! page cache, the records are read from the log (`records`). That read also checks each batch's offset and
+//! leader epoch, which no CRC covers.
 
 use std::{collections::VecDeque, sync::Arc};
 

@@ -1,8 +1,21 @@
-//! Measures how long messages take to reach the broker of followers.
+//! Measures how long messages take to reach a follower's broker, so that leaders do not mistake a slow link
+//! for a lost message.
 //!
-//! A leader repeats a message that has no answer in time. Behind a slow link the message is not lost but still on its way, in buffers
-//! that the sender cannot see, and the repetition would void it. So the receiver sends receipts, which count the messages that have
-//! arrived, and leaders wait longer by the delay that these show.
+//! A leader that gets no answer for 1 s opens a new exchange, and the follower then ignores the messages of
+//! the old one. On a slow link, those messages are not lost but queued, in buffers that the sender cannot
+//! see. With a fixed timeout, each retry would invalidate the records in transit and add more to the queue.
+//!
+//! The receiving broker therefore sends transport-level acks, called receipts, with the number of messages
+//! that have arrived on the connection. The sender remembers when it queued each write. The delay is the age
+//! of the oldest unconfirmed write, or the transit time that the last receipt showed, whichever is longer.
+//! Leaders extend their timeouts by the part of that delay which exceeds the normal interval between
+//! receipts.
+//!
+//! Receipts affect only the timing of retries. They do not say that a record was written, and never advance
+//! the high watermark.
+//!
+//! A receipt is encoded as a `NotYet` for a partition that cannot exist, so a broker of version 0.2 ignores
+//! it. Such a broker also sends no receipts, and its delay counts as zero.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,26 @@
 //! Reconciles a partition's tier with the store, when either has lost something. Nothing here changes an object.
+//!
+//! The metadata can be older than the store: after a restore from a backup, after `norn metadata recover`, or
+//! after a clone has owned the store. All tiers are then marked as outdated. Uploading from the old state
+//! would turn the newer objects into garbage. Adopting the newest manifest blindly would join two logs that
+//! may have different records at the same offsets.
+//!
+//! Invariant: the leader of an outdated tier rejects records until it has compared its log with the newest
+//! manifest. Clones use the same leader epochs, so the comparison uses the bytes of the last common batch.
+//!
+//! - If the logs agree, the leader adopts the manifest.
+//! - If they differ, the leader keeps its own records. The other records become a fork if this cluster owns
+//!   the store.
+//! - After a recovery of the metadata, the store has this cluster's own commits, so the store wins. The
+//!   exception is a manifest whose offsets a later leader has reused: it was never committed, and becomes a
+//!   fork.
+//!
+//! A write that was in progress can extend the log during the comparison. `find_manifest` therefore checks
+//! the log end again before it commits, and otherwise leaves the decision to the next attempt.
+//!
+//! A clone's retention must not delete records that this cluster still has on disk. So only the first
+//! comparison after a restore adopts a log start above the local one, unless this cluster's own
+//! `retention.ms` has expired those records.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 

@@ -6,6 +6,25 @@
 //!
 //! There are two time-outs. A process that sends nothing at all is frozen or out of reach, and gets the short one. One that still
 //! pings, but does not follow the metadata, may only be busy, and gets the long one.
+//!
+//! # Fencing before the timeout
+//!
+//! Waiting for a timeout would make every crash cost seconds, although the operating system reports a dead
+//! process at once. A closed connection alone proves nothing, so the controller dials the broker. One refusal
+//! may come from a port that is about to open, so the broker is fenced after two refusals in a row. It is
+//! also fenced if another incarnation answers at its address.
+//!
+//! Frames that the process sent before it died can arrive after a refusal. A frame therefore restarts the
+//! count, but does not end the suspicion. If frames and refusals keep alternating, the broker is alive and
+//! its address is wrong, and only the timeouts apply. A new controller dials all brokers, since one may have
+//! died together with the previous controller.
+//!
+//! # Two processes with one node id
+//!
+//! Invariant: a node has at most one session. If a new incarnation registers while a session exists, the
+//! controller probes the old one. The registration is rejected if the old process answers, and accepted
+//! otherwise, so a restart need not wait for a timeout. A registration also names the broker epoch that it
+//! replaces, so a delayed one cannot replace a newer one.
 
 pub(super) mod invariants;
 

@@ -1,8 +1,23 @@
 //! The state of a consumer or share group, with one append in flight.
 //!
-//! A later append may succeed after a rejected one, which could give a partition two owners. So a group's changes wait in a
-//! queue, and only its front is written. Decisions read the head, which has all changes. Readers and the replies to members
-//! depend only on committed changes. After a rejected append, the head is the committed state again.
+//! Each change builds on the previous ones: one releases a partition, and the next assigns it to another
+//! member. If appends were pipelined, the first could be rejected and the second succeed, and the log would
+//! give the partition two owners. So changes wait in a queue, and only its front is being written. Invariant:
+//! the log contains a prefix of the queue.
+//!
+//! The group still handles heartbeats during an append, because it keeps its state twice, in maps that share
+//! their unchanged parts. Decisions read the *head*, which has all staged changes. Descriptions read the
+//! *committed* state. A reply to a member waits only for that member's own changes, so a heartbeat that
+//! changes nothing is answered at once.
+//!
+//! A change is a list of records that is never split. An append can end in four ways:
+//!
+//! - It is committed. Its changes are applied to the committed state, and their replies are sent.
+//! - It is too large, and has several changes. They are written again in smaller batches.
+//! - It is rejected for another reason. The head is reset to the committed state, and all waiting requests
+//!   fail.
+//! - It times out. The append may still be committed, so nothing is rolled back. The waiting requests fail,
+//!   and requests add no changes until the outcome is known.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

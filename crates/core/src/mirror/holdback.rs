@@ -1,7 +1,21 @@
-//! Holds the offsets of groups back until the results of their work are copied, so that a failover skips nothing.
+//! Holds the offsets of groups back until the results of their work are copied, so that a failover skips
+//! nothing.
 //!
-//! An application writes its results before it commits. So all high watermarks that are read after an offset lie beyond its
-//! results, whichever topics have them. Last stable offsets do not: a transaction's marker may reach the group first.
+//! An application reads input, writes its results, and then commits the input offset. The mirror copies
+//! offsets and records independently. If the offset arrived first and the source then failed, the application
+//! would resume after input whose results are lost.
+//!
+//! The mirror does not know which topics hold a group's results. But any high watermark that is read after an
+//! offset lies beyond that offset's results. So each round reads the offsets first, and then the high
+//! watermarks of all mirrored partitions. Invariant: offsets are released only when every copy has reached
+//! high watermarks that were read after them.
+//!
+//! Last stable offsets would not do in place of high watermarks, because a transaction's marker may reach the
+//! group before it reaches the results.
+//!
+//! A busy source is always ahead of its copies, so the newest reading might never be released. One reading
+//! therefore waits until the copies reach it, and later readings do not displace it. As a consequence, one
+//! lagging partition holds back the offsets of all groups of the mirror.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,8 +1,20 @@
-//! Decides whether a leader appends a marker.
+//! Decides whether a leader appends a transaction marker.
 //!
-//! A coordinator repeats a marker until it has an answer, so a delayed copy may arrive during the producer's next transaction.
-//! The producer's epoch does not tell the two apart before version 2 of the protocol. So each copy names the partition's leader
-//! epoch and the coordinator's record of the decision, and the leader remembers the latest that it has appended.
+//! A coordinator repeats a marker until it has an answer, so a delayed copy may arrive during the producer's
+//! next transaction. That copy would commit or abort the wrong records. The producer epoch cannot tell the
+//! two transactions apart, because it stays the same before version 2 of the protocol.
+//!
+//! So each request names the coordinator epoch and the offset of the Prepare record, which together order the
+//! coordinator's decisions. The leader remembers the latest pair per producer, and answers a repeat like a
+//! duplicate batch. Invariant: a marker never ends a later transaction than the one that it was decided for.
+//!
+//! That memory is lost at a leader change. So each request also names the partition's leader epoch, and a new
+//! leader rejects the copies that were meant for its predecessor. The coordinator then sends the marker
+//! again, and the log may get it twice. That is harmless, because the next transaction begins only after the
+//! coordinator has an answer.
+//!
+//! An operator's abort and the end of a hanging transaction have no coordinator. They keep the coordinator
+//! epoch of the producer's last marker, so they fence no coordinator.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,26 @@
 //! Open transactions whose marker may be lost.
 //!
-//! Consumers tell transactions apart by their markers alone. Without its marker, a transaction would get the outcome of its
-//! producer's next one. So the leader holds that producer's batches and commits back, until its coordinator has been asked.
+//! An unclean election, or a power loss under `flush.mode=async`, can lose a marker that the coordinator
+//! considers written. Consumers tell a producer's transactions apart by their markers alone. The records
+//! would therefore take the outcome of the producer's next transaction, and aborted records could become
+//! visible.
+//!
+//! Invariant: while an open transaction may have lost its marker, its producer can neither append nor commit
+//! in this partition. An abort is never held back, since it exposes no records. Waiting for the transaction
+//! timeout would not help, because the next transaction can commit long before that.
+//!
+//! The leader asks the coordinator which epoch is open in this partition, and which epoch last aborted there
+//! (`Testimony`). `Suspect::fate` decides from those epochs, without any clock. The coordinator commits a
+//! record before it answers, which proves that it has not been deposed.
+//!
+//! In protocol version 1, consecutive transactions share an epoch. After an abort in that epoch, the records
+//! may belong to the open transaction or to the aborted one (`Fate::Doubtful`). The leader then has the
+//! coordinator abort the open transaction in all partitions. If its commit is already decided, the leader
+//! aborts the suspect in its own partition only.
+//!
+//! A transaction that is merely older than `transaction.max.timeout.ms` is checked too, but holds nothing
+//! back. A coordinator of version 0.3 reports only whether a transaction is open, which suffices only for
+//! that case.
 
 use std::collections::BTreeMap;
 

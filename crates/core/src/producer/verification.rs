@@ -2,6 +2,20 @@
 //!
 //! A batch that arrives after its transaction's marker would open one that nobody ends. So the leader first asks the
 //! coordinator, and the producer's batches wait meanwhile.
+//!
+//! The answer can be stale when it arrives, because the transaction may have ended in the meantime. So the
+//! leader notes its log position before it asks (`since`), and `admits` compares that with the producer's
+//! last marker. Invariant: a batch opens a transaction only if that transaction's marker is still to come.
+//!
+//! - In protocol version 1, a marker at or after `since` may have ended this very transaction. The leader
+//!   asks again.
+//! - In version 2, this transaction's marker would have raised the producer epoch and fenced the batch. Any
+//!   other marker belongs to the previous transaction, so the batch is appended.
+//! - An answer with a lower coordinator epoch than the last marker comes from a deposed coordinator. The
+//!   leader asks again.
+//!
+//! The producer's later batches wait behind the first one, so they stay in order. Other producers are not
+//! delayed.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,25 @@
-//! How far the replicas of a compacted partition have cleaned their logs, and when a cleaned log can no longer be trusted.
+//! How far the replicas of a compacted partition have cleaned their logs, and when a cleaned log can no
+//! longer be trusted.
 //!
-//! Each replica cleans its own log. A removed record is safe only while the record that replaced it exists, and a removed tombstone
-//! only while no replica has an older record of its key. A follower for which either may be false copies the log again.
+//! Each replica cleans its own log, at its own pace. Two invariants keep the replicas equivalent:
+//!
+//! 1. A record may be missing only while the record that replaced it exists.
+//! 2. A tombstone may be removed only when no replica has an older record of its key.
+//!
+//! Expiring tombstones by time alone would break the second one. A replica that is down for longer than
+//! `delete.retention.ms` would never get the tombstone, and would serve the deleted key once it leads. So
+//! each Ack reports the follower's cleaned offset, and each Append carries the minimum over all assigned
+//! replicas (`everywhere`). Tombstones expire only below that minimum. After a new exchange with a follower,
+//! the minimum cannot rise until that follower reports again, since its disk may be new.
+//!
+//! A follower that copies cleaned records inherits the leader's `sparse_end`, because it lacks the replaced
+//! records too.
+//!
+//! A follower empties its log and copies the leader's if either invariant may be broken:
+//!
+//! - An unclean election may have lost the records that replaced some of its own (`predates`).
+//! - The others have advanced the minimum without it (`was_left_out`). That happens if the replica was
+//!   reassigned away and back while its broker was down, or if its disk was restored from a backup.
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 

@@ -2,6 +2,14 @@
 //!
 //! The controller never removes a living leader unasked, since its successor might lack records that were acknowledged with
 //! `acks=1`. Once the move waits for nothing else, the leader drains, and then asks for the ISR without itself.
+//!
+//! The ISR can change during the drain, and a new member might lack acknowledged records. The leader's
+//! request names the partition epoch, so the controller accepts it only for the very ISR for which the leader
+//! has drained. Invariant: once the leader is draining, it keeps draining for the rest of that partition
+//! epoch, because its request may still be on its way.
+//!
+//! A drain delays `acks=1` producers until the followers have caught up. So the leader first waits, for at
+//! most `CLOSE_TIMEOUT`, for a moment when they are close behind.
 
 use std::time::{Duration, Instant};
 

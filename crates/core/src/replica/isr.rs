@@ -1,8 +1,18 @@
 //! A leader's AlterPartition requests for another ISR (KIP-497).
 //!
-//! Only the image changes the ISR. But the controller may elect a new member before this leader learns of it. So a replica that
-//! a request adds counts for the high watermark as soon as the request is sent. It stops to count if the controller rejects
-//! that request, or if the image shows a higher partition epoch, which voids all earlier requests.
+//! The controller commits an ISR change before the leader sees it in the image, and may elect any member at
+//! once. Suppose that the leader counted only the ISR in its image. It could then commit records without a
+//! replica that the controller has just added, and the election of that replica would lose them.
+//!
+//! Invariant: the high watermark waits for every replica that is, or may be, in the controller's ISR. This
+//! set is the *maximal ISR*. An added replica counts from the moment the request is sent. A removed replica
+//! counts until the image shows its removal.
+//!
+//! An added replica stops counting if the controller rejects the request, or if the image shows a higher
+//! partition epoch, which invalidates all earlier requests. A timeout is not enough, because the request may
+//! still be executed later. After an unknown outcome, the leader therefore sends another request, even if the
+//! ISR should stay the same. That request raises the partition epoch, so the high watermark does not wait for
+//! the replica forever.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -1,10 +1,26 @@
-//! The replicas that may lead next, as the present leader sees them.
+//! The replicas that may lead next, as the current leader sees them.
 //!
-//! `acks=1` is answered before any follower has the records, so a change of leader may lose them. A planned change need not. During
-//! a *handover* the leader answers `acks=1` only for records that all possible successors have. It is *drained* once they also have all
-//! that it acknowledged before, and only then is the controller asked to elect. Producers are delayed meanwhile, but never rejected.
+//! # Handovers
 //!
-//! A leader without a controller cannot know whether it still leads. A *rival* is a replica that the controller may have elected.
+//! `acks=1` is answered before any follower has the records, so a leader change can lose them. A planned
+//! change, called a *handover*, avoids that. Waiting until the followers have caught up is not enough,
+//! because the leader would acknowledge more records between that moment and the election.
+//!
+//! So during a handover, the leader answers `acks=1` only for records that all possible successors have. The
+//! leader is *drained* once they also have everything that it acknowledged before, and only then is the
+//! controller asked to elect. Invariant: during a handover, the leader acknowledges no further record that a
+//! possible successor lacks. Producers are delayed meanwhile, but not rejected.
+//!
+//! The possible successors are the maximal ISR, and the eligible leader replicas (KIP-966) that are
+//! connected. During a shutdown, new acknowledgements also wait for the stopped eligible replicas, since one
+//! of them may start first. A slow follower cannot block a shutdown forever: after a timeout it leaves the
+//! ISR, provided that another member has all acknowledged records.
+//!
+//! # A leader without a controller
+//!
+//! Such a leader cannot know whether it still leads. A *rival* is a replica that the controller may have
+//! elected. If there is one, the leader redirects clients to the most likely rival. Naming no leader would
+//! make clients ask the same isolated node again and again.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

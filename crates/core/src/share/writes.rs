@@ -1,8 +1,25 @@
 //! Decides when a leader stores a share-partition, and what has to wait for a write.
 //!
-//! One write is in flight, and the next covers all changes since. A write also proves that no other leader has taken the state over,
-//! and that nobody has reset it. So a leader delivers records only shortly after a write, under a lease. Its successor confirms
-//! nothing until that lease is over: a deposed leader then cannot deliver a record whose acceptance was confirmed.
+//! An acknowledgement applies in memory at once, and is confirmed when a later write is committed. One write
+//! is in flight, and the next covers all changes since, so nothing is rolled back. A rejected write drops the
+//! state with its locks, and the task reads the state again.
+//!
+//! A leader delivers records from its state in memory, and may have been deposed without knowing it. Its
+//! successor could then confirm the acceptance of a record that the old leader delivers again. Invariant:
+//! once the acceptance of a record is confirmed, no later request gets that record.
+//!
+//! A read cannot prove leadership, because a deposed share coordinator may still answer it. A committed write
+//! does prove that no other leader has taken the state over, and that nobody has reset it. So each write acts
+//! as a lease:
+//!
+//! - A leader writes the state back before its first delivery, and again for each new session. That write
+//!   fences earlier leaders.
+//! - A leader delivers only to requests that arrived at most `LEASE` after a successful write began.
+//! - A new leader confirms nothing until `LEASE_WAIT` after its first write. Its predecessor's lease has then
+//!   expired.
+//!
+//! The lease assumes that the two brokers' clocks run at roughly the same speed. They need not show the same
+//! time.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,15 @@
 //! What the owner may delete in the store, and when. Deleted records wait for a delay, during which a manifest still lists them.
+//!
+//! Retention, DeleteRecords, merges and repairs list their objects as dropped in the next manifest, with the
+//! time. Deleting a topic or switching tiering off writes a tombstone: the last manifest, with the time. The
+//! leader deletes the objects later. For a deleted topic, the active broker with the lowest id does.
+//!
+//! A restore can race with the end of the delay. So that broker commits a purge before it deletes anything,
+//! the restore's metadata entry cancels the deletion, and the controller accepts only the first of the two.
+//!
+//! A new owner's metadata may be old, so it resumes only the deletions that have a tombstone
+//! (`Retirement::Forget`). Between a metadata recovery and the takeover of the store, no leader can write a
+//! tombstone. The controller therefore refuses to switch tiering off during that time.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,8 +1,30 @@
-//! Decides whether a broker acts for the owner of the store, from feature level 7 on. `lease` describes the objects.
+//! Decides whether a broker acts for the owner of the store, from feature level 7 on. `lease` describes the
+//! objects.
 //!
-//! A clone has all that its original has on disk. So a broker is a *member* of an owner epoch only by what its process knows: it has
-//! seen the epoch committed, or a running member has told it. Brokers that are no members need a new epoch. They create it only
-//! after the leases in the store have fallen silent, and only one cluster can create it.
+//! A clone or a restored backup of a cluster uses the same folder in the store. If both changed it, each
+//! would delete the other's objects as garbage. Invariant: while the store accepts puts, at most one cluster
+//! changes a folder at a time.
+//!
+//! No id or token on disk can identify the owner, because a clone has a copy of it. So a broker is a *member*
+//! of an owner epoch only by what its process knows: it has seen the epoch committed, or a running member has
+//! vouched for it. After a restart of all brokers no member is left, and the cluster needs a new epoch, just
+//! as a clone does. These rules handle the races:
+//!
+//! - Two clusters can want the next epoch at once. Epoch numbers have no gaps, so both try to create the same
+//!   object, and the conditional put lets only one succeed.
+//! - A cluster can crash after that put. It commits the number and a nonce first, so it recognizes its own
+//!   object afterwards.
+//! - The owner can still be running. Unless all leases are released, a cluster first waits for
+//!   `SILENT_CHECKS` intervals without a renewal. A gap between two listings counts for at most two
+//!   intervals, since an outage of the store also stops renewals.
+//! - The owner can be paused, and resume later. One listing permits changes for only `CONFIRMED_INTERVALS`,
+//!   and a new owner waits that long before it acts.
+//! - A rival can be silent only because it is restarting. A process that has seen a clone running therefore
+//!   does not take over on silence.
+//!
+//! A cluster that sees a foreign epoch or a higher claim (the fencing token) resigns, and only reads while
+//! the other cluster may be running. If the store is too full for a new epoch, a provisional owner may delete
+//! but not upload (`tier/owner/keeper/provisional.rs` in the broker).
 //!
 //! Ownership has two known limits. While the store accepts no puts, no lease shows that the original runs, so
 //! a clone with the same addresses may delete objects. A new owner also forgets that tiering was disabled, if

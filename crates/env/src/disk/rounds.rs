@@ -4,6 +4,13 @@
 //! also go on together, so that their logs share a group commit, and their messages a write to the socket.
 //!
 //! Each caller learns the outcome of its own write, after that write. The simulator ends writes in any order, so it needs no rounds.
+//!
+//! Batching has two hazards. One write can hang, and would then block the writes of other partitions behind
+//! it. So after `TIMEOUT` the round reports the finished writes, and gives each write that has not started a
+//! job of its own. A caller can also be cancelled, so the round runs on a task that no caller owns.
+//!
+//! Invariant: each write runs exactly once. The disk's thread and the round's task both take writes from one
+//! queue under its lock, so they cannot both start the same write after a timeout.
 
 use std::collections::VecDeque;
 use std::io;

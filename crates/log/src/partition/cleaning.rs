@@ -2,6 +2,27 @@
 //!
 //! A swap renames a durable file, syncs the directory, and only then removes the inputs. After a crash in between, a start finds
 //! both, and removes the lower generations. A full disk fails the step, and leaves the log online.
+//!
+//! # Crash safety
+//!
+//! Invariant: after recovery from a crash at any step, the log has each removed record's replacement, and
+//! exactly one version of each offset.
+//!
+//! 1. `Flush` makes the log durable before anything is removed. Otherwise a power loss could take a new
+//!    record after the cleaner has removed the old one.
+//! 2. `Begin` removes the producer snapshots below the end of the pass, and saves that end as the *reach*.
+//!    The log is never truncated below its reach. It is emptied instead (`restart_cleaned`).
+//! 3. `Swap` replaces some segments by one of a higher generation. Older views keep their open files, so
+//!    readers finish with the old bytes.
+//! 4. `Finish` saves the new cleaned offset. Until then the log is due for another pass.
+//!
+//! The cleaner works on a view, while the partition may truncate the log or delete segments. So each step
+//! names the state that it was based on, and is cancelled if the log was truncated or an input is gone.
+//!
+//! The checkpoint also lists the generations that the last pass left. A segment of a lower generation is an
+//! old copy, which may have keys whose tombstones are gone, so the replica counts as having lost records. If
+//! the checkpoint itself is lost, the next pass cleans the whole log, and the tombstones' retention starts
+//! again.
 
 use std::sync::Arc;
 

@@ -3,6 +3,14 @@
 //! No CRC covers a batch's base offset, length, leader epoch or magic, and many consumers check no CRC at all. So each index interval
 //! has a digest of its headers in memory. A digest that is missing or differs proves nothing: the reader then verifies the
 //! whole interval, which renews the digest. Truncations and repairs may therefore leave an outdated one.
+//!
+//! Verifying every batch on every Fetch would copy all records into user space, which sendfile exists to
+//! avoid. The digests cost 4 bytes per loaded index entry, and a Fetch of batches of 8 KiB or more reads only
+//! their headers. A Fetch of shorter batches reads the range once, 64 KiB at a time.
+//!
+//! Invariant: a digest is computed only from batches that this process has written or fully verified. Digests
+//! are not stored, so the first Fetch after a restart, a cleaning or the unloading of an idle index verifies
+//! its whole range. A bit that flips after the check, before sendfile reads the page, goes unnoticed.
 
 use std::io;
 use std::num::NonZeroU32;

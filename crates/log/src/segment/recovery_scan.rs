@@ -1,7 +1,21 @@
 //! Scans a segment whose index is missing or corrupt, or that was being written when the process died.
 //!
-//! Below the flushed offset every batch was once durable: one that is not valid now is corrupt, and is reported and skipped.
-//! Above it, the first invalid batch is where the crash interrupted a write, and the log ends there.
+//! An interrupted write and a corrupt batch look the same, but need opposite treatment. Truncating at the
+//! first invalid batch would turn one flipped bit into the loss of all later records. Keeping an interrupted
+//! write would leave a hole that no replica may be able to fill. The recorded flushed offset tells the two
+//! apart:
+//!
+//! - Below it, every batch was once durable. An invalid batch is corrupt, and is reported and skipped.
+//!   Invariant: the scan never ends the log below the flushed offset.
+//! - At or above it, the first invalid batch is where the crash interrupted a write, and the log ends there.
+//!   Valid batches may follow, since a disk can persist pages in any order. They are dropped too, so that
+//!   offsets have no gaps.
+//!
+//! Above the flushed offset each CRC is checked. The CRC does not cover the leader epoch, so a batch also
+//! counts as torn if its epoch has zeros in place of bytes of the recorded epoch.
+//!
+//! Below the flushed offset only headers are checked. A flipped bit in a header shows when the next batch is
+//! not where that header says. The scan then goes back and verifies both by their CRCs.
 
 use std::io;
 

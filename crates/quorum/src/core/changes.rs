@@ -1,10 +1,23 @@
 //! Makes an operator's [`Change`] of the members on the leader, one step after the other.
 //!
-//! Before a step that changes the voters, the leader appends an empty entry as a probe. A member that confirms it is up, has caught
-//! up, and has a working disk. The step needs such a majority among both the present and the future voters.
+//! Raft keeps a membership change safe, but not available. If a majority of the new voters is down, the
+//! quorum can commit nothing more, not even the reversal of the change. So the leader takes these steps:
 //!
-//! raft-rs silently discards a change while another is under way, so only the applied members say when one is made. The answer
-//! then waits for one more entry, with which a majority writes the commit index: no restart brings back the former voters.
+//! 1. It appends an empty entry as a probe. A member that confirms the probe is up, has caught up, and has a
+//!    working disk. A majority of both the present and the future voters must confirm it, and so must a new
+//!    voter.
+//! 2. If the leader is to lose its own vote, it transfers the leadership, and its successor starts over.
+//!    raft-rs would let it go on leading without a vote.
+//! 3. It enters a joint configuration. This leader or its successor later leaves that configuration.
+//! 4. It appends one more entry, and answers when that is committed.
+//!
+//! The last step closes a race with restarts. A commit index is written only together with later entries, so
+//! a restarted node could consider the change uncommitted and use the former voters. Invariant: once the
+//! operator has an answer, a majority has written a commit index that covers the change.
+//!
+//! raft-rs silently discards a change while another is under way. A `Change` therefore names the desired
+//! state, and each step is derived from the applied members. Any node can repeat the request until it has an
+//! answer. A demoted voter stays a learner, since a broker needs the log.
 
 use super::admission::{change as single, remove};
 use super::{Action, Core, Token};

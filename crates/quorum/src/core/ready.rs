@@ -1,6 +1,21 @@
-//! Handles a Ready of raft-rs in the order that makes Raft safe. A leader's messages are sent at once; records go to
-//! the writer; entries become visible to Raft; committed entries go to the state machine. Other nodes' messages leave
-//! once their Ready and all before it are durable, except for those that promise nothing about the disk.
+//! Handles a `Ready` of raft-rs, its batch of pending work, in the order that makes Raft safe.
+//!
+//! A vote and the acknowledgement of an entry are promises that must survive a crash. A node that forgot one
+//! could vote twice in a term, or lose an entry that the leader has counted. Invariant: such a message leaves
+//! only after its own `Ready` and all earlier ones are durable. The earlier ones matter because a `Ready`
+//! without records can acknowledge entries that are still being written.
+//!
+//! The core does not wait for the disk meanwhile, since one slow fsync would then stop its ticks and
+//! heartbeats. It passes the records to the writer task, and keeps the messages in `InFlight` until the
+//! writer reports back. Two kinds of message leave at once:
+//!
+//! - A leader's messages. The leader counts its own log towards a majority only once the writer has reported
+//!   it durable.
+//! - Heartbeat responses and read requests, which promise nothing about the disk. A node with a hanging disk
+//!   therefore answers heartbeats until `metadata.log.stall.timeout.ms`.
+//!
+//! `InFlight` is bounded in number and in bytes. While it is full, or while a snapshot is being installed,
+//! the core handles no further `Ready`.
 
 use super::{Action, Core};
 use crate::error::QuorumError;

@@ -1,6 +1,14 @@
 //! Decides how a node comes into its quorum: by founding it with all other stated voters, or by following one that exists.
 //! Pure: the owner of a [`Founding`] has the connections, the clock and the disk.
 //!
+//! To *found* a quorum is to bootstrap the cluster, and the *stated* voters are those in
+//! `controller.quorum.voters`. The difficulty is that an empty disk looks the same in a new cluster and after
+//! a disk replacement. Letting a majority of empty voters bootstrap would create a second cluster beside the
+//! data of the first. Letting an empty voter resume its old Raft id would let it forget its votes. The
+//! invariants are that a set of voters bootstraps at most one cluster while any of its logs remains, and that
+//! a Raft id belongs to one log. `histories` checks the protocol by enumerating the starts, crashes, disk
+//! replacements and message faults of three nodes.
+//!
 //! A node that has its metadata log first learns the current members from a majority of the voters, which may include itself.
 //! The node may have run with another data directory in the meantime. Then the present directory has lost its Raft id, and
 //! needs a new one. A node without a log has nothing to vote with, and waits:

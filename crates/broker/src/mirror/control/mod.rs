@@ -4,6 +4,18 @@
 //! - One broker runs a `supervisor` for each mirror. In each `round` it reads the source (`reader`, `survey`), has the controller and
 //!   the coordinators (`positions`) store what differs, and gives its `verdict` on a planned promotion.
 //! - Commands and supervisors meet at the `mailbox`. All travel between brokers as `calls`.
+//!
+//! A round reads the source in several requests, between which a topic can be recreated or a broker can lag.
+//! Settings and offsets are read by name, so the round reads the topic ids again before it uses them. A topic
+//! halts only if every source broker reports it as missing or with another id.
+//!
+//! Each copied offset is marked with the supervisor's epoch and round, and replaces only a copy with a lower
+//! mark. A planned promotion writes all offsets once more, so that no delayed copy can replace them. The
+//! controller rejects the promotion if a leader epoch has changed since the topic was found ready.
+//!
+//! Incompatibilities with the source (differences) are kept in the supervisor's memory. The metadata stores
+//! only what no comparison could find again: acceptances, skipped records, possibly missed tombstones, and
+//! deleted promoted topics.
 
 mod calls;
 mod commands;

@@ -2,6 +2,29 @@
 //!
 //! Each mirror has one `copier`, which owns a `cursor` for each partition. All that may wait runs beside it: `leaders` reads the source's
 //! metadata, `exchange` and `check` talk to one of its brokers, and `local` to a partition here.
+//!
+//! # Design
+//!
+//! A separate checkpoint of the mirror's progress could disagree with the log after a truncation or an
+//! election. So the log is the only state. Replication needs the local leader epoch in each batch, and the
+//! source's epoch goes into the base sequence, or into a marker's coordinator epoch. It is thus replicated
+//! and truncated with its records. Each cursor takes these steps:
+//!
+//! 1. Locate: read the log end and the source's epoch from the last batch. If that batch is corrupt, wait
+//!    while another replica may repair it.
+//! 2. Check: OffsetForLeaderEpoch must confirm that epoch up to the log end. If the source starts beyond the
+//!    log end, empty batches fill the gap.
+//! 3. Fetch: each request names the source's topic id and leader epoch, so a new leader or a recreated topic
+//!    forces another check.
+//! 4. Append: the cursor advances without waiting for the result.
+//!
+//! An append can race with an election, a promotion or the failure of an earlier append. The partition
+//! therefore accepts it only in the expected leader epoch, at the expected log end, and while the topic is
+//! mirrored. A rejected append sends the cursor back to step 1.
+//!
+//! An empty response is never taken for a gap, since a source that throttles the mirror also sends one. A
+//! partition that got records moves to the end of the next request, so one backlog cannot starve the others.
+//! Fetched records count against `mirror.buffer.bytes` until they are committed.
 
 mod check;
 mod copier;

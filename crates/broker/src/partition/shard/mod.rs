@@ -2,6 +2,35 @@
 //!
 //! A shard never waits for a disk or a peer, so partitions of all disks can share it. It visits those that have something to do,
 //! and a partition without work costs no task and no timer.
+//!
+//! # Design
+//!
+//! With one task per partition, small batches spend most of their CPU time on waking tasks, and on their
+//! channels and timers. A shard instead gives each partition a waker that puts the partition into a queue
+//! (`ready`), and keeps all deadlines in one table (`deadlines`).
+//!
+//! The shard works in rounds. A round visits the queued partitions in order, so their writes share one disk
+//! job and one group commit, and their messages share one socket write per peer. Visits and rounds are
+//! bounded, so a busy partition cannot starve the other partitions, nor a shard the other tasks.
+//!
+//! Invariant: a partition is polled either by its shard or by one temporary task (`loan`), never by both. A
+//! visit must not block or compute for long, not even within `task::compute`, because that delays every
+//! partition of the shard.
+//!
+//! An event can arrive on another thread during a visit. The shard clears the partition's queued flag before
+//! the visit, so such an event queues the partition again and is not lost.
+//!
+//! # Rejected alternatives
+//!
+//! - Separate shards for each disk. A shard never waits for a disk, so a hanging disk cannot delay the
+//!   partitions of another.
+//! - One replication message for a whole round. The Appends and Acks of a round already share a socket write.
+//!   `replication` and `peers` take about 4 % of the CPU time in a profile of `bench/spread.py`, which does
+//!   not justify a second protocol.
+//! - Buffering small batches in memory until a segment has 64 KiB to write. That saves about a quarter of the
+//!   CPU time at peak load. After a kill, however, the journal would hold the replica's only copy of
+//!   acknowledged records. A flipped bit in the journal's last frame looks like a torn write, so the replica
+//!   could lose those records unnoticed and then lead.
 
 mod deadlines;
 mod gathering;

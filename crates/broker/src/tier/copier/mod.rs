@@ -5,6 +5,27 @@
 //!
 //! The copier reads the partition's view like a Fetch, so no producer waits for it. It may be dropped at any point: the next leader
 //! continues at the committed manifest, and its first sweep finds what was left.
+//!
+//! # Design
+//!
+//! The store and the metadata cannot be changed atomically, and a deposed leader may still be uploading. The
+//! order of the steps makes both harmless. Invariant: a manifest is committed only after it and all its
+//! objects are in the store, and replicas delete only records that a committed manifest covers.
+//!
+//! - Each put has a new name, from the leader epoch, a counter and a random nonce. No object is overwritten,
+//!   so a late put of a former leader only creates garbage.
+//! - The controller accepts a commit only in the current leader epoch, and only if the new manifest was
+//!   derived from the committed one. So two writers cannot drop each other's objects.
+//! - Garbage is any object up to the committed manifest's sequence that neither this manifest nor a fork
+//!   names. An upload in progress has a higher sequence, so the sweeper cannot delete it.
+//! - The previous manifest stays for one more interval after the commit.
+//!
+//! An object is a range of offsets, not a segment as in Kafka, because replicas roll their segments at
+//! different offsets.
+//!
+//! A new leader's log can start above the tier's end, if it deleted records before the topic became tiered.
+//! The leader then commits that start. After a metadata recovery, or with a single replica, such a gap may be
+//! data loss, so its offsets are listed as lost.
 
 mod clearing;
 mod draft;

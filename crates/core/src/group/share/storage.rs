@@ -2,6 +2,14 @@
 //!
 //! One operation runs at a time, in three steps: the group commits its intent, calls the share coordinators, and commits the
 //! result. So a new coordinator knows all partitions that may have a state, and completes what its predecessor has begun.
+//!
+//! `Ensure` creates a missing state and keeps an existing one, so a group whose own records are lost keeps
+//! its progress. `Initialize` replaces a state, and `Delete` writes a tombstone. Each call names the position
+//! of its intent in the log, and the share coordinator rejects a call that a later one has overtaken. No
+//! member can join during a reset or a deletion.
+//!
+//! A partition that was added after the group first listed its topic starts at offset 0, as does one that had
+//! a state before. For all others the leader applies `share.auto.offset.reset`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

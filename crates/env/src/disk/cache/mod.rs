@@ -1,10 +1,21 @@
 //! The cache of a disk's open files: closes the least recently used ones, and opens them again on demand.
 //!
-//! - [`table`] decides; this file performs the I/O. Its lock is never held across a disk operation.
-//! - A file is synced before it is closed, and a failed sync stays with its handle.
-//! - A handle never gets another file's content. Before a name changes, its handles lose the right to open it. They keep their
-//!   descriptors for readers that are under way, within a bound of their own.
-//! - A read keeps its descriptor until it ends, also if the cache has given it up meanwhile.
+//! A broker can have more segments than file descriptors. A handle therefore stays valid while its file is
+//! closed. [`table`] decides, and this file performs the I/O. The table's lock is never held across a disk
+//! operation. Closing a file behind its owner's back creates two hazards.
+//!
+//! **A lost write error.** Linux may forget a failed write-back once no descriptor is open, and a later fsync
+//! would then succeed without the data. Invariant: only clean files are closed. The cache syncs a modified
+//! file first, and a failed sync stays with the handle, whose reads and syncs fail from then on. A quarter of
+//! the cache is kept for unmodified files, so that no read waits for a sync.
+//!
+//! **A reused name.** A file can be removed, renamed or replaced while a reader still has its handle.
+//! Reopening the path could then return another file's bytes. Invariant: a handle never gets another file's
+//! content. Before a name changes, `unname` takes away its handles' right to open it. They keep a descriptor
+//! for the readers in progress, within a limit of their own. Beyond that limit, those readers get an error.
+//!
+//! A read keeps its descriptor until it ends, even if the cache has evicted the file meanwhile. sendfile
+//! holds one only while the socket takes bytes, so a slow consumer keeps no file open.
 
 mod table;
 #[cfg(test)]

@@ -1,6 +1,30 @@
 //! A disk's journal: a ring of preallocated files. A group commit copies many small ranges into it and makes them
 //! durable with one fdatasync, and the journal records the flushed offsets of what was synced in place. Only a start
 //! after a crash reads it.
+//!
+//! # Design
+//!
+//! Each group commit writes one frame, with ranges of segments, truncations, deletions, flushed offsets, high
+//! watermarks and changes of leader epochs. The files are preallocated because an fdatasync after an append
+//! would also commit the file system's own journal.
+//!
+//! Each file begins with a checkpoint of every log's state, so recovery needs nothing from older files but
+//! their ranges. Invariant: a file is reused only after all its ranges are durable in their segments. While
+//! the ring has no free file, group commits sync their segments in place. The clean-shutdown marker has the
+//! same state as a checkpoint, so no log needs a file of its own for it.
+//!
+//! Replay must not bring back records that were removed after they were copied. That is why truncations and
+//! deletions are in the journal too. `replay_plan` decides without I/O what to write, and `replay` writes it.
+//!
+//! # Limits
+//!
+//! All files of the ring exist, even unused ones, so startup notices a lost file. A journal that has lost
+//! frames may be stale, and is compared with the segments (`outdated`). The journal identifies logs by name,
+//! so a recreated log that contradicts nothing then inherits its predecessor's state. A flipped bit in the
+//! last frame cannot be distinguished from a torn write.
+//!
+//! To measure the bytes that a sync writes, use `/proc/diskstats`. `/proc/PID/io` counts whole folios of up
+//! to 128 KiB, although the device gets only the changed pages.
 
 pub(super) mod dry_run;
 pub(super) mod entry;
