@@ -1,5 +1,5 @@
-//! A limit on what may be in flight at once: bytes that are held, or operations that are under way. A task that has a part of
-//! it holds a [`Permit`], which travels with the bytes until they are gone.
+//! Limits on resources in flight, such as buffered bytes or running operations. A task that uses part of a budget holds a
+//! [`Permit`], which is passed along with the bytes until they are freed.
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -21,7 +21,7 @@ struct Shared {
     free: Semaphore,
     /// The amount in flight beyond the limit.
     excess: AtomicU64,
-    /// How often a permit was not free at once.
+    /// The number of acquisitions that had to wait.
     waits: AtomicU64,
     waiting: AtomicUsize,
     contended: Notify,
@@ -52,7 +52,7 @@ impl Budget {
         Self::with(name.into(), limit, PendingWork::default())
     }
 
-    /// As [`Budget::new`], for permits that the simulator counts among the tables of pending work.
+    /// Like [`Budget::new`], but the simulator counts the permits as pending work, which must drain when the cluster is idle.
     pub fn of_pending_work(name: &'static str, limit: u64) -> Self {
         Self::with(name.into(), limit, PendingWork::of(name))
     }
@@ -77,7 +77,7 @@ impl Budget {
         &self.0.name
     }
 
-    /// Whether both are clones of the same budget.
+    /// Returns whether both are clones of the same budget.
     pub fn is(&self, other: &Budget) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
@@ -96,12 +96,12 @@ impl Budget {
         self.in_flight() >= self.limit()
     }
 
-    /// How often a permit was not free at once.
+    /// Returns the number of acquisitions that had to wait.
     pub fn waits(&self) -> u64 {
         self.0.waits.load(Relaxed)
     }
 
-    /// Waits for a permit; one for more than the limit takes all of it. The caller puts a deadline on it.
+    /// Waits for a permit. A request for more than the limit takes the whole budget. The caller must apply a timeout.
     pub async fn acquire(&self, amount: usize) -> Permit {
         if let Some(permit) = self.try_acquire(amount) {
             return permit;
@@ -114,7 +114,7 @@ impl Budget {
         self.permit(within, 0)
     }
 
-    /// A permit if one is free now, and nobody waits for one.
+    /// Returns a permit if one is available now and no other task is waiting.
     pub fn try_acquire(&self, amount: usize) -> Option<Permit> {
         let within = self.within(amount);
         self.0.free.try_acquire_many(within).ok()?.forget();
@@ -140,12 +140,12 @@ impl Budget {
         Some(self.permit(0, amount as u64))
     }
 
-    /// Whether a task waits for a permit.
+    /// Returns whether a task waits for a permit.
     pub fn is_contended(&self) -> bool {
         self.0.waiting.load(Relaxed) > 0
     }
 
-    /// Ends when a task waits for a permit.
+    /// Resolves when a task is waiting for a permit.
     pub async fn contended(&self) {
         loop {
             let mut next = std::pin::pin!(self.0.contended.notified());
@@ -194,7 +194,7 @@ impl Drop for Permit {
     }
 }
 
-/// A task that waits for a permit, until it is dropped.
+/// A guard that counts a task as waiting for a permit.
 struct Waiter<'a>(&'a Shared);
 
 impl<'a> Waiter<'a> {

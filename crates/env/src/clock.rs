@@ -100,7 +100,7 @@ pub fn busy<T>(f: impl FnOnce() -> T) -> (T, Duration) {
     }
 }
 
-/// Delays work for `d`. In production the resolution is a millisecond. A loop of attempts uses [`crate::rescue::Retries`].
+/// Delays work for `d`. In production the resolution is a millisecond. Retry loops use [`crate::rescue::Retries`].
 #[cfg_attr(madsim, track_caller)]
 pub fn sleep(d: Duration) -> impl Future<Output = ()> {
     Work::new("", Awaited::Anything).measure(idle_for(d), |_| Kind::Paused)
@@ -112,12 +112,13 @@ pub fn sleep_until(at: Instant) -> impl Future<Output = ()> {
     Work::new("", Awaited::Anything).measure(idle_until(at), |_| Kind::Paused)
 }
 
-/// As [`sleep`], for time that is meant to pass: a period, a throttle, or the delay of a fail point.
+/// Like [`sleep`], for an intended delay that the simulator must not report as a stall: a period, a throttle, or a fail point's
+/// delay.
 pub async fn idle_for(d: Duration) {
     idle_until(now() + d).await;
 }
 
-/// As [`idle_for`], until `at`.
+/// Like [`idle_for`], until `at`.
 pub async fn idle_until(at: Instant) {
     #[cfg(madsim)]
     let mut sleep = std::pin::pin!(crate::sim::timers::Sleep::until(at));
@@ -139,7 +140,7 @@ pub fn timeout_at<F: Future>(at: Instant, f: F) -> impl Future<Output = Result<F
     Work::new("", Awaited::Anything).timeout_at(at, f)
 }
 
-/// As [`timeout_at`], for an event that need not come, as in a long poll or on an idle connection.
+/// Like [`timeout_at`], for waits in which a timeout is normal, such as a long poll or an idle connection.
 pub fn wait_until<F: Future>(at: Instant, f: F) -> impl Future<Output = Result<F::Output, Elapsed>> {
     // An `async fn` would contain `f` twice, and copy it at the first poll.
     #[cfg(madsim)]

@@ -66,7 +66,8 @@ pub fn equal(a: &[u8], b: &[u8]) -> bool {
     a.ct_eq(b).into()
 }
 
-/// Fills `buf` with bytes that are fit for salts and nonces: the kernel's in production, and the node's stream in simulation.
+/// Fills `buf` with random bytes for salts and nonces. They come from the kernel in production, and from the node's random stream
+/// in simulation.
 pub fn fill_random(buf: &mut [u8]) {
     crate::rand::fill(buf);
 }
@@ -111,7 +112,7 @@ pub fn verify_es256(x: &[u8], y: &[u8], message: &[u8], signature: &[u8]) -> boo
         .is_some_and(|key| verify(&signature::ECDSA_P256_SHA256_FIXED, &key, message, signature))
 }
 
-/// As [`verify_es256`], on P-384 with SHA-384.
+/// Like [`verify_es256`], on P-384 with SHA-384.
 pub fn verify_es384(x: &[u8], y: &[u8], message: &[u8], signature: &[u8]) -> bool {
     point(x, y, P384_COORDINATE_LEN)
         .is_some_and(|key| verify(&signature::ECDSA_P384_SHA384_FIXED, &key, message, signature))
@@ -157,7 +158,7 @@ impl SecureRandom for NodeRandom {
     }
 }
 
-/// The wall clock of the node that asks, by which certificates expire.
+/// The current node's wall clock, which is used to check certificate expiry.
 #[derive(Debug)]
 pub(crate) struct WallClock;
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use crate::clock::{Duration, Instant};
 
-/// The due time of one job. Dropping it says that the job has ended.
+/// A watched background job, with the time at which it is next due. Dropping the value marks the job as ended.
 #[derive(Debug)]
 #[must_use = "dropping a duty ends it"]
 #[non_exhaustive]
@@ -20,7 +20,7 @@ pub struct Duty {
     shown: Arc<ShownDuty>,
 }
 
-/// What the simulator sees of a [`Duty`]. Its observers get a `Weak` of each new one.
+/// The simulator's view of a [`Duty`]. Observers receive a `Weak` reference to each new one.
 #[cfg(madsim)]
 #[derive(Debug)]
 pub struct ShownDuty {
@@ -38,12 +38,12 @@ impl ShownDuty {
 }
 
 impl Duty {
-    /// A duty of this node, which is due at once. The simulator chooses its bound by the name `job`.
+    /// Registers a job on this node that is due immediately. The simulator uses the name `job` to choose how late it may be.
     pub fn new(job: &'static str) -> Self {
         Self::about(job, || ())
     }
 
-    /// As [`Duty::new`], for a job that works on one subject, such as a partition. Production does not call `subject`.
+    /// Like [`Duty::new`], for a job that works on one subject, such as a partition. Production does not call `subject`.
     pub fn about<T: Any + Send + Sync>(job: &'static str, subject: impl FnOnce() -> T) -> Self {
         #[cfg(not(madsim))]
         {
@@ -59,7 +59,7 @@ impl Duty {
         }
     }
 
-    /// States when the job has to act next, if at all.
+    /// Sets the time at which the job must next act, or `None` if it has no work.
     #[inline]
     pub fn due_at(&self, at: Option<Instant>) {
         #[cfg(not(madsim))]
@@ -70,7 +70,7 @@ impl Duty {
         }
     }
 
-    /// States how long the job pauses before it calls this again. The simulator allows for the work of one round.
+    /// Sets how long the job sleeps before it calls this again. The simulator adds an allowance for one iteration's work.
     #[inline]
     pub fn due_in(&self, pause: Duration) {
         if cfg!(madsim) {

@@ -35,7 +35,7 @@ mod real {
 
     const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-    /// A read that hangs keeps its thread, and callers try again. This bounds those threads.
+    /// A hanging read blocks its thread, and callers retry. This semaphore bounds the number of such threads.
     static READERS: Semaphore = Semaphore::const_new(16);
 
     pub(super) async fn read(path: PathBuf) -> io::Result<Bytes> {

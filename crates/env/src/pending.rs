@@ -1,7 +1,7 @@
 //! Shows the simulator how much work is pending in a component's tables and queues. It costs nothing in production.
 //!
-//! An entry that is never removed harms nobody until a limit is reached, which may take weeks. The simulator finds it at once: all
-//! tables must be empty when the cluster is idle. The tables also tell when a cluster has caught up after a fault.
+//! A leaked entry causes no harm until a limit is reached, which may take weeks. The simulator detects the leak immediately,
+//! because all tables must be empty when the cluster is idle. The tables also show when a cluster has caught up after a fault.
 
 /// The tables of one component. They disappear when it is dropped. The default shows nothing.
 #[derive(Debug, Default)]
@@ -33,8 +33,8 @@ impl PendingWork {
     }
 }
 
-/// Shows how much of a budget or a cache is in use, until that is dropped. Unlike pending work, it may be in use all the time while
-/// clients work. The simulator calls `used` only when it looks, and production never does.
+/// Reports the usage of a budget or a cache to the simulator, until that budget or cache is dropped. Unlike pending work, the
+/// usage may stay above zero while clients are active. The simulator calls `used` only when it checks, and production never does.
 pub fn show_usage<T: Send + Sync + 'static>(
     name: &str,
     limit: u64,

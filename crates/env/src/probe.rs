@@ -1,6 +1,7 @@
 //! Probes for the simulator: `sometimes!`, `buggify!`, `limit!`, `fail_point!` and `observe!`. They cost nothing in production.
 
-/// Says that a rare situation was met. A large sweep that never meets it fails, unless its name begins with `rare: `.
+/// Marks a rare code path as reached. A large simulation sweep fails if it never reaches the probe, unless the name begins with
+/// `rare: `.
 #[cfg(madsim)]
 #[macro_export]
 macro_rules! sometimes {
@@ -9,7 +10,8 @@ macro_rules! sometimes {
     };
 }
 
-/// Says that a rare situation was met. A large sweep that never meets it fails, unless its name begins with `rare: `.
+/// Marks a rare code path as reached. A large simulation sweep fails if it never reaches the probe, unless the name begins with
+/// `rare: `.
 #[cfg(not(madsim))]
 #[macro_export]
 macro_rules! sometimes {
@@ -18,8 +20,8 @@ macro_rules! sometimes {
     }};
 }
 
-/// Whether to take a rare but legal turn here: a short read, a full queue. Only ever true in simulation, in
-/// the seeds that have this point on, there with the given probability (0.05 by default).
+/// Returns whether to inject rare but legal behaviour here, such as a short read or a full queue. It is true only in simulation,
+/// only for seeds that enable this point, and then with the given probability (0.05 by default).
 #[cfg(madsim)]
 #[macro_export]
 macro_rules! buggify {
@@ -31,8 +33,8 @@ macro_rules! buggify {
     };
 }
 
-/// Whether to take a rare but legal turn here: a short read, a full queue. Only ever true in simulation, in
-/// the seeds that have this point on, there with the given probability (0.05 by default).
+/// Returns whether to inject rare but legal behaviour here, such as a short read or a full queue. It is true only in simulation,
+/// only for seeds that enable this point, and then with the given probability (0.05 by default).
 #[cfg(not(madsim))]
 #[macro_export]
 macro_rules! buggify {
@@ -65,8 +67,8 @@ macro_rules! limit {
     }};
 }
 
-/// A place where a fault of the simulator can delay or lose something, as a busy machine or a network may. `Some` with the time that
-/// the fault has drawn, if it strikes here and now.
+/// A fault injection point, where the simulator can delay or drop something as a busy machine or a network might. Returns `Some`
+/// with a random delay if a fault is injected now.
 #[cfg(madsim)]
 #[macro_export]
 macro_rules! fail_point {
@@ -75,7 +77,7 @@ macro_rules! fail_point {
     };
 }
 
-/// A place where a fault of the simulator can delay or lose something. Always `None` in production.
+/// A fault injection point, where the simulator can delay or drop something. Always `None` in production.
 #[cfg(not(madsim))]
 #[macro_export]
 macro_rules! fail_point {
@@ -84,7 +86,7 @@ macro_rules! fail_point {
     };
 }
 
-/// Shows a value to the simulator, which checks its invariants at once. That changes nothing in the run.
+/// Reports a value to the simulator, which checks its invariants immediately. This does not affect the run.
 #[cfg(madsim)]
 #[macro_export]
 macro_rules! observe {

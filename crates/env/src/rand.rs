@@ -30,7 +30,7 @@ pub fn u64() -> u64 {
 
 /// A number below `n`, which must not be 0. The bias is below n in 2^64.
 pub fn below(n: u64) -> u64 {
-    assert!(n > 0, "nothing is below 0");
+    assert!(n > 0, "the upper bound must not be 0");
     ((u128::from(u64()) * u128::from(n)) >> 64) as u64
 }
 

@@ -10,10 +10,11 @@ use std::panic::Location;
 
 use crate::clock::{self, Duration, Elapsed, Instant};
 
-/// Shorter waits are too frequent to report, and no world is fast enough to rule them out.
+/// The shortest wait that is reported. Shorter waits are too frequent, and occur even in the fastest simulated cluster.
 const REPORTED_FROM: Duration = Duration::from_millis(50);
 
-/// What work waits for. Only a fault of that, or of the work's own node, excuses its rescue.
+/// The dependency that work waits for. The simulator tolerates a stall only during a fault of that dependency or of the work's
+/// own node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Awaited {
@@ -29,25 +30,25 @@ pub enum Awaited {
     Replica { topic: [u8; 16], index: i32, node: i32 },
 }
 
-/// How work has gone on.
+/// The way in which a wait ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Kind {
-    /// A deadline has ended the wait.
+    /// The wait timed out.
     Expired,
     /// The wait has ended before its deadline. If it was long, a timer elsewhere may have ended it.
     Completed,
-    /// The work has paused, usually before another attempt.
+    /// The work slept, usually as a backoff before a retry.
     Paused,
     /// A connection has failed, and is opened again.
     Reconnected,
-    /// The work was ready while its task waited for something else.
+    /// A missed wake-up: the work was ready while its task waited for something else.
     Neglected,
-    /// A timer has found work whose event should have come first. No delay explains that.
+    /// A timer found work that an event should have triggered earlier. No delay can explain that.
     LostWakeup,
 }
 
-/// The value that the simulator observes.
+/// The report of a wait that may be a stall masked by a timer. The simulator observes these values.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Rescue {
@@ -59,7 +60,7 @@ pub struct Rescue {
     pub last_attempt: Duration,
 }
 
-/// Describes work that may need a rescue.
+/// The description of an operation whose waits are reported to the simulator.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Work {
@@ -77,13 +78,13 @@ impl Work {
         Work { name, awaited, site: Location::caller() }
     }
 
-    /// Reports a rescue that no timer of this crate shows, such as one that a core decides at a tick.
+    /// Reports a wait that this crate's timers do not report, such as a timeout that a state machine detects on a tick.
     #[inline]
     pub fn report(self, kind: Kind, waited: Duration) {
         crate::observe!(Rescue { work: self, kind, waited, last_attempt: waited });
     }
 
-    /// As [`clock::timeout_at`], with this description in its report.
+    /// Like [`clock::timeout_at`], with this description in its report.
     pub fn timeout_at<F: Future>(
         self,
         at: Instant,
@@ -108,7 +109,7 @@ impl Work {
     }
 }
 
-/// Runs a search for rescues, which must change nothing. Production skips it.
+/// Runs a search for stalled work, which must have no side effects. Production skips it.
 #[inline]
 pub fn inspect(search: impl FnOnce()) {
     if cfg!(madsim) {
@@ -141,7 +142,7 @@ impl Stopwatch {
     }
 }
 
-/// The pauses between the attempts of one piece of work. They add up, so that many short ones count like a long one.
+/// The backoff sleeps between the retries of one operation. They are summed, so that many short sleeps count like one long stall.
 #[derive(Debug)]
 pub struct Retries {
     work: Work,
@@ -176,7 +177,7 @@ impl Retries {
     }
 }
 
-/// Notices that a task waits although it has work, which then depends on an unrelated event or a timer.
+/// A detector of missed wake-ups: a task waits although it has work, which then depends on an unrelated event or a timer.
 #[derive(Debug, Default)]
 pub struct Neglect(Option<Stopwatch>);
 

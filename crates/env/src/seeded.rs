@@ -1,5 +1,5 @@
-//! Streams of random numbers that a seed and a name determine, in both builds. They are for worlds and their clients; the broker uses
-//! [`crate::rand`].
+//! Deterministic random streams, derived from a seed and a name, in both builds. The simulator and its clients use them; the
+//! broker uses [`crate::rand`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -68,7 +68,7 @@ impl Inner {
 }
 
 impl Stream {
-    /// Creates a stream outside of any world, for tests and for drawing tapes.
+    /// Creates a stream that belongs to no simulation, for tests and for generating scenarios (tapes).
     pub fn detached(seed: u64, name: &str) -> Self {
         Self(Arc::new(Inner::new(seed, name)))
     }
@@ -103,7 +103,7 @@ impl Stream {
 
     /// A number below `n`, which must not be 0.
     pub fn below(&self, n: u64) -> u64 {
-        assert!(n > 0, "nothing is below 0");
+        assert!(n > 0, "the upper bound must not be 0");
         ((u128::from(self.u64()) * u128::from(n)) >> 64) as u64
     }
 

@@ -2,8 +2,7 @@
 
 /// `tokio::select!`, always biased: branches are polled in the written order.
 ///
-/// A fair `select!` draws random numbers that the seed does not govern. The first branch is the one that must not
-/// starve.
+/// A fair `select!` uses random numbers that the seed does not control. Put the branch that must not starve first.
 #[macro_export]
 macro_rules! select {
     ($($branches:tt)*) => {

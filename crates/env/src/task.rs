@@ -1,6 +1,6 @@
 //! Tasks: named, supervised, and aborted with their handle; shutdown signals; the wait-for report.
 //!
-//! Supervision is about tasks that return. A task that panics ends the process, as it ends the world in simulation.
+//! Supervision only concerns tasks that return. A panic in a task ends the process, or the whole run in simulation.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -35,13 +35,14 @@ pub fn spawn<T: Send + 'static>(
     f: impl Future<Output = T> + Send + 'static,
 ) -> Handle<T> {
     let name = name.into();
-    // Without its type, the executor's code is compiled once for each kind of result, not for each task.
+    // Erasing the future's type compiles the executor's code once per result type, instead of once per task.
     let f: BoxFuture<'static, T> = Box::pin(f);
     let join = tokio::spawn(Supervised::new(Location::caller(), name.clone(), f));
     Handle { name, join }
 }
 
-/// As [`spawn`], on a thread that runs only such tasks, however busy the others are. For signs of life: the task must do little work.
+/// Like [`spawn`], but on a dedicated thread that stays responsive when the others are busy. It is meant for heartbeats, so the
+/// task must do little work.
 #[track_caller]
 pub fn spawn_urgent<T: Send + 'static>(
     name: impl Into<Cow<'static, str>>,
@@ -72,7 +73,7 @@ impl<T> Handle<T> {
         self.join.abort();
     }
 
-    /// Whether the task has returned or was aborted.
+    /// Returns whether the task has returned or was aborted.
     pub fn is_finished(&self) -> bool {
         self.join.is_finished()
     }
@@ -147,7 +148,7 @@ impl<T: Send + 'static> Tasks<T> {
         self.0.len()
     }
 
-    /// Whether the set is empty.
+    /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -179,14 +180,14 @@ pub fn wait<D: Fn() -> String, F: Future>(what: D, f: F) -> Wait<D, F> {
     Wait::new(what, WaitKind::Named, f)
 }
 
-/// As [`wait`], for a task that waits for work. That may last for ever without harm, so the report lists it last.
+/// Like [`wait`], for an idle task that waits for work. Such a wait may last indefinitely without harm, so the report lists it last.
 #[track_caller]
 pub fn idle<D: Fn() -> String, F: Future>(what: D, f: F) -> Wait<D, F> {
     Wait::new(what, WaitKind::Idle, f)
 }
 
-/// As [`wait`], but in the report only while `f` is pending in an unnamed await. For work that shares its task with an [`idle`] wait,
-/// which would hide such an await.
+/// Like [`wait`], but reported only while `f` is pending in an unnamed await. Use it for work that shares its task with an
+/// [`idle`] wait, which would otherwise hide such an await.
 #[track_caller]
 pub fn unless_named<D: Fn() -> String, F: Future>(what: D, f: F) -> Wait<D, F> {
     Wait::new(what, WaitKind::Unnamed, f)
@@ -219,7 +220,7 @@ impl Shutdown {
         let _ = self.0.wait_for(|signaled| *signaled).await;
     }
 
-    /// Whether the signal has been given.
+    /// Returns whether the signal has been given.
     pub fn is_signaled(&self) -> bool {
         *self.0.borrow() || self.0.has_changed().is_err()
     }
@@ -247,8 +248,8 @@ pub fn threads() -> usize {
     cores().div_ceil(2)
 }
 
-/// Runs a computation. Set `is_long` if it may take longer than a millisecond: another thread then goes on with all
-/// other tasks meanwhile. Handing them over takes some ten microseconds. In simulation a computation takes no virtual time.
+/// Runs a computation. Set `is_long` if it may take more than a millisecond: the thread's other tasks then move to another
+/// thread, which costs tens of microseconds. In simulation a computation takes no virtual time.
 pub fn compute<T>(is_long: bool, f: impl FnOnce() -> T) -> T {
     #[cfg(madsim)]
     let _takes_no_time = is_long;
@@ -281,13 +282,13 @@ pub async fn blocking<T: Send + 'static>(name: &'static str, f: impl FnOnce() ->
     }
 }
 
-/// Runs `f`, which polls many futures and bounds its own work. The runtime would otherwise let channels seem empty after some hundred
-/// polls, to force a yield.
+/// Runs `f` without tokio's cooperative budget, which makes channels appear empty after some hundred polls to force a yield. `f`
+/// polls many futures, and must bound its own work.
 pub fn unbudgeted<T>(f: impl FnOnce() -> T) -> T {
     let run = async { f() };
     #[cfg(not(madsim))]
     let run = tokio::task::unconstrained(run);
-    futures::FutureExt::now_or_never(run).expect("it contains no await")
+    futures::FutureExt::now_or_never(run).expect("the future contains no await")
 }
 
 /// Lets all ready tasks run first, so that the caller can handle their work in one batch. Otherwise a woken task runs next, and

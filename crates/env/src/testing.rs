@@ -17,12 +17,12 @@ pub fn run<T: Send + 'static, F: Future<Output = T>>(main: impl FnOnce() -> F + 
         let _slot = slot::Slot::take();
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(2).enable_all().build();
-        runtime.expect("the system has threads for us").block_on(main())
+        runtime.expect("the system can spawn threads").block_on(main())
     }
 }
 
-/// As [`run`], for a test that breaks the real disk from outside the process. It does nothing in a simulation, where
-/// `DiskCtl` breaks disks.
+/// Like [`run`], for a test that breaks the real disk from outside the process. It does nothing in a simulation, where `DiskCtl`
+/// breaks disks.
 pub fn run_on_real_disk<F: Future<Output = ()>>(main: impl FnOnce() -> F + Send + 'static) {
     #[cfg(not(madsim))]
     run(main);
@@ -30,7 +30,7 @@ pub fn run_on_real_disk<F: Future<Output = ()>>(main: impl FnOnce() -> F + Send 
     drop(main);
 }
 
-/// As [`run`], for a test with a disk that hangs, fails or is full. It does nothing outside of a simulation.
+/// Like [`run`], for a test with a disk that hangs, fails or is full. It does nothing outside of a simulation.
 pub fn run_on_hanging_disk<F: Future<Output = ()>>(main: impl FnOnce(HangingDisk) -> F + Send + 'static) {
     #[cfg(madsim)]
     run(|| main(HangingDisk(())));
@@ -82,7 +82,7 @@ impl HangingDisk {
         let _ = prefix;
     }
 
-    /// Lets the disk whose root this is take no more bytes until [`HangingDisk::free_space`].
+    /// Simulates a full disk at `root` until [`HangingDisk::free_space`].
     pub fn fill(&self, root: &std::path::Path) {
         #[cfg(madsim)]
         {
@@ -95,7 +95,7 @@ impl HangingDisk {
         let _ = root;
     }
 
-    /// Gives full disks space.
+    /// Ends the simulated full-disk condition on all disks.
     pub fn free_space(&self) {
         #[cfg(madsim)]
         crate::sim::disk::DiskCtl::current().clear_capacity(crate::sim::node::current());
@@ -113,7 +113,7 @@ impl HangingDisk {
         let _ = path;
     }
 
-    /// Lets all operations continue.
+    /// Resumes all suspended operations.
     pub fn go_on(&self) {
         #[cfg(madsim)]
         crate::sim::disk::DiskCtl::current().clear_stalls(crate::sim::node::current());

@@ -43,7 +43,7 @@ pub fn decode(content: &[u8]) -> Result<String, NotText> {
     }
 }
 
-/// As [`decode`], for a format such as PEM, which allows any bytes around its ASCII.
+/// Like [`decode`], for a format such as PEM, which allows any bytes around its ASCII.
 pub fn decode_lossy(content: &[u8]) -> String {
     decode(content).unwrap_or_else(|_| {
         let text = String::from_utf8_lossy(content);
@@ -56,7 +56,7 @@ pub fn decode_lossy(content: &[u8]) -> String {
     })
 }
 
-/// The valid beginning of `content`, and whether that is all of it.
+/// Returns the valid prefix of `content`, and whether that prefix is the whole content.
 fn from_utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> (String, bool) {
     let units = content.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
     let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
@@ -64,7 +64,7 @@ fn from_utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> (String, bool) {
     (text, is_whole)
 }
 
-/// Whether `content` begins with a byte order mark of UTF-16.
+/// Returns whether `content` begins with a byte order mark of UTF-16.
 pub fn is_utf16(content: &[u8]) -> bool {
     matches!(content, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
 }

@@ -4,14 +4,18 @@ use std::sync::LazyLock;
 
 use tokio::runtime::{Builder, Runtime};
 
-/// The runtime of urgent tasks. `None` if the system has no thread or descriptors for it: they then run with all others.
+/// Returns the runtime for urgent tasks, or `None` if the system lacks a thread or descriptors for it. They then run on the main
+/// runtime.
 pub(crate) fn runtime() -> Option<&'static Runtime> {
     static RUNTIME: LazyLock<Option<Runtime>> = LazyLock::new(|| {
         let built =
             Builder::new_multi_thread().worker_threads(1).thread_name("norn-urgent").enable_all().build();
         built
             .inspect_err(|error| {
-                tracing::warn!("under load, other nodes may take this one for silent: {error}")
+                tracing::warn!(
+                    "cannot start the thread for Raft messages, so under load other nodes may consider \
+                     this node unresponsive: {error}"
+                )
             })
             .ok()
     });

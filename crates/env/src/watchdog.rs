@@ -15,7 +15,7 @@ use crate::sync::Mutex;
 
 /// The pause between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The checks for which a poll may last. Time is counted in checks, so that a suspended process is not taken for blocked.
+/// The maximum duration of a poll, in checks. Counting checks instead of time keeps a suspended process from appearing blocked.
 const CHECKS_MAX: u32 = 4;
 /// The least time between two reports, since resolving a stack reads the program's debug information.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);

@@ -58,7 +58,7 @@ def test_an_unknown_authority_is_named_and_becomes_known_without_a_restart(tmp_p
     with TieredCluster(1, tmp_path, store, **{AUTHORITIES: trusted}) as cluster:
         assert f"unknown authority; set {AUTHORITIES}" in cluster.cli.failed(*CREATE)
         write_private(trusted, other[:100])
-        assert "whole certificates" in cluster.cli.failed(*CREATE)
+        assert "complete certificates" in cluster.cli.failed(*CREATE)
 
         write_private(trusted, other + authority.certificate.read_text())
         cluster.cli.done(*CREATE)

@@ -1,7 +1,8 @@
 //! File descriptors: how many this process may have open (`ulimit -n`), and which uses may take the last of them.
 //!
-//! Files get half of them: the caches of segments stay within that. A rejected connection tries again, but a log that cannot open
-//! a file goes offline. So each kind of connection has a [`Share`] of the descriptors, which leaves some for more important uses.
+//! Half of the descriptors are reserved for files, and the segment file caches stay within that half. A rejected client
+//! reconnects, but a log that cannot open a file goes offline. So each kind of connection is limited to a [`Share`] of the
+//! descriptors, which leaves some for more important uses.
 //!
 //! Simulated nodes have no limit.
 
@@ -11,20 +12,21 @@ mod real;
 #[cfg(not(madsim))]
 pub use real::*;
 
-/// The part of the limit that a kind of connection may reach. So clients leave descriptors for metrics and for other nodes.
+/// The share of the descriptor limit that a kind of connection may use. It keeps clients from using up the descriptors that
+/// metrics and other nodes need.
 ///
-/// Sockets divide what files leave, and files count as half of the limit at least.
+/// Sockets share the descriptors that files do not use. At least half of the limit is always counted for files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Share {
-    /// Clients: half of what files leave.
+    /// Clients: half of the descriptors not counted for files.
     Connections,
-    /// Metrics and health: three quarters of what files leave.
+    /// Metrics and health checks: three quarters of the descriptors not counted for files.
     Probes,
-    /// Other nodes: seven eighths of what files leave.
+    /// Other nodes: seven eighths of the descriptors not counted for files.
     Peers,
 }
 
-/// A warning for the operator while files take three quarters of the descriptors, as they do if closes hang.
+/// Returns a warning while files use three quarters of the descriptors, which happens if `close` calls hang.
 pub fn shortage() -> Option<Shortage> {
     #[cfg(madsim)]
     return None;
@@ -32,18 +34,18 @@ pub fn shortage() -> Option<Shortage> {
     real::shortage()
 }
 
-/// Files take too many of the descriptors for connections.
+/// Open files use so many descriptors that few are left for connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "files take {files} of {limit} file descriptors, which leaves few for connections: raise the limit of open files (ulimit -n), \
-     and check that the disks respond"
+    "open files use {files} of {limit} file descriptors, which leaves few for connections: raise the limit of open files \
+     (ulimit -n), and check that the disks respond"
 )]
 pub struct Shortage {
     files: u64,
     limit: u64,
 }
 
-/// Sockets have nearly used up the share of clients. Connections that have not begun to work should give way.
+/// Sockets have nearly used up the clients' share of descriptors. Connections that are not yet in use should be closed first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{taken} of {limit} file descriptors are taken; raise the limit of open files (ulimit -n)")]
 pub struct Scarcity {
@@ -52,7 +54,7 @@ pub struct Scarcity {
 }
 
 impl Scarcity {
-    /// How many connections that have not begun to work a port may keep. The rest of the share suffices for four ports.
+    /// Returns how many connections that are not yet in use a port may keep open. The rest of the share is enough for four ports.
     pub fn spare(&self) -> usize {
         (self.limit / 64).max(1) as usize
     }
@@ -71,7 +73,7 @@ pub(crate) fn for_cached_files() -> Option<u64> {
     known_limit().map(|limit| limit / 8 * 3)
 }
 
-/// The descriptors for removed files that readers still hold: a sixteenth of the limit.
+/// Returns the number of descriptors for deleted files that readers still have open: a sixteenth of the limit.
 pub(crate) fn for_removed_files() -> Option<u64> {
     known_limit().map(|limit| limit / 16)
 }

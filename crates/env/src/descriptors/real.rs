@@ -37,7 +37,7 @@ pub(super) fn shortage() -> Option<Shortage> {
     let shortage = (files >= limit / 8 * 6).then_some(Shortage { files, limit });
     match shortage {
         Some(shortage) if !IS_SHORTAGE_LOGGED.swap(true, Relaxed) => tracing::warn!("{shortage}"),
-        // A number that stays close to the bound is still the same shortage.
+        // Hysteresis: a count that stays close to the threshold is still the same shortage.
         None if files < limit / 8 * 5 => IS_SHORTAGE_LOGGED.store(false, Relaxed),
         _ => {}
     }
@@ -77,7 +77,7 @@ fn limits() -> io::Result<libc::rlimit> {
     }
 }
 
-/// Whether an operation has failed for lack of descriptors.
+/// Returns whether an operation has failed for lack of descriptors.
 pub(crate) fn ran_out(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
@@ -100,7 +100,7 @@ pub(crate) fn check_socket(socket: &impl AsRawFd, share: Share) -> io::Result<()
     check(socket.as_raw_fd(), limit()?, FILES.load(Relaxed), share)
 }
 
-/// Whether a new socket has got one of the last descriptors for clients, or one beyond them.
+/// Returns a `Scarcity` if the new socket got one of the last descriptors of the clients' share, or one beyond that share.
 pub(crate) fn scarcity(socket: &impl AsRawFd) -> Option<Scarcity> {
     let taken = u64::try_from(socket.as_raw_fd()).unwrap_or(0) + 1;
     let limit = limit().ok()?;
@@ -125,7 +125,8 @@ fn check(new: RawFd, limit: u64, files: u64, share: Share) -> io::Result<()> {
     let taken = u64::try_from(new).unwrap_or(0) + 1;
     if taken > share.of(limit, files) {
         Err(io::Error::other(format!(
-            "{taken} of {limit} file descriptors are taken, the rest is kept for files and other nodes; raise the limit of open files (ulimit -n)"
+            "{taken} of {limit} file descriptors are taken, and the rest are reserved for files and other nodes; raise the \
+             limit of open files (ulimit -n)"
         )))
     } else {
         Ok(())

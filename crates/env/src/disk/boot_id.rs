@@ -1,4 +1,4 @@
-//! Identifies the life of a disk's page cache, which ends with the machine's boot, and when the volume is detached.
+//! Identifies the lifetime of a disk's page cache, which ends when the machine reboots or the volume is detached.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

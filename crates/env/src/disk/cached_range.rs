@@ -2,8 +2,8 @@
 
 use super::File;
 
-/// Bytes that the page cache had a moment ago; see [`WriteHalf::send_cached`](crate::net::WriteHalf::send_cached). A later change of
-/// the file may show in what the peer receives.
+/// A file range that was in the page cache a moment ago; see [`WriteHalf::send_cached`](crate::net::WriteHalf::send_cached). A
+/// later change of the file may show in what the peer receives.
 #[derive(Debug)]
 pub struct CachedRange {
     #[cfg(not(madsim))]

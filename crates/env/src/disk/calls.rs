@@ -10,9 +10,9 @@ use bytes::{Buf, Bytes};
 
 use super::Space;
 
-/// Most buffers in one call (`IOV_MAX` of Linux).
+/// The maximum number of buffers in one call (`IOV_MAX` on Linux).
 const BUFFERS_MAX: usize = 1024;
-/// Bytes per read when only the page cache needs them.
+/// The size of each read that only loads data into the page cache.
 const TOUCHED_AT_ONCE: usize = 64 << 10;
 
 fn off_t(pos: u64) -> io::Result<libc::off_t> {
@@ -63,7 +63,7 @@ pub(super) fn write_all(file: &fs::File, pos: u64, bufs: Vec<Bytes>) -> io::Resu
     Ok(())
 }
 
-/// Appends up to `want` bytes, found at `pos` plus what `bytes` already holds, and returns their number.
+/// Reads up to `want` bytes from position `pos + bytes.len()`, appends them to `bytes`, and returns their number.
 pub(super) fn pread(file: &fs::File, bytes: &mut Vec<u8>, want: usize, pos: u64) -> io::Result<usize> {
     let at = off_t(pos.saturating_add(bytes.len() as u64))?;
     bytes.reserve(want);
@@ -89,7 +89,7 @@ pub(super) fn touch(file: &fs::File, mut pos: u64, len: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// As [`pread`], but `EAGAIN` instead of waiting for the device.
+/// Like [`pread`], but `EAGAIN` instead of waiting for the device.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub(super) fn pread_nowait(file: &fs::File, bytes: &mut Vec<u8>, want: usize, pos: u64) -> io::Result<usize> {
     let at = off_t(pos.saturating_add(bytes.len() as u64))?;

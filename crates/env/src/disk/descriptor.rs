@@ -24,7 +24,7 @@ pub(super) struct Opener {
     pub cache_note: Option<Arc<CacheNote>>,
 }
 
-/// The file of [`Disk::with_cache_note`](super::Disk::with_cache_note).
+/// The marker file that is emptied after a failed fsync; see [`Disk::with_cache_note`](super::Disk::with_cache_note).
 pub(super) struct CacheNote {
     pub disk: back::Disk,
     pub path: &'static str,
@@ -88,7 +88,7 @@ impl Descriptor {
     }
 
     pub async fn sync_data(&self) -> io::Result<()> {
-        // A failed sync has marked its pages clean, so another one succeeds without them.
+        // A failed fsync marks its pages clean, so a later fsync would succeed without writing them.
         let synced = self.join_or_begin_sync().await.and_then(|()| {
             self.check_trusted().inspect_err(|_| crate::sometimes!("rare: sync succeeds after a failed one"))
         });

@@ -1,6 +1,6 @@
-//! A sync that begins together with its write, which saves a round trip to the caller.
+//! An fsync that starts right after its write on the same thread, which saves a round trip to the caller.
 //!
-//! Each file has at most one. The next [`sync_data`](super::File::sync_data) returns its outcome. All later ones
+//! Each file has at most one such early fsync. The next [`sync_data`](super::File::sync_data) returns its outcome. All later ones
 //! return its error too, since the operating system reports an error only once.
 
 use std::future::Future;
@@ -35,7 +35,7 @@ pub(super) struct EarlySync(Mutex<State>);
 struct State {
     /// Number of changes of the file that have begun.
     changes: u64,
-    /// The sync, and the number of changes that had begun with its write.
+    /// The running fsync, and the number of changes that had started when its write did.
     under_way: Option<(u64, Outcome)>,
 }
 
@@ -51,7 +51,7 @@ impl EarlySync {
         state.changes
     }
 
-    /// Whether an early sync has begun and was not joined. Then no other may begin.
+    /// Returns whether an early fsync has started and has not been awaited yet. In that case no other may start.
     pub fn is_under_way(&self) -> bool {
         self.state().under_way.is_some()
     }

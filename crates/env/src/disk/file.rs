@@ -19,7 +19,7 @@ pub struct File(pub(super) Kind);
 pub(super) enum Kind {
     Kept(Arc<Descriptor>),
     Cached(Arc<CachedFile>),
-    /// Only the path of a file.
+    /// A closed handle, which keeps only the file's path.
     Closed(Arc<str>),
 }
 
@@ -29,7 +29,7 @@ impl File {
         File(Kind::Closed(self.path().into()))
     }
 
-    /// Whether both handles stem from the same opening of a file, and are not [closed](File::closed).
+    /// Returns whether both handles stem from the same opening of a file, and are not [closed](File::closed).
     pub fn is_clone_of(&self, other: &File) -> bool {
         match (&self.0, &other.0) {
             (Kind::Kept(one), Kind::Kept(other)) => Arc::ptr_eq(one, other),
@@ -52,23 +52,24 @@ impl File {
         open.write_at(pos, bufs).await
     }
 
-    /// As [`File::write_at`], for one of many files that are written at the same time. Short writes share a job of the disk's threads.
+    /// Like [`File::write_at`], for one of many files that are written at the same time. Short writes share a job of the disk's
+    /// threads.
     pub async fn write_with_others(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         let (open, _change) = self.begin_change().await?;
         open.write_with_others(pos, bufs).await
     }
 
-    /// As [`File::write_at`], and begins a sync right after the write. The caller gets its outcome from
-    /// [`File::sync_data`] as usual. This saves two changes of threads if a sync follows at once, and wastes a sync
-    /// if not.
+    /// Like [`File::write_at`], but also starts an fsync right after the write. The caller gets its result from
+    /// [`File::sync_data`] as usual. This saves two thread switches if the caller syncs immediately, and wastes an fsync
+    /// otherwise.
     pub async fn write_and_begin_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         let (open, _change) = self.begin_change().await?;
         open.write_and_begin_sync(pos, bufs).await
     }
 
-    /// [`File::write_at`] followed by [`File::sync_data`], as one job for the disk's threads. The caller is woken once. An error
-    /// may be that of the sync, so the caller must never try again. It leaves the [cache note](super::Disk::with_cache_note) as it is:
-    /// a file whose writes are synced at once has no earlier ones to lose.
+    /// Runs [`File::write_at`] and then [`File::sync_data`] as one job on the disk's threads, so the caller is woken once. An error
+    /// may come from the fsync, so the caller must never retry. A failure does not empty the [cache
+    /// note](super::Disk::with_cache_note), because a file that is synced with every write has no earlier unsynced writes to lose.
     pub async fn write_and_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         let (open, _change) = self.begin_change().await?;
         open.write_and_sync(pos, bufs).await
@@ -104,8 +105,8 @@ impl File {
         self.read(|open| async move { open.len().await }).await
     }
 
-    /// As [`File::read_at`], but never blocks: `None` if the file is closed, or the page cache does not have the bytes. The real
-    /// disk also gives `None` for a range beyond the end of the file.
+    /// Like [`File::read_at`], but never blocks: `None` if the file is closed, or the page cache does not have the bytes. The
+    /// real disk also gives `None` for a range beyond the end of the file.
     pub fn read_cached(&self, pos: u64, len: usize) -> Option<io::Result<Bytes>> {
         match self.if_open() {
             Ok(open) => open?.read_cached(pos, len),
@@ -113,7 +114,7 @@ impl File {
         }
     }
 
-    /// Whether the disk's cache has failed to sync the file. All its operations fail then.
+    /// Returns whether the disk's cache has failed to sync the file. All its operations fail then.
     pub fn has_failed_write_back(&self) -> bool {
         matches!(&self.0, Kind::Cached(file) if file.has_failed_write_back())
     }

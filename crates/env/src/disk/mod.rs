@@ -99,7 +99,7 @@ pub struct Space {
     pub usable: u64,
 }
 
-/// The most threads that one disk has for each kind of work. They start when there is work for them.
+/// The maximum number of threads per disk for each kind of work. Threads start on demand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskThreads {
     /// The number of threads for reads, and as many for syncs. Writes get half as many.
@@ -150,8 +150,8 @@ impl Disk {
         }
     }
 
-    /// Names a file in the root that tells the next process that the page cache still has all unsynced writes. A failed sync drops
-    /// such writes. So [`File::sync_data`] empties this file before it returns an error, as far as the disk still allows that.
+    /// Sets the name of a marker file in the root. The marker tells the next process that the page cache still holds all unsynced
+    /// writes. A failed fsync drops such writes, so [`File::sync_data`] tries to empty the marker before it returns an error.
     pub fn with_cache_note(self, path: &'static str) -> Disk {
         Disk { cache_note: Some(Arc::new(CacheNote { disk: self.back.clone(), path })), ..self }
     }
@@ -167,8 +167,8 @@ impl Disk {
         Ok(DirLock { _held: self.wait("lock", name, self.back.lock(name)).await? })
     }
 
-    /// Identifies the time since the disk was last without power or detached. What was written in that time is not lost with a
-    /// process, even if it was not synced. `None` if the system does not tell.
+    /// Returns an id that changes whenever the disk loses power or is detached. While the id is unchanged, even unsynced writes
+    /// survive a process crash. Returns `None` if the system provides no such id.
     pub fn boot_id(&self) -> Option<String> {
         self.back.boot_id()
     }
@@ -179,9 +179,9 @@ impl Disk {
         Ok(File(Kind::Kept(Arc::new(self.opener().open(relative(path)?, how).await?))))
     }
 
-    /// As [`Disk::open_file`], for files of which there may be more than descriptors. The disk's cache closes the file while
-    /// others are in use, after a sync if it has changed. Only clones of this handle may rename or remove it. After that it stays
-    /// usable unless very many such files are held; then its operations fail with `NotFound`.
+    /// Like [`Disk::open_file`], for files that may outnumber the available descriptors. The disk's cache may close the file,
+    /// after an fsync if it is dirty, and reopens it on demand. Only clones of this handle may rename or remove the file. The
+    /// handle stays usable after that, unless very many such files are open; then its operations fail with `NotFound`.
     pub async fn open_cached(&self, path: &str, how: Open) -> io::Result<File> {
         let open = Box::pin(CachedFile::open(self.cache.clone(), self.opener(), relative(path)?.into(), how));
         let opened = if how == Open::Read { cache::for_reader(open).await } else { open.await };
@@ -248,7 +248,8 @@ impl Disk {
         let replaced = self.wait("replace", path, self.back.replace_file(path, &temporary, content)).await;
         if replaced.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
             crate::sometimes!("rare: replacement of a file finds no space");
-            // A process goes on after a full disk. After other errors the next start removes the temporary file.
+            // The process keeps running after a full disk, so it cleans up now. After other errors, the next startup removes the
+            // file.
             let _ = self.remove(&temporary).await;
         }
         replaced
@@ -272,8 +273,8 @@ impl Disk {
         self.wait("remove", path, self.back.remove(path)).await
     }
 
-    /// Makes creations, renames and removals in this directory (`""` is the root) durable. Callers for the root share
-    /// the next sync while one is in progress.
+    /// Makes creations, renames and removals in this directory (`""` is the root) durable. While an fsync of the root is running,
+    /// further callers share the next one.
     pub async fn sync_dir(&self, dir: &str) -> io::Result<()> {
         let dir = relative(dir)?;
         self.wait("sync directory", dir, async {
@@ -286,13 +287,13 @@ impl Disk {
         .await
     }
 
-    /// Whether a file or directory has this name.
+    /// Returns whether a file or directory has this name.
     pub async fn exists(&self, path: &str) -> io::Result<bool> {
         let path = relative(path)?;
         self.wait("look up", path, self.back.exists(path)).await
     }
 
-    /// Bytes that can still be written to the file system; `u64::MAX` if it tells no size, as some mounts of FUSE do.
+    /// Returns the free bytes of the file system, or `u64::MAX` if it reports no size, as some FUSE mounts do.
     pub async fn free_space(&self) -> io::Result<u64> {
         match self.space().await {
             Ok(Space { total: 0, .. }) => Ok(u64::MAX),
@@ -307,9 +308,9 @@ impl Disk {
         self.wait("space", "", self.back.space()).await
     }
 
-    /// Awaits `f`, whose operations on this disk run on one of its threads, one after the other. That saves two changes
-    /// of threads for each. Meant for small operations, since nothing can stop them once they have begun. Fails only if
-    /// no thread can be started.
+    /// Awaits `f`, and runs all its operations on this disk sequentially on one disk thread. That saves two thread switches per
+    /// operation. Use it for small operations, since they cannot be cancelled once started. Fails only if no thread can be
+    /// started.
     pub async fn run_together<F>(&self, f: F) -> io::Result<F::Output>
     where
         F: Future + Send + 'static,

@@ -30,7 +30,7 @@ impl Deref for OpenFile {
     type Target = fs::File;
 
     fn deref(&self) -> &fs::File {
-        &self.open.as_ref().expect("it is not dropped yet").0
+        &self.open.as_ref().expect("the file is only taken out when it is closed or dropped").0
     }
 }
 

@@ -1,8 +1,8 @@
 //! The worker threads of one disk.
 //!
-//! A [`Pool`] has a lane per kind of work, with a queue and a few threads each. So a write does not wait behind the syncs of
-//! segments, nor a read behind a truncation. Threads start when there is work, and end after some idle time. The queues need no
-//! limit, since a task waits for each job, or the job holds a file descriptor.
+//! A [`Pool`] has one *lane*, a queue with a few threads, per kind of work. So a write does not wait behind segment fsyncs, and a
+//! read does not wait behind a truncation. Threads start on demand and exit when idle. The queues need no limit, since each job
+//! either has a task waiting for it or holds a file descriptor.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -22,7 +22,7 @@ use crate::sync::{Mutex, MutexGuard};
 /// Idle time after which a thread ends.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// The kinds of work that do not wait for each other.
+/// A kind of disk work with its own queue and threads. Different lanes do not block each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
     /// Writes: copies into the page cache, normally short.
@@ -40,15 +40,15 @@ pub(super) enum Lane {
 }
 
 thread_local! {
-    /// Whether this thread polls a future of [`Pool::run_together`], whose operations it runs itself.
+    /// Whether this thread is polling a future of [`Pool::run_together`], and so runs that future's disk operations inline.
     static RUNS_TOGETHER: Cell<bool> = const { Cell::new(false) };
 }
 
 impl Lane {
     const ALL: [Lane; 6] = [Lane::Write, Lane::Read, Lane::Sync, Lane::Meta, Lane::Together, Lane::Close];
 
-    /// The most threads of this lane. Syncs and reads profit from the depth of a device's queue. Each lane has a second thread in case
-    /// the first one waits for the device.
+    /// Returns the maximum number of threads of this lane. Fsyncs and reads benefit from a deep device queue. Each lane has at
+    /// least two threads, in case one blocks on the device.
     fn threads_max(self, threads: DiskThreads) -> usize {
         let stated = match self {
             Lane::Read | Lane::Sync => threads.io,
@@ -132,8 +132,8 @@ impl Pool {
         answer(result).await
     }
 
-    /// Polls `f` on one thread, which runs all its operations of [`Pool::run`] itself: that saves two changes of
-    /// threads for each. If `f` waits for anything else, the caller's task continues it there.
+    /// Polls `f` on one pool thread, which runs each [`Pool::run`] call of `f` inline and so saves two thread switches per call.
+    /// If `f` waits for anything else, the caller's task takes over polling it.
     pub(super) async fn run_together<F>(&self, f: F) -> io::Result<F::Output>
     where
         F: Future + Send + 'static,
@@ -158,8 +158,8 @@ impl Pool {
         }
     }
 
-    /// As [`Pool::run`], followed by `then` on the same thread if `op` has succeeded. Returns the outcome of `then`,
-    /// which runs even without a caller.
+    /// Like [`Pool::run`], followed by `then` on the same thread if `op` has succeeded. Returns the outcome of `then`, which runs
+    /// even without a caller.
     pub(super) async fn run_then(
         &self,
         lane: Lane,
@@ -182,25 +182,27 @@ impl Pool {
     }
 }
 
-/// Drops values on the threads of a pool, for which nobody waits.
+/// Drops values, such as open files, on a pool thread without waiting for the result.
 pub(super) struct Closer(Arc<Queue>);
 
 impl Closer {
     pub(super) fn close(&self, open: impl Send + 'static) {
         if !RUNS_TOGETHER.get() {
-            // Without a thread the job is dropped here, and the value with it.
+            // If no thread can be started, the job and its value are dropped here.
             let _could_not_start = self.0.push(Box::new(move || drop(open)));
         }
     }
 }
 
-/// Whether the caller is a future of [`Pool::run_together`], which may block its thread.
+/// Returns whether the caller is a future of [`Pool::run_together`], which may block its thread.
 pub(super) fn is_run_together() -> bool {
     RUNS_TOGETHER.get()
 }
 
 pub(super) async fn answer<T>(result: oneshot::Receiver<io::Result<T>>) -> io::Result<T> {
-    result.await.unwrap_or_else(|_| Err(io::Error::other("disk worker ended without an answer")))
+    result
+        .await
+        .unwrap_or_else(|_| Err(io::Error::other("disk worker thread ended without returning a result")))
 }
 
 impl Drop for Pool {
@@ -223,7 +225,7 @@ impl Queue {
         self.call(state)
     }
 
-    /// Wakes or starts a thread for the queued jobs. There is at most one such thread at a time: it takes several
+    /// Wakes or starts a thread for the queued jobs. Only one wake-up is outstanding at a time: the woken thread takes several
     /// jobs, or wakes the next thread if there are too many.
     fn call(self: &Arc<Queue>, mut state: MutexGuard<'_, State>) -> io::Result<()> {
         if state.jobs.is_empty() || state.called {
@@ -283,7 +285,7 @@ impl Queue {
             state.idle -= 1;
             state.called = false;
 
-            // The last thread stays: if another could not be started later, a disk would seem to fail that works.
+            // The last thread never exits: if a new one could not be started later, a healthy disk would appear to fail.
             if waited.timed_out() && state.jobs.is_empty() && state.threads > 1 {
                 break;
             }

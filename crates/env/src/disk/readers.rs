@@ -9,7 +9,7 @@ use super::Open;
 
 const OWNER_ONLY: u32 = 0o600;
 
-/// Who may read the files that a handle writes.
+/// The read permissions of the files that a handle writes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Readers {
     /// The users whom the umask allows.

@@ -24,7 +24,7 @@ use crate::{clock, descriptors, sync::Mutex};
 /// Reads up to this length are first tried on the caller's thread. If the page cache has the bytes this costs one
 /// copy, if not one more system call.
 const INLINE_READ_MAX: usize = 256 << 10;
-/// A longer write takes more time than a change of threads, so that it would only delay the others of a round.
+/// The largest write that is batched with others. A longer write takes more time than a thread switch, and would delay the batch.
 const ROUND_WRITE_MAX: usize = 64 << 10;
 /// Reads above this length first get the file's length, so that a wrong length from a corrupt index causes no large
 /// allocation.
@@ -32,8 +32,8 @@ const UNCHECKED_READ_MAX: usize = 1 << 20;
 /// Distance between the samples that tell whether the page cache has a range. The kernel reads and evicts in runs of
 /// about this length.
 const SAMPLE_STEP: usize = 64 << 10;
-/// How long an operation waits for a free descriptor. Its failure may take a partition offline, and connections end
-/// all the time; but pending requests have deadlines.
+/// How long an operation waits for a free descriptor. Waiting is worthwhile, because a failure may take a partition offline and
+/// connections close all the time. The wait is bounded, because pending requests have deadlines.
 const DESCRIPTOR_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 300 } else { 5000 });
 /// Delay before the next attempt.
 const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(50);
@@ -47,7 +47,7 @@ struct Shared {
     rounds: Rounds,
     /// Whether this file system has rejected non-blocking reads, which are not tried again then.
     only_blocking_reads: AtomicBool,
-    /// Whether operations wait for descriptors, and the log says so.
+    /// Whether operations are waiting for descriptors, and that has been logged.
     out_of_descriptors: AtomicBool,
 }
 
@@ -59,7 +59,8 @@ struct Opened {
     path: Box<str>,
     file: OpenFile,
     sync_failed: AtomicBool,
-    /// Serialises syncs. Linux reports an error to only one of two, and the other must not return before `sync_failed` is set.
+    /// Serialises fsyncs. Linux reports an error to only one of two concurrent calls, and the other must not return before
+    /// `sync_failed` is set.
     syncing: Mutex<()>,
 }
 
@@ -74,8 +75,7 @@ impl Opened {
     }
 }
 
-/// Why a directory cannot be created, if "File exists" does not tell enough: its path is a file, or a symbolic link
-/// without a target.
+/// Explains why a directory cannot be created where "File exists" is unclear: the path is a file or a dangling symbolic link.
 fn obstacle(root: &Path) -> Option<io::Error> {
     let missing_or_no_dir = |path: &&Path| fs::metadata(path).map_or(true, |found| !found.is_dir());
     let at = root.ancestors().filter(missing_or_no_dir).find(|path| fs::symlink_metadata(path).is_ok())?;
@@ -251,8 +251,8 @@ impl Disk {
         self.0.pool.run(lane, op).await
     }
 
-    /// As [`Disk::run`], for an `op` that begins by opening a file. If no descriptor is free, `op` has done nothing
-    /// yet, and is tried again for a while.
+    /// Like [`Disk::run`], for an `op` that begins by opening a file. If no descriptor is free, `op` has done nothing yet, and is
+    /// tried again for a while.
     async fn run_opening<T: Send + 'static>(
         &self,
         lane: Lane,
@@ -317,7 +317,7 @@ impl File {
         loop {
             let want = len - bytes.len();
             match pread_nowait(&self.0.file, &mut bytes, want, pos) {
-                // Linux 5.9 and 5.10 may return 0 before the end of the file (readv(2)). Only a blocking read tells.
+                // Linux 5.9 and 5.10 may return 0 before the end of the file (readv(2)). Only a blocking read can confirm the end.
                 Ok(0) => return None,
                 Ok(_) if bytes.len() == len => return Some(Ok(bytes.into())),
                 Ok(_) => {}
@@ -401,7 +401,7 @@ impl File {
         self.run(Lane::Meta, |file| Ok(file.metadata()?.len())).await
     }
 
-    /// Closes the file on a thread that also opens files, so that both keep pace.
+    /// Closes the file on a thread that also opens files, so that opens cannot outpace closes.
     pub(super) async fn close(self) {
         let disk = self.0.disk.clone();
         let opened = self.0;

@@ -1,6 +1,7 @@
 //! Shared syncs of a disk's root. Each new log adds a name there, and one sync makes all of them durable.
 //!
-//! A caller joins the next sync, never the one in progress, which may have missed its name.
+//! A caller waits for the next fsync, never for the running one, which may have started before the caller's directory entry
+//! existed.
 
 use std::io;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use crate::sync::Mutex;
 
 type Sync = BoxFuture<'static, Result<(), Arc<io::Error>>>;
 
-/// The syncs with callers. A caller polls its own sync and those before it.
+/// The fsyncs that callers are waiting for. Each caller polls its own fsync and the earlier ones.
 #[derive(Default)]
 struct State {
     running: Option<WeakShared<Sync>>,
@@ -44,7 +45,7 @@ impl RootSync {
         let disk = disk.clone();
         let sync = async move {
             if let Some(before) = before {
-                // Only its own callers get the outcome of the previous sync.
+                // The previous fsync's result is reported only to its own callers.
                 let _ = before.await;
             }
             {

@@ -23,17 +23,18 @@ use super::pool::{answer, is_run_together, Lane, Pool};
 use crate::clock::{self, Duration};
 use crate::sync::Mutex;
 
-/// How long a write that hangs may delay the others of its round. Then each gets a job of its own.
+/// How long a hanging write may delay the other writes of its batch. After that, each remaining write runs as a separate job.
 const TIMEOUT: Duration = Duration::from_millis(50);
 
 type Write = Box<dyn FnOnce() -> io::Result<()> + Send>;
 type Reply = oneshot::Sender<io::Result<()>>;
 
-/// The round of one disk that still takes writes. Its task owns it, so that it ends with that task's runtime.
+/// The disk's current batch (*round*), which still accepts writes. The batch's task owns it, so it is dropped with that task's
+/// runtime.
 #[derive(Default)]
 pub(super) struct Rounds(Mutex<Weak<Mutex<Round>>>);
 
-/// Writes that run as one job. A task waits for each write, which bounds their number.
+/// A batch of writes that run as one job. A task waits for each write, which bounds their number.
 #[derive(Default)]
 struct Round {
     stage: Stage,
@@ -46,25 +47,25 @@ enum Stage {
     #[default]
     Gathering,
     Writing,
-    /// The round's task answers no further write.
+    /// The batch's task reports no further results.
     Ended,
 }
 
 impl Rounds {
-    /// As [`Pool::run`], together with the writes of the other tasks that are ready now.
+    /// Like [`Pool::run`], but batches the write with the writes of other tasks that are ready now.
     pub(super) async fn write(&self, pool: &Arc<Pool>, write: Write) -> io::Result<()> {
         if is_run_together() {
             return write();
         }
         let (reply, result) = oneshot::channel();
         if let Some(round) = self.join((write, reply)) {
-            // No caller owns the round: each may be dropped, and its write still has to run.
+            // The batch runs in its own task, because any caller may be cancelled and its write must still run.
             tokio::spawn(run(round, pool.clone()));
         }
         answer(result).await
     }
 
-    /// Adds a write to the round that gathers. Returns that round if it is new.
+    /// Adds a write to the open batch. Returns the batch if this call created it.
     fn join(&self, write: (Write, Reply)) -> Option<Arc<Mutex<Round>>> {
         let mut latest = self.0.lock();
         if let Some(round) = latest.upgrade() {

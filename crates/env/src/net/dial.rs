@@ -8,10 +8,11 @@ use super::resolver::Addresses;
 use super::Stream;
 use crate::clock::{self, Duration, Instant};
 
-/// How long an attempt runs alone before the next address is tried beside it. Less if the deadline would not leave time for all.
+/// How long a connection attempt runs before the next address is tried in parallel. It is shortened to fit all within the
+/// deadline.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Returns the first connection. If there is none, returns the error that says most about the host.
+/// Returns the first connection that succeeds. If all attempts fail, returns the most informative error.
 pub(super) async fn connect_to_any(addresses: Addresses, port: u16, deadline: Instant) -> io::Result<Stream> {
     let Addresses { all, is_first_proven } = addresses;
     let head_start =
@@ -36,8 +37,8 @@ pub(super) async fn connect_to_any(addresses: Addresses, port: u16, deadline: In
         }
     }
 
-    // Callers take a refusal as proof that the process has ended. But the process may still listen at a silent address. A
-    // refusal is conclusive only if it comes from the address that accepted the last connection.
+    // Callers treat a refused connection as proof that the process has exited. But the process may still listen at an address
+    // that did not respond. So a refusal is conclusive only if it comes from the address that accepted the last connection.
     let weight = |(is_proven, error): &(bool, io::Error)| {
         (
             *is_proven,

@@ -41,13 +41,13 @@ mod tls_tests;
 /// Space that a read reserves if the buffer has none.
 const READ_RESERVE_BYTES: usize = 16 * 1024;
 
-/// A reserved address that does not accept connections yet. Clients are refused, and know that they can try again.
-/// With a listener that does not accept they would wait.
+/// A bound socket that is not listening yet. Clients get a refused connection and can retry, whereas a listener that does not
+/// accept would make them wait.
 pub struct Port(back::Port);
 
 impl Port {
-    /// Reserves `addr`; port 0 selects a free one. `AddrInUse` if another socket listens there. The wildcard of
-    /// either family stands for every address of both, if the machine has IPv6.
+    /// Reserves `addr`; port 0 selects a free one. `AddrInUse` if another socket listens there. The wildcard of either family
+    /// stands forevery address of both, if the machine has IPv6.
     pub fn bind(addr: SocketAddr) -> io::Result<Self> {
         back::Port::bind(addr).map(Self)
     }
@@ -72,7 +72,7 @@ impl Listener {
         Port::bind(addr)?.listen()
     }
 
-    /// Lets the connections take this share of the descriptors, instead of that of clients.
+    /// Sets the share of file descriptors that this listener's connections may use. The default is the clients' share.
     pub fn with_share(self, share: Share) -> Self {
         Listener(self.0, share)
     }
@@ -116,9 +116,8 @@ impl Stream {
         wait(|| format!("connect to {addr}"), connect).await?.map(Self::plain)
     }
 
-    /// Resolves the host, which may be a name or an IP address, and connects to the first of its addresses that accepts.
-    /// While the name server is slow or fails, these are the last addresses that this process has got. Errors as of
-    /// [`Stream::connect`], and if the name is unknown.
+    /// Resolves the host, which may be a name or an IP address, and connects to the first address that accepts. If DNS is slow or
+    /// fails, this uses the last addresses that were resolved. Fails like [`Stream::connect`], and also if the name is unknown.
     pub async fn connect_to(host: &str, port: u16, deadline: Instant) -> io::Result<Self> {
         if let Ok(ip) = host.parse::<IpAddr>() {
             return Self::connect(SocketAddr::new(ip.to_canonical(), port), deadline).await;
@@ -129,8 +128,8 @@ impl Stream {
         Ok(stream)
     }
 
-    /// Makes the server's side of a TLS handshake. An error of TLS itself is a [`HandshakeError`]. A client that closes the
-    /// connection without a byte gives `UnexpectedEof`.
+    /// Performs the server side of a TLS handshake. A TLS failure is a [`HandshakeError`]. Returns `UnexpectedEof` if the client
+    /// closes the connection without sending a byte.
     pub async fn accept_tls(self, tls: &ServerTls) -> io::Result<Stream> {
         let local = self.local_addr();
         let (mut reader, mut writer) = self.split();
@@ -138,7 +137,7 @@ impl Stream {
         Ok(Stream(Transport::Tls { reader, writer, local }))
     }
 
-    /// Makes the client's side of a TLS handshake with `host`, a name or an IP address. With TLS 1.3, only the first read tells
+    /// Performs the client side of a TLS handshake with `host`, a name or an IP address. With TLS 1.3, only the first read tells
     /// whether the server has accepted this end's certificate.
     pub async fn connect_tls(self, tls: &ClientTls, host: &str) -> io::Result<Stream> {
         let name =
@@ -150,7 +149,7 @@ impl Stream {
         Ok(Stream(Transport::Tls { reader, writer, local }))
     }
 
-    /// Whether descriptors were scarce when this connection was accepted. Ask before a handshake.
+    /// Returns whether file descriptors were scarce when this connection was accepted. Call it before the TLS handshake.
     pub fn scarcity(&self) -> Option<Scarcity> {
         match &self.0 {
             Transport::Plain(stream) => stream.scarcity(),
@@ -158,7 +157,7 @@ impl Stream {
         }
     }
 
-    /// Whether a TLS handshake was made.
+    /// Returns whether a TLS handshake was made.
     pub fn is_tls(&self) -> bool {
         matches!(self.0, Transport::Tls { .. })
     }
@@ -171,7 +170,7 @@ impl Stream {
         }
     }
 
-    /// Both directions behind tokio's traits.
+    /// Converts the stream into a value that implements tokio's I/O traits.
     pub fn into_io(self) -> Io {
         let (reader, writer) = self.split();
         Io::new(Bytes::new(), reader, writer)
@@ -207,7 +206,7 @@ impl Stream {
     }
 }
 
-/// As [`Stream::accept_tls`], for a connection whose `first` bytes were read to see what it speaks.
+/// Like [`Stream::accept_tls`], for a connection whose `first` bytes were already read to detect its protocol.
 pub async fn accept_tls_after(
     first: BytesMut,
     reader: &mut ReadHalf,
@@ -237,8 +236,8 @@ fn secure<'a>(
     })
 }
 
-/// Both directions behind tokio's traits, which are the same in both builds and need no runtime: for protocols that are not
-/// Norn's own.
+/// A connection that implements tokio's I/O traits, for third-party protocol libraries. The traits are the same in both builds,
+/// and need no runtime.
 pub struct Io {
     /// Bytes that were read from the connection before.
     first: Bytes,
@@ -307,7 +306,7 @@ impl AsyncWrite for Io {
     }
 }
 
-/// The direction from the peer.
+/// The receiving half of a connection.
 pub struct ReadHalf {
     half: back::ReadHalf,
     peer: SocketAddr,
@@ -315,8 +314,8 @@ pub struct ReadHalf {
 }
 
 impl ReadHalf {
-    /// Appends received bytes, at most the buffer's spare capacity, which is extended if there is none. Returns their
-    /// number; 0 once the peer has ended its direction. Dropping the future loses nothing.
+    /// Appends received bytes to `buf`, up to its spare capacity, and grows a full buffer first. Returns the number of bytes, or
+    /// 0 at end of stream. Cancel-safe.
     pub async fn read_buf(&mut self, buf: &mut BytesMut) -> io::Result<usize> {
         if buf.len() == buf.capacity() {
             buf.reserve(READ_RESERVE_BYTES);
@@ -329,12 +328,13 @@ impl ReadHalf {
         idle(what, poll_fn(|cx| tls.poll_read(half, &mut out, cx))).await
     }
 
-    /// Whether the peer is known to have ended its direction, also if bytes before that end are still unread.
+    /// Returns whether the peer is known to have shut down its sending side, even if unread bytes remain.
     pub fn has_ended(&self) -> bool {
         self.half.has_ended()
     }
 
-    /// Lets reads fail once `refusal` has ended, with its text. It concerns the peer's certificate, so it is ignored without TLS.
+    /// Makes reads fail once `refusal` resolves, with its output as the message. The refusal concerns the peer's certificate, so
+    /// it is ignored without TLS.
     pub fn fail_after(&mut self, refusal: impl Future<Output = String> + Send + 'static) {
         if let Some(tls) = &mut self.tls {
             tls.fail_after(Box::pin(refusal));
@@ -347,7 +347,7 @@ impl ReadHalf {
     }
 }
 
-/// The direction to the peer.
+/// The sending half of a connection.
 pub struct WriteHalf {
     half: back::WriteHalf,
     peer: SocketAddr,
@@ -355,11 +355,11 @@ pub struct WriteHalf {
 }
 
 impl WriteHalf {
-    /// Sends all of `bufs` with gathered writes, and removes what the kernel has taken. After an error, or if the
-    /// future is dropped, `bufs` has the rest: it is empty only if all is sent.
+    /// Sends all of `bufs` with vectored writes, and removes the bytes that the kernel has accepted. After an error or a
+    /// cancellation, `bufs` holds the unsent rest: it is empty only if everything was sent.
     pub async fn write_all(&mut self, bufs: &mut VecDeque<Bytes>) -> io::Result<()> {
         let WriteHalf { half, peer, tls } = self;
-        let what = || format!("{peer} to take bytes");
+        let what = || format!("{peer} to accept more bytes");
         match tls {
             None => wait(what, half.write_all(bufs)).await,
             Some(tls) => wait(what, tls.write_all(half, bufs)).await,
@@ -378,7 +378,7 @@ impl WriteHalf {
         }
     }
 
-    /// As [`WriteHalf::send_file`], for bytes that the page cache has.
+    /// Like [`WriteHalf::send_file`], for bytes that the page cache has.
     pub async fn send_cached(&mut self, range: &disk::CachedRange) -> io::Result<()> {
         #[cfg(madsim)]
         return self.write_all(&mut VecDeque::from([range.bytes.clone()])).await;
@@ -389,27 +389,36 @@ impl WriteHalf {
             if self.is_tls() {
                 return self.send_file(file, *pos, len as u64).await;
             }
-            // Earlier writes may have waited long. One sample costs far less than those of a range whose age is unknown.
+            // Earlier writes may have blocked for long, so check the page cache again. One probe costs far less than sampling the
+            // whole range.
             let is_cached = file.cached_range(*pos, len).is_some();
             let WriteHalf { half, peer, .. } = self;
-            wait(|| format!("{peer} to take bytes"), half.send_range(file, *pos, len as u64, is_cached)).await
+            wait(
+                || format!("{peer} to accept more bytes"),
+                half.send_range(file, *pos, len as u64, is_cached),
+            )
+            .await
         }
     }
 
-    /// Whether bytes are encrypted. Then a write holds up to [`TLS_BUFFER_BYTES`] of them in memory, also of a file.
+    /// Returns whether the connection uses TLS. If so, a write buffers up to [`TLS_BUFFER_BYTES`] in memory, even when it sends a
+    /// file.
     pub fn is_tls(&self) -> bool {
         self.tls.is_some()
     }
 
-    /// Ends this direction: the peer reads everything that was written, then the end of file. The other direction
-    /// remains open.
+    /// Shuts down the sending side: the peer reads everything that was written, and then end of file. The receiving side stays
+    /// open.
     pub async fn shutdown(&mut self) -> io::Result<()> {
         let WriteHalf { half, peer, tls } = self;
         match tls {
             None => half.shutdown().await,
             Some(tls) => {
-                wait(|| format!("{peer} to take the end of TLS"), poll_fn(|cx| tls.poll_shutdown(half, cx)))
-                    .await
+                wait(
+                    || format!("{peer} to accept the TLS close_notify"),
+                    poll_fn(|cx| tls.poll_shutdown(half, cx)),
+                )
+                .await
             }
         }
     }

@@ -33,7 +33,7 @@ pub(super) struct Port {
 impl Port {
     pub(super) fn bind(addr: SocketAddr) -> io::Result<Self> {
         let socket = if addr.ip().is_unspecified() { bind_everywhere(addr) } else { bind_one(addr) }?;
-        // The requested address, even if the socket is one of IPv6.
+        // Report the requested address, even if the socket is an IPv6 socket.
         let addr = SocketAddr::new(addr.ip(), socket.local_addr()?.port());
         Ok(Self { socket, addr })
     }
@@ -68,7 +68,7 @@ fn bind_one(addr: SocketAddr) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// Whether binding an IPv6 address has failed because this machine has no IPv6.
+/// Returns whether binding an IPv6 address has failed because this machine has no IPv6.
 fn is_ipv6_missing(error: &io::Error) -> bool {
     let none = [libc::EAFNOSUPPORT, libc::EPFNOSUPPORT, libc::EPROTONOSUPPORT, libc::EADDRNOTAVAIL];
     error.raw_os_error().is_some_and(|code| none.contains(&code))
@@ -243,7 +243,7 @@ impl WriteHalf {
         let socket: &TcpStream = self.0.as_ref();
         let mut at = pos;
         let end = pos + len;
-        // The open file, and the position up to which the page cache has its bytes, or had them a moment ago.
+        // The open file, and the position up to which its bytes were recently found in the page cache.
         let open = if is_cached { file.if_open()? } else { None };
         let mut at_hand = open.map(|open| (open, end.min(at + SEND_FILE_MAX)));
         while at < end {
@@ -282,7 +282,7 @@ impl WriteHalf {
 /// Drops the first `n` bytes.
 fn take(bufs: &mut VecDeque<Bytes>, mut n: usize) {
     while n > 0 {
-        let front = bufs.front_mut().expect("no more was written than was there");
+        let front = bufs.front_mut().expect("no more bytes were written than the buffers contain");
         let step = n.min(front.len());
         front.advance(step);
         n -= step;

@@ -68,7 +68,7 @@ pub(super) async fn handshake(
                 });
             }
         }
-        // A plaintext client gets no alert: Java would take it for the size of a response, and run out of memory.
+        // Send no TLS alert to a plaintext client: the Java client would read it as a response size, and run out of memory.
         if !has_heard {
             has_heard = true;
             match decrypter.received[0] {
@@ -90,7 +90,7 @@ pub(super) async fn handshake(
     Ok((decrypter, encrypter))
 }
 
-/// The state of the direction from the peer.
+/// The TLS state of the receiving side.
 pub(super) struct Decrypter {
     session: Session,
     /// Bytes from the socket that the session has not seen yet.
@@ -148,7 +148,8 @@ impl Decrypter {
     ) -> Poll<io::Result<usize>> {
         self.check_refusal(cx)?;
         loop {
-            // Records may have come with the handshake or with an earlier read, and then the socket has nothing to report.
+            // Records may have arrived with the handshake or an earlier read, in which case the socket does not become readable
+            // again.
             if let Some(len) = self.decrypt(out)? {
                 return Poll::Ready(Ok(len));
             }
@@ -197,7 +198,7 @@ fn process(session: &mut Connection, received: &mut BytesMut) -> Result<(), Hand
     session.process_new_packets().map(drop).map_err(HandshakeError::Protocol)
 }
 
-/// The state of the direction to the peer.
+/// The TLS state of the sending side.
 pub(super) struct Encrypter(Session);
 
 impl Encrypter {
@@ -230,7 +231,7 @@ impl Encrypter {
         self.0.lock().writer().write_vectored(bufs)
     }
 
-    /// Takes bytes once all earlier ones are written. They may need a flush.
+    /// Accepts more bytes once all earlier ones are written. The accepted bytes may need a flush.
     pub(super) fn poll_write(
         &self,
         half: &mut back::WriteHalf,
@@ -260,7 +261,7 @@ impl Encrypter {
             }
             self.encrypt_front(bufs)?;
             if bufs.is_empty() {
-                // If the future is dropped now, this tells the caller that a write is still due.
+                // If the future is cancelled now, this empty buffer tells the caller that encrypted bytes are still unsent.
                 bufs.push_back(Bytes::new());
             }
         }
@@ -320,7 +321,7 @@ impl Encrypter {
         half.poll_shutdown(cx)
     }
 
-    /// Sends a close_notify, or the alert of a failure, if that needs no wait.
+    /// Sends a close_notify or an error alert, if that is possible without blocking.
     pub(super) fn close(&self, half: &mut back::WriteHalf) {
         self.0.lock().send_close_notify();
         self.try_flush(half);

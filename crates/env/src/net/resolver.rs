@@ -1,7 +1,7 @@
 //! Remembers the addresses of names, so that a connection does not depend on a slow or failing name server.
 //!
-//! Each connection begins a lookup, unless one of its name is running. The lookup has a task of its own and outlives the
-//! caller's deadline: the C library waits 5 s for a dead name server, and the next attempt uses the late answer.
+//! Each connection begins a lookup, unless a lookup of the same name is running. The lookup has a task of its own and outlives
+//! the caller's deadline: the C library waits 5 s for a dead name server, and the next attempt uses the late answer.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,9 +15,10 @@ use crate::clock::{self, Duration, Instant};
 use crate::sync::{Mutex, MutexGuard};
 use crate::task::{supervised, wait};
 
-/// How long a lookup may delay a caller who could use the last addresses. A prompt answer is better: the name may have moved.
+/// How long a caller waits for a fresh lookup before it uses the cached addresses. A fresh answer is preferred, since the address
+/// may have changed.
 const FRESH_WITHIN: Duration = Duration::from_millis(50);
-/// Names that are remembered. A cluster has far fewer nodes.
+/// The maximum number of cached names. A cluster has far fewer nodes.
 const NAMES_MAX: usize = 4096;
 
 /// The names that one process has looked up. Clones share them.
@@ -26,7 +27,7 @@ pub(crate) struct Resolver(Arc<Mutex<BTreeMap<String, Name>>>);
 
 #[derive(Default)]
 struct Name {
-    /// The last answer that had addresses. They have no port, but those of IPv6 may have a scope.
+    /// The addresses from the last successful lookup. They have no port, but IPv6 addresses may have a scope id.
     addresses: Vec<SocketAddr>,
     /// Why the last lookup found none.
     failure: Option<(io::ErrorKind, String)>,
@@ -50,7 +51,7 @@ impl Resolver {
         self.0.lock()
     }
 
-    /// The present addresses of a host if the name server answers promptly, else the last ones. Only a name without earlier
+    /// Returns a host's current addresses if DNS answers promptly, and otherwise the cached ones. Only a name without cached
     /// addresses waits until the deadline.
     pub(super) async fn resolve(&self, host: &str, deadline: Instant) -> io::Result<Addresses> {
         let (until, mut lookup) = {
@@ -91,7 +92,7 @@ impl Resolver {
     fn look_up(&self, host: String) -> watch::Receiver<()> {
         let (running, ended) = watch::channel(());
         let resolver = self.clone();
-        // Nobody owns the task, since a call of the C library cannot be cancelled. There is one per name at most.
+        // The task is detached, since a call into the C library cannot be cancelled. At most one runs per name.
         tokio::spawn(supervised(format!("lookup of {host}"), async move {
             let found = wait(|| "the name server".into(), back::resolve(&host)).await;
             if let Some(name) = resolver.names().get_mut(&host) {

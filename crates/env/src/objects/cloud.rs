@@ -17,7 +17,7 @@ use super::{
     StoreError,
 };
 
-/// Without credentials, `object_store` would ask the machine's metadata address for some.
+/// The option that opts in to instance credentials. By default, `object_store` would query the machine's metadata service for them.
 const CREDENTIALS: &str = "credentials";
 const INSTANCE: &str = "instance";
 /// The broker replaces this option by the file's entries.
@@ -28,9 +28,9 @@ const OWN_OPTIONS: [&str; 3] = [CREDENTIALS, CREDENTIALS_FILE, AUTHORITIES];
 
 /// A client with its own connections.
 pub(super) struct Bucket {
-    /// Takes names within the store's folder.
+    /// The client for object operations. It takes names relative to the store's folder.
     pub objects: Arc<dyn ObjectStore>,
-    /// Takes and returns names that begin with the store's folder.
+    /// The client for paginated listings. It takes and returns names that include the store's folder.
     pub pages: Arc<dyn PaginatedListStore>,
 }
 
@@ -131,7 +131,7 @@ fn client_options(provider: Provider, location: &Location) -> Result<ClientOptio
         std::fs::read(path).map_err(|cause| StoreError::settings(format!("cannot read {file}: {cause}")))?;
     let authorities = Certificate::from_pem_bundle(&pem).unwrap_or_default();
     if authorities.is_empty() {
-        return Err(StoreError::settings(format!("{file} must have whole certificates in the PEM format")));
+        return Err(StoreError::settings(format!("{file} must contain complete certificates in PEM format")));
     }
     Ok(authorities.into_iter().fold(client, ClientOptions::with_root_certificate))
 }
@@ -235,8 +235,8 @@ fn check_addresses(location: &Location) -> Result<(), StoreError> {
     }
 }
 
-/// The name of an option, for messages. Only its first words are shown: after a forgotten separator, the name contains the
-/// value.
+/// Returns an option's name for messages. Only the first words are shown, since a missing separator puts the secret value into
+/// the name.
 fn setting(option: &str) -> String {
     let is_word = |word: &&str| {
         word.len() <= 14 && (*word == "s3" || word.bytes().all(|byte| byte.is_ascii_lowercase()))
@@ -249,13 +249,14 @@ fn setting(option: &str) -> String {
 fn options<K: FromStr>(location: &Location) -> Result<Vec<(K, &str)>, StoreError> {
     let mut parsed = vec![];
     for (name, value) in location.options.iter().filter(|(name, _)| !OWN_OPTIONS.contains(&name.as_str())) {
-        let unknown = |_| StoreError::settings(format!("{} is no option of {}", setting(name), location.url));
+        let unknown =
+            |_| StoreError::settings(format!("{} is not an option of {}", setting(name), location.url));
         parsed.push((name.parse::<K>().map_err(unknown)?, value.as_str()));
     }
     Ok(parsed)
 }
 
-/// Whether all options of one of the `sets` are set.
+/// Returns whether all options of one of the `sets` are set.
 fn has_any<K: PartialEq>(stated: &[(K, &str)], sets: &[&[K]]) -> bool {
     sets.iter().any(|set| set.iter().all(|needed| stated.iter().any(|(key, _)| key == needed)))
 }

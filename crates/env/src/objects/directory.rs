@@ -1,6 +1,7 @@
 //! Creates, lists and deletes the objects in a directory. All functions block.
 //!
-//! `object_store` lists in no order, and hides the temporary file of a put. Such a file would stay for ever once its process is killed.
+//! `object_store` lists in no order, and hides the temporary file of a put. Such a file would stay forever once its process is
+//! killed.
 
 use std::{
     fs::{self, DirEntry},
@@ -77,10 +78,10 @@ pub(super) fn create(root: &Path, name: &str, content: &[u8]) -> io::Result<Crea
     let folder = path.parent().unwrap_or(root);
     create_durably(folder)?;
 
-    // With a counter as its suffix, a temporary file that a sweep has removed could come back as another writer's.
+    // The suffix is random. With a counter, another writer could reuse the name of a temporary file that a cleanup has removed.
     let temporary = path_of(root, &format!("{name}#{}", rand::u64()))?;
     let linked = write_synced(&temporary, content).and_then(|()| link(&temporary, &path));
-    // A file that stays is listed like that of any interrupted put.
+    // If the removal fails, the file shows up in listings like the temporary file of any interrupted put.
     let _ = fs::remove_file(&temporary);
     let created = linked?;
 
@@ -99,7 +100,7 @@ fn link(temporary: &Path, path: &Path) -> io::Result<Created> {
     let Err(error) = fs::hard_link(temporary, path) else { return Ok(Created::Yes) };
     match error.raw_os_error() {
         Some(libc::EEXIST) => Ok(Created::Exists),
-        // File systems without hard links differ in how they say so.
+        // File systems without hard links report that with different error codes.
         Some(libc::EPERM | libc::EOPNOTSUPP | libc::ENOSYS) => Ok(Created::Unsupported),
         _ => Err(error),
     }

@@ -95,7 +95,7 @@ fn place(url: &str) -> Option<Place> {
     is_valid.then(|| Place::Bucket { provider, bucket: bucket.to_owned(), folder: folder.to_owned() })
 }
 
-/// Whether the text is not empty, and has only letters, digits and `others`.
+/// Returns whether the text is not empty, and has only letters, digits and `others`.
 pub(super) fn consists_of(text: &str, others: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c))
 }

@@ -56,7 +56,7 @@ impl StoreError {
         StoreError { kind, text: text.into(), is_transient: kind == StoreErrorKind::Unavailable }
     }
 
-    /// The store is unavailable until an operator acts, as when it is full.
+    /// Creates an error that persists until an operator intervenes, such as a full store.
     pub(crate) fn lasting(text: impl Into<String>) -> Self {
         StoreError { kind: StoreErrorKind::Unavailable, text: text.into(), is_transient: false }
     }
@@ -71,14 +71,14 @@ impl StoreError {
     }
 
     pub(crate) fn length() -> Self {
-        StoreError::new(StoreErrorKind::Length, "the object has another length than expected")
+        StoreError::new(StoreErrorKind::Length, "the object's length is not the expected one")
     }
 
     pub fn kind(&self) -> StoreErrorKind {
         self.kind
     }
 
-    /// Whether the same request may succeed a moment later, within the same deadline.
+    /// Returns whether the same request may succeed a moment later, within the same deadline.
     pub fn is_transient(&self) -> bool {
         self.is_transient
     }
@@ -112,7 +112,7 @@ pub struct Listed {
     pub len: u64,
 }
 
-/// What a get asks for.
+/// The part of an object that a get requests.
 pub(crate) enum Wanted {
     Whole {
         bytes_max: u64,
@@ -159,7 +159,7 @@ impl ObjectStore {
         &self.shown
     }
 
-    /// Whether the store is a directory in the file system.
+    /// Returns whether the store is a directory in the file system.
     pub fn is_directory(&self) -> bool {
         self.is_directory
     }
@@ -169,7 +169,8 @@ impl ObjectStore {
         self.attempt("write", name, deadline, self.backend()?.put(name, parts, deadline)).await
     }
 
-    /// Stores an object unless its name exists. Some stores ignore that condition, which only a second call with one name reveals.
+    /// Stores an object unless the name exists. Some stores ignore that condition, which can only be detected by creating one
+    /// name twice.
     pub async fn create(&self, name: &str, content: Bytes, deadline: Instant) -> Result<Created, StoreError> {
         self.attempt("write", name, deadline, self.backend()?.create(name, content, deadline)).await
     }
@@ -275,7 +276,7 @@ impl ObjectStore {
         request: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         let what = || format!("the object store to {verb} {name:?}");
-        // A process that was paused must not begin a change that it decided on long ago.
+        // A process that was paused must not start a request whose deadline has already passed.
         let answer = if clock::now() < deadline {
             task::wait(what, clock::timeout_at(deadline, request)).await
         } else {
@@ -304,7 +305,7 @@ async fn all_pages<T: Ord, F: Future<Output = Result<Page<T>, StoreError>>>(
     Ok(items)
 }
 
-/// The text with which the names in a folder begin.
+/// Returns the prefix of all names in a folder.
 pub(crate) fn with_slash(folder: &str) -> String {
     match folder.trim_end_matches('/') {
         "" => String::new(),

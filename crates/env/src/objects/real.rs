@@ -46,7 +46,8 @@ struct Pool {
     /// How much the threads' nice value is raised, so that other threads have priority.
     nice: i32,
     runtime: OnceLock<Runtime>,
-    /// A request to a file system that hangs keeps its thread and its memory, and callers try again. This bounds such requests.
+    /// Bounds the requests to a directory store. If the file system hangs, each request keeps its thread and memory while callers
+    /// retry.
     in_directory: Semaphore,
 }
 
@@ -74,11 +75,11 @@ impl Pool {
                 second.shutdown_background();
             }
         }
-        Ok(self.runtime.get().expect("it has just been set"))
+        Ok(self.runtime.get().expect("the value was just set"))
     }
 }
 
-/// A connection runs on the pool that has opened it, so puts share none with other requests.
+/// The store's clients. A connection runs on the pool that opened it, so puts share no connection with other requests.
 struct Clients {
     puts: Arc<dyn ObjectStore>,
     others: Arc<dyn ObjectStore>,
@@ -255,7 +256,7 @@ impl Backend {
         let mut items = vec![];
         for object in page.result.objects {
             let full_name = String::from(object.location);
-            // A console's placeholder for the store's own folder has no name within it.
+            // Skip the placeholder object that cloud consoles create for the store's own folder: its relative name is empty.
             if let Some(name) = full_name.strip_prefix(root.as_str()) {
                 items.push(Listed { name: name.to_owned(), len: object.size });
             }

@@ -36,7 +36,7 @@ fn innermost(error: &Error) -> String {
     innermost.map_or_else(|| error.to_string(), |cause| cause.to_string())
 }
 
-/// What the error of a conditional put says about the object. `None` if the put has simply failed.
+/// Interprets the error of a conditional put, such as "the object exists". Returns `None` for an ordinary failure.
 pub(super) fn creation(error: &Error) -> Option<Created> {
     let cause = innermost(error);
     let Response { status, code, .. } = Response::of(&cause);
@@ -56,7 +56,8 @@ pub(super) fn next_token(sent: Option<&str>, received: Option<String>) -> Result
     let next = received.filter(|token| !token.is_empty());
     if next.is_some() && next.as_deref() == sent {
         return Err(StoreError::lasting(
-            "the store repeats a page; check that it and each proxy before it support continuation tokens",
+            "the store returned the same page of a listing twice; check that the store and each proxy in front of it support \
+             continuation tokens",
         ));
     }
     Ok(next)
@@ -72,7 +73,7 @@ pub(super) fn explain_setup(error: &Error, location: &Location) -> StoreError {
 pub(super) fn explain(error: &Error, location: &Location) -> StoreError {
     let cause = innermost(error);
     let Response { status, code, body } = Response::of(&cause);
-    // The crate gives a credential service's 404 another variant. A proxy's page lacks the code that S3's errors have.
+    // `object_store` reports a credential service's 404 as another variant. A proxy's error page lacks S3's error code.
     let is_s3 = matches!(location.place, Place::Bucket { provider: Provider::S3, .. });
     let is_of_proxy = is_s3 && code.is_empty() && !body.is_empty();
     let is_missing = matches!(error, Error::NotFound { .. }) && !is_of_proxy;
@@ -116,7 +117,8 @@ fn explain_connection(cause: &str, location: &Location) -> StoreError {
     let advice = if cause.contains("UnknownIssuer") || cause.contains("BadSignature") {
         "is from an unknown authority; set rsm.config.ssl.ca.location to a PEM file with that authority's certificate"
     } else if cause.contains("CaUsedAsEndEntity") {
-        "is marked as an authority's; give the store one without CA:TRUE, and put its issuer into rsm.config.ssl.ca.location"
+        "is marked as a CA certificate; give the store a certificate without CA:TRUE, and put its issuer into \
+         rsm.config.ssl.ca.location"
     } else {
         "is rejected; check its dates, and that it names the host of rsm.config.endpoint"
     };
@@ -125,14 +127,14 @@ fn explain_connection(cause: &str, location: &Location) -> StoreError {
 
 fn without_secrets(text: &str, location: &Location) -> String {
     let mut values: Vec<_> = location.options.values().collect();
-    // One value may contain another.
+    // Redact longer values first, since one value may contain another.
     values.sort_by_key(|value| std::cmp::Reverse(value.len()));
     let mut hidden = text.to_owned();
     for value in values {
         hidden = hidden.replace(value.as_str(), "(hidden)");
     }
 
-    // A query may be a signature, and markup is the body of a response.
+    // Stop at a query string, which may contain a signature, and at markup, which is a response body.
     hidden.chars().take_while(|c| !c.is_control() && !"?<".contains(*c)).take(CAUSE_CHARS_MAX).collect()
 }
 

@@ -110,7 +110,7 @@ fn a_bucket_needs_stated_credentials_and_known_options() {
     assert_eq!(refusal("s3://a/b", &[endpoint, id, key]), "");
     assert_eq!(
         refusal("s3://a", &[endpoint, id, key, ("regio", "a")]),
-        "rsm.config.regio is no option of s3://a"
+        "rsm.config.regio is not an option of s3://a"
     );
     assert!(refusal("s3://a", &[("endpoint", "http://127.0.0.1:1"), id, key]).contains("allow.http"));
 }

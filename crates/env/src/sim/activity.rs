@@ -1,4 +1,4 @@
-//! Counts what the nodes of a world consume. The counts are no part of the trace's hash.
+//! Counts the resources that simulated nodes use. The counts do not affect the trace hash.
 
 use std::collections::BTreeMap;
 

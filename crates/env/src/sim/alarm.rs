@@ -14,7 +14,7 @@ use madsim::time::{Sleep, TimeHandle};
 use crate::sync::Mutex;
 
 struct State {
-    /// The instants that have a timer, the earliest last.
+    /// The instants for which a timer is set, with the earliest last.
     armed: Vec<Instant>,
     sleep: Pin<Box<Sleep>>,
     driver: Option<Waker>,
@@ -50,7 +50,7 @@ impl Alarm {
             armed.push(at);
             sleep.as_mut().reset(at);
             let pending = sleep.as_mut().poll(&mut Context::from_waker(driver)).is_pending();
-            assert!(pending, "the instant lies ahead");
+            assert!(pending, "the alarm time is in the future");
         }
     }
 }

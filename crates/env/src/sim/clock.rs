@@ -1,4 +1,4 @@
-//! The wrong wall clocks of simulated nodes: an offset and a drift per node, which restarts do not change.
+//! Clock skew for simulated nodes: each node's wall clock has an offset and a drift, which survive restarts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub(crate) struct Clocks(Mutex<BTreeMap<u64, NodeClock>>);
 pub(crate) fn wall_ms() -> i64 {
     let world = world();
     let since_epoch = world.time().now_time().duration_since(SystemTime::UNIX_EPOCH);
-    let true_ms = since_epoch.expect("worlds begin in 2022").as_millis() as i64;
+    let true_ms = since_epoch.expect("simulated clocks start in 2022").as_millis() as i64;
     let clocks = world.clocks.0.lock();
     true_ms + clocks.get(&node::current()).map_or(0, |clock| clock.error_ms(world.elapsed()))
 }

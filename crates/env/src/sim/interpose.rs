@@ -40,7 +40,8 @@ pub unsafe extern "C" fn syscall(
     f: c_long,
 ) -> c_long {
     if number == libc::SYS_getrandom {
-        // The first call of a process asks for no bytes, to learn whether the kernel has it. It must leave no mark on a world.
+        // A process first requests zero bytes, to probe whether the kernel supports the call. That probe must not affect the
+        // simulation.
         let world = match try_world() {
             Some(world) if b > 0 => world,
             _ => return libc::getrandom(a as *mut c_void, b as usize, c as u32) as c_long,

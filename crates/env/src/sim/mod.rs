@@ -3,9 +3,9 @@
 //! [`install`] adds it to a runtime before any node exists. One madsim simulator owns all its state, and no
 //! static does, so that one process can run several worlds, one after the other.
 //!
-//! A new subsystem becomes a part of that simulator. madsim calls `Simulator::{new, create_node, reset_node}` with its
-//! table of simulators locked, and timer callbacks with its timer locked. Functions that need either hang in these
-//! callbacks. Get what they need once, before (see [`World`]).
+//! A new subsystem becomes a part of that simulator. madsim calls `Simulator::{new, create_node, reset_node}` with its table of
+//! simulators locked, and timer callbacks with its timer locked. Functions that need either hang in these callbacks. Look up what
+//! they need beforehand (see [`World`]).
 
 pub mod activity;
 mod alarm;

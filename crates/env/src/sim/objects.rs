@@ -19,11 +19,11 @@ use crate::{
 };
 
 const LATENCY: Range<Duration> = Duration::from_millis(1)..Duration::from_millis(20);
-/// How often a request that hangs looks whether its fault is over.
+/// How often a hanging request checks whether its fault has ended.
 const HANG_STEP: Duration = Duration::from_millis(250);
 /// The names on one page of a listing.
 const PAGE_NAMES: usize = 1000;
-/// A node gets one wrong 404 for a name in this time, which outlasts a request. So its second look finds the object.
+/// A node gets at most one spurious 404 per name in this interval. The interval outlasts a request, so a retry finds the object.
 const FALSE_MISS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How a store treats requests. The numbers are probabilities.
@@ -54,12 +54,13 @@ pub struct Change {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
     Put,
-    /// The name had other bytes.
+    /// The object was overwritten with different bytes.
     Overwritten,
     Deleted,
 }
 
-/// Observers get this on the node that sends a put or a delete, before that takes effect. A conditional put may have none.
+/// The event that observers receive on the node that sends a put or a delete, before it takes effect. A conditional put may have
+/// no effect.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct RequestedChange {
@@ -145,7 +146,7 @@ impl ObjectsCtl {
         };
     }
 
-    /// Denies the puts and deletes of the node with this key, for good.
+    /// Permanently denies puts and deletes from the node with this key.
     pub fn make_read_only(&self, node: u64) {
         self.state().read_only.insert(node);
     }

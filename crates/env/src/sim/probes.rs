@@ -12,24 +12,24 @@ use super::world::{try_world, world};
 use crate::seeded::{derive, mix, Stream};
 use crate::sync::Mutex;
 
-/// The fraction of `buggify!` points that a seed switches on.
+/// The fraction of `buggify!` points that a seed enables.
 const POINTS_ON: f64 = 0.25;
-/// The default probability of a point that is on.
+/// The default probability that an enabled point fires.
 const SAYS_YES: f64 = 0.05;
 
 /// Receives each value of `observe!`, on the node and in the task that shows it.
 type Observer = Box<dyn Fn(&dyn Any) + Send + Sync>;
 
-/// Lets a `fail_point!` strike on one node.
+/// A rule that makes a `fail_point!` fire on one node.
 #[derive(Clone, Debug)]
 pub struct FailRule {
     pub node: u64,
     pub point: String,
-    /// The probability of a strike, each time that the point is passed.
+    /// The probability that the point fires each time it is reached.
     pub probability: f64,
-    /// How often it may still strike.
+    /// The number of times that the point may still fire.
     pub count: u64,
-    /// The time of each strike is drawn below this, and ends by `until`.
+    /// The upper bound of each injected delay. A delay also ends by `until`.
     pub delay_max: Duration,
     pub until: Instant,
 }
@@ -81,8 +81,8 @@ impl Probes {
         }
     }
 
-    /// Whether a seed has the point on. In swarm testing each seed has some points on and the others off, instead of
-    /// a little of each.
+    /// Returns whether the seed enables the point. In swarm testing, each seed enables a subset of the points instead of all of
+    /// them.
     fn is_on(&self, name: &str) -> bool {
         (mix(derive(self.seed, name)) >> 11) as f64 / ((1u64 << 53) as f64) < POINTS_ON
     }
@@ -100,7 +100,7 @@ pub fn hit(name: &'static str) {
     }
 }
 
-/// Waits until a probe is hit or a fail point strikes, and returns the node on which it was.
+/// Waits until a probe is hit or a fail point fires, and returns the node on which that happened.
 pub async fn next_hit(name: &str) -> u64 {
     let (waiter, hit) = oneshot::channel();
     world().probes.waiting.lock().push((name.to_owned(), waiter));
@@ -117,7 +117,7 @@ pub fn exempt_from_buggify(node: u64) {
     world().probes.exempt.lock().push(node);
 }
 
-/// Whether the rare but legal behaviour `name` happens now. `probability` counts in seeds that have the point on.
+/// Returns whether the rare but legal behaviour `name` happens now. `probability` counts in seeds that have the point on.
 pub fn buggify(name: &'static str, probability: Option<f64>) -> bool {
     let Some(world) = try_world() else { return false };
     let probes = &world.probes;
@@ -165,12 +165,12 @@ pub fn add_fail_rule(rule: FailRule) -> usize {
     rules.len() - 1
 }
 
-/// How often the rule with this number may still strike.
+/// Returns how many more times the rule with this number may fire.
 pub fn strikes_left(rule: usize) -> u64 {
     world().probes.fail_rules.lock()[rule].count
 }
 
-/// The time for which the fail point `name` strikes now, if it does.
+/// Returns the injected delay if the fail point `name` fires now.
 pub fn fail_point(name: &'static str) -> Option<Duration> {
     let world = try_world()?;
     let probes = &world.probes;

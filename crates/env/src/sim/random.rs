@@ -38,7 +38,7 @@ impl RandomStreams {
         stream
     }
 
-    /// Reseeds every stream, so that from here on the world differs from others with the same past.
+    /// Reseeds every stream, so that this run diverges from other runs with the same history.
     pub fn reseed(&self, salt: u64) {
         for (name, stream) in &*self.streams.lock() {
             stream.reseed(derive(mix(self.seed) ^ mix(salt.wrapping_add(1)), name));

@@ -1,5 +1,4 @@
-//! What the nodes of a run sent to each other and did on their disks, with times, for a report on the run. Recording changes nothing
-//! in the run.
+//! Timed records of the messages and disk operations of a run's nodes, for the run's report. Recording does not affect the run.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use madsim::runtime::Runtime;
 
 use super::world::{install, Options};
 
-/// Virtual time after which a world counts as endless.
+/// The virtual time after which a simulation is considered stuck.
 const TIME_LIMIT: Duration = Duration::from_secs(24 * 3600);
 
 /// Runs `main` on the main node of a new world. It gets a new thread, since madsim can only seed the hash maps of a
@@ -23,7 +23,7 @@ pub fn simulate<T: Send + 'static, F: Future<Output = T>>(
         install(&rt, seed, options);
         rt.block_on(async { main().await })
     });
-    match world.expect("the system has a thread for us").join() {
+    match world.expect("the system can spawn a thread").join() {
         Ok(result) => result,
         Err(panic) => std::panic::resume_unwind(panic),
     }

@@ -8,8 +8,8 @@ use super::node;
 use super::trace::Event;
 use super::world::{world, World};
 
-/// Number of spawns after which madsim has to forget ended tasks. Its nodes keep a weak pointer to each task, and so
-/// its memory, until the tasks are counted.
+/// The number of spawns after which madsim is made to forget finished tasks. Its nodes keep a weak pointer to each task, which
+/// holds the task's memory until the tasks are counted.
 const SPAWNS_PER_COUNT: u64 = 4096;
 
 /// A task as the trace knows it. madsim's own numbers continue from one simulation of a process to the next.

@@ -83,8 +83,7 @@ impl Lanes {
     }
 }
 
-/// Bytes of content per step. Each eight of them have their own chain, since a processor computes several chains in
-/// the time of one.
+/// The bytes hashed per step. Each 8-byte word has its own hash chain, since a CPU computes several chains in parallel.
 const BLOCK: usize = 32;
 /// Content must be at least this long to be hashed in blocks.
 const BLOCKS_FROM: usize = 128;

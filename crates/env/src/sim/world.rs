@@ -175,7 +175,7 @@ pub fn try_world() -> Option<Arc<World>> {
     TimeHandle::try_current().map(|_| world())
 }
 
-/// Gives the world a different future from now on, by new random streams and another order of tasks.
+/// Makes the simulation diverge from here on, with new random streams and a different task order.
 pub fn reseed(salt: u64) {
     world().streams().reseed(salt);
     // madsim's generator cannot be reseeded. Advancing it changes all later draws.

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use rustls::{AlertDescription, CertificateError, Error, OtherError, PeerIncompatible};
 
-/// Why keys or choices cannot be used.
+/// The reason why keys or TLS options cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TlsError {
     #[error("there is no valid {0} in the PEM text")]
     Pem(&'static str),
     #[error("there is no private key with a certificate")]
     NoIdentity,
-    #[error("the private key does not match the certificate: use the key for which it was issued, and put it first in the chain")]
+    #[error("the private key does not match the certificate: use the key that the certificate was issued for, and put the certificate \
+     first in the chain")]
     KeyMismatch,
     #[error("the private key is not supported: use RSA with 2048 to 4096 bits, ECDSA on P-256 or P-384, or Ed25519")]
     UnsupportedKey,
@@ -33,9 +34,9 @@ pub enum TlsError {
 pub enum HandshakeError {
     #[error("the peer speaks plaintext, but this port needs TLS: set security.protocol to SSL or SASL_SSL")]
     PlaintextClient,
-    #[error("the peer does not answer with TLS: unless it is stopping, check that its listener is SSL or SASL_SSL")]
+    #[error("the peer does not answer with TLS: unless it is shutting down, check that its listener is SSL or SASL_SSL")]
     PlaintextServer,
-    #[error("the peer closed the connection during the TLS handshake: it has timed out, or does not trust the certificate that it got")]
+    #[error("the peer closed the connection during the TLS handshake: it timed out, or does not trust the certificate that it received")]
     Abandoned,
     #[error("{}", explain("the peer's", .0))]
     Protocol(Error),
@@ -79,7 +80,8 @@ fn explain(whose: &str, error: &Error) -> String {
     let text = match error {
         Error::InvalidCertificate(error) => format!("{whose} certificate {}", explain_certificate(error)),
         Error::NoCertificatesPresented => {
-            "the peer presented no certificate, but one is required: give it a key store, from an authority that this end trusts"
+            "the peer presented no certificate, but one is required: give the peer a key store with a certificate from an \
+             authority that this end trusts"
                 .to_owned()
         }
         Error::AlertReceived(alert) => format!("the peer ended TLS with the alert {alert:?}{}", explain_alert(*alert)),
@@ -91,14 +93,14 @@ fn explain(whose: &str, error: &Error) -> String {
         }
         other => format!("TLS failed: {other}"),
     };
-    // Names in a certificate are the peer's text.
+    // The peer controls the names in its certificate, so control characters are replaced.
     text.replace(char::is_control, "?")
 }
 
 fn explain_certificate(error: &CertificateError) -> String {
     use CertificateError as E;
     let cause = match error {
-        E::Expired | E::ExpiredContext { .. } => "has expired, or that of an issuer has: renew it, or correct the clock",
+        E::Expired | E::ExpiredContext { .. } => "has expired, or an issuer's certificate has: renew it, or correct the clock",
         E::NotValidYet | E::NotValidYetContext { .. } => "is not valid yet: correct the clock",
         E::Revoked => "is revoked",
         E::UnknownIssuer | E::BadSignature => {
@@ -124,14 +126,15 @@ fn explain_certificate(error: &CertificateError) -> String {
              must be of version 3, with basicConstraints=CA:TRUE (openssl x509 -extfile)"
         }
         _ if is_named(error, "EndEntityUsedAsCa") => {
-            "is not from a trusted authority: its issuer lacks basicConstraints=CA:TRUE. Reissue that one, or add this very certificate \
-             to the trust store"
+            "is not from a trusted authority: its issuer lacks basicConstraints=CA:TRUE. Reissue the issuer's certificate, or \
+             add this certificate itself to the trust store"
         }
         _ if is_named(error, "InvalidCrlSignature") => {
-            "may be revoked, since a list with its issuer's name has no valid signature: replace that list in ssl.crl.location"
+            "may be revoked, since a revocation list with its issuer's name has no valid signature: replace that list in \
+             ssl.crl.location"
         }
         _ if is_named(error, "CaUsedAsEndEntity") => {
-            "is that of an authority: reissue it with basicConstraints=CA:FALSE, or add this very certificate to the trust store"
+            "is a CA certificate: reissue it with basicConstraints=CA:FALSE, or add this certificate itself to the trust store"
         }
         other => return format!("is invalid: {other}"),
     };

@@ -1,4 +1,5 @@
-//! What the two ends of a TLS connection present and trust. [`Stream`](crate::net::Stream) makes the connections.
+//! The TLS configuration of both ends of a connection: their certificates and trust stores. [`Stream`](crate::net::Stream) makes
+//! the connections.
 //!
 //! Sessions are never resumed, since that would skip the checks of certificates.
 
@@ -32,14 +33,14 @@ pub use options::{certificates_of_pem, ClientAuth, Identity, TlsOptions};
 pub use suites::{cipher_suites, PROTOCOLS};
 use verifier::{ClientVerifier, ServerVerifier};
 
-/// The most bytes of its peer that an unfinished handshake holds.
+/// The maximum number of the peer's bytes that an unfinished handshake may buffer.
 pub const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
 
 /// The content types of the records with which a peer may begin.
 pub(crate) const ALERT: u8 = 21;
 pub(crate) const HANDSHAKE: u8 = 22;
 
-/// Whether these first bytes of a connection are those of a TLS client: a handshake record of the major version 3.
+/// Returns whether these first bytes of a connection are those of a TLS client: a handshake record of the major version 3.
 pub fn starts_handshake(first_bytes: &[u8]) -> bool {
     first_bytes.starts_with(&[HANDSHAKE, 3])
 }
@@ -65,7 +66,7 @@ pub(crate) fn server_name(host: &str) -> Result<ServerName<'static>, TlsError> {
         .map_err(|_| TlsError::HostName(host.to_owned()))
 }
 
-/// The accepting end. Cheap to clone.
+/// The server-side TLS configuration. Cheap to clone.
 #[derive(Clone)]
 pub struct ServerTls {
     pub(crate) config: Arc<ServerConfig>,
@@ -96,7 +97,7 @@ impl ServerTls {
         Ok(ServerTls { config: Arc::new(config), verifier, roots: options.roots.as_slice().into() })
     }
 
-    /// Whether the trust store has this very certificate.
+    /// Returns whether the trust store contains exactly this certificate.
     pub fn pins(&self, certificate: &CertificateDer<'_>) -> bool {
         self.roots.iter().any(|root| root.as_ref() == certificate.as_ref())
     }
@@ -124,7 +125,7 @@ impl ServerTls {
     }
 }
 
-/// The connecting end. Cheap to clone.
+/// The client-side TLS configuration. Cheap to clone.
 #[derive(Clone)]
 pub struct ClientTls(pub(crate) Arc<ClientConfig>);
 

@@ -1,4 +1,4 @@
-//! The keys, the trust and the choices of one end of a connection.
+//! The keys, trust store and protocol options of one end of a connection.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::crypto;
 
 /// A private key with its certificates.
 pub struct Identity {
-    /// The own certificate, and then those of its issuers.
+    /// This end's own certificate, followed by its issuers' certificates.
     pub chain: Vec<CertificateDer<'static>>,
     pub key: PrivateKeyDer<'static>,
 }
@@ -30,7 +30,7 @@ impl Identity {
     }
 
     pub(super) fn certified(&self) -> Result<Arc<SingleCertAndKey>, TlsError> {
-        // `rustls` compares the key with the readable form, and peers get the original.
+        // `rustls` compares the key with the converted certificate that it can parse. Peers get the original.
         let readable = self.chain.iter().take(1).map(|own| Readable::of(own).der.into_owned()).collect();
         match CertifiedKey::from_der(readable, self.key.clone_key(), &crypto::provider()) {
             Ok(checked) => {
@@ -62,14 +62,14 @@ pub fn certificates_of_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, T
     all.ok().filter(|all| !all.is_empty()).ok_or(TlsError::Pem("certificate"))
 }
 
-/// The keys and choices of one end.
+/// The keys and TLS options of one end of a connection.
 #[derive(Clone, Debug, Default)]
 pub struct TlsOptions {
     /// This end's key and certificates. Required for a server.
     pub identity: Option<Identity>,
     /// The trust store. As in Java, a certificate that is not a CA's is trusted only if a peer presents it as its own.
     pub roots: Vec<CertificateDer<'static>>,
-    /// The revocation lists. Each list of a CA counts, and a CA without a list has revoked nothing.
+    /// The revocation lists. All lists of a CA apply, and a CA without a list has revoked nothing.
     pub crls: Vec<CertificateRevocationListDer<'static>>,
     /// The versions from [`PROTOCOLS`](super::PROTOCOLS) to use; empty for all.
     pub protocols: Vec<String>,

@@ -1,7 +1,7 @@
 //! Decides which certificates are revoked.
 //!
-//! Each list of a certificate's issuer counts, whatever their order. Authorities may share a name, as they do while one gets a new
-//! key, so a list belongs to the key that has signed it. `webpki` itself would take the first list with the issuer's name.
+//! All revocation lists of a certificate's issuer apply, whatever their order. Two CAs may share a name, for example during a key
+//! rotation, so a list is matched by the key that signed it. `webpki` itself would use the first list with the issuer's name.
 
 use rustls::pki_types::{CertificateRevocationListDer, SubjectPublicKeyInfoDer};
 use webpki::{Cert, CertRevocationList, Error, OwnedCertRevocationList, RawPublicKeyEntity, VerifiedPath};
@@ -77,7 +77,8 @@ impl Revocations {
         Ok(())
     }
 
-    /// Whether a certificate of the trust store is revoked. Its issuer need not be known. `original` is the form that was signed.
+    /// Returns whether a certificate of the trust store is revoked. Its issuer need not be known. `original` is the form that was
+    /// signed.
     pub fn has(&self, certificate: &Cert<'_>, original: &[u8]) -> bool {
         let is_own = |list: &List| match &list.signer {
             Some(signer) => is_signed_by(original, signer),
@@ -97,7 +98,7 @@ impl List {
         !matches!(self.entries.find_serial(certificate.serial()), Ok(None))
     }
 
-    /// Whether the list and the certificate both state their issuer's key, and differ in it.
+    /// Returns whether the list and the certificate both state their issuer's key, and differ in it.
     fn names_other_key(&self, certificate: &Cert<'_>) -> bool {
         let fields = x509_cert::Certificate::from_der(&certificate.der()).ok();
         let own = fields.and_then(|fields| key_id(fields.tbs_certificate().extensions()));
@@ -113,7 +114,7 @@ fn key_id(extensions: Option<&Extensions>) -> Option<Vec<u8>> {
     Some(identifier.as_bytes().to_vec())
 }
 
-/// Whether `key` has signed a certificate or a list. Both consist of their content, an algorithm and a signature.
+/// Returns whether `key` has signed a certificate or a list. Both consist of their content, an algorithm and a signature.
 pub(super) fn is_signed_by(der: &[u8], key: &PublicKey) -> bool {
     let verify = || {
         let [content, algorithm, signature] = Vec::<AnyRef<'_>>::from_der(der).ok()?[..] else { return None };

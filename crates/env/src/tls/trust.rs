@@ -1,5 +1,5 @@
-//! Decides whether a peer's certificate is trusted. As in Java, it must be in the trust store itself, or have a chain to an authority
-//! there. Other certificates of the store vouch for nobody.
+//! Decides whether a peer's certificate is trusted. As in Java, it must be in the trust store itself, or have a chain to an
+//! authority there. Certificates in the store that are not CAs cannot act as issuers.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
@@ -107,7 +107,7 @@ fn anchors<'a>(certificates: impl Iterator<Item = &'a CertificateDer<'static>>) 
     store
 }
 
-/// Whether a certificate may issue others. Version 1 has no extension for that, so such a certificate may if it is a root.
+/// Returns whether a certificate may issue others. Version 1 has no extension for that, so such a certificate may if it is a root.
 fn is_authority(der: &[u8]) -> bool {
     let Ok(certificate) = x509_cert::Certificate::from_der(der) else { return false };
     let fields = certificate.tbs_certificate();
@@ -137,7 +137,7 @@ fn revoked_among(
     while let Some((_, issuer)) = revoked.get(next) {
         next += 1;
         let key: PublicKey = issuer.subject_public_key_info();
-        // An authority that was issued again for the same key remains one.
+        // A CA that was reissued with the same key remains trusted.
         if valid.iter().all(|(_, other)| other.subject_public_key_info() != key) {
             revoked.extend(valid.extract_if(.., |(der, _)| is_signed_by(der, &key)));
         }

@@ -11,14 +11,14 @@ use tokio::sync::mpsc;
 use super::{TaskWait, WaitKind};
 use crate::clock::{self, Instant};
 
-/// The readers that can wait for one task. Further ones get a report without its members.
+/// The maximum number of report requests queued for one task. Further readers get a report without that task's members.
 const QUESTIONS_MAX: usize = 16;
 
-/// Receives the questions of the report's readers.
+/// Receives requests from readers of the wait-for report.
 #[derive(Debug)]
 pub struct Members(mpsc::Receiver<Question>);
 
-/// A reader wants to know what the members wait for.
+/// A reader's request to list what the members wait for.
 #[derive(Debug)]
 pub struct Question(pub(super) MembersAnswer);
 
@@ -58,19 +58,19 @@ impl Question {
 }
 
 impl MemberWait {
-    /// As [`crate::task::wait`].
+    /// Like [`crate::task::wait`].
     #[track_caller]
     pub fn named(name: String, what: String, since: Instant) -> Self {
         Self { name, what, at: Location::caller(), kind: WaitKind::Named, on_nodes: vec![], since }
     }
 
-    /// As [`crate::task::idle`].
+    /// Like [`crate::task::idle`].
     #[track_caller]
     pub fn idle(name: String, what: String, since: Instant) -> Self {
         Self { kind: WaitKind::Idle, ..Self::named(name, what, since) }
     }
 
-    /// As [`super::Wait::on_nodes`].
+    /// Like [`super::Wait::on_nodes`].
     pub fn on_nodes(self, on_nodes: Vec<i32>) -> Self {
         Self { on_nodes, ..self }
     }

@@ -4,8 +4,8 @@
 //! A pending [`Wait`] registers only its waker. [`snapshot`] wakes each wait, which then describes itself. So no description is
 //! formatted until somebody wants to read it.
 //!
-//! A task that is pending in neither a named wait nor a sleep counts as blocked: an await that nobody has thought about is the
-//! likeliest place of a hang. So each wait for work needs [`crate::task::idle`].
+//! A task that is pending in neither a named wait nor a sleep counts as blocked, since an unannotated await is the likeliest
+//! place for a hang. So each wait for new work must use [`crate::task::idle`].
 
 mod members;
 mod registry;
@@ -26,10 +26,10 @@ use crate::clock;
 
 /// How long tasks may take to describe their waits. A suspended task, or one that blocks its thread, never does.
 const DESCRIBED_WITHIN: Duration = Duration::from_millis(200);
-/// The pause between two looks at the descriptions.
+/// The interval at which the reader polls for the descriptions.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// What a task has said about a wait.
+/// The kind of a wait, as declared by its task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitKind {
     /// The task cannot go on with its work ([`crate::task::wait`]).
@@ -55,7 +55,7 @@ pub struct TaskWait {
     pub waits_for: Option<String>,
     /// The ids of the nodes that have to act for the wait to end ([`Wait::on_nodes`]).
     pub on_nodes: Vec<i32>,
-    /// Whether the wait is part of the task's work, is one for work, or has no name.
+    /// Whether the wait blocks the task's work, is an idle wait for new work, or is unnamed.
     pub kind: WaitKind,
     /// The time since the wait began; without a named wait, since the task last ran.
     pub age: Duration,

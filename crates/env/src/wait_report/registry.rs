@@ -75,7 +75,7 @@ pub(super) struct Task {
     polled_ns: AtomicU64,
     /// Whether the latest poll was [`explained`]. Without a named wait, the task then sleeps.
     is_explained: AtomicBool,
-    /// Whether a reader has ever asked this task, or it has ended. Until then its waits need not look at their entries.
+    /// Whether a reader has ever queried this task, or the task has ended. Until then, its waits can skip checking their entries.
     has_news: AtomicBool,
     /// Only the task and a reader of the report take this lock, so it is hardly ever contended.
     waits: Mutex<Slab<PendingWait>>,
@@ -139,7 +139,7 @@ impl Task {
         self.has_news.store(true, Relaxed);
         let mut wakers = vec![];
         for (_, wait) in self.waits.lock().iter_mut() {
-            // A task that never runs must not collect the questions of readers that have left.
+            // Drop the requests of readers that have left, or they would accumulate on a task that never runs.
             wait.questions.retain(|answer| Arc::strong_count(answer) > 1);
             let answer = Answer::default();
             wait.questions.push(answer.clone());
@@ -199,8 +199,8 @@ impl Drop for Registered {
     fn drop(&mut self) {
         self.registry.0.lock().remove(self.key);
 
-        // The remaining waits are in futures that the task has passed on. They move at their next poll, and a set of futures polls
-        // only the woken ones.
+        // The remaining waits belong to futures that the task has handed to other tasks. They move to their new task at their
+        // next poll, so they are woken: a set of futures polls only woken futures.
         self.task.has_news.store(true, Relaxed);
         let wakers: Vec<_> = self.task.waits.lock().iter().map(|(_, wait)| wait.waker.clone()).collect();
         wakers.into_iter().for_each(Waker::wake);

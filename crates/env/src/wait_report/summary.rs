@@ -19,7 +19,7 @@ enum State {
 /// One line for each kind of wait, which begins with `blocked`, `busy` or `idle`. Waits of one node at the same place in the source
 /// are of one kind, and the line shows the oldest.
 pub fn summarise(mut waits: Vec<TaskWait>) -> Vec<String> {
-    // Disks wait for nothing else, so they are the likeliest cause of the other waits.
+    // List disk waits first. Disks depend on nothing else, so they are the likeliest cause of the other waits.
     waits.sort_by_cached_key(|wait| {
         let role = wait.node.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned();
         let is_disk = wait.waits_for.as_ref().is_some_and(|what| what.starts_with("disk: "));
@@ -36,7 +36,7 @@ pub fn summarise(mut waits: Vec<TaskWait>) -> Vec<String> {
     kinds.into_iter().map(|(index, alike)| line(&waits[index], alike)).collect()
 }
 
-/// Whether a task is blocked in an await without a name. No other line of the report explains such a wait.
+/// Returns whether a task is blocked in an await without a name. No other line of the report explains such a wait.
 pub fn is_stuck(wait: &TaskWait) -> bool {
     wait.kind == WaitKind::Unnamed && state(wait) == State::Blocked
 }

@@ -66,7 +66,7 @@ impl Listing {
         if self.kind == WaitKind::Unnamed {
             return questions;
         }
-        // The answer comes first: a future whose wakeup was lost ends in this poll, and the report must show it.
+        // Answer before polling: a future whose wake-up was lost completes in this poll, and the report must still show it.
         answer(questions, describe);
         vec![]
     }

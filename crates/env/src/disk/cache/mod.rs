@@ -35,9 +35,9 @@ use crate::budget::Budget;
 use crate::sync::{Mutex, MutexGuard};
 use crate::{descriptors, task};
 
-/// Files that are being opened. Each takes a descriptor beyond the limit until another is closed.
+/// The maximum number of concurrent opens. Each uses a descriptor beyond the limit until another file is closed.
 const OPENS_MAX: u64 = 8;
-/// Files that are being synced to make space: as many as a disk syncs at once.
+/// The maximum number of concurrent fsyncs that make files evictable. It equals the number of fsyncs that a disk runs at once.
 const WRITE_BACKS_MAX: u64 = 8;
 
 /// How many files a cache keeps open.
@@ -73,7 +73,7 @@ pub(super) struct Cache {
     size: CacheSize,
     table: Mutex<Table<Descriptor>>,
     opens: Budget,
-    /// Changes that wait until fewer files are dirty.
+    /// Limits the writes that wait for the number of dirty files to drop.
     write_backs: Budget,
     /// Wakes the waiting changes when a change or a sync has ended.
     progress: Notify,
@@ -112,7 +112,7 @@ impl Cache {
         self.table.lock()
     }
 
-    /// Changes the table so that a waiting change may go on.
+    /// Applies `change` to the table, and wakes the writers that wait for it.
     fn advance<T>(&self, change: impl FnOnce(&mut Table<Descriptor>) -> T) -> T {
         let changed = change(&mut self.table());
         if self.write_backs.in_flight() > 0 {
@@ -138,7 +138,7 @@ impl Cache {
             (table.used(id).ok_or_else(|| removed(path)), surplus)
         };
         match surplus {
-            // Opens must not outrun slow closes.
+            // Wait for evicted files to close, so that slow closes throttle new opens.
             Ok(surplus) => {
                 let _ = futures::future::join_all(surplus.into_iter().map(Descriptor::close)).await;
             }
@@ -156,7 +156,7 @@ impl Cache {
         }
         let max = self.part(descriptors::for_removed_files()).max(2);
         for (path, id) in files {
-            // A mass of closed files must not displace the open ones, which are more likely to have readers.
+            // Removing many closed files must not evict the open ones, which are more likely to have readers.
             let (mut kept, is_wanted) = {
                 let mut table = self.table();
                 (table.used(id), table.get(id).is_some() && table.unnamed_count() < max / 2)
@@ -174,7 +174,7 @@ impl Cache {
         }
     }
 
-    /// Waits until the file may be changed, and syncs other files to that end.
+    /// Waits until the file may become dirty, and fsyncs other dirty files to get below the limit.
     async fn make_space(&self, id: Id) {
         let _permit = self.write_backs.acquire(1).await;
         loop {
@@ -231,7 +231,7 @@ pub(super) struct CachedFile {
     opener: Opener,
     id: Id,
     pub path: Arc<str>,
-    /// How it is opened again.
+    /// The mode in which the file is reopened.
     how: Open,
 }
 
@@ -259,12 +259,12 @@ impl CachedFile {
         }
     }
 
-    /// Whether a sync has failed that the file's owner has not asked for.
+    /// Returns whether a background fsync has failed, which the cache started without the file's owner.
     pub fn has_failed_write_back(&self) -> bool {
         self.cache.table().get(self.id).is_some_and(|slot| slot.failed == Some(FailedSync::WriteBack))
     }
 
-    /// Opens the closed file, and runs `operation`. That counts as a part of the open, so that opens do not outrun slow reads.
+    /// Reopens the closed file and runs `operation`. The operation holds the open's permit, so that slow reads throttle new opens.
     pub async fn reopened<T, F>(&self, operation: impl FnOnce(Descriptor) -> F) -> io::Result<T>
     where
         F: Future<Output = io::Result<T>>,
@@ -286,7 +286,7 @@ impl CachedFile {
         operation(descriptor).await
     }
 
-    /// The descriptor for a change. The file counts as dirty from now on, and the change ends with the guard.
+    /// Returns the descriptor for a modification, and a guard that ends the modification when dropped. The file is dirty from now on.
     pub async fn begin_change(&self) -> io::Result<(Descriptor, impl Sized + Send + '_)> {
         let cache = &*self.cache;
         let id = self.id;
@@ -313,7 +313,7 @@ impl CachedFile {
     pub async fn sync_data(&self) -> io::Result<()> {
         let (open, changes) = {
             let table = self.cache.table();
-            let slot = table.get(self.id).expect("a handle keeps its slot");
+            let slot = table.get(self.id).expect("a file's slot exists as long as its handle");
             if slot.failed.is_some() {
                 return Err(untrusted());
             }
@@ -340,8 +340,8 @@ impl Drop for CachedFile {
     }
 }
 
-/// Opens a file in a task of its own. The permit is then freed even if nobody polls the reader, as when a client reads no
-/// responses.
+/// Opens a file in a separate task, so that the permit is released even if the reader is not polled, as when a client stops
+/// reading responses.
 pub(super) async fn for_reader<T: Send + 'static>(
     open: impl Future<Output = io::Result<T>> + Send + 'static,
 ) -> io::Result<T> {
@@ -349,7 +349,10 @@ pub(super) async fn for_reader<T: Send + 'static>(
     opened.unwrap_or_else(|stopped| Err(io::Error::other(stopped)))
 }
 
-/// The error of a handle that has neither a descriptor nor a name.
+/// Returns the error for a handle whose file is both closed and deleted.
 pub(super) fn removed(path: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::NotFound, format!("{path} was removed, and is closed"))
+    io::Error::new(
+        io::ErrorKind::NotFound,
+        format!("{path} was removed and its descriptor was closed, so it cannot be reopened"),
+    )
 }

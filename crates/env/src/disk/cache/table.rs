@@ -9,16 +9,16 @@ use std::sync::Arc;
 /// Identifies a handle and its clones. Never used twice.
 pub(super) type Id = u64;
 
-/// The lists of files, each from the least recently used on.
+/// The LRU lists of files. Each starts with the least recently used file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum List {
     Clean,
     Dirty,
-    /// Open files whose names are gone.
+    /// Open files that were deleted, renamed or replaced.
     Unnamed,
 }
 
-/// Whose sync of a file has failed.
+/// The origin of a failed fsync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FailedSync {
     Owner,
@@ -36,10 +36,10 @@ pub(super) struct Slot<D> {
     pub changes: u64,
     /// The number of changes that had ended when the last successful sync began.
     pub synced: Option<u64>,
-    /// The cache syncs the file. Changes wait, or a busy file would never become clean.
+    /// Whether the cache is fsyncing the file. Writes wait meanwhile, or a busy file would never become clean.
     is_written_back: bool,
     pub failed: Option<FailedSync>,
-    /// The path may belong to another file by now.
+    /// Whether the file was deleted, renamed or replaced, so that its path may now refer to another file.
     pub is_unnamed: bool,
 }
 
@@ -58,7 +58,7 @@ impl<D> Slot<D> {
 
 /// Tracks which files of a cache are open or dirty. Methods return the descriptors to close.
 pub(super) struct Table<D> {
-    /// The most open files with names, at least 2.
+    /// The maximum number of open files that still have a name; at least 2.
     limit: usize,
     slots: HashMap<Id, Slot<D>>,
     by_path: BTreeSet<(Arc<str>, Id)>,
@@ -121,7 +121,7 @@ impl<D: Clone> Table<D> {
     /// The descriptor of an open file, which counts as used now.
     pub fn used(&mut self, id: Id) -> Option<D> {
         let slot = self.slots.get_mut(&id)?;
-        // A file that is still far from being closed keeps its place, which spares busy ones the work.
+        // A file that is far from eviction keeps its LRU position, which saves the update for busy files.
         let is_old =
             |(list, key): &(List, u64)| *list != List::Dirty && self.counter - key > self.limit as u64 / 8;
         if let Some((list, key)) = slot.place.filter(is_old) {
@@ -133,7 +133,7 @@ impl<D: Clone> Table<D> {
         slot.descriptor.clone()
     }
 
-    /// Takes over a new descriptor, unless the file has one, or its name has changed since the open began.
+    /// Stores a newly opened descriptor, unless the file already has one, or its name has changed since the open began.
     pub fn opened(&mut self, id: Id, descriptor: D) -> Vec<D> {
         if !self.get(id).is_some_and(|slot| slot.descriptor.is_none() && !slot.is_unnamed) {
             return vec![descriptor];
@@ -155,7 +155,7 @@ impl<D: Clone> Table<D> {
         if slot.is_written_back || !(has_space || slot.is_unnamed || slot.list() == Some(List::Dirty)) {
             return false;
         }
-        // Dirty files are in the order of their last changes, except for those that are still far from a write-back.
+        // Dirty files are ordered by their last write. A file that is far from a write-back keeps its position.
         let is_old = |(_, key): &mut (List, u64)| self.counter - *key > self.limit as u64 / 8;
         if let Some((list, key)) = slot.place.take_if(is_old) {
             self.lists[list as usize].remove(&key);
@@ -171,8 +171,8 @@ impl<D: Clone> Table<D> {
         });
     }
 
-    /// Whether dirty files have reached their limit. A quarter of the files stays clean, so that a reader never waits for a
-    /// sync.
+    /// Returns whether dirty files have reached their limit. A quarter of the files stays clean, so that a reader never waits for
+    /// a sync.
     fn is_full_of_dirty(&self) -> bool {
         self.lists[List::Dirty as usize].len() >= self.limit - self.limit.div_ceil(4)
     }
@@ -203,7 +203,7 @@ impl<D: Clone> Table<D> {
         });
     }
 
-    /// The files at this path, or in the directory of this path.
+    /// Returns the file at this path, or all files under it if the path is a directory.
     pub fn below(&self, path: &str) -> Vec<(Arc<str>, Id)> {
         let from = |first: String| self.by_path.range((Arc::<str>::from(first), 0_u64)..);
         let inside = format!("{path}/");
@@ -213,7 +213,8 @@ impl<D: Clone> Table<D> {
             .collect()
     }
 
-    /// The file's name is about to change, so that it can never be opened again. If it is closed, it gets `spare`.
+    /// Records that the file is about to be renamed or deleted, and so can never be reopened. A closed file gets `spare` as its
+    /// descriptor.
     pub fn unname(&mut self, id: Id, spare: Option<&D>) {
         let path = self.change(id, |slot| {
             slot.is_unnamed = true;
@@ -225,7 +226,7 @@ impl<D: Clone> Table<D> {
         }
     }
 
-    /// Closes a file without a name for good, if more than `max` are open.
+    /// Permanently closes one deleted or renamed file, if more than `max` of them are open.
     pub fn limit_unnamed(&mut self, max: usize) -> Option<D> {
         if self.unnamed_count() <= max {
             return None;
@@ -238,7 +239,7 @@ impl<D: Clone> Table<D> {
         self.lists[list as usize].values().copied()
     }
 
-    /// Changes a slot, and moves it to the list where it belongs then.
+    /// Updates a slot, and moves it to the list that matches its new state.
     fn change<T>(&mut self, id: Id, change: impl FnOnce(&mut Slot<D>) -> T) -> Option<T> {
         let slot = self.slots.get_mut(&id)?;
         let counted = |slot: &Slot<D>| usize::from(slot.descriptor.is_some() && !slot.is_unnamed);

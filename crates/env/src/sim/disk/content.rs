@@ -40,7 +40,7 @@ pub(super) struct Content {
     dirty_since: Option<Instant>,
     /// The sequence number, the kind and the time of the last change that was no append.
     overwritten: Option<(u64, ChangeKind, Instant)>,
-    /// The last write that observers have seen, and the number of changes of names on the disk before it.
+    /// The kind of the last write that was reported to observers, and the number of directory changes on the disk before it.
     pub(super) shown: Option<(ChangeKind, usize)>,
     /// The positions of the flipped bytes that no write has replaced.
     pub(super) flipped: Vec<u64>,
@@ -49,7 +49,7 @@ pub(super) struct Content {
 }
 
 impl Content {
-    /// Reads for a process.
+    /// Serves a read by a simulated process.
     pub(super) fn serve(&mut self, pos: u64, len: usize) -> Bytes {
         let bytes: Bytes = self.cache.read(pos, len).into();
         let is_flipped = self.flipped.iter().any(|at| (pos..pos + bytes.len() as u64).contains(at));
@@ -145,7 +145,7 @@ impl Content {
             self.cache = self.durable.clone();
             self.cache.set_len(len);
         }
-        // The length is the inode's, which stays dirty.
+        // The length is stored in the inode, which stays dirty.
         if self.durable.len() != len {
             self.note(ChangeKind::Truncation);
             self.dirty.push(Change::Len(len));

@@ -1,8 +1,8 @@
-//! Decides which unconfirmed changes survive a power loss.
+//! Decides which unsynced changes survive a power loss.
 //!
-//! A sector has the content after some prefix of the changes to it: the cache only ever has the latest content, so
-//! that an older one cannot overwrite a newer. Different sectors are independent. The length is metadata, which is
-//! journalled in order: if a change of it is lost, so is everything after it.
+//! Each sector ends up with the content after some prefix of its writes. The cache holds only the latest content, so older
+//! content cannot overwrite newer. Sectors are independent of each other. The file length is metadata, which is journalled in
+//! order: if a length change is lost, so is everything after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::image::{sectors, Image, SECTOR};
 use super::tree::{Ino, Place};
 use crate::sim::Stream;
 
-/// What a power loss has destroyed.
+/// The data that a power loss has destroyed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Loss {
     pub(super) bytes: u64,
@@ -28,7 +28,7 @@ impl Loss {
     }
 }
 
-/// Which of a file's or directory's unconfirmed changes survive.
+/// The policy for which unsynced changes of a file or directory survive.
 #[derive(Clone, Copy)]
 enum Luck {
     Nothing,
@@ -145,8 +145,8 @@ fn scatter(disk: &mut Image, dirty: Vec<Change>, survival: f64, rng: &Stream) ->
     loss
 }
 
-/// Applies the surviving changes of names to the durable directories, which become the only view. A lost change also
-/// loses later ones of the same names and files.
+/// Applies the surviving directory changes to the durable directories, which then replace the cached view. If a change is lost,
+/// so are later changes of the same names and files.
 pub(super) fn persist_some_names(
     dirs: &mut BTreeMap<Ino, Dir>,
     changes: Vec<DirChange>,

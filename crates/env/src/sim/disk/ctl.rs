@@ -54,7 +54,7 @@ impl DiskCtl {
         self.0.with(node, |node| node.faults.stall(prefix, None, until));
     }
 
-    /// As [`DiskCtl::stall`], for one kind of operations.
+    /// Like [`DiskCtl::stall`], for one kind of operations.
     pub fn stall_only(&self, node: u64, prefix: &str, op: DiskOp, until: Instant) {
         self.0.with(node, |node| node.faults.stall(prefix, Some(op), until));
     }
@@ -150,7 +150,7 @@ impl DiskCtl {
         self.0.with(node, |node| node.underway.values().map(|write| len(&write.bufs)).collect())
     }
 
-    /// Yields the changes of names on these nodes that are unsynced now, and then each new one.
+    /// Yields the directory changes on these nodes that are unsynced now, and then each new one.
     pub fn watch_names(&self, nodes: &[u64]) -> mpsc::Receiver<NameChange> {
         let (watcher, changes) = mpsc::channel(QUEUED_MAX);
         for node in nodes {
@@ -164,7 +164,7 @@ impl DiskCtl {
         self.0.with(change.node, |node| node.unsynced_path(change))
     }
 
-    /// Looks at the disk with this root, if it exists. `look` must not use the disks in any other way.
+    /// Calls `look` with a view of the disk at `root`, if that disk exists. `look` must not access the disks in any other way.
     pub fn inspect<T>(&self, node: u64, root: &str, look: impl FnOnce(DiskView<'_>) -> T) -> Option<T> {
         self.0.with(node, |node| {
             let tree = &node.volumes.get(root)?.tree;

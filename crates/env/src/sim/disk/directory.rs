@@ -11,7 +11,7 @@ pub(super) struct Dir {
     pub(super) durable: BTreeMap<String, Ino>,
 }
 
-/// A change of names that is not durable yet.
+/// A directory change that is not durable yet.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum DirChange {
     Link { at: Place, ino: Ino, made: Instant },

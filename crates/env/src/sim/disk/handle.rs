@@ -208,7 +208,7 @@ impl Disk {
         .await
     }
 
-    /// Submits an operation that an injected error replaces.
+    /// Submits an operation. If an error is injected, the operation fails without any effect.
     async fn run<T: Send + 'static>(
         &self,
         op: DiskOp,
@@ -415,7 +415,7 @@ impl File {
         this.process.with(|node| node.volume(&this.root).tree.content(this.ino).map(f))
     }
 
-    /// An effect on the file's content, which an injected error replaces.
+    /// Builds an operation on the file's content. If an error is injected, the operation fails without any effect.
     fn on_content<T: Send + 'static>(
         &self,
         ino: Ino,

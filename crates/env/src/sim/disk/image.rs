@@ -16,7 +16,7 @@ type Page = [u8; PAGE as usize];
 /// Zeros for the longest write of a preallocation.
 pub(super) const ZEROS: &[u8] = &[0; 128 << 10];
 
-/// Whether a write consists of pages of zeros. Journals write megabytes of them, which need neither copies nor digests.
+/// Returns whether a write consists of pages of zeros. Journals write megabytes of them, which need neither copies nor digests.
 pub(super) fn is_preallocation(bytes: &[u8]) -> bool {
     bytes.len() >= PAGE as usize && ZEROS.starts_with(bytes)
 }

@@ -1,4 +1,4 @@
-//! Shows the simulator what a power loss could leave of a disk, so that it finds a missing sync without one.
+//! Shows the simulator what would survive a power loss, so that it can detect a missing fsync without injecting one.
 //!
 //! Paths are relative to the disk's root, which is `""`. Looking takes no time, and changes nothing in the run.
 
@@ -20,7 +20,7 @@ pub enum ChangeKind {
     Truncation,
 }
 
-/// Observers get this value when a process has changed a disk. Of a series of writes to a file they get only the first.
+/// The event that observers receive when a process changes a disk. For consecutive writes to a file, only the first is reported.
 #[derive(Clone, Debug)]
 pub struct DiskStep {
     pub root: String,
@@ -37,7 +37,7 @@ pub struct Unsynced {
     pub made: Instant,
 }
 
-/// When a node last had to leave a series of operations unfinished, for each reason.
+/// The last time that a node had to abandon a sequence of disk operations, for each reason.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Interruptions {
     /// The process has died.

@@ -1,4 +1,4 @@
-//! The simulated disk: Linux and a disk with a volatile cache, at their worst.
+//! The simulated disk, which models the worst-case behaviour of Linux and of a disk with a volatile cache.
 //!
 //! Writes go to a page cache, which survives the death of a process but not a power loss. Synced data survives both
 //! ([`content`], [`tree`]). A power loss destroys a part of the rest ([`crash`]). Disks belong to nodes, not to
@@ -71,7 +71,7 @@ impl DiskSim {
     }
 
     fn with<T>(&self, node: u64, f: impl FnOnce(&mut Node) -> T) -> T {
-        let world = self.world.get().expect("handles are made by way of DiskSim::current");
+        let world = self.world.get().expect("disk handles are created through DiskSim::current");
         f(self.lock().entry(node).or_insert_with(|| Node::new(node, world.clone())))
     }
 }

@@ -69,7 +69,7 @@ pub(super) struct Node {
     pub(super) underway: BTreeMap<u64, Underway>,
     pub(super) name_watchers: Vec<mpsc::Sender<NameChange>>,
     pub(super) interruptions: Interruptions,
-    /// The change that the present operation shows to observers, once the disks are unlocked.
+    /// The change that the current operation reports to observers once the disks are unlocked.
     pub(super) step: Option<DiskStep>,
     pub(super) trap: Option<Trap>,
 }
@@ -116,7 +116,7 @@ impl Node {
         Space { total: self.faults.capacity(root).unwrap_or(usable + used), usable }
     }
 
-    /// Registers a write until it takes effect, and returns its ticket.
+    /// Registers a write as in flight until it takes effect, and returns its id.
     pub(super) fn begin(&mut self, write: Underway) -> u64 {
         let ticket = self.next_token();
         self.underway.insert(ticket, write);
@@ -151,7 +151,8 @@ impl Node {
         self.step = Some(DiskStep { root: root.to_owned(), path: path.to_owned(), kind });
     }
 
-    /// Shows a write to the file with the absolute path `full`, unless no name has changed since a write of the same kind.
+    /// Reports a write to the file at the absolute path `full`. It is skipped if no directory has changed since a write of the
+    /// same kind.
     pub(super) fn show_write(&mut self, root: &str, full: &str, ino: Ino, kind: ChangeKind) {
         let tree = &mut self.volume(root).tree;
         let write = (kind, tree.changes_made());

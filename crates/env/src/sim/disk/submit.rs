@@ -96,7 +96,7 @@ impl Process {
     }
 
     fn trace(&self) -> &Trace {
-        self.sim.world.get().expect("handles are made by way of DiskSim::current").trace()
+        self.sim.world.get().expect("disk handles are created through DiskSim::current").trace()
     }
 }
 
@@ -168,8 +168,8 @@ impl<T: Send + 'static, F: Effect<T>> Submitted<T, F> {
 }
 
 impl<T: Send + 'static, F: Effect<T>> Drop for Submitted<T, F> {
-    /// The caller is gone: the operation continues by itself. If the process has died or is dying, the fate of a
-    /// write was decided then.
+    /// If the caller is cancelled, the operation continues detached. If the process is dead or dying, its death has already
+    /// decided the outcome of the write.
     fn drop(&mut self) {
         if self.has_caller {
             self.record(DiskEnd::Abandoned);

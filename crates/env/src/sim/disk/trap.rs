@@ -1,4 +1,4 @@
-//! Lets the simulator begin a fault in the middle of a chosen disk operation.
+//! Lets the simulator inject a fault in the middle of a chosen disk operation.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use super::DiskSim;
 /// How long a trapped operation is held back, so that the fault comes before its effect.
 const HELD_FOR: Duration = Duration::from_millis(1);
 
-/// A call of a process that a trap can wait for.
+/// A kind of disk call that a trap can intercept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskCall {
     /// The opening of a file that is created if it is missing.
@@ -42,7 +42,7 @@ pub async fn next_call(
 }
 
 impl Process {
-    /// Shows a call to the node's trap, before the call is submitted.
+    /// Offers a call to the node's trap before the call is submitted.
     pub(super) fn announce(&self, call: DiskCall, path: &str) {
         let _dead = self.with(|node| {
             let Some(trap) = node.trap.take_if(|trap| (trap.selects)(call, path)) else { return Ok(()) };

@@ -13,7 +13,7 @@ use super::directory::{Dir, DirChange};
 use crate::disk::{DirEntry, Open};
 use crate::sim::Stream;
 
-/// With more pending changes of names than this, the oldest become durable by themselves.
+/// The maximum number of unsynced directory changes. Beyond it, the oldest become durable without an fsync.
 const CHANGES_MAX: usize = 1024;
 
 pub(super) type Ino = u64;
@@ -41,7 +41,7 @@ pub(super) struct Tree {
     dirs: BTreeMap<Ino, Dir>,
     files: BTreeMap<Ino, Node>,
     next: Ino,
-    /// The unsynced changes of names, oldest first.
+    /// The unsynced directory changes, oldest first.
     changes: Vec<DirChange>,
     changes_made: usize,
 }
@@ -208,7 +208,7 @@ impl Tree {
         Ok(())
     }
 
-    /// What to remove, in order, to remove the directory: paths, and whether each is a directory.
+    /// Returns the paths to remove, in order, to delete the directory, each with whether it is a directory.
     pub(super) fn below(&self, path: &str) -> io::Result<Vec<(String, bool)>> {
         let mut found = vec![(path.to_owned(), true)];
         let mut next = 0;
@@ -382,7 +382,7 @@ impl Tree {
         }
     }
 
-    /// Whether `dir` is `ancestor` or below it.
+    /// Returns whether `dir` is `ancestor` or below it.
     fn is_within(&self, dir: Ino, ancestor: Ino) -> bool {
         dir == ancestor
             || self.dirs.get(&ancestor).is_some_and(|above| {
@@ -421,7 +421,7 @@ impl Tree {
         }
     }
 
-    /// Whether a name may lead to the inode after a loss of power: a durable one, or that of a pending change.
+    /// Returns whether the inode may be reachable after a power loss, through a durable name or a pending directory change.
     fn may_return(&self, ino: Ino) -> bool {
         self.changes.iter().any(|change| change.ino() == ino)
             || self.dirs.values().any(|dir| dir.durable.values().any(|i| *i == ino))

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use super::directory::DirChange;
 use super::node::Node;
 
-/// The changes that a watcher may have queued. It misses further ones.
+/// The capacity of a watcher's queue. Further changes are dropped.
 pub(super) const QUEUED_MAX: usize = 1024;
 
 /// The creation, renaming or removal of a file or directory. See [`super::DiskCtl::watch_names`].
@@ -48,7 +48,7 @@ impl Node {
         self.name_watchers.push(watcher);
     }
 
-    /// Runs an operation on the disk at `root`, and shows the watchers the changes of names that it makes.
+    /// Runs an operation on the disk at `root`, and reports its directory changes to the watchers.
     pub(super) fn watched<T>(&mut self, root: &str, operation: impl FnOnce(&mut Node) -> T) -> T {
         self.name_watchers.retain(|watcher| !watcher.is_closed());
         if self.name_watchers.is_empty() {

@@ -1,4 +1,4 @@
-//! Tells when the network has delivered what a fault has held back.
+//! Computes when the network will have delivered the packets that a fault has delayed.
 
 use std::time::Instant;
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use bytes::{Buf, BufMut, Bytes};
 
-/// The end of a connection: 0 has connected, 1 has accepted. A pipe has the side of its sender.
+/// The index of a connection's end: 0 is the client, and 1 is the server. A pipe is indexed by the side of its sender.
 pub(super) type Side = usize;
 
 /// One end, as its kernel sees it.
@@ -17,7 +17,7 @@ pub(super) struct End {
     pub(super) addr: SocketAddr,
     /// Whether the kernel knows the connection. Data for an unknown connection is answered with a reset.
     pub(super) open: bool,
-    /// Whether a process or a listener's queue has the connection.
+    /// Whether a process or a listener's accept queue owns the connection.
     pub(super) held: bool,
     /// The error that the next read or write gets, once.
     pub(super) error: Option<io::ErrorKind>,
@@ -58,7 +58,7 @@ pub(super) struct Pipe {
     pub(super) last_arrival: Instant,
     /// The time at which the sender can send the next bytes.
     pub(super) wire_free: Instant,
-    /// An event will deliver the head of `flight`.
+    /// Whether an event is scheduled to deliver the head of `flight`.
     pub(super) delivery: bool,
     /// Set while the link is cut or the host has no power. The number identifies the stall for the timer that aborts
     /// the connection.
@@ -102,7 +102,7 @@ impl Pipe {
         self.received_len -= n;
         self.freed += n;
         while n > 0 {
-            let head = self.received.front_mut().expect("received_len counts them");
+            let head = self.received.front_mut().expect("received_len equals the number of buffered bytes");
             let step = n.min(head.len());
             buf.put_slice(&head[..step]);
             head.advance(step);
@@ -118,7 +118,7 @@ impl Pipe {
         self.received_len = 0;
     }
 
-    /// Whether nothing is in transit.
+    /// Returns whether nothing is in transit.
     pub(super) fn is_idle(&self) -> bool {
         self.flight.is_empty() && self.stalled.is_none()
     }
@@ -135,7 +135,7 @@ impl Conn {
         (self.ends[side].node, self.ends[1 - side].node)
     }
 
-    /// Whether no process can notice the connection any more.
+    /// Returns whether no process can notice the connection any more.
     pub(super) fn is_over(&self) -> bool {
         let over = |side: Side| !self.ends[side].held && self.pipes[side].is_idle();
         over(0) && over(1)

@@ -28,7 +28,7 @@ pub(super) struct Listening {
     pub(super) wakers: Vec<Waker>,
 }
 
-/// The outcome of a request to connect at its destination.
+/// The outcome of a SYN at its destination.
 pub(super) enum Syn {
     Accepted(u64),
     Refused,
@@ -58,7 +58,7 @@ impl State {
 
     /// Listens at a reserved address.
     pub(super) fn listen(&mut self, node: u64, port: u16, id: u64) {
-        let host = self.hosts.get_mut(&node).expect("it has an address there");
+        let host = self.hosts.get_mut(&node).expect("the node has bound this address");
         if let Some(listening) = host.listeners.get_mut(&port).filter(|listening| listening.id == id) {
             listening.open = true;
         }
@@ -68,7 +68,7 @@ impl State {
     fn free_port(&mut self, node: u64) -> io::Result<u16> {
         let ends = self.ends_of(node);
         let used: Vec<u16> = ends.iter().map(|(id, side)| self.conns[id].ends[*side].addr.port()).collect();
-        let host = self.hosts.get_mut(&node).expect("madsim tells us of each node");
+        let host = self.hosts.get_mut(&node).expect("madsim reports each new node");
         for _ in PORT_FIRST..=PORT_LAST {
             let port = host.next_port;
             host.next_port = if port == PORT_LAST { PORT_FIRST } else { port + 1 };
@@ -81,7 +81,7 @@ impl State {
 
     /// Removes the listener, unless another process listens there by now.
     pub(super) fn unbind(&mut self, node: u64, port: u16, id: u64) {
-        let host = self.hosts.get_mut(&node).expect("it has listened");
+        let host = self.hosts.get_mut(&node).expect("the node has bound this address");
         if host.listeners.get(&port).is_some_and(|listening| listening.id == id) {
             let listening = host.listeners.remove(&port).expect("seen above");
             self.dropped.extend(listening.wakers);
@@ -146,7 +146,7 @@ impl State {
         self.passes(src, dst).then(|| self.delay(src, dst))
     }
 
-    /// A request to connect arrives at `to`, the host of node `dst`.
+    /// Handles a SYN that arrives at the address `to` of node `dst`.
     pub(super) fn syn(&mut self, src: u64, from: SocketAddr, dst: u64, to: SocketAddr) -> Syn {
         if !self.passes(src, dst) {
             return Syn::Lost;

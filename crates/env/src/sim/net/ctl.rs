@@ -21,7 +21,7 @@ pub struct Stats {
     pub resets: u64,
     /// Connections that broke by [`NetConfig::reset_probability`].
     pub random_resets: u64,
-    /// Ends of connections that were aborted after sending in vain for too long.
+    /// The number of connection ends that were aborted after a retransmission timeout.
     pub gave_up: u64,
 }
 
@@ -40,7 +40,7 @@ pub struct Segment<'a> {
     pub conn: u64,
     /// The index of the sender in `ends`.
     pub side: usize,
-    /// The address that has connected, and the one that has accepted.
+    /// The addresses of the client and of the server.
     pub ends: [SocketAddr; 2],
     pub bytes: &'a [u8],
 }
@@ -65,7 +65,8 @@ impl NetCtl {
         self.with(|state| change(&mut state.config));
     }
 
-    /// Lets only about one in this number of connections split short writes and reads. Each piece costs several events.
+    /// Limits the splitting of short writes and reads to about one in this many connections, since each fragment costs several
+    /// events.
     pub fn split_one_in(&self, connections: NonZeroU64) {
         self.with(|state| state.splits_one_in = connections);
     }
@@ -145,7 +146,7 @@ impl NetCtl {
         });
     }
 
-    /// Gives the name of this host a first address at which nothing answers, until then.
+    /// Makes this host's name resolve to an unresponsive address first, until `until`.
     pub fn add_dead_address(&self, node: u64, until: Instant) {
         self.with(|state| state.hosts.get_mut(&node).expect("no such node").dead_address_until = Some(until));
     }
@@ -210,7 +211,7 @@ impl NetCtl {
         self.with(|state| state.drained_by(&[]))
     }
 
-    /// As [`NetCtl::drained_by`], without the connections of foreign hosts.
+    /// Like [`NetCtl::drained_by`], without the connections of foreign hosts.
     pub fn drained_locally_by(&self) -> Option<Instant> {
         self.with(|state| state.drained_by(&state.foreign))
     }

@@ -14,7 +14,7 @@ pub(super) enum Event {
     Ack { id: u64, side: Side },
     /// A reset arrives at `to`.
     Reset { id: u64, to: Side },
-    /// The sender at `side` has tried for too long, if this is still the same stall.
+    /// The retransmissions of the sender at `side` time out, if the same stall is still in effect.
     GiveUp { id: u64, side: Side, stall: u64 },
 }
 
@@ -84,7 +84,7 @@ impl State {
 
     /// Data has arrived for a closed connection. If the reset cannot pass, the sender will try again.
     fn answer_with_reset(&mut self, id: u64, sender: Side) {
-        let conn = self.conns.get_mut(&id).expect("the caller has it");
+        let conn = self.conns.get_mut(&id).expect("the caller checked that the connection exists");
         let (src, dst) = conn.route(sender);
         if !self.passes(dst, src) {
             return self.stall(id, sender);
@@ -125,7 +125,7 @@ impl State {
 
     /// The kernel closes the end at `side`: unsent bytes are lost, received ones can still be read.
     fn fail(&mut self, id: u64, side: Side, error: io::ErrorKind) {
-        let conn = self.conns.get_mut(&id).expect("the caller has it");
+        let conn = self.conns.get_mut(&id).expect("the caller checked that the connection exists");
         let end = &mut conn.ends[side];
         let pipe = &mut conn.pipes[side];
         end.open = false;
@@ -164,7 +164,8 @@ impl State {
     /// Suspends the bytes in transit until the link has healed or the sender gives up.
     fn stall(&mut self, id: u64, side: Side) {
         let stall = self.next_id();
-        let pipe = &mut self.conns.get_mut(&id).expect("the caller has it").pipes[side];
+        let pipe =
+            &mut self.conns.get_mut(&id).expect("the caller checked that the connection exists").pipes[side];
         if pipe.stalled.is_none() {
             pipe.stalled = Some(stall);
             let at = self.now + self.random.duration(self.config.abort_after.clone());

@@ -86,7 +86,7 @@ impl Links {
             delay = delay.mul_f64(link.slower);
         }
 
-        // A spike is a queue somewhere on the way, which distance does not lengthen.
+        // A latency spike models queueing along the path, so it does not scale with distance.
         if random.chance(config.spike_probability) {
             delay += random.duration(config.spike.clone());
         }

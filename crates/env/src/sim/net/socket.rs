@@ -150,7 +150,7 @@ impl Stream {
     }
 }
 
-/// Waits for the response of a host that has accepted. It is repeated while it is lost.
+/// Waits for the SYN-ACK of a host that has accepted the connection. A lost SYN-ACK is retransmitted.
 async fn answered(world: &World, src: u64, dst: u64, mut retry: Duration) {
     loop {
         if let Some(delay) = world.net.with(|state| state.travel(dst, src)) {
@@ -173,7 +173,7 @@ impl ReadHalf {
         .await
     }
 
-    /// A simulated end arrives only behind all bytes, as a real one does if they fill the socket's buffer.
+    /// A simulated FIN is visible only after all earlier bytes, like a real one when those bytes fill the socket buffer.
     pub(crate) fn has_ended(&self) -> bool {
         false
     }

@@ -46,7 +46,7 @@ pub(super) struct Host {
 
 pub(super) struct State {
     pub(super) config: NetConfig,
-    /// One connection in this number also splits what would fit into a packet.
+    /// One in this many connections also splits data that would fit into one packet.
     pub(super) splits_one_in: NonZeroU64,
     pub(super) random: Stream,
     pub(super) trace: Arc<Trace>,
@@ -67,7 +67,7 @@ pub(super) struct State {
     pub(super) dropped: Vec<Waker>,
 }
 
-/// Whether the connection `id` may split a write or a read of `len` bytes.
+/// Returns whether the connection `id` may split a write or a read of `len` bytes.
 fn may_split(id: u64, len: usize, one_in: NonZeroU64) -> bool {
     len > PACKET_BYTES || mix(id).is_multiple_of(one_in.get())
 }
@@ -119,7 +119,7 @@ impl State {
     pub(super) fn set_ip(&mut self, node: u64, ip: IpAddr) {
         let taken = self.hosts.iter().any(|(other, host)| *other != node && host.ip == ip);
         assert!(!taken, "two hosts with the address {ip}");
-        self.hosts.get_mut(&node).expect("madsim tells us of each node").ip = ip;
+        self.hosts.get_mut(&node).expect("madsim reports each new node").ip = ip;
     }
 
     pub(super) fn ip_of(&self, node: u64) -> Option<IpAddr> {
@@ -135,7 +135,7 @@ impl State {
         self.events.first_key_value().map(|(key, _)| key.0)
     }
 
-    /// Whether a packet sent now gets through.
+    /// Returns whether a packet sent now gets through.
     pub(super) fn passes(&self, src: u64, dst: u64) -> bool {
         let powered = |node| self.hosts.get(node).is_some_and(|host: &Host| host.powered);
         powered(&src) && powered(&dst) && !self.links.is_cut(src, dst)
@@ -188,7 +188,9 @@ impl State {
         let mut at = 0;
         for cut in cuts.into_iter().chain([n]) {
             let arrival = self.arrival(id, side, cut - at);
-            let pipe = &mut self.conns.get_mut(&id).expect("the caller has it").pipes[side];
+            let pipe =
+                &mut self.conns.get_mut(&id).expect("the caller checked that the connection exists").pipes
+                    [side];
             while at < cut {
                 let head = bufs.front_mut().expect("there are n bytes");
                 let piece = head.split_to(head.len().min(cut - at));
@@ -247,7 +249,7 @@ impl State {
         pipe.last_arrival
     }
 
-    /// Lets the bytes from `src` to `dst` that wait behind a throttle arrive as on a free link.
+    /// Reschedules the throttled bytes from `src` to `dst`, so that they arrive as on an unthrottled link.
     pub(super) fn hurry(&mut self, src: u64, dst: u64) {
         for (id, side) in self.ends_of(src) {
             if self.conns[&id].route(side).1 != dst {
@@ -267,7 +269,8 @@ impl State {
 
     /// Ensures that an event delivers the bytes in transit.
     pub(super) fn schedule_delivery(&mut self, id: u64, side: Side) {
-        let pipe = &mut self.conns.get_mut(&id).expect("the caller has it").pipes[side];
+        let pipe =
+            &mut self.conns.get_mut(&id).expect("the caller checked that the connection exists").pipes[side];
         if pipe.delivery || pipe.stalled.is_some() {
             return;
         }
