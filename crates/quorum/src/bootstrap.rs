@@ -1,5 +1,5 @@
-//! A start of the metadata log: replays the WAL, gives a received snapshot that the WAL names its final name, and restores
-//! the state machine. A directory without a log gets one when [`crate::founding`] has decided on the founders.
+//! Startup of the metadata log: replays the WAL, renames a received snapshot that the WAL records as installed, and restores the
+//! state machine. A directory without a log gets one once [`crate::founding`] has determined the initial voters.
 
 use crate::config::QuorumConfig;
 use crate::error::QuorumError;
@@ -41,7 +41,7 @@ pub(crate) async fn replay<S: StateMachine>(
 
     let replayed = replay.finish(found).map_err(replay_error(dir))?;
     if config.is_only_voter && replayed.members(&machine.members).voters().count() > 1 {
-        // The cluster has grown since the settings were written, and its voters count on this log.
+        // The cluster has grown since the configuration was written, so other voters rely on this log.
         synced_end.check(&QuorumConfig { is_only_voter: false, ..config.clone() }, &report)?;
     }
     if let Some((file, at, bytes)) = &report.torn_tail {
@@ -79,14 +79,14 @@ pub(crate) fn replay_error(dir: &str) -> impl Fn(ReplayError) -> QuorumError + '
     |ReplayError { index, what }| QuorumError::Replay { dir: dir.to_owned(), index, what }
 }
 
-/// Whether there is anything that could be a log.
+/// Returns whether the directory contains any file that could be part of a log.
 pub(crate) async fn has_files(disk: &Disk, dir: &str) -> Result<bool, QuorumError> {
     let disk_error = |source| WalError::Disk { operation: "looking for", file: dir.to_owned(), source };
     Ok(disk.exists(dir).await.map_err(disk_error)? && !disk.list(dir).await.map_err(disk_error)?.is_empty())
 }
 
-/// Begins a new metadata log with a snapshot of the state as it is before any command, which lists the founders. It is the
-/// same wherever it is written.
+/// Bootstraps a new metadata log with a snapshot of the initial state, which lists the initial voters. The snapshot is identical
+/// on every node.
 pub(crate) async fn found<S: StateMachine>(
     config: &QuorumConfig,
     disk: &Disk,

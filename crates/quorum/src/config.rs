@@ -16,32 +16,31 @@ pub struct QuorumConfig {
     pub directory_id: Uuid,
     /// Directory of the WAL and the snapshots, below the disk's root.
     pub dir: String,
-    /// According to the data directory, `dir` has contained a log. If that log is missing, so are its votes.
+    /// Whether the data directory records that `dir` once contained a log. If that log is missing, the node has lost its votes.
     pub had_log: bool,
-    /// No other node votes, according to the settings.
+    /// Whether the configuration lists no other voter.
     pub is_only_voter: bool,
-    /// What this node states in its first Hello.
+    /// The protocol versions that this node announces in its first Hello.
     pub protocol: ProtocolVersions,
-    /// The shortest silence of a leader before a voter campaigns, and of a majority before a leader resigns.
+    /// The minimum time without contact from the leader before a voter campaigns, and from a majority before a leader resigns.
     pub fetch_timeout: Duration,
     /// The shortest time between two campaigns of a voter that knows no leader.
     pub election_timeout: Duration,
-    /// The most time that is added to `election_timeout` after elections without a winner.
+    /// The maximum backoff that is added to `election_timeout` after failed elections.
     pub election_backoff_max: Duration,
     /// The interval of Raft's clock. A leader sends heartbeats every second tick.
     pub tick: Duration,
-    /// The most proposals in the driver's queue, and the most that it has proposed and not applied yet. Further
-    /// callers get Busy.
+    /// The limit on queued proposals, and also on proposals that are proposed but not yet applied. Further callers get Busy.
     pub proposals_max: usize,
     /// The largest command. A CreateTopics of thousands of partitions is well below the default.
     pub proposal_bytes_max: usize,
-    /// A snapshot is taken when this many entries were applied since the last one ...
+    /// The number of applied entries that triggers a new snapshot.
     pub snapshot_entries: u64,
-    /// ... or when the WAL has grown by this many bytes. Both bound memory and the time of a start.
+    /// The WAL growth in bytes that triggers a new snapshot. Both triggers bound memory use and startup time.
     pub snapshot_bytes: u64,
-    /// Entries before a snapshot that are kept, so that a follower that lags a little needs no snapshot ...
+    /// The number of entries that are kept before a snapshot, so that a slightly lagging follower needs no snapshot.
     pub tail_entries: u64,
-    /// ... and their bytes at most.
+    /// The maximum total size of the entries that are kept before a snapshot.
     pub tail_bytes: u64,
     /// While a write of the WAL takes longer than this, the node sends nothing, and resigns if it is the leader.
     pub write_stall_timeout: Duration,
@@ -50,7 +49,7 @@ pub struct QuorumConfig {
 
 /// Bytes of entries in one message to a peer, unless a single one is longer.
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
-/// Unanswered messages with entries per peer, at most.
+/// The maximum number of unacknowledged append messages per peer.
 const MESSAGES_IN_FLIGHT_MAX: usize = 32;
 /// Bytes of committed commands that are applied at once.
 const APPLY_BYTES_MAX: u64 = 4 << 20;

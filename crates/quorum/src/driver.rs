@@ -36,7 +36,7 @@ const PROPOSALS_PER_WAKEUP_MAX: usize = 256;
 const READS_PER_WAKEUP_MAX: usize = 256;
 const DONE_PER_WAKEUP_MAX: usize = 32;
 const MESSAGES_PER_WAKEUP_MAX: usize = 64;
-/// Pending reads at most. Beyond, the queue fills and callers get Busy.
+/// The maximum number of pending reads. Beyond it, the queue fills and callers get Busy.
 pub(crate) const READS_MAX: usize = 4096;
 
 /// The next tick of Raft's clock.
@@ -56,7 +56,7 @@ pub(crate) struct Channels {
     pub closing: Shutdown,
 }
 
-/// What has woken the driver.
+/// The event that woke the driver.
 #[derive(Debug)]
 enum Wakeup {
     Closing,
@@ -158,7 +158,7 @@ impl<S: StateMachine> Driver<S> {
                 }
                 other => {
                     if let Err(error) = self.wakeup(other).await {
-                        // The note is written before the channels close, since other tasks then end the process.
+                        // Write the outdated-log marker before the channels close, since other tasks then end the process.
                         crate::recovery::note_end(&self.disk, &error).await;
                         return Err(error);
                     }

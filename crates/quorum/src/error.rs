@@ -1,4 +1,4 @@
-//! Errors of the quorum: at a start, while running (which ends it), and of single proposals and reads.
+//! The quorum's errors: startup errors, fatal errors while running, and errors of single proposals and reads.
 
 use crate::members::Refusal;
 use norn_log::wal::{WalError, REMEDY};
@@ -10,7 +10,7 @@ use std::io;
 #[error("{0}")]
 pub struct Fatal(pub String);
 
-/// Why the quorum did not start, or ended. Without it, the node cannot serve metadata.
+/// The reason why the quorum failed to start or has stopped. A node cannot serve metadata without its quorum.
 #[derive(Debug, thiserror::Error)]
 pub enum QuorumError {
     #[error(transparent)]
@@ -29,38 +29,38 @@ pub enum QuorumError {
     Replay { dir: String, index: u64, what: &'static str },
     /// The log does not list this directory of this node.
     #[error(
-        "the metadata log in {dir} is of the nodes {found:?}, and not of this data directory of node {node_id}: check node.id \
+        "the metadata log in {dir} belongs to the nodes {found:?}, not to this data directory of node {node_id}: check node.id \
          and log.dirs, and put the log back into the data directory that it was written in"
     )]
     NotAMember { dir: String, found: Vec<u64>, node_id: u64 },
-    /// The data directory has contained a log.
+    /// The log is missing, although the data directory once contained one.
     #[error("the metadata log {dir} is missing. {REMEDY}. To start an empty cluster, move the contents of all log.dirs away")]
     LogMissing { dir: String },
     /// The WAL ends before frames that this node has synced.
     #[error(
-        "the metadata log {dir} lacks its last {missing} synced writes: it is truncated, corrupt at its end, or an old copy. {REMEDY}. \
-         To start with it nevertheless, and lose the changes that no other voter has, remove {note}"
+        "the metadata log {dir} lacks its last {missing} synced writes: it is truncated, corrupt at its end, or an old copy. \
+         {REMEDY}. To start with this log anyway, and lose the changes that no other voter has, remove {note}"
     )]
     Shortened { dir: String, missing: u64, note: String },
-    /// The leader knows that this node had entries which it lacks now.
+    /// This node lacks entries that it has acknowledged to the leader.
     #[error(
-        "the metadata log ends at entry {last}, but this node has confirmed entry {confirmed} before: the log is an old copy, or its \
-         disk has lost synced writes. {REMEDY}"
+        "the metadata log ends at entry {last}, but this node has acknowledged entry {confirmed} before: the log is an old \
+         copy, or its disk has lost synced writes. {REMEDY}"
     )]
     RolledBack { last: u64, confirmed: u64 },
-    /// Another data directory of this node has its place.
+    /// Another data directory of this node has replaced this one in the quorum.
     #[error(
-        "another data directory of this node has taken this one's place in the metadata quorum: start the node again, and it \
-         joins anew. If another process has its node.id, give that one its own"
+        "another data directory of this node has replaced this one in the metadata quorum: restart the node, and it rejoins the \
+         quorum. If another process uses the same node.id, give that process a different one"
     )]
     Removed,
-    /// An operator has ended this node's membership.
+    /// An operator has removed this node from the cluster.
     #[error(
         "this node was removed from its cluster, and cannot return with its data. To add it again as a new node, empty all its \
          log.dirs, and start it with controller.quorum.bootstrap.servers"
     )]
     MembershipEnded,
-    /// The log is from before the recovery with this number.
+    /// The log predates the disaster recovery with this number.
     #[error(
         "the cluster was recovered from a lost majority without this node, so its metadata log is outdated. To let it join as a \
          learner, run `norn metadata recover` with its settings, and start it again: it may lose records that only it has. To add it \
@@ -82,8 +82,8 @@ pub enum QuorumError {
 }
 
 impl QuorumError {
-    /// Whether this node's log has lost votes or entries, so that only a new log under a new Raft id helps. A failing disk, or a
-    /// log of a newer build, is no such loss.
+    /// Returns whether this node's log has lost votes or entries, so that the node needs a new log and a new Raft id. A failing
+    /// disk, or a log written by a newer version, does not count as such a loss.
     pub fn is_loss(&self) -> bool {
         match self {
             QuorumError::Replay { what, .. } => !crate::record::is_of_newer_build(what),
@@ -96,7 +96,7 @@ impl QuorumError {
         }
     }
 
-    /// Whether a snapshot's file is the cause, so that a new file helps.
+    /// Returns whether a snapshot's file is the cause, so that a new file helps.
     pub fn is_unreadable_snapshot(&self) -> bool {
         matches!(
             self,
@@ -110,7 +110,7 @@ impl QuorumError {
         message.split(REMEDY).next().unwrap_or_default().trim_end_matches(['.', ' ']).to_owned()
     }
 
-    /// Whether the disk had no space for a snapshot.
+    /// Returns whether the disk had no space for a snapshot.
     pub(crate) fn is_full(&self) -> bool {
         matches!(self, QuorumError::SnapshotDisk { source, .. } if source.kind() == io::ErrorKind::StorageFull)
     }
@@ -137,7 +137,7 @@ pub enum ProposeError {
     #[error("this node is not the metadata leader (the leader is {leader:?})")]
     NotLeader { leader: Option<u64> },
     /// The caller's deadline has passed. The outcome is unknown, since the command may be applied later.
-    #[error("the metadata change was not decided by its deadline")]
+    #[error("the metadata change did not complete by its deadline")]
     DeadlineExceeded,
     /// The quorum has ended or is closing. The outcome is unknown.
     #[error("the metadata quorum has stopped")]

@@ -37,8 +37,8 @@ pub(crate) struct Read {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Status {
     pub term: u64,
-    /// The leader. This node names itself only once it has applied an entry of its own term, when its state machine
-    /// has applied everything that was committed before.
+    /// The current leader. This node reports itself only after applying an entry of its own term, which guarantees that its state
+    /// machine has applied all earlier committed entries.
     pub leader: Option<u64>,
     /// Highest index known to be committed.
     pub commit: u64,
@@ -46,7 +46,7 @@ pub struct Status {
     pub last: u64,
     /// Highest index that the state machine has applied.
     pub applied: u64,
-    /// Whether a write hangs, so that this node hears nothing of the other voters, who are enough to go on without it.
+    /// Whether a hanging write has isolated this node from the other voters, which form a majority without it.
     pub is_stalled: bool,
     /// Whether a write has taken at least a tenth of the write stall timeout.
     pub is_slow: bool,
@@ -76,9 +76,9 @@ impl Quorum {
         self.send(command, None, deadline)
     }
 
-    /// As [`Quorum::propose`], for a command that was decided in `term`. In any other term it is rejected with
-    /// `NotLeader`. Once a command is not proposed, later commands are rejected until the next
-    /// [`Quorum::propose`], since they may depend on it.
+    /// Like [`Quorum::propose`], for a command that was decided in `term`. In any other term it is rejected with `NotLeader`.
+    /// Once a command is not proposed, later commands are rejected until the next [`Quorum::propose`], since they may depend on
+    /// it.
     pub fn propose_in(
         &self,
         term: u64,
@@ -161,6 +161,6 @@ impl Quorum {
     /// `Stopped`.
     pub async fn close(&self) {
         self.closing.signal();
-        task::wait(|| "quorum: its end".to_owned(), self.proposals.closed()).await;
+        task::wait(|| "quorum: shutdown".to_owned(), self.proposals.closed()).await;
     }
 }

@@ -64,7 +64,7 @@ pub trait StateMachine: Send + 'static {
     /// their proposers get the results.
     fn publish(&mut self) {}
 
-    /// Whether all nodes know members with addresses, and an operator's [`Change`] of them. Once true, it stays so.
+    /// Returns whether all nodes support member addresses and an operator's membership [`Change`]. Once true, it stays true.
     fn allows_member_changes(&self) -> bool {
         true
     }
@@ -73,7 +73,7 @@ pub trait StateMachine: Send + 'static {
     /// one. The call is cheap: another task produces and writes the chunks while commands are applied.
     fn snapshot(&self, chunk_bytes: usize) -> Box<dyn Iterator<Item = Bytes> + Send>;
 
-    /// Takes the next chunk of a snapshot, at a start or when a leader has sent one.
+    /// Takes the next chunk of a snapshot, at startup or when a leader has sent one.
     fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), Fatal>;
 
     /// Replaces the state by the one from the chunks, which are complete.

@@ -16,13 +16,13 @@ use prost::Message as _;
 use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
-/// The voters that a metadata log begins with: for each node id, the id of the data directory that holds the log. They are
-/// unique to a cluster, since directory ids are random.
+/// The initial voters of a metadata log: for each node id, the id of the data directory that holds the log. This set identifies a
+/// cluster, since directory ids are random.
 pub type Founders = BTreeMap<u64, Uuid>;
 
 /// The layout of the encoding.
 const VERSION: u8 = 1;
-/// The most ended memberships that are remembered. Each Hello carries them.
+/// The maximum number of removed members that are remembered. Each Hello carries them.
 const ENDED_MAX: usize = 1024;
 
 /// Where a member accepts the connections of other nodes.
@@ -43,7 +43,7 @@ pub struct Member {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Members {
     founders: Founders,
-    /// The highest Raft id that was ever given.
+    /// The highest Raft id that was ever assigned.
     last_raft_id: u64,
     by_raft_id: BTreeMap<u64, Member>,
     /// Raft ids of the voters. While a change of voters is under way, raft-rs's `ConfState` has the former voters too.
@@ -53,7 +53,7 @@ pub struct Members {
     addresses: BTreeMap<u64, Address>,
     /// Node ids of the members that had another address before.
     moved: BTreeSet<u64>,
-    /// The data directories whose membership an operator has ended, oldest first.
+    /// The data directories that an operator has removed from the quorum, oldest first.
     ended: Vec<Member>,
 }
 
@@ -67,14 +67,14 @@ pub struct Admission {
     pub removed: Vec<u64>,
 }
 
-/// The members after a node's new data directory has taken the vote of its former one, for the leader to replicate.
+/// The membership after a node's new data directory has replaced its old one as a voter. The leader replicates it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replacement {
     pub members: Members,
     pub node: u64,
     /// The Raft id of the learner that votes from now on.
     pub added: u64,
-    /// The Raft id of the voter in whose place it comes.
+    /// The Raft id of the voter that is replaced.
     pub removed: u64,
 }
 
@@ -91,33 +91,33 @@ impl Members {
         }
     }
 
-    /// The voters that the log began with.
+    /// Returns the initial voters of the log.
     pub fn founders(&self) -> &Founders {
         &self.founders
     }
 
-    /// The highest Raft id that was ever given. Each change of the members raises it, so it shows which of two sets of members is
+    /// Returns the highest Raft id that was ever assigned. Each membership change increases it, so it shows which membership is
     /// newer.
     pub fn last_raft_id(&self) -> u64 {
         self.last_raft_id
     }
 
-    /// Whether the Raft id was a member's, and is none now.
+    /// Returns whether the Raft id belongs to a former member.
     pub fn has_removed(&self, raft_id: u64) -> bool {
         raft_id <= self.last_raft_id && !self.by_raft_id.contains_key(&raft_id)
     }
 
-    /// Raft ids, rising.
+    /// Returns the members' Raft ids in ascending order.
     pub fn raft_ids(&self) -> impl Iterator<Item = u64> + '_ {
         self.by_raft_id.keys().copied()
     }
 
-    /// Raft ids of the voters, rising.
+    /// Returns the voters' Raft ids in ascending order.
     pub fn voters(&self) -> impl Iterator<Item = u64> + '_ {
         self.voters.iter().copied()
     }
 
-    /// Whether the member votes. The others are learners.
+    /// Returns whether the member votes. The others are learners.
     pub fn is_voter(&self, raft_id: u64) -> bool {
         self.voters.contains(&raft_id)
     }
@@ -127,7 +127,7 @@ impl Members {
         self.by_raft_id.get(&raft_id)
     }
 
-    /// The node id behind a Raft id; `None` for one that is not a member, and for raft-rs's 0, nobody.
+    /// Returns the node id for a Raft id. Returns `None` for a non-member, and for 0, which means "no node" in raft-rs.
     pub fn node_id(&self, raft_id: u64) -> Option<u64> {
         self.get(raft_id).map(|member| member.node)
     }
@@ -143,27 +143,28 @@ impl Members {
         self.voters().filter_map(|raft_id| self.node_id(raft_id)).collect()
     }
 
-    /// The Raft ids of a node, rising. It has two while a new data directory waits for the vote of its former one.
+    /// Returns a node's Raft ids in ascending order. A node has two while its new data directory waits to replace the old one as
+    /// a voter.
     pub fn of_node(&self, node: u64) -> impl Iterator<Item = u64> + '_ {
         self.by_raft_id.iter().filter(move |(_, member)| member.node == node).map(|(raft_id, _)| *raft_id)
     }
 
-    /// The address that the member has stated last, as far as it is replicated.
+    /// Returns the member's latest replicated address.
     pub fn address(&self, raft_id: u64) -> Option<&Address> {
         self.addresses.get(&raft_id)
     }
 
-    /// Whether the node id has had another address or owner, so that an old list of voters may be wrong about it.
+    /// Returns whether the node id has had another address or owner, so that an old list of voters may be wrong about it.
     pub fn has_moved(&self, node: u64) -> bool {
         self.moved.contains(&node) || self.ended.iter().any(|ended| ended.node == node)
     }
 
-    /// Whether an operator has ended the membership of this data directory. It never returns.
+    /// Returns whether an operator has removed this data directory from the quorum. It can never rejoin.
     pub fn has_ended(&self, member: &Member) -> bool {
         self.ended.contains(member)
     }
 
-    /// Whether an operator has ended the node's membership, and no other data directory has taken its id since.
+    /// Returns whether an operator has removed the node, and no other data directory has reused its node id since.
     pub fn has_left(&self, node: u64) -> bool {
         self.ended.iter().any(|ended| ended.node == node) && self.of_node(node).next().is_none()
     }
@@ -200,7 +201,7 @@ impl Members {
         members
     }
 
-    /// The members after the end of a learner's membership.
+    /// Returns the membership after a learner is permanently removed.
     pub(crate) fn without(&self, learner: u64) -> Members {
         let mut members = self.without_directory(learner);
         if let Some(member) = self.get(learner) {

@@ -1,4 +1,4 @@
-//! What a node's quorum shows to the simulator, which checks Raft's promises across all nodes.
+//! The events that a node's quorum reports to the simulator, which checks Raft's safety properties across all nodes.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! A node's metadata log between its recovery and the start of the quorum, when it is decided how the node takes part.
+//! A node's metadata log after recovery and before the quorum starts. In this phase the node determines how it joins the quorum.
 
 use crate::config::QuorumConfig;
 use crate::core::Core;
@@ -24,7 +24,7 @@ use uuid::Uuid;
 /// The capacity of the writer's queue of jobs, and of the driver's queue of completions.
 const JOBS_MAX: usize = 64;
 
-/// A recovered metadata log, or the place for one. The node does not vote before [`MetadataLog::start`].
+/// A recovered metadata log, or an empty directory for a new one. The node does not vote before [`MetadataLog::start`].
 pub struct MetadataLog<S> {
     config: QuorumConfig,
     disk: Disk,
@@ -33,7 +33,7 @@ pub struct MetadataLog<S> {
     /// The replayed log. Its snapshot has index 0 if there is no log yet.
     replayed: Replayed,
     machine: Replicated<S>,
-    /// The Raft id that this node takes part under, once that is decided.
+    /// This node's Raft id, once it has been determined.
     raft_id: Option<u64>,
 }
 
@@ -63,12 +63,12 @@ impl<S: StateMachine> MetadataLog<S> {
     pub fn at_start(&self) -> LogAtStart {
         match self.replayed.snapshot.index {
             0 => LogAtStart::None,
-            // The state machine has only the snapshot's members: it applies all later entries once the node takes part.
+            // The state machine has only the snapshot's members, since it applies later entries only after the node has joined.
             _ => LogAtStart::Founded(self.replayed.members(&self.machine.members)),
         }
     }
 
-    /// What this node says of itself in a Hello. `cluster_id` is that of its data directories.
+    /// Returns this node's identity for a Hello. `cluster_id` is the id that its data directories record.
     pub fn identity(&self, incarnation: Uuid, cluster_id: Option<String>) -> Identity {
         let own =
             Identity::of_this_build(self.config.node_id, self.config.directory_id, incarnation, cluster_id);
@@ -80,7 +80,7 @@ impl<S: StateMachine> MetadataLog<S> {
         missing(&self.disk, &self.config)
     }
 
-    /// Ends the start for a reason that another node has given, and remembers it if later starts must end too.
+    /// Fails the startup for a reason that another node has reported. The reason is persisted if later startups must fail too.
     pub async fn refused(&mut self, error: QuorumError) -> QuorumError {
         recovery::note_end(&self.disk, &error).await;
         error
@@ -91,7 +91,7 @@ impl<S: StateMachine> MetadataLog<S> {
         SnapshotFiles::new(self.disk.clone(), self.config.dir.clone())
     }
 
-    /// Takes part as the only stated voter.
+    /// Joins the quorum as the only configured voter.
     pub async fn begin_alone(&mut self) -> Result<(), QuorumError> {
         let node_id = self.config.node_id;
         let own = self.identity(Uuid::from_bytes(rand::uuid_bytes()), None);
@@ -109,7 +109,8 @@ impl<S: StateMachine> MetadataLog<S> {
         }
     }
 
-    /// Takes part under this Raft id, as [`Action::Start`] says. Without a log it begins one, durably, with these founders.
+    /// Joins the quorum under this Raft id, as [`Action::Start`] requests. Without a log, it first durably creates one with these
+    /// initial voters.
     pub async fn begin(&mut self, founders: &Founders, raft_id: u64) -> Result<(), QuorumError> {
         if self.replayed.snapshot.index == 0 {
             let MetadataLog { config, disk, wal, machine, .. } = self;
@@ -122,11 +123,10 @@ impl<S: StateMachine> MetadataLog<S> {
 
     /// Starts the quorum's tasks; see [`crate::start`].
     ///
-    /// # Panics
-    /// If the node has not begun to take part.
+    /// # Panics If the node has not joined the quorum.
     pub fn start(self, peers: Peers) -> Result<(Quorum, Handle<QuorumExit>), QuorumError> {
         let MetadataLog { config, disk, wal, synced_end, replayed, machine, raft_id } = self;
-        let raft_id = raft_id.expect("a node takes part before it starts");
+        let raft_id = raft_id.expect("the node has joined the quorum before it starts");
         let members = replayed.members(&machine.members);
         let core = Core::new(config.clone(), raft_id, replayed, machine, wal.bytes(), rand::u64())?;
         let (proposals, waiting_proposals) = mpsc::channel(config.proposals_max);

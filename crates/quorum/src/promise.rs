@@ -1,4 +1,4 @@
-//! What a node says about its disk and its reads, and a replay of the disk. Only the simulator uses them. Pure.
+//! A node's durability claims and reads, and a replay of its disk to verify the claims. Only the simulator uses them. Pure.
 
 use std::fmt;
 
@@ -11,13 +11,14 @@ use crate::bootstrap::replay_record;
 use crate::replay::{Replay, ReplayError};
 use crate::snapshot;
 
-/// The value of an `observe!` at a moment at which a node relies on its disk. `entry_term` is that of the entry at `index`, if known.
+/// A claim that some state is durable, reported with `observe!` when a node relies on it. `entry_term` is the term of the entry
+/// at `index`, if known.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Promise {
-    /// The node sends its vote, or asks for those of others.
+    /// The node sends its vote, or requests the votes of others.
     Vote { term: u64, vote: u64 },
-    /// The node confirms entries to the leader of `term`.
+    /// The node acknowledges entries to the leader of `term`.
     Acknowledgement { term: u64, index: u64, entry_term: Option<u64> },
     /// The node may apply these entries, and counts itself for their majority.
     Persisted { index: u64, entry_term: Option<u64> },
@@ -25,7 +26,7 @@ pub enum Promise {
     Idle { term: u64, vote: u64, commit: u64, index: u64, entry_term: Option<u64> },
 }
 
-/// The value of an `observe!` at each end of a linearizable read. The deadline tells which ends belong together.
+/// The start or the end of a linearizable read, reported with `observe!`. The deadline matches a start with its end.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum ReadStep {
@@ -53,7 +54,7 @@ impl DurableLog {
         }
     }
 
-    /// Whether the records so far keep the promise.
+    /// Returns whether the records replayed so far satisfy the durability claim.
     pub fn keeps(&self, promise: &Promise) -> bool {
         let stored = self.replay.hard_state();
         let last = self.replay.last_index();
@@ -75,7 +76,7 @@ impl DurableLog {
         }
     }
 
-    /// Why a start would fail with the records so far, and with the snapshots among these names.
+    /// Returns the error with which a startup would fail, given the records so far and the snapshots among these file names.
     pub fn start_error(&self, names: &[&str]) -> Option<&'static str> {
         if let Err(error) = &self.replayed {
             return Some(error.what);

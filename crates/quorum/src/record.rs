@@ -16,7 +16,7 @@ const INSTALLED_SNAPSHOT: u8 = 4;
 const NEWER_VERSION: &str = "a record of a newer version: start a newer Norn";
 const UNKNOWN_KIND: &str = "a record of an unknown kind: start a newer Norn";
 
-/// Whether this error of [`Record::decode`] is about a valid record of a newer build.
+/// Returns whether this error of [`Record::decode`] is about a valid record of a newer build.
 pub(crate) fn is_of_newer_build(what: &str) -> bool {
     [NEWER_VERSION, UNKNOWN_KIND].contains(&what)
 }
@@ -36,8 +36,8 @@ pub enum Record {
 }
 
 impl Record {
-    /// Encodes the record for the WAL. Its index tells when its segment may be removed. A hard state is written again
-    /// with each snapshot, so that it never keeps a segment.
+    /// Encodes the record for the WAL. The record's index determines when its segment may be removed. The hard state is rewritten
+    /// with each snapshot, so it never keeps a segment alive.
     pub fn encode(&self) -> wal::Record {
         let (kind, index, message): (u8, u64, &dyn protobuf::Message) = match self {
             Record::Entry(entry) => (ENTRY, entry.index, entry),

@@ -1,9 +1,9 @@
-//! What the quorum does in a recovery from a lost majority.
+//! The quorum's part in disaster recovery after the loss of a majority.
 //!
-//! A recovery founds the quorum anew: one survivor begins a log with its state, as the only founder and under a new id. Nodes with
-//! different founders reject each other, so no former voter can vote there, whatever its build. The founder's id counts the cluster's
-//! recoveries, which tells both sides whose log is outdated. The ids of the other survivors carry the same number, so that they never
-//! join a former quorum.
+//! A recovery bootstraps the quorum again: one surviving node starts a log from its state, as the only initial voter and under a
+//! new id. Nodes with different initial voters reject each other, so no former voter can vote in the new quorum, whatever its
+//! version. The new id contains the cluster's recovery count, which tells both sides whose log is outdated. The ids of the other
+//! survivors carry the same count, so that they never join an earlier quorum.
 
 use crate::bootstrap::{has_files, replay_error, replay_record};
 use crate::config::QuorumConfig;
@@ -20,20 +20,20 @@ use norn_log::wal::{self, Wal};
 use raft::eraftpb::{HardState, SnapshotMetadata};
 use uuid::Uuid;
 
-/// The file in the root of a data directory with the number of the latest recovery whose nodes this one has met.
+/// The marker file in a data directory's root. It holds the number of the latest recovery that this node has learned of from a peer.
 const HEARD_OF: &str = ".metadata-log-outdated";
-/// How long an outdated node delays its end for that file.
+/// How long an outdated node delays its shutdown to write the marker file.
 const NOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The version of UUIDs with a layout of their user's choice (RFC 9562). Those of data directories have version 4.
 const CUSTOM_VERSION: u8 = 8;
 
-/// What the id of a log from a recovery says, beside its random part.
+/// The information that a recovery encodes in a log's id, next to the random bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lineage {
     /// The number of the recovery, from 1.
     pub recovery: u32,
-    /// How many founders the cluster's first log had.
+    /// The number of initial voters in the cluster's first log.
     pub founders: u8,
 }
 
@@ -73,7 +73,7 @@ impl Members {
         self.lineage().map_or(0, |lineage| lineage.recovery)
     }
 
-    /// How many voters the cluster began with. A recovery does not change that, since defaults of topics follow from it.
+    /// Returns the cluster's original number of voters. A recovery does not change it, since topic defaults are derived from it.
     pub fn first_founders(&self) -> usize {
         self.lineage().map_or(self.founders().len(), |lineage| lineage.founders.into())
     }
@@ -98,7 +98,7 @@ pub async fn begin_log(
     Ok(wal.append(&[Record::Local(metadata).encode(), Record::HardState(hard_state).encode()]).await?)
 }
 
-/// Gives a leader's snapshot its final name if a crash has prevented that, as a start does. The node must not run.
+/// Completes the rename of a leader's snapshot if a crash interrupted it, as startup does. The node must not be running.
 pub async fn finish_installation(disk: &Disk, dir: &str) -> Result<(), QuorumError> {
     if !has_files(disk, dir).await? {
         return Ok(());
@@ -113,13 +113,13 @@ pub async fn finish_installation(disk: &Disk, dir: &str) -> Result<(), QuorumErr
     }
 }
 
-/// The number of the latest recovery whose nodes the owner of this data directory has met; 0 if there is none.
+/// Returns the number of the latest recovery that this data directory's node has learned of from a peer, or 0 if there is none.
 pub async fn heard_of(disk: &Disk) -> u32 {
     let text = disk.read_file(HEARD_OF).await.ok().flatten().unwrap_or_default();
     String::from_utf8_lossy(&text).trim().parse().unwrap_or(0)
 }
 
-/// Fails if the node has heard that these members are from before a recovery.
+/// Fails if the node has learned that this membership predates a recovery.
 pub(crate) async fn check_current(disk: &Disk, members: &Members) -> Result<(), QuorumError> {
     match heard_of(disk).await {
         recovery if recovery > members.recovery() => Err(QuorumError::Outdated { recovery }),
@@ -127,16 +127,16 @@ pub(crate) async fn check_current(disk: &Disk, members: &Members) -> Result<(), 
     }
 }
 
-/// Remembers that the log is outdated, if that is why the node ends. Otherwise enough former voters could form their quorum again
-/// while the recovered nodes are down.
+/// Writes the outdated-log marker, if an outdated log is why the node is stopping. Otherwise enough former voters could form
+/// their old quorum again while the recovered nodes are down.
 pub(crate) async fn note_end(disk: &Disk, error: &QuorumError) {
     let QuorumError::Outdated { recovery } = error else { return };
     let writing = disk.replace_file(HEARD_OF, vec![format!("{recovery}\n").into()]);
     let writing = clock::timeout_at(clock::now() + NOTE_TIMEOUT, writing);
-    let written = task::wait(|| "the note of an outdated log".to_owned(), writing).await;
+    let written = task::wait(|| "the write of the outdated-log marker".to_owned(), writing).await;
     if !matches!(written, Ok(Ok(()))) {
         tracing::warn!(
-            "{HEARD_OF} was not written: do not start this node while the recovered ones are down"
+            "{HEARD_OF} was not written: do not start this node while the recovered nodes are down"
         );
     }
 }

@@ -8,8 +8,8 @@ use crate::record::Record;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType, HardState, SnapshotMetadata};
 
-/// Index and term of the founding snapshot, with which a new log begins. The index is not 0, since raft-rs never
-/// sends such a snapshot.
+/// The index and term of the bootstrap snapshot that starts a new log. The index is not 0, since raft-rs never sends such a
+/// snapshot.
 pub(crate) const FOUNDING: (u64, u64) = (1, 1);
 
 /// The state that Raft starts with.
@@ -33,7 +33,7 @@ impl Replayed {
     }
 }
 
-/// The members that the entry brings, if it changes them.
+/// Returns the new membership if the entry changes it.
 fn members_of(entry: &Entry) -> Option<Members> {
     let is_change = entry.get_entry_type() == EntryType::EntryConfChangeV2;
     let change = is_change.then(|| ConfChangeV2::parse_from_bytes(&entry.data))?.ok()?;
@@ -70,7 +70,7 @@ impl Replay {
             Record::HardState(state) => {
                 let before = &self.hard_state;
                 if state.term < before.term {
-                    return Err(ReplayError { index: state.commit, what: "the term falls" });
+                    return Err(ReplayError { index: state.commit, what: "the term decreases" });
                 }
                 if state.term == before.term && before.vote != 0 && state.vote != before.vote {
                     return Err(ReplayError { index: state.commit, what: "the vote changes within a term" });
@@ -98,14 +98,17 @@ impl Replay {
         let index = entry.index;
         let is_local = self.installed.is_none() && self.entries.is_empty();
         if is_local && self.base.as_ref().is_some_and(|base| index > base.index + 1) {
-            // The WAL begins with the record of a snapshot, and entries between that and this one were removed with its former
-            // beginning. A newer snapshot covers them, or the end of the replay fails.
+            // The WAL starts with a snapshot record, and the entries between that snapshot and this entry were deleted with older
+            // segments. A newer snapshot must cover them, or the replay fails at its end.
             self.base = None;
         }
 
         let first = match (&self.base, self.entries.first()) {
             (Some(base), _) if index <= base.index => {
-                return Err(ReplayError { index, what: "an entry replaces what a snapshot covers" });
+                return Err(ReplayError {
+                    index,
+                    what: "an entry overwrites an index that a snapshot covers",
+                });
             }
             (Some(base), _) => base.index + 1,
             (None, Some(first)) => first.index.min(index),
@@ -120,7 +123,7 @@ impl Replay {
         let before = self.entries.last().map(|entry| entry.term);
         let before = before.or(self.base.as_ref().map(|base| base.term));
         if before.is_some_and(|term| term > entry.term) {
-            return Err(ReplayError { index, what: "the term of the entries falls" });
+            return Err(ReplayError { index, what: "the term of the entries decreases" });
         }
         self.entries.push(entry);
         Ok(())
@@ -149,8 +152,8 @@ impl Replay {
         self.installed.as_ref()
     }
 
-    /// Ends the replay with the latest snapshot file, and checks that all records and the snapshot belong together. A
-    /// new directory, or one whose founding was interrupted, gives index 0.
+    /// Ends the replay with the latest snapshot file, and checks that all records and the snapshot belong together. A new
+    /// directory, or one whose bootstrap was interrupted, gives index 0.
     pub fn finish(mut self, snapshot: Option<SnapshotMetadata>) -> Result<Replayed, ReplayError> {
         let snapshot = snapshot.unwrap_or_default();
         if self.records == 0 {

@@ -80,7 +80,7 @@ fn contradictions_between_records_are_errors_with_their_index() {
     assert_eq!(founded(&[entry(2, 1), entry(4, 1)]).unwrap_err().index, 4);
     assert_eq!(founded(&[local(9, 1)]).unwrap_err().index, 9);
     assert_eq!(founded(&[entry(2, 1), state(1, 3)]).unwrap_err().index, 3);
-    assert_eq!(founded(&[entry(2, 4), entry(3, 3)]).unwrap_err().what, "the term of the entries falls");
+    assert_eq!(founded(&[entry(2, 4), entry(3, 3)]).unwrap_err().what, "the term of the entries decreases");
     assert_eq!(founded(&[entry(2, 4), state(3, 1)]).unwrap_err().index, 2);
     assert!(replay((3, 1), &[]).is_err());
     assert!(replay((3, 1), &[entry(5, 1), state(1, 1)]).is_err(), "entry 4 is missing");

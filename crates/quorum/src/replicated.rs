@@ -1,12 +1,12 @@
-//! The whole replicated state: the members of the quorum, and the state machine of its user behind them. The first chunk of a
-//! snapshot is the members, all others are the user's.
+//! The whole replicated state: the quorum's membership, and the application's state machine. The first chunk of a snapshot holds
+//! the membership, and all others belong to the application.
 
 use crate::error::Fatal;
 use crate::members::Members;
 use crate::StateMachine;
 use bytes::Bytes;
 
-/// The members of the quorum, together with the user's state machine.
+/// The quorum's membership, together with the application's state machine.
 #[derive(Debug, Default)]
 pub(crate) struct Replicated<S> {
     pub members: Members,

@@ -1,13 +1,13 @@
 //! Snapshots of the state machine as files: `snapshot-<index>`, a sequence of frames of `crates/log`.
 //!
-//! The first frame has the metadata, each further one a chunk of the state, and the last one the number of chunks.
-//! Neither the writer nor the reader has more than one chunk in memory. A snapshot is written to a temporary file,
-//! synced and renamed, and its directory synced, before the WAL removes anything that the snapshot covers. So the
-//! latest file with such a name is complete, or the disk has corrupted it. Then the start fails: it never continues
-//! from an older snapshot, whose WAL may be gone. A start removes temporary files that a crash has left.
+//! The first frame has the metadata, each further one a chunk of the state, and the last one the number of chunks. Neither the
+//! writer nor the reader has more than one chunk in memory. A snapshot is written to a temporary file, synced and renamed, and
+//! its directory synced, before the WAL removes anything that the snapshot covers. So the latest file with such a name is
+//! complete, or the disk has corrupted it. In that case startup fails: it never continues from an older snapshot, whose WAL may
+//! be gone. Startup removes temporary files that a crash has left.
 //!
-//! A snapshot from a leader is first stored under a received name. It gets its final name after the WAL has recorded
-//! it as installed. If a crash comes in between, the next start renames it. [`transfer`] verifies it on both nodes.
+//! A snapshot from a leader is first stored under a temporary *received* name. It gets its final name after the WAL has recorded
+//! it as installed. If the node crashes in between, the next startup renames it. [`transfer`] verifies it on both nodes.
 
 mod transfer;
 
@@ -284,7 +284,7 @@ fn received_index(name: &str) -> Option<u64> {
     index.parse().ok()
 }
 
-/// The index of the snapshot that a start would load from files of these names, if the WAL continues the `installed` one.
+/// Returns the index of the snapshot that startup would load from these file names, if the WAL continues from `installed`.
 pub(crate) fn newest_index(names: &[&str], installed: Option<&SnapshotMetadata>) -> Option<u64> {
     let named = names.iter().filter_map(|name| numbered_name::parse(PREFIX, name, ""));
     let received = installed.filter(|metadata| names.contains(&received_name(metadata).as_str()));

@@ -43,12 +43,12 @@ impl Storage {
         }
     }
 
-    /// Whether a snapshot was requested since the last call.
+    /// Returns whether a snapshot was requested since the last call.
     pub fn take_snapshot_request(&mut self) -> bool {
         self.snapshot_requested.replace(false)
     }
 
-    /// Offers the snapshot at `index` to no further peer, if it is the latest. The next snapshot ends this.
+    /// Stops offering the snapshot at `index` to peers, if it is the latest. The next snapshot is offered again.
     pub fn withdraw_snapshot(&mut self, index: u64) {
         self.is_snapshot_withdrawn |= index == self.snapshot.index;
     }

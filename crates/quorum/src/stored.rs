@@ -10,7 +10,7 @@ use norn_env::disk::Disk;
 use norn_log::wal;
 use raft::eraftpb::{Entry, EntryType};
 
-/// What a metadata log on disk contains, beside the chunks of its latest snapshot.
+/// The content of a metadata log on disk, apart from the chunks of its latest snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredLog {
     /// Index of the last entry that the latest snapshot covers.
@@ -19,7 +19,7 @@ pub struct StoredLog {
     pub committed: u64,
     /// Term of the last entry, which may be in the snapshot.
     pub last_term: u64,
-    /// The nodes that take part after the last entry that is known to be committed.
+    /// The membership after the last entry that is known to be committed.
     pub members: Members,
     /// The entries that are still in the log, by index. The first may be older than the snapshot.
     pub entries: Vec<StoredEntry>,
@@ -52,7 +52,7 @@ impl StoredLog {
         wal::read(disk, dir, &mut |record| replay_record(&mut replay, &mut replayed, &record)).await?;
         replayed.map_err(replay_error(dir))?;
 
-        // The first chunk lists the members of the quorum, and is not the user's.
+        // The first chunk holds the quorum's membership, and does not belong to the application.
         let mut members = None;
         let mut restore = |chunk: &[u8]| match members {
             Some(_) => restore(chunk),

@@ -1,10 +1,12 @@
-//! Notes how far the metadata WAL is synced, in a file outside of the log's directory.
+//! Records how far the metadata WAL is fsynced, in a marker file outside the log's directory.
 //!
 //! A WAL that was truncated, or replaced by an older copy, looks like one whose last writes never happened. Its node would vote
-//! as if it had not confirmed them, and could elect a leader that lacks committed entries. The note lets a start tell the two apart.
+//! as if it had not acknowledged them, and could elect a leader that lacks committed entries. The marker lets startup tell the
+//! two cases apart.
 //!
-//! The note follows each sync of the WAL, and is not synced itself. So it is a lower bound: after a loss of power it may be old or
-//! unreadable, but never ahead. It is one frame, with the WAL's next sequence as its own, and the log's id as its payload.
+//! The marker is written after each fsync of the WAL, and is not fsynced itself. So it is a lower bound: after a power loss it
+//! may be old or unreadable, but never ahead. It is a single frame, whose sequence number is the WAL's next one, and whose
+//! payload is the log's id.
 //!
 //! The check has two limits. If the note is outdated after a power loss, only the quorum's leader notices
 //! that later entries were truncated. An older copy of the whole data directory contains a matching note, so
@@ -20,10 +22,10 @@ use norn_log::frames;
 use norn_log::wal::WalRecovery;
 use uuid::Uuid;
 
-/// The note's file, in the root of the data directory.
+/// The name of the marker file in the data directory's root.
 const FILE: &str = ".metadata-log-end";
 
-/// The note of how far one log is known to be synced.
+/// The marker that records how far one log is known to be fsynced.
 pub(crate) struct SyncedEnd {
     /// `None` until the first write, and while the disk has no space for the file.
     file: Option<File>,
@@ -34,7 +36,7 @@ pub(crate) struct SyncedEnd {
 }
 
 impl SyncedEnd {
-    /// Reads the note. A note that is unreadable, or belongs to another log, is ignored.
+    /// Reads the marker. A marker that is unreadable, or belongs to another log, is ignored.
     pub async fn read(disk: &Disk, log_id: Uuid) -> SyncedEnd {
         let bytes = disk.read_file(FILE).await.ok().flatten().unwrap_or_default();
         let frame = frames::scan(&bytes, 0, None).frames.into_iter().next();
@@ -43,7 +45,8 @@ impl SyncedEnd {
         SyncedEnd { file: None, disk: disk.clone(), log_id, noted }
     }
 
-    /// Rejects a WAL that ends before the note. The only voter may start from an intact older copy, since it has no other remedy.
+    /// Rejects a WAL that ends before the marker. A sole voter may start from an intact older copy, since it has no other way to
+    /// recover.
     pub fn check(&self, config: &QuorumConfig, found: &WalRecovery) -> Result<(), QuorumError> {
         let missing = self.noted.saturating_sub(found.next_sequence);
         if missing == 0 || !config.had_log {
@@ -52,20 +55,23 @@ impl SyncedEnd {
         let root = self.disk.root().display();
         let dir = format!("{root}/{}", config.dir);
         if config.is_only_voter && found.torn_tail.is_none() {
-            tracing::warn!("the metadata log {dir} lacks its last {missing} synced writes, as an old copy does: their changes are lost. \
-                 Producer ids may be given out twice, which loses records: stop this node, and run `norn metadata recover --force`");
+            tracing::warn!("the metadata log {dir} lacks its last {missing} synced writes, so it may be an old copy: those changes are lost. \
+             Producer ids may be assigned twice, which loses records: stop this node, and run `norn metadata recover --force`");
             return Ok(());
         }
         Err(QuorumError::Shortened { dir, missing, note: format!("{root}/{FILE}") })
     }
 
-    /// Notes that all appends before this sequence are durable. A failure leaves an older note, which is still true.
+    /// Records that all appends before this sequence are durable. A failure leaves an older marker, which is still a valid lower
+    /// bound.
     pub async fn note(&mut self, next_sequence: u64) {
         if next_sequence == self.noted {
             return;
         }
-        let written =
-            task::wait(|| "metadata WAL: the note of its end".to_owned(), self.write(next_sequence));
+        let written = task::wait(
+            || "metadata WAL: the write of its synced-end marker".to_owned(),
+            self.write(next_sequence),
+        );
         match written.await {
             Ok(()) => self.noted = next_sequence,
             Err(error) => tracing::debug!("{FILE} was not written: {error}"),
@@ -80,7 +86,7 @@ impl SyncedEnd {
         let id = Bytes::copy_from_slice(self.log_id.as_bytes());
         file.write_at(0, vec![frames::header(next_sequence, std::slice::from_ref(&id)), id]).await?;
         if next_sequence < self.noted {
-            // The former, higher sequence must not return after a loss of power.
+            // The former, higher sequence must not return after a power loss.
             file.sync_data().await?;
         }
         Ok(())

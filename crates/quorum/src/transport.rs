@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// Snapshots in transit at most.
+/// The maximum number of concurrent snapshot transfers.
 pub(crate) const SNAPSHOT_SENDS_MAX: usize = 8;
 
 /// A message of Raft, which the transport carries as bytes.
@@ -25,7 +25,7 @@ impl RaftMessage {
         self.0.write_to_bytes().expect("a protobuf message encodes").into()
     }
 
-    /// Whether the message requests a vote, which shows that its sender hears no leader.
+    /// Returns whether the message requests a vote, which shows that its sender hears no leader.
     pub fn asks_for_vote(&self) -> bool {
         matches!(self.0.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote)
     }
@@ -76,15 +76,15 @@ pub enum Incoming {
     Message(RaftMessage),
     /// The process of the member with this Raft id has ended: its connection has closed, and its port refuses new ones.
     Ended { raft_id: u64 },
-    /// Another member says that this node's data directory has lost its Raft id, which is never given again.
+    /// Another member reports that this node's data directory has lost its Raft id. Raft ids are never reused.
     Removed,
-    /// A data directory that is not a member asks to follow.
+    /// A data directory that is not a member asks to join as a learner.
     Admit(Member),
-    /// Another member says that an operator has ended this node's membership.
+    /// Another member reports that an operator has removed this node.
     MembershipEnded,
     /// Another node of the cluster has the log of a later recovery, with this number.
     Outdated { recovery: u32 },
-    /// The addresses that this node and others have stated for themselves. A leader replicates them.
+    /// The addresses that this node and others have announced. The leader replicates them.
     Addresses(BTreeMap<Member, Address>),
     /// An operator asks for a change, which only the leader makes, one at a time. The reply is empty. It comes once no restart can
     /// undo the change.

@@ -1,9 +1,8 @@
-//! The task that owns the metadata WAL, and waits for the disk in the driver's place.
+//! The task that owns the metadata WAL. It waits for the disk so that the driver does not have to.
 //!
-//! It takes jobs from the driver in order, over a bounded channel. It writes the records of all pending jobs with one
-//! append and one fdatasync (group commit), and reports which Readies are durable. It ends when the driver drops the
-//! channel, or with the error of the first failed write or sync: what is durable then is unknown, so that nothing is
-//! tried again.
+//! It takes jobs from the driver in order, over a bounded channel. It writes the records of all pending jobs with one append and
+//! one fdatasync (group commit), and reports which Readies are durable. It ends when the driver drops the channel, or with the
+//! error of the first failed write or sync: the durable state is then unknown, so nothing is retried.
 
 use norn_env::disk::Disk;
 use norn_env::task;
@@ -16,8 +15,8 @@ use crate::record::Record;
 use crate::snapshot;
 use crate::synced_end::SyncedEnd;
 
-/// Limits of one append: the Readies that share it, and the bytes from which on it takes no more. A single Ready is
-/// bounded by the uncommitted proposals.
+/// The limits of one append: the number of Readies that share it, and the size at which it stops taking more. A single Ready is
+/// bounded by the limit on uncommitted proposals.
 const JOBS_PER_APPEND_MAX: usize = 64;
 const APPEND_BYTES_MAX: usize = 16 << 20;
 
@@ -56,7 +55,7 @@ impl Writer {
         while let Some(job) =
             task::idle(|| "metadata WAL: the driver's next job".to_owned(), self.jobs.recv()).await
         {
-            // A job that was received while others were joined is handled next.
+            // A job that was received during batching, but did not fit the batch, is handled next.
             let mut next = Some(job);
             while let Some(job) = next.take() {
                 let done = match job {
@@ -78,7 +77,7 @@ impl Writer {
                     self.done.send(done),
                 )
                 .await;
-                // The note is written after the report, so that no commit waits for the note.
+                // The synced-end marker is written after the report, so that no commit waits for it.
                 self.synced_end.note(self.wal.next_sequence()).await;
                 if sent.is_err() {
                     return Ok(());

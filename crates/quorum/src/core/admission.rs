@@ -1,5 +1,5 @@
-//! Adds learners: data directories that follow the log without a vote. A learner on a node whose former directory voted gets
-//! that vote.
+//! Adds learners, which are data directories that replicate the log without voting. If a learner's node was a voter with its
+//! previous data directory, the learner takes over that vote.
 
 use super::Core;
 use crate::members::{Admission, Member, Members, Replacement};
@@ -7,11 +7,11 @@ use crate::StateMachine;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 use raft::{Progress, StateRole};
 
-/// Entries that a learner may lack when it becomes a voter. It is about to have them.
+/// The maximum number of entries that a learner may lag behind when it is promoted to voter.
 const LAG_MAX: u64 = 1_000;
 
 impl<S: StateMachine> Core<S> {
-    /// Proposes a directory as a learner, if this node leads. The newcomer asks again until it is a member.
+    /// Proposes adding a data directory as a learner, if this node is the leader. The joining node retries until it is a member.
     pub(super) fn admit(&mut self, member: &Member) {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader || raft.has_pending_conf() {
@@ -23,8 +23,8 @@ impl<S: StateMachine> Core<S> {
         else {
             return;
         };
-        // Another process may have the same node id by mistake. A learner whose directory was really replaced
-        // falls silent soon.
+        // Another process may have the same node id by mistake. If the directory was really replaced, the old learner soon stops
+        // responding.
         if !removed.iter().all(|raft_id| self.is_silent(*raft_id)) {
             return;
         }
@@ -35,8 +35,8 @@ impl<S: StateMachine> Core<S> {
         self.propose_change(ConfChangeTransition::Auto, changes, Some(&members));
     }
 
-    /// Whether this leader has not heard the member for a whole election timeout, nor since. raft-rs's own record says nothing just
-    /// after its reset.
+    /// Returns whether this leader has heard nothing from the member for at least a whole election timeout. raft-rs's own
+    /// activity flag is not enough, because it is reset periodically.
     fn is_silent(&self, raft_id: u64) -> bool {
         let raft = &self.node.raft;
         let (term, silent) = &self.silent;
@@ -45,8 +45,9 @@ impl<S: StateMachine> Core<S> {
             && raft.prs().get(raft_id).is_some_and(|progress| !progress.recent_active)
     }
 
-    /// Notes who was silent, and removes a silent learner whose node follows with another data directory: a former disk, or a
-    /// process that had the node's id by mistake. Called once per election timeout, as [`Core::replace_voter`].
+    /// Records which members did not respond. Also removes an unresponsive learner whose node now replicates with another data
+    /// directory: that learner was a replaced disk, or a process with a duplicate node id. Called once per election timeout, like
+    /// [`Core::replace_voter`].
     pub(super) fn note_silence(&mut self) {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
@@ -109,7 +110,7 @@ impl<S: StateMachine> Core<S> {
         }
         let state = raft.prs().conf().to_conf_state();
         if !state.voters.contains(&raft.id) {
-            // This node was elected during the change that takes its vote.
+            // This node was elected during the change that removes it from the voters.
             return self.resign();
         }
         if !state.voters_outgoing.is_empty() {

@@ -43,7 +43,7 @@ impl<S: StateMachine> Core<S> {
         self.node.advance_apply_to(self.applied.0);
         let is_leaderless = self.node.raft.leader_id == raft::INVALID_ID;
         if has_change && is_leaderless && self.in_flight.is_empty() && self.alone() {
-            // raft-rs has ignored the campaign at the start, since changes were not applied yet.
+            // raft-rs ignored the campaign at startup, because configuration changes were not applied yet.
             self.node.campaign()?;
         }
         Ok(())
@@ -61,7 +61,7 @@ impl<S: StateMachine> Core<S> {
                 )
             }
             EntryType::EntryConfChange => {
-                Err(Fatal("a change of voters has a format that no build of Norn writes".to_owned()))
+                Err(Fatal("a change of voters has a format that no version of Norn writes".to_owned()))
             }
         }
     }
@@ -87,8 +87,8 @@ impl<S: StateMachine> Core<S> {
             raft.become_follower(term, raft::INVALID_ID);
         }
         if self.node.raft.state == StateRole::Leader {
-            // The commit index is written with the next entry. Without one, all nodes could start again with the former voters, and
-            // miss one that has been replaced.
+            // The commit index is only persisted with the next entry, so append an empty one. Otherwise all nodes could restart
+            // with the previous voter set, and wait for a voter that has been replaced.
             let _ = self.node.propose(Vec::new(), Vec::new());
         }
         Ok(Bytes::new())

@@ -28,9 +28,9 @@ use norn_env::clock::Duration;
 use raft::eraftpb::{ConfChangeTransition, ConfChangeType};
 use raft::StateRole;
 
-/// How long members may take to confirm the probe. Then the change is refused.
+/// How long members may take to acknowledge the probe entry before the change is rejected.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a whole change may take. Then it makes way for others.
+/// How long a whole membership change may take before it is abandoned, so that other changes can run.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The change that the leader is making.
@@ -63,7 +63,7 @@ impl<S: StateMachine> Core<S> {
         }
     }
 
-    /// Returns whether the change is made, and the entry for its answer is proposed.
+    /// Returns whether the change is complete, and the entry that answers its caller has been proposed.
     fn try_step(&mut self, pending: &mut PendingChange) -> Result<bool, ProposeError> {
         if self.node.raft.state != StateRole::Leader {
             return Err(ProposeError::NotLeader { leader: self.leader() });
@@ -98,7 +98,7 @@ impl<S: StateMachine> Core<S> {
         Ok(false)
     }
 
-    /// Whether this node leads, has applied all changes of the members, and is not handing over.
+    /// Returns whether this node leads, has applied all changes of the members, and is not handing over.
     pub(super) fn can_change(&self) -> bool {
         let raft = &self.node.raft;
         raft.state == StateRole::Leader
@@ -114,7 +114,7 @@ impl<S: StateMachine> Core<S> {
         Some(self.node.raft.raft_log.last_index())
     }
 
-    /// Whether enough members have confirmed the entry at `probe`.
+    /// Checks that enough members have acknowledged the entry at index `probe`.
     fn check_step(&self, step: Step, probe: u64) -> Result<(), Refusal> {
         let members = &self.machine.members;
         let is_active = |raft_id: u64| {
@@ -143,7 +143,7 @@ impl<S: StateMachine> Core<S> {
 
     fn take_step(&mut self, step: Step) {
         let joint = match step {
-            // The successor makes the change: raft-rs lets a leader go on without a vote.
+            // Hand over leadership, and let the successor make the change: raft-rs would let a demoted leader continue to lead.
             Step::Demote(voter) if voter == self.node.raft.id => {
                 return self.resign();
             }
@@ -161,7 +161,7 @@ impl<S: StateMachine> Core<S> {
         self.propose_change(ConfChangeTransition::Explicit, vec![joint], None);
     }
 
-    /// Replicates the addresses that members have stated, if the members lack any.
+    /// Replicates the addresses that members have announced, if the replicated membership lacks any of them.
     pub(super) fn store_addresses(&mut self) {
         if self.node.raft.state != StateRole::Leader || !self.machine.user.allows_member_changes() {
             return;
@@ -175,7 +175,7 @@ impl<S: StateMachine> Core<S> {
         }
     }
 
-    /// Whether this node has applied the end of its own membership.
+    /// Returns whether this node has applied its own removal from the quorum.
     pub fn has_left(&self) -> bool {
         let members = &self.machine.members;
         members.has_removed(self.node.raft.id) && members.has_ended(&self.config.member())

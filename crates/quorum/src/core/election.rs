@@ -4,20 +4,20 @@
 //! replaces it at once by one of its own, so that a history depends on its seed alone. While no leader is known, the core
 //! counts the ticks itself.
 //!
-//! A vote is synced before it is sent, so that an election takes a sync of the candidate and then one of a voter. A fixed timeout
-//! would be too long for good disks, or end each election on slow ones. So a candidate adds time for as long as its own sync took,
-//! and all voters add time after each election without a winner.
+//! A vote is fsynced before it is sent, so an election takes one fsync on the candidate and then one on a voter. A fixed timeout
+//! would be too long for fast disks, or would abort every election on slow ones. So a candidate extends its timeout according to
+//! the duration of its own fsync, and all voters back off after each failed election.
 
 use crate::config::QuorumConfig;
 use crate::storage::Storage;
 use raft::eraftpb::{Message, MessageType};
 use raft::{Raft, StateRole, INVALID_ID};
 
-/// The ticks between the campaigns of two followers whose leader has ended. Both at once could split the vote, and then each
-/// waits for a whole election timeout.
+/// The ticks between the campaigns of two followers after their leader's process has exited. Simultaneous campaigns could split
+/// the vote, which costs a whole election timeout.
 pub(super) const STAGGER_TICKS: usize = 2;
 
-/// The ticks that a candidate waits for votes, for each tick of its own sync: a voter may have to finish an earlier sync first.
+/// The extra ticks that a candidate waits for votes per tick of its own fsync. A voter may have to finish an earlier fsync first.
 const TICKS_PER_SYNC_TICK: usize = 2;
 /// A candidate waits for the voters' syncs for at most the write stall timeout divided by this number.
 const STALL_TO_SYNC_WAIT: usize = 4;
@@ -41,7 +41,7 @@ impl SeededRandom {
 
     /// A random number below `n`, which must not be 0.
     pub fn below(&mut self, n: u64) -> u64 {
-        assert!(n > 0, "nothing is below 0");
+        assert!(n > 0, "the upper bound must not be 0");
         ((u128::from(self.next()) * u128::from(n)) >> 64) as u64
     }
 }
@@ -55,7 +55,7 @@ pub(super) struct Limits {
     sync_wait: usize,
 }
 
-/// The part of Raft's state for which timeouts are drawn.
+/// The part of Raft's state whose change causes a new random timeout.
 #[derive(Debug, PartialEq)]
 struct RaftState {
     term: u64,
@@ -68,7 +68,7 @@ struct RaftState {
 pub(super) struct Elections {
     random: SeededRandom,
     pub limits: Limits,
-    /// Ticks for which a known leader may be silent.
+    /// The election timeout in ticks while a leader is known.
     pub timeout: usize,
     /// Ticks until the next campaign, while no leader is known.
     pub wait: usize,
@@ -79,7 +79,7 @@ pub(super) struct Elections {
     seen: RaftState,
     /// The last term in which this node has voted or known a leader.
     pub counted_term: u64,
-    /// The term whose leader has ended, until this node campaigns or hears of a leader.
+    /// The term whose leader's process has exited. It is cleared when this node campaigns or learns of a leader.
     pub ended_in: Option<u64>,
 }
 
@@ -105,8 +105,9 @@ impl Elections {
         }
     }
 
-    /// Shortens the wait for a leader that is known to be gone. The followers campaign in the order of their ids, each only if
-    /// those before it were not elected. Then each tries once more: a voter that has not noticed the end yet ignores a campaign.
+    /// Shortens the election timeout when the leader is known to have exited. Followers campaign in the order of their ids, each
+    /// only if no earlier one was elected. Then each tries once more, since a voter that has not noticed the exit yet ignores a
+    /// campaign.
     pub fn campaign_soon(&mut self, raft: &mut Raft<Storage>, gone: u64) {
         self.replace_timeout(raft);
         let voters = raft.prs().conf().voters().ids();
@@ -115,7 +116,7 @@ impl Elections {
         self.ended_in = Some(raft.term);
     }
 
-    /// Takes note of a peer's message. A rival in the same term explains an election without a winner, and more time would not help.
+    /// Inspects a peer's message. A rival candidate in the same term explains a failed election, so a longer timeout would not help.
     pub fn received(&mut self, raft: &Raft<Storage>, message: &Message) {
         let is_rival = message.get_msg_type() == MessageType::MsgRequestVote && message.term == raft.term;
         if is_rival && raft.state == StateRole::Candidate {
@@ -165,8 +166,8 @@ impl Elections {
         changed
     }
 
-    /// Waits longer after each vote, until there is a leader. Voters do so too, or one with a fast disk would interrupt each
-    /// election that needs a slow one.
+    /// Increases the backoff after each vote until a leader is elected. Voters back off too, or a voter with a fast disk would
+    /// interrupt every election that depends on a slow disk.
     fn back_off(&mut self, raft: &Raft<Storage>) {
         if raft.leader_id != INVALID_ID {
             self.counted_term = raft.term;

@@ -1,4 +1,4 @@
-//! What holds for a Ready before it is written, and for a message before it is sent. Production checks terms and votes.
+//! The invariants of a Ready before it is written, and of a message before it is sent. Production checks only terms and votes.
 
 use raft::eraftpb::{HardState, Message, MessageType};
 use raft::{Ready, StateRole};
@@ -19,7 +19,10 @@ impl<S: StateMachine> Core<S> {
         assert!(raft.raft_log.committed <= raft.raft_log.last_index(), "committed entries are in the log");
 
         let entries = ready.entries();
-        assert!(entries.first().is_none_or(|first| first.index > self.applied.0), "applied entries stay");
+        assert!(
+            entries.first().is_none_or(|first| first.index > self.applied.0),
+            "applied entries are never overwritten"
+        );
         assert!(
             entries.is_sorted_by(|one, next| one.index + 1 == next.index),
             "entries are written without gaps"
@@ -30,7 +33,7 @@ impl<S: StateMachine> Core<S> {
         }
     }
 
-    /// Shows the simulator what a message that leaves now says about the disk.
+    /// Reports to the simulator which state an outgoing message claims to be durable.
     pub fn show_promise(&self, message: &Message) {
         let raft = &self.node.raft;
         let term = message.term;
@@ -49,7 +52,7 @@ impl<S: StateMachine> Core<S> {
         }
     }
 
-    /// What this node takes for durable now.
+    /// Returns the state that this node currently considers durable.
     pub fn promise_to_itself(&self) -> Promise {
         let store = self.node.store();
         if self.is_idle() {
@@ -81,7 +84,7 @@ impl<S: StateMachine> Core<S> {
             MessageType::MsgAppendResponse if !message.reject => {
                 return assert!(
                     written.term >= message.term,
-                    "a term is written before entries are confirmed in it"
+                    "a term is written before entries are acknowledged in it"
                 );
             }
             _ => return,

@@ -48,19 +48,20 @@ pub(crate) type Token = u64;
 pub(crate) enum Event {
     /// One tick of Raft's clock has passed.
     Tick,
-    /// A message from a peer. The snapshot of a `MsgSnapshot` is complete and durable here, under its received name.
+    /// A message from a peer. For a `MsgSnapshot`, the snapshot file is already complete and durable under its temporary
+    /// (received) name.
     Message(Message),
-    /// The process of this peer has ended. Another one may have begun.
+    /// This peer's process has exited. A new process may have started since.
     PeerEnded(u64),
-    /// A data directory that is not a member asks to follow.
+    /// A data directory that is not a member asks to join as a learner.
     Admit(Member),
-    /// The addresses that this node and others have stated for themselves.
+    /// The addresses that this node and others have announced.
     Addresses(BTreeMap<Member, Address>),
     /// An operator asks for a change of the members. It is answered like a proposal.
     Change { token: Token, change: Change },
     /// A message to this peer was dropped.
     Unreachable(u64),
-    /// Sending a snapshot has ended: the snapshot is durable at the peer, whose Raft has got it, or it failed.
+    /// A snapshot transfer has ended. Either the snapshot is durable on the peer and was passed to its Raft, or the transfer failed.
     SnapshotReport { peer: u64, send: u64, delivered: bool },
     /// All Readies up to this number are durable. An installed snapshot among them has its final name.
     Persisted { number: u64 },
@@ -81,11 +82,11 @@ pub(crate) enum Event {
     Propose { token: Token, command: Bytes, term: Option<u64> },
     /// A linearizable read, which fails after this number of ticks.
     Read { token: Token, ticks: u64 },
-    /// This node is about to end: another voter has to lead.
+    /// This node is about to shut down, and should transfer its leadership to another voter.
     Resign,
 }
 
-/// An order to the owner. Actions are performed in the order given.
+/// An action for the core's owner to perform. Actions are performed in the given order.
 pub(crate) enum Action {
     /// Send the message now.
     Send(Message),
@@ -119,7 +120,7 @@ pub(crate) struct Core<S> {
     in_flight: InFlight,
     snapshots: Snapshots,
     elections: election::Elections,
-    /// The last hard state in a record for the writer.
+    /// The last hard state that was passed to the WAL writer.
     written: HardState,
     /// Whether a command with a term was rejected since the last command without a term.
     has_rejected: bool,
@@ -130,15 +131,15 @@ pub(crate) struct Core<S> {
     /// The tick until which a leader that resigns waits for its successor.
     resigns_until: u64,
     change: Option<changes::PendingChange>,
-    /// A term in which this node has led, and the members that it did not hear during its last whole election timeout.
+    /// A term in which this node was the leader, and the members that did not respond during its last full election timeout.
     silent: (u64, BTreeSet<u64>),
     /// See [`Event::Addresses`].
     addresses: BTreeMap<Member, Address>,
 }
 
 impl<S: StateMachine> Core<S> {
-    /// Creates the core of the member `id` from the replayed log. The state machine has the state of its snapshot. `seed` is
-    /// a new one at each start.
+    /// Creates the core of the member `id` from the replayed log. The state machine has the state of its snapshot. `seed` is a
+    /// new one at each startup.
     pub fn new(
         config: QuorumConfig,
         id: u64,
@@ -219,8 +220,7 @@ impl<S: StateMachine> Core<S> {
     /// The node's status.
     pub fn status(&self) -> Status {
         let raft = &self.node.raft;
-        // A leader has applied everything that was committed before only once it has applied an entry of its own
-        // term.
+        // A new leader is only known to have applied all earlier committed entries once it has applied an entry of its own term.
         let unready = raft.state == StateRole::Leader && self.applied.1 != raft.term;
         Status {
             term: raft.term,
@@ -257,18 +257,17 @@ impl<S: StateMachine> Core<S> {
         self.node.raft.prs().conf().to_conf_state()
     }
 
-    /// Whether the core accepts more proposals.
+    /// Returns whether the core accepts more proposals.
     pub fn accepts_proposals(&self) -> bool {
         self.pending.len() < self.config.proposals_max
     }
 
-    /// Whether the core accepts messages of peers. While it cannot take Readies, their responses would only
-    /// accumulate.
+    /// Returns whether the core accepts messages of peers. While it cannot take Readies, their responses would only accumulate.
     pub fn accepts_messages(&self) -> bool {
         self.in_flight.has_space() && !self.snapshots.installing() && !self.write_stalled()
     }
 
-    /// Whether everything is durable and recorded, so that the owner may end.
+    /// Returns whether everything is durable and recorded, so that the owner may shut down.
     pub fn is_idle(&self) -> bool {
         self.in_flight.is_empty() && self.snapshots.is_idle()
     }
@@ -280,14 +279,14 @@ impl<S: StateMachine> Core<S> {
         alone
     }
 
-    /// Whether the other voters are a majority.
+    /// Returns whether the other voters form a majority without this node.
     fn is_dispensable(&self) -> bool {
         let voters = self.node.raft.prs().conf().voters().ids();
         let others = voters.iter().filter(|voter| *voter != self.node.raft.id).count();
         2 * others > voters.iter().count()
     }
 
-    /// Whether a write takes longer than it does on a healthy disk.
+    /// Returns whether a write takes longer than it does on a healthy disk.
     fn write_stalled(&self) -> bool {
         self.in_flight.ticks_waiting >= self.config.write_stall_ticks()
     }
@@ -327,7 +326,7 @@ impl<S: StateMachine> Core<S> {
         }
     }
 
-    /// Lets the voter with the longest log campaign at once. Meanwhile this leader accepts no proposals.
+    /// Transfers leadership to the voter with the longest log. This leader accepts no proposals during the transfer.
     fn resign(&mut self) {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
@@ -346,14 +345,14 @@ impl<S: StateMachine> Core<S> {
         }
     }
 
-    /// Whether this leader waits for its successor, for an election timeout at most.
+    /// Returns whether this leader waits for its successor, for an election timeout at most.
     pub fn is_resigning(&self) -> bool {
         let raft = &self.node.raft;
         raft.state == StateRole::Leader && raft.lead_transferee.is_some() && self.ticks < self.resigns_until
     }
 
-    /// A follower whose leader has ended campaigns soon. With the leader it also forgets the lease (CheckQuorum) that would
-    /// let it ignore other candidates for an election timeout.
+    /// Handles the exit of a peer's process. If the peer was the leader, this follower campaigns soon. It also drops the leader
+    /// lease (CheckQuorum), which would make it ignore other candidates for an election timeout.
     fn peer_ended(&mut self, peer: u64) {
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Follower && raft.leader_id == peer {
@@ -364,7 +363,8 @@ impl<S: StateMachine> Core<S> {
         }
     }
 
-    /// Checks that a heartbeat names no entry beyond those that its receiver has confirmed. raft-rs would panic, without saying what to do.
+    /// Checks that a heartbeat's commit index is not beyond this node's log, which would mean that acknowledged entries were
+    /// lost. raft-rs would panic without a useful message.
     fn check_not_rolled_back(&self, message: &Message) -> Result<(), QuorumError> {
         let raft = &self.node.raft;
         let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat
@@ -421,7 +421,7 @@ impl<S: StateMachine> Core<S> {
         self.pending.insert(raft.raft_log.last_index(), raft.term, token);
     }
 
-    /// Has to follow every call of raft-rs.
+    /// Must be called after every call into raft-rs.
     fn after_step(&mut self) {
         if self.elections.replace_timeout(&mut self.node.raft) {
             self.reads.repeat_all();

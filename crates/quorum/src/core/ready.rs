@@ -26,9 +26,10 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{Ready, StateRole};
 use std::collections::VecDeque;
 
-/// Readies that are handled at once. Each may have 4 MiB of commands to apply, which delays the next tick.
+/// The maximum number of Readies handled per call. Each may have 4 MiB of commands to apply, which delays the next tick.
 const READIES_PER_DRIVE_MAX: usize = 4;
-/// Readies that may be in flight to the writer. Few have records; the others have responses that wait behind these.
+/// The maximum number of Readies in flight to the writer. Few contain records; the others hold responses that are queued behind
+/// those.
 const READIES_IN_FLIGHT_MAX: usize = 1024;
 /// Bytes of records that may be in flight to the writer: four of a leader's largest appends.
 const BYTES_IN_FLIGHT_MAX: usize = 64 << 20;
@@ -37,7 +38,7 @@ const BYTES_IN_FLIGHT_MAX: usize = 64 << 20;
 #[derive(Debug)]
 pub(super) struct InFlightReady {
     number: u64,
-    /// Bytes of its records; `None` if it has none, and thus is durable as soon as those before it are.
+    /// The size of the Ready's records. `None` if it has no records, in which case it is durable as soon as the earlier Readies are.
     pub bytes: Option<usize>,
     pub messages: Vec<Message>,
 }
@@ -75,8 +76,8 @@ impl InFlight {
         }
     }
 
-    /// Removes the Readies that are durable, now that all records up to Ready `number` are; 0 if the writer has made none
-    /// durable since. Returns their messages, and the number of the last one.
+    /// Removes the Readies that are durable now that the writer has persisted Ready `number`. A `number` of 0 means no new
+    /// progress. Returns their messages, and the number of the last removed Ready.
     fn durable(&mut self, mut number: u64) -> (Vec<Message>, u64) {
         let mut messages = vec![];
         if number > 0 {
@@ -97,8 +98,8 @@ impl InFlight {
 
 /// Whether a message of a node that does not lead has to wait until its Ready is durable.
 ///
-/// The response to a heartbeat only says that this node knows no later term, which no crash can make untrue. Behind a slow sync it
-/// would come so late that the leader resigns. A request for a read says nothing at all.
+/// A heartbeat response only states that this node knows no later term, which a crash cannot invalidate. If it waited for a slow
+/// fsync, it could arrive so late that the leader resigns. A ReadIndex request makes no promise at all.
 fn waits_for_sync(message: &Message) -> bool {
     !matches!(message.get_msg_type(), MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex)
 }
@@ -128,7 +129,7 @@ impl<S: StateMachine> Core<S> {
         Ok(())
     }
 
-    /// Whether there is a Ready that can be handled now.
+    /// Returns whether there is a Ready that can be handled now.
     pub fn has_ready(&self) -> bool {
         self.in_flight.has_space() && !self.snapshots.installing() && self.node.has_ready()
     }
@@ -138,7 +139,7 @@ impl<S: StateMachine> Core<S> {
         self.pending.len() + usize::from(!self.in_flight.is_empty())
     }
 
-    /// Whether this is a request for a vote that tells an idle node without a leader of a new term.
+    /// Returns whether the message is a vote request that brings a new term to an idle node without a leader.
     pub(super) fn announces_term(&self, message: &Message) -> bool {
         let raft = &self.node.raft;
         let is_request = message.get_msg_type() == MessageType::MsgRequestVote && message.to == raft.id;
@@ -146,7 +147,7 @@ impl<S: StateMachine> Core<S> {
         is_request && is_news && self.is_idle() && !self.node.has_ready()
     }
 
-    /// Enters a term without a vote, as a node does that hears of it from another voter first.
+    /// Moves to a new term without voting, as a node does when it first learns of the term from another voter.
     pub(super) fn store_term(&mut self, term: u64, actions: &mut Vec<Action>) -> Result<(), QuorumError> {
         self.node.raft.become_follower(term, raft::INVALID_ID);
         self.after_step();

@@ -1,5 +1,4 @@
-//! Tracks snapshots: when a local one is due and how far it is, which are being sent, and the one that is being
-//! installed.
+//! Tracks snapshots: when a local one is due and its progress, the transfers to peers, and the snapshot that is being installed.
 
 use super::{Action, Core};
 use crate::error::QuorumError;
@@ -17,7 +16,8 @@ const FULL_DISK_PAUSE_TICKS: u64 = 100;
 pub(super) enum Local {
     /// No snapshot is in progress.
     Idle,
-    /// The snapshot's file is being written. If that fails, the WAL has grown by `former_bytes` since the snapshot at `former_index`.
+    /// The snapshot file is being written. `former_index` and `former_bytes` are the previous snapshot's index and the WAL growth
+    /// since then, which are restored if the write fails.
     Storing { index: u64, former_index: u64, former_bytes: u64 },
     /// The writer records the snapshot in the WAL, and removes the entries that it covers.
     Recording,
@@ -44,7 +44,7 @@ pub(super) struct Snapshots {
     /// No local snapshot begins before this tick.
     pub not_before: u64,
     pub install: Install,
-    /// By peer: the number of the send that the peer's Raft progress waits for.
+    /// For each peer, the number of the snapshot transfer that its Raft progress is waiting for.
     pub sends: BTreeMap<u64, u64>,
     last_send: u64,
 }
@@ -68,7 +68,7 @@ impl Snapshots {
         self.local == Local::Idle && !self.installing()
     }
 
-    /// Whether a received snapshot is being installed.
+    /// Returns whether a received snapshot is being installed.
     pub fn installing(&self) -> bool {
         !matches!(self.install, Install::None)
     }

@@ -1,5 +1,5 @@
-//! What holds for the core after each event, and after its Readies: counts are right, each waiter has a reason, and nothing is due.
-//! Production does not check this.
+//! The invariants of the core after each event and after its Readies: counters are consistent, every waiter has a reason to wait,
+//! and no work is overdue. Production does not check them.
 
 use raft::{ProgressState, StateRole, INVALID_ID};
 
@@ -26,7 +26,7 @@ pub(super) enum EventBefore {
     Other { backlog: (u64, u64) },
 }
 
-/// What decides on a snapshot, before the core handles its Readies.
+/// The state that determines whether a snapshot is due, captured before the core handles its Readies.
 #[derive(Clone, Copy)]
 pub(super) struct DriveBefore {
     actions: usize,
@@ -79,11 +79,14 @@ impl<S: StateMachine> Core<S> {
         let is_leader = raft.state == StateRole::Leader;
         match before {
             EventBefore::Tick { ticks, ticks_waiting } => {
-                assert!(self.ticks > ticks, "deadlines come nearer with each tick");
+                assert!(self.ticks > ticks, "each tick advances the tick counter");
                 if !self.in_flight.is_empty() {
-                    assert!(self.in_flight.ticks_waiting > ticks_waiting, "the time of a write is counted");
+                    assert!(
+                        self.in_flight.ticks_waiting > ticks_waiting,
+                        "each tick during a pending write is counted"
+                    );
                     let is_stalled = self.in_flight.ticks_waiting >= self.config.write_stall_ticks();
-                    assert!(!is_stalled || !is_leader, "a leader whose disk hangs makes way");
+                    assert!(!is_stalled || !is_leader, "a leader whose disk hangs steps down");
                 }
                 let asked = self.reads.requests.values().flat_map(|request| &request.readers);
                 let mut readers = asked.chain(&self.reads.gathering);
@@ -96,20 +99,23 @@ impl<S: StateMachine> Core<S> {
                 let voters = raft.prs().conf().voters().ids().iter().count();
                 let is_soon =
                     self.elections.wait <= 1 + voters * STAGGER_TICKS && self.elections.ended_in.is_some();
-                assert!(raft.leader_id == INVALID_ID && is_soon, "nobody waits for a leader that has ended");
+                assert!(
+                    raft.leader_id == INVALID_ID && is_soon,
+                    "followers campaign soon after the leader's process ends"
+                );
             }
             EventBefore::OtherPeerEnded { leader } => {
-                assert_eq!(raft.leader_id, leader, "a leader outlasts other nodes")
+                assert_eq!(raft.leader_id, leader, "the exit of another peer does not change the leader")
             }
             EventBefore::Persisted => {
-                assert_eq!(self.in_flight.ticks_waiting, 0, "a disk that advances does not hang")
+                assert_eq!(self.in_flight.ticks_waiting, 0, "a completed write resets the stall timer")
             }
             EventBefore::SnapshotSent { peer } => {
                 let waits = is_leader
                     && raft.prs().get(peer).is_some_and(|peer| peer.state == ProgressState::Snapshot);
                 assert!(
                     !waits && !self.snapshots.sends.contains_key(&peer),
-                    "nothing waits for a snapshot that was sent"
+                    "a finished snapshot transfer is no longer pending"
                 );
             }
             EventBefore::SnapshotRecorded => {
@@ -117,7 +123,7 @@ impl<S: StateMachine> Core<S> {
                 let tail = (self.snapshots.last_index + 1).saturating_sub(first);
                 assert!(
                     tail <= self.config.tail_entries,
-                    "a snapshot frees its entries, but for the tail: {tail} stay"
+                    "a snapshot frees its entries, except for the tail: {tail} remain"
                 );
                 assert!(
                     self.snapshots.is_idle() || self.snapshots.installing(),
@@ -127,7 +133,10 @@ impl<S: StateMachine> Core<S> {
             EventBefore::Resign => {
                 let has_others =
                     raft.prs().conf().to_conf_state().voters.iter().any(|voter| *voter != raft.id);
-                assert!(!has_others || self.is_resigning(), "a leader that ends hands over to another voter");
+                assert!(
+                    !has_others || self.is_resigning(),
+                    "a leader that shuts down hands over to another voter"
+                );
             }
             EventBefore::MayWrite => {}
             EventBefore::Other { backlog } => {
@@ -157,7 +166,7 @@ impl<S: StateMachine> Core<S> {
         if raft.leader_id != INVALID_ID {
             assert!(
                 elections.backoff == 0 && elections.ended_in.is_none(),
-                "a leader ends an election: {elections:?}"
+                "a known leader resets the election backoff: {elections:?}"
             );
         }
         if raft.leader_id != INVALID_ID || raft.vote != INVALID_ID {
@@ -188,13 +197,13 @@ impl<S: StateMachine> Core<S> {
         if let Some(index) = self.pending.waiting.keys().next() {
             assert!(
                 is_leader && *index > self.applied.0,
-                "a proposal waits at a leader, until it is applied"
+                "a proposal is pending only on a leader, until it is applied"
             );
         }
         if let Some(change) = &self.change {
             assert!(
                 is_leader && self.ticks < change.deadline,
-                "a change waits at a leader, until its deadline"
+                "a membership change is pending only on a leader, until its deadline"
             );
         }
         for request in self.reads.requests.values() {
@@ -225,7 +234,7 @@ impl<S: StateMachine> Core<S> {
         match readies.front() {
             Some(oldest) => assert!(oldest.bytes.is_some(), "messages wait only for a write"),
             None => {
-                assert_eq!(self.in_flight.ticks_waiting, 0, "an idle disk does not hang");
+                assert_eq!(self.in_flight.ticks_waiting, 0, "the stall timer is 0 while no write is pending");
                 assert!(
                     !matches!(self.snapshots.install, Install::Persisting(_)),
                     "a durable snapshot is restored"
@@ -234,7 +243,7 @@ impl<S: StateMachine> Core<S> {
         }
         if readies.len() <= READIES_CHECKED_MAX {
             let bytes: usize = readies.iter().filter_map(|ready| ready.bytes).sum();
-            assert_eq!(self.in_flight.bytes, bytes, "the bytes in flight are those of the Readies");
+            assert_eq!(self.in_flight.bytes, bytes, "the bytes in flight equal the sum over all Readies");
             for (one, next) in readies.iter().zip(readies.iter().skip(1)) {
                 let is_needed = one.bytes.is_some() || next.bytes.is_some() || !next.messages.is_empty();
                 assert!(is_needed, "empty Readies do not fill the queue");
@@ -250,7 +259,7 @@ impl<S: StateMachine> Core<S> {
         for action in actions {
             match action {
                 Action::Persist { records, .. } => {
-                    assert!(!records.is_empty(), "no sync is ordered without records");
+                    assert!(!records.is_empty(), "no fsync is requested without records");
                     wal_bytes += records.iter().map(|record| record.payload.len() as u64).sum::<u64>();
                 }
                 Action::StoreSnapshot { .. } => has_begun = true,

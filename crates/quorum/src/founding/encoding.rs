@@ -27,7 +27,7 @@ struct HelloFields {
     members: Option<Vec<u8>>,
     #[prost(uint64, repeated, tag = "9")]
     stated: Vec<u64>,
-    /// The proposed founders. Empty until the node has heard of all other voters; a real proposal is never empty.
+    /// The proposed initial voters. Empty until the node has heard from all other voters; a real proposal is never empty.
     #[prost(message, repeated, tag = "10")]
     proposed: Vec<FounderFields>,
 }

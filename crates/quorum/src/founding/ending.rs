@@ -4,7 +4,7 @@ use super::{Founding, LogAtStart};
 use crate::members::Member;
 
 impl Founding {
-    /// Whether the node may not return with the data that it has.
+    /// Returns whether the node was removed from the cluster, and so may not rejoin with its current data.
     pub(super) fn has_ended(&self) -> bool {
         let own = Member { node: self.own.node, directory: self.own.directory };
         let mut known = self.members_of_others();
@@ -14,7 +14,8 @@ impl Founding {
         if known.iter().any(|members| members.has_ended(&own)) {
             return true;
         }
-        // An earlier disk of the node, or its data with another metadata log. One node alone may not know that the id is in use again.
+        // The removed member may be an earlier disk of this node, or this data with another metadata log. Use the newest
+        // membership, since a single node may not know that the node id is in use again.
         let newest = known.into_iter().max_by_key(|members| members.last_raft_id());
         self.own.cluster_id.is_some()
             && newest.is_some_and(|newest| newest.has_left(own.node))

@@ -4,7 +4,7 @@ use crate::members::{Founders, Member, Members};
 use std::collections::BTreeSet;
 use uuid::Uuid;
 
-/// The versions of the protocol between nodes that a node speaks: from its cluster's feature level to the highest of its build.
+/// The inter-node protocol versions that a node supports: from its cluster's feature level up to the highest that its build knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ProtocolVersions {
     pub min: u16,
@@ -12,7 +12,7 @@ pub struct ProtocolVersions {
 }
 
 impl ProtocolVersions {
-    /// All that this build knows.
+    /// All versions that this build supports.
     pub const OF_THIS_BUILD: ProtocolVersions = ProtocolVersions { min: 1, max: 8 };
 }
 
@@ -25,7 +25,7 @@ pub struct Identity {
     /// An id that is new for each process.
     pub incarnation: Uuid,
     pub protocol: ProtocolVersions,
-    /// The cluster that the data directories of the node belong to, once one of them says so.
+    /// The cluster id, once one of the node's data directories records it.
     pub cluster_id: Option<String>,
 }
 
@@ -33,19 +33,19 @@ pub struct Identity {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Hello {
     pub from: Identity,
-    /// The Raft id that the node takes part under.
+    /// The Raft id under which the node participates in the quorum.
     pub raft_id: Option<u64>,
     pub log: HelloLog,
 }
 
-/// What a node knows of the metadata log.
+/// The state of a node's metadata log, as announced in its Hello.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum HelloLog {
     /// The node has no log.
     Unfounded {
-        /// Node ids of the voters that its settings state; none if it has only bootstrap servers.
+        /// The node ids of the configured voters. Empty if the node is configured with bootstrap servers only.
         stated: BTreeSet<u64>,
-        /// The directories that it would found a log with, once it has heard of all of them.
+        /// The data directories that the node proposes as initial voters, once it has heard from all of them.
         proposed: Option<Founders>,
     },
     Founded(Members),
@@ -55,7 +55,7 @@ pub enum HelloLog {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum HelloError {
     #[error(
-        "node {node} speaks versions {} to {} of the protocol between nodes, this build {} to {}: upgrade the older one",
+        "node {node} speaks versions {} to {} of the protocol between nodes, but this build speaks {} to {}: upgrade the older one",
         theirs.min, theirs.max, ours.min, ours.max
     )]
     Protocol { node: u64, theirs: ProtocolVersions, ours: ProtocolVersions },
@@ -69,8 +69,8 @@ pub enum HelloError {
     )]
     OtherCluster { node: u64, theirs: String, ours: String },
     #[error(
-        "node {node} has the metadata of a cluster that was founded apart from this node's: keep the one whose data count, \
-         and move the data directories of the other's nodes away"
+        "node {node} has the metadata of a cluster that was bootstrapped separately from this node's: keep the cluster whose \
+         data you need, and move the data directories of the other cluster's nodes away"
     )]
     OtherFounding { node: u64 },
     #[error(
@@ -83,11 +83,11 @@ pub enum HelloError {
          metadata recover` on it"
     )]
     AfterRecovery { node: u64 },
-    #[error("node {node} states the voters {theirs:?}, and this node {ours:?}: state the same on all nodes")]
+    #[error("node {node} is configured with the voters {theirs:?}, but this node with {ours:?}: configure the same voters on all nodes")]
     OtherVoters { node: u64, theirs: BTreeSet<u64>, ours: BTreeSet<u64> },
     #[error(
-        "node {node} comes under Raft id {raft_id}, which its data directory does not have any more: start it again, so that \
-         it follows under a new one"
+        "node {node} uses Raft id {raft_id}, which no longer belongs to its data directory: restart that node, so that it \
+         rejoins under a new Raft id"
     )]
     RaftId { node: u64, raft_id: u64 },
     #[error("node {node} was removed from the cluster, and cannot return with its data: stop it, or empty its log.dirs")]
@@ -144,7 +144,7 @@ impl Hello {
         }
     }
 
-    /// Whether the node knows that this Raft id was taken away. It is never given again.
+    /// Returns whether the node knows that this Raft id was removed. Raft ids are never reused.
     pub fn has_removed(&self, raft_id: u64) -> bool {
         match &self.log {
             HelloLog::Founded(members) => members.has_removed(raft_id),
@@ -152,7 +152,7 @@ impl Hello {
         }
     }
 
-    /// Checks that the sender's Raft id is not another member's. An id that these members do not have yet may be newer than they are.
+    /// Checks that the sender's Raft id does not belong to another member. An unknown id may come from a newer membership.
     fn check_raft_id(&self, members: &Members) -> Result<(), HelloError> {
         let Some(raft_id) = self.raft_id else { return Ok(()) };
         let Identity { node, directory, .. } = self.from;

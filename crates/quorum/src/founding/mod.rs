@@ -44,7 +44,7 @@ pub use obstacle::Obstacle;
 use crate::members::{Founders, Members};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The metadata log that a node finds on its disk at the start.
+/// The state of the metadata log that a node finds on its disk at startup.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum LogAtStart {
     /// This directory never had a log.
@@ -55,13 +55,13 @@ pub enum LogAtStart {
     Missing,
 }
 
-/// What happened.
+/// An input to the bootstrap state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// The node has started, or it is time to ask again.
     Tick,
-    /// The node `asked` has answered a Hello. Answers of one voter come in the order in which it was asked: an
-    /// earlier one is dropped once it is asked again.
+    /// The node `asked` has answered a Hello. One voter's answers arrive in request order, because a new request cancels the
+    /// earlier one.
     Answer { asked: u64, hello: Hello },
     /// A node has connected and sent this Hello.
     Hello(Hello),
@@ -71,7 +71,7 @@ pub enum Event {
     Introduced(Members),
 }
 
-/// What the owner is to do, in this order.
+/// An action for the owner to perform. Actions are performed in the given order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Connect to the voter, send the Hello, and report its answer as an event.
@@ -80,31 +80,31 @@ pub enum Action {
     Answer(Hello),
     /// Close the connection of the Hello. The other node finds the same error when it checks the answer.
     Refuse(HelloError),
-    /// Have the leader add the node that said Hello as a learner, as [`Members::admit`] has it.
+    /// Ask the leader to add the Hello's sender as a learner; see [`Members::admit`].
     Admit(Identity),
-    /// Quarantine what is left of the log. Then give the directory a new id in the quorum, durably, and start again with it.
+    /// Quarantine the remains of the log. Then durably assign the directory a new id in the quorum, and restart with that id.
     RenewDirectory,
-    /// End the start: the log is missing, and the other voters are too few to replace it.
+    /// Fail the startup: the log is missing, and too few other voters exist to replace it.
     LogMissing,
-    /// End the start: an operator has removed this node.
+    /// Fail the startup: an operator has removed this node.
     MembershipEnded,
-    /// Take part. Without a log, first write the founding snapshot of these founders, then to `meta.properties` that there is
-    /// a log, both durably.
+    /// Join the quorum. A node without a log first writes the bootstrap snapshot with these initial voters, and then records in
+    /// `meta.properties` that it has a log. Both writes must be durable.
     Start { founders: Founders, raft_id: u64 },
 }
 
-/// One node on its way into the quorum, and then how it answers others.
+/// The bootstrap state machine of one node. It decides how the node joins the quorum, and afterwards answers other nodes' Hellos.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Founding {
     own: Identity,
-    /// Node ids of the stated voters.
+    /// The node ids of the configured voters.
     stated: BTreeSet<u64>,
     log: LogAtStart,
     /// Node ids of the voters of the last [`Event::Introduced`].
     introduced: BTreeSet<u64>,
-    /// The last answer of each node, or why it does not count; empty once the node takes part.
+    /// Each node's last answer, or the reason why it was rejected. Empty once this node has joined the quorum.
     answers: BTreeMap<u64, Result<Hello, HelloError>>,
-    /// Set once the node takes part.
+    /// This node's Raft id, which is set once the node has joined the quorum.
     raft_id: Option<u64>,
 }
 
@@ -165,7 +165,7 @@ impl Founding {
             return;
         }
         if hello.members().is_none() && !self.stated.contains(&asked) {
-            // That node has no say in a founding.
+            // That node does not participate in the bootstrap.
             self.answers.remove(&asked);
             return;
         }
@@ -196,7 +196,7 @@ impl Founding {
         actions.push(Action::Answer(self.hello()));
     }
 
-    /// What this node says of itself.
+    /// Returns this node's Hello.
     pub fn hello(&self) -> Hello {
         let log = match &self.log {
             LogAtStart::Founded(members) => HelloLog::Founded(members.clone()),
@@ -250,7 +250,7 @@ impl Founding {
     /// a log cannot know which is its own.
     fn members_of_others(&self) -> Vec<&Members> {
         let mut logs: Vec<&Members> = self.answers.values().flatten().filter_map(Hello::members).collect();
-        // A node from before a recovery may have answered, and ended since.
+        // A node that predates a recovery may have answered, and shut down since.
         let latest = logs.iter().map(|members| members.recovery()).max();
         logs.retain(|members| Some(members.recovery()) == latest);
         if logs.windows(2).all(|pair| pair[0].founders() == pair[1].founders()) {
@@ -260,7 +260,8 @@ impl Founding {
         }
     }
 
-    /// The directories of all stated voters, if none of them has a log or was ever in a cluster.
+    /// Returns the proposed initial voters: the directories of all configured voters, if none has a log or ever belonged to a
+    /// cluster.
     fn proposal(&self) -> Option<Founders> {
         let is_new = |from: &Identity| from.cluster_id.is_none();
         if self.log != LogAtStart::None || !is_new(&self.own) {
@@ -274,7 +275,7 @@ impl Founding {
         (founders.keys().eq(&self.stated)).then_some(founders)
     }
 
-    /// The proposal of this node, once all others have the same.
+    /// Returns this node's proposal once all other voters propose the same.
     fn agreed(&self) -> Option<Founders> {
         let own = self.proposal()?;
         let agrees = |hello: &Hello| match &hello.log {

@@ -5,7 +5,7 @@ use super::hello::{HelloError, HelloLog};
 use super::{Founding, LogAtStart};
 use crate::members::Members;
 
-/// What a node without a place in the quorum waits for.
+/// A reason why a node has not joined the quorum yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     #[error("node {node} has not answered")]
@@ -13,23 +13,24 @@ pub enum Obstacle {
     #[error(transparent)]
     Refused(HelloError),
     #[error(
-        "node {node} has not heard of all other voters yet, or has heard of another data directory of one"
+        "node {node} has not heard from all other voters yet, or knows one of them with a different data directory"
     )]
     NotAgreed { node: u64 },
     #[error(
-        "node {node} has data of cluster {cluster_id}, and no voter that answered has its metadata: start the voter that \
-         has them, or restore its __cluster_metadata; to found a new cluster, move the data directories of the old one away"
+        "node {node} has data of cluster {cluster_id}, but no voter that answered has that cluster's metadata: start the voter \
+         that has it, or restore its __cluster_metadata; to bootstrap a new cluster, move the data directories of the old one \
+         away"
     )]
     FormerCluster { node: u64, cluster_id: String },
     #[error(
-        "the metadata leader has not added this node's data directory yet: a majority of the voters {voters:?} must be up \
-         with the disks that they had, and no other process may run with this node.id. If those disks are lost for good, stop all \
-         nodes, and run `norn metadata recover` on a survivor"
+        "the metadata leader has not added this node's data directory yet: a majority of the voters {voters:?} must be up with \
+         their existing disks, and no other process may run with this node.id. If those disks are permanently lost, stop all \
+         nodes, and run `norn metadata recover` on a surviving node"
     )]
     NotAdmitted { voters: Vec<u64> },
     #[error(
-        "no other voter that has answered has the cluster's metadata: a majority of the voters {voters:?} must be up with the \
-         disks that they had. If they are lost for good, stop all nodes, and run `norn metadata recover`"
+        "no other voter that has answered has the cluster's metadata: a majority of the voters {voters:?} must be up with their \
+         existing disks. If those disks are permanently lost, stop all nodes, and run `norn metadata recover`"
     )]
     NoOtherLog { voters: Vec<u64> },
     #[error(
@@ -40,14 +41,15 @@ pub enum Obstacle {
     #[error("the nodes that answer have the metadata of two clusters: correct their addresses")]
     TwoClusters,
     #[error(
-        "no node of controller.quorum.bootstrap.servers has answered with the metadata of a cluster: check that they run, and that \
-         these are their ports for other nodes. A new cluster needs controller.quorum.voters, or one node that lists only itself"
+        "no node of controller.quorum.bootstrap.servers has answered with the metadata of a cluster: check that those nodes are \
+         running, and that the setting lists their inter-node ports. A new cluster needs controller.quorum.voters, or one node \
+         that lists only itself"
     )]
     NoBootstrapServer,
 }
 
 impl Founding {
-    /// What this node waits for; nothing once it takes part.
+    /// Returns the reasons why this node has not joined the quorum yet. The list is empty once it has joined.
     pub fn obstacles(&self) -> Vec<Obstacle> {
         if self.raft_id.is_some() {
             return vec![];

@@ -1,4 +1,4 @@
-//! Keeps nodes from before a [recovery](crate::recovery) apart from those after it.
+//! Keeps nodes that predate a disaster [recovery](crate::recovery) from connecting to the recovered nodes.
 
 use super::hello::{Hello, HelloError};
 use crate::members::Members;
@@ -27,8 +27,8 @@ impl Hello {
         }
     }
 
-    /// The number of the recovery that has outdated this node's log, if `other` is certain evidence of one: it has the newer log, and
-    /// both are known to be of one cluster.
+    /// Returns the number of the recovery that made this node's log obsolete, if `other` proves that there was one. That requires
+    /// `other` to have the newer log, and both nodes to be known to belong to the same cluster.
     pub fn outdated_by(&self, other: &Hello) -> Option<u32> {
         let is_same_cluster = self.from.cluster_id.is_some() && self.from.cluster_id == other.from.cluster_id;
         let ours = self.recovery()?;

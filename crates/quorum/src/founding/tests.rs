@@ -111,11 +111,11 @@ fn what_does_not_go_together_is_refused_with_what_to_do() {
     let said = refused(&of(1, "a"), &of(2, "b"));
     assert!(said.contains("node 2 belongs to cluster b, and this node to a"), "{said}");
     let said = refused(&new(identity(1)), &founding(identity(2), &[1, 2], LogAtStart::None));
-    assert!(said.contains("state the same on all nodes"), "{said}");
+    assert!(said.contains("configure the same voters on all nodes"), "{said}");
 
     let founded = |node, nodes| founding(identity(node), &[1, 2, 3], LogAtStart::Founded(members(nodes)));
     let said = refused(&founded(1, &[1, 2]), &founded(2, &[2]));
-    assert!(said.contains("founded apart"), "{said}");
+    assert!(said.contains("bootstrapped separately"), "{said}");
 }
 
 #[test]

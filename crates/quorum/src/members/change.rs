@@ -1,16 +1,16 @@
-//! The changes of the members that an operator asks for, and the steps that they take. Whether a step is safe now depends on who
-//! answers the leader, and is decided in `core::changes`.
+//! The membership changes that an operator can request, and their steps. `core::changes` decides whether a step is safe now,
+//! which depends on the members that respond to the leader.
 
 use super::Members;
 
-/// A change of a node's part in the quorum. Each names a state to reach, so that it may be repeated.
+/// A change of a node's role in the quorum. Each variant names a target state, so it is idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// The node with this id votes.
+    /// Make the node with this id a voter.
     Promote(u64),
-    /// The node does not vote. It still follows the log, as a broker has to.
+    /// Make the node a learner. It still replicates the log, as every broker must.
     Demote(u64),
-    /// The node is no member, and its data directory never becomes one again.
+    /// Remove the node from the quorum. Its data directory can never rejoin.
     End(u64),
 }
 
@@ -22,13 +22,15 @@ pub enum Refusal {
     )]
     Level,
     #[error(
-        "Node {node} has not joined the cluster: start it with controller.quorum.bootstrap.servers, and read its log if it runs."
+        "Node {node} has not joined the cluster: start it with controller.quorum.bootstrap.servers, or check its log if it is \
+         already running."
     )]
     NotAMember { node: u64 },
     #[error("Node {node} is the last voter: add another one first.")]
     LastVoter { node: u64 },
     #[error(
-        "Node {node} is down, unreachable, or has not caught up with the metadata log, so it cannot vote yet: try again when it runs."
+        "Node {node} is down, unreachable, or has not caught up with the metadata log, so it cannot vote yet: try again once it \
+         is running."
     )]
     Behind { node: u64 },
     #[error(
@@ -47,7 +49,7 @@ pub(crate) enum Step {
 }
 
 impl Members {
-    /// Whether these members are as the change asks.
+    /// Returns whether this membership already satisfies the change.
     ///
     /// # Errors
     /// If no leader could make the change.

@@ -1,4 +1,4 @@
-//! What holds for each change of the members. Production does not check this.
+//! The invariants of each membership change. Production does not check them.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ impl Members {
     /// Checks the members that a leader proposes in place of these.
     pub(crate) fn check_successor(&self, next: &Members) {
         assert!(next.last_raft_id > self.last_raft_id, "newer members have a higher last Raft id");
-        assert_ne!(*next, self.successor(), "a change of the members changes something");
+        assert_ne!(*next, self.successor(), "a membership change is not empty");
         if next.addresses.values().all(|address| !address.host.is_empty()) {
             assert_eq!(Members::decode(&next.encode()).as_ref(), Ok(next), "all nodes read the same members");
         }
@@ -20,14 +20,14 @@ impl Members {
         assert_eq!(next.voting_nodes().len(), next.voters.len(), "a node has one vote: {next:?}");
         assert!(
             self.ended.len() >= ENDED_MAX || next.ended.starts_with(&self.ended),
-            "the end of a membership is remembered: {next:?}"
+            "a removed member is remembered: {next:?}"
         );
         for (id, member) in &next.by_raft_id {
             assert!(
                 *id > self.last_raft_id || self.get(*id) == Some(member),
                 "no Raft id is given twice: {next:?}"
             );
-            assert!(!next.ended.contains(member), "an ended membership never returns: {next:?}");
+            assert!(!next.ended.contains(member), "a removed member never returns: {next:?}");
             let has_moved = self.address(*id).is_some_and(|former| next.address(*id) != Some(former));
             assert!(
                 !has_moved || next.moved.contains(&member.node),
@@ -37,7 +37,7 @@ impl Members {
         for node in next.moved.difference(&self.moved) {
             assert!(
                 self.of_node(*node).any(|id| self.address(id).is_some()),
-                "a first address is no move: {next:?}"
+                "a node's first address does not count as a change of address: {next:?}"
             );
         }
     }

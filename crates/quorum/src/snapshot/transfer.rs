@@ -1,5 +1,5 @@
-//! The two ends of a snapshot's way from a leader to another node. Each reads the whole file and verifies its checksums: an
-//! installed snapshot replaces the receiver's own snapshot and log, so that a corrupt one would cost a second node its metadata.
+//! The sending and receiving sides of a snapshot transfer. Both read the whole file and verify its checksums. An installed
+//! snapshot replaces the receiver's own snapshot and log, so a corrupt one would destroy the metadata on a second node.
 
 use super::{disk_error, file_name, list, received_name, Reader, RECEIVED};
 use crate::error::QuorumError;
@@ -39,7 +39,7 @@ impl SnapshotFiles {
         }
     }
 
-    /// Begins to store the snapshot that the message names. Two at once need different numbers.
+    /// Starts storing the snapshot that the message names. Concurrent transfers must use different numbers.
     pub async fn receive(&self, message: &RaftMessage, number: u64) -> Result<ReceivedSnapshot, QuorumError> {
         let metadata = message.0.get_snapshot().get_metadata().clone();
         let received = received_name(&metadata);
@@ -60,7 +60,7 @@ impl SnapshotFiles {
     }
 }
 
-/// A snapshot that a peer is sending. One that is neither finished nor discarded is removed by the next start.
+/// A snapshot that a peer is sending. One that is neither finished nor discarded is removed by the next startup.
 pub struct ReceivedSnapshot {
     disk: Disk,
     dir: String,
@@ -101,7 +101,7 @@ impl ReceivedSnapshot {
 async fn verify(disk: &Disk, path: &str, metadata: &SnapshotMetadata) -> Result<Reader, QuorumError> {
     let mut reader = Reader::open(disk, path.to_owned(), metadata.index).await?;
     if reader.metadata.term != metadata.term {
-        return Err(reader.corrupt("it is of another term"));
+        return Err(reader.corrupt("it belongs to a different term"));
     }
     while reader.next().await?.is_some() {
         // Reading a chunk verifies its checksum.
