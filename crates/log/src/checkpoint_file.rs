@@ -1,7 +1,7 @@
 //! Small files that are replaced atomically. The new content is written to a temporary file, synced, and renamed over
 //! the old file; then the directory is synced. A crash leaves either the old or the new content.
 //!
-//! The last four bytes are a CRC-32C of the rest, since a file at rest can rot.
+//! The last four bytes are a CRC-32C of the rest, to detect bit rot.
 
 use std::io;
 
@@ -22,7 +22,8 @@ pub(crate) async fn write(disk: &Disk, dir: &str, name: &str, body: &[u8]) -> io
     disk.replace_file(&format!("{dir}/{name}"), vec![seal(body)]).await
 }
 
-/// Overwrites `dir/name`, which exists and is not longer, durably. That needs no free space, but a loss of power may leave it corrupt.
+/// Durably overwrites `dir/name` in place. The file must exist, and must not be longer than the new content. This needs no free
+/// space, but a power loss may leave the file corrupt.
 pub(crate) async fn overwrite(disk: &Disk, dir: &str, name: &str, body: &[u8]) -> io::Result<()> {
     let file = disk.open_file(&format!("{dir}/{name}"), Open::Write).await?;
     file.write_at(0, vec![seal(body)]).await?;

@@ -23,12 +23,12 @@ pub enum Cleanup {
 }
 
 impl Cleanup {
-    /// Whether retention by time and size applies.
+    /// Returns whether retention by time and size applies.
     pub fn deletes(self) -> bool {
         matches!(self, Cleanup::Delete | Cleanup::CompactDelete)
     }
 
-    /// Whether the log is compacted.
+    /// Returns whether the log is compacted.
     pub fn compacts(self) -> bool {
         matches!(self, Cleanup::Compact | Cleanup::CompactDelete)
     }
@@ -45,7 +45,7 @@ pub struct LogConfig {
     pub index_interval_bytes: u32,
     /// `segment.index.bytes` in entries: a segment is closed when its index has this many.
     pub index_entries_max: usize,
-    /// `retention.ms`; `None` keeps for ever.
+    /// `retention.ms`; `None` keeps forever.
     pub retention_ms: Option<i64>,
     /// `retention.bytes`; `None` is without limit.
     pub retention_bytes: Option<u64>,

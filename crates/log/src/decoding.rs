@@ -1,4 +1,4 @@
-//! The common bound on all decompression and decoding of records of a node: both on processor time and on memory.
+//! A node-wide limit on the CPU time and memory used to decompress and decode records.
 
 use std::ops::ControlFlow;
 
@@ -15,7 +15,7 @@ const DECODERS: usize = 8;
 /// The memory for each decoder, in bytes. A decoder that needs more uses the shares of others.
 const BYTES_EACH: usize = 32 << 20;
 
-/// Compressed batches up to this length are tried on the executor first, in bytes.
+/// The maximum size in bytes of a compressed batch that is first tried on the executor thread.
 const BEGUN_HERE_MAX: usize = 16 << 10;
 /// Bytes that the executor decompresses before the batch moves to a thread: some tens of microseconds.
 const UNPACKED_HERE_MAX: u64 = 64 << 10;

@@ -36,8 +36,8 @@ pub struct DirtyRange {
     pub position: u64,
     /// Length of the range in bytes.
     pub len: u64,
-    /// The written bytes, in order, for the journal. Empty if the log has not kept them, since they are many or its topic
-    /// does not sync: such a range can only be synced in place.
+    /// The written bytes, in order, for the journal. Empty if the log has not kept them, because the range is large or the topic
+    /// does not fsync. Such a range can only be fsynced in place.
     pub bytes: Vec<Bytes>,
 }
 
@@ -60,15 +60,15 @@ pub enum FileChange {
     /// The segment is about to be truncated to `len` bytes, and the log to `end`. A replay without the matching
     /// [`FileChange::Truncated`] truncates the file at this place in the order.
     Truncating { segment: Offset, len: u64, end: Offset },
-    /// The truncation is durable. A replay drops what ranges recorded before have beyond `len`, and leaves the file
-    /// alone, since its content is newer.
+    /// The truncation is durable. A replay drops the parts of earlier ranges beyond `len`, and does not truncate the file, whose
+    /// content is newer.
     Truncated { segment: Offset, len: u64, end: Offset },
-    /// The segment's file was removed, durably. Ranges recorded before are void. So are the ranges of a file that is
-    /// missing at a replay: it was removed, and the change was not recorded any more.
+    /// The segment's file was durably removed, so a replay ignores the ranges recorded earlier. It also ignores the ranges of a
+    /// missing file, which was removed before the change could be recorded.
     Deleted { segment: Offset },
 }
 
-/// Why bytes cannot be made durable. Final for the log, which never tries again.
+/// The reason why bytes cannot be made durable. The error is final for the log, which never retries.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{reason}")]
 pub struct SyncError {
@@ -80,16 +80,16 @@ impl SyncError {
         SyncError { reason: reason.into() }
     }
 
-    /// The error of a ticket whose group commit never came.
+    /// Returns the error for a ticket whose directory closed before its group commit ran.
     pub(crate) fn ended() -> SyncError {
         SyncError::new("the data directory is closed")
     }
 }
 
-/// Resolves when what it was issued for is durable, or has failed. Dropping the ticket withdraws nothing.
+/// A flush future. It resolves when its write is durable or has failed. Dropping it does not cancel the write.
 ///
 /// The mutex is never locked. It makes the ticket `Sync`, so that a log with tickets can be borrowed across an await.
-#[must_use = "nothing is known to be durable before the ticket resolves"]
+#[must_use = "the write is not known to be durable until this future resolves"]
 pub struct Ticket<T>(Mutex<Outcome<T>>);
 
 enum Outcome<T> {
@@ -143,15 +143,15 @@ pub trait GroupCommit: Send + Sync + 'static {
     }
     /// Begins the next group commit without waiting for other logs.
     fn commit_now(&self) {}
-    /// Whether the log should write its epochs to their checkpoint file, since those in the journal take too much of it.
+    /// Returns whether the log should write its epochs to their checkpoint file, since those in the journal take too much of it.
     fn should_save_epochs(&self) -> bool {
         false
     }
     /// Records the log's high watermark with one of the next group commits. A crash before may lose it.
     fn set_high_watermark(&self, _log: LogKey, _to: Offset) {}
-    /// Whether the caller may begin the sync of its segment together with its next write, which it submits afterwards.
-    /// Only one log at a time may, and only while there is no group commit that it could join. `bytes`: the length of
-    /// the write, since a small one is copied into the journal instead.
+    /// Returns whether the caller may start its segment's fsync together with its next write, which it submits afterwards. Only
+    /// one log at a time may do so, and only while there is no group commit to join. `bytes` is the write's length: a small write
+    /// is copied into the journal instead.
     fn claim_early_sync(&self, _bytes: u64) -> bool {
         false
     }

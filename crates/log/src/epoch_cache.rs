@@ -96,10 +96,10 @@ impl EpochCache {
         }
     }
 
-    /// Derives the epochs from the headers of a log's batches. No CRC covers them, so that some may be wrong. The
-    /// runs to trust are those that hold the most offsets while their epochs never fall.
+    /// Derives the epochs from the headers of a log's batches. No CRC covers the epochs, so some may be wrong. This trusts the
+    /// subsequence of runs with non-decreasing epochs that covers the most offsets.
     pub fn from_runs(runs: &[EpochRun]) -> EpochCache {
-        // For each run: the most offsets of any choice that ends with it, and the run before it in that choice.
+        // For each run: the most offsets of any subsequence that ends with the run, and its predecessor in that subsequence.
         let mut best: Vec<(i64, Option<usize>)> = Vec::with_capacity(runs.len());
         for (at, run) in runs.iter().enumerate() {
             let before = (0..at).filter(|b| runs[*b].epoch <= run.epoch).max_by_key(|b| best[*b].0);

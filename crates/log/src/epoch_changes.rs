@@ -44,12 +44,12 @@ impl Default for EpochChanges {
 }
 
 impl EpochChanges {
-    /// Whether the checkpoint file is up to date.
+    /// Returns whether the checkpoint file is up to date.
     pub fn is_empty(&self) -> bool {
         *self == EpochChanges::default()
     }
 
-    /// Whether the changes replace all epochs in the file, which then need not exist.
+    /// Returns whether the changes replace all epochs in the file, which then need not exist.
     pub fn replaces_file(&self) -> bool {
         self.kept_below <= Offset::ZERO
     }

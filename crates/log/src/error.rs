@@ -1,4 +1,4 @@
-//! Errors of a partition's log, as facts that its owner can act on.
+//! The errors of a partition's log, with variants that its owner can act on.
 
 use std::io;
 use std::sync::Arc;
@@ -24,13 +24,14 @@ pub enum LogError {
     /// The directory holds a log without a valid `partition.metadata`; see [`crate::dir::LogDir::identify`].
     #[error("the topic of the log in directory {path} is unknown, since its partition.metadata is missing or corrupt")]
     Unidentified { path: String },
-    /// The log has lost durable records in a way that no repair in place mends; see [`crate::dir::LogDir::discard_lost`].
+    /// The log has lost durable records, and cannot be repaired in place; see [`crate::dir::LogDir::discard_lost`].
     #[error("{path} has lost records: {what}")]
     RecordsLost { path: String, what: &'static str },
     /// The offset lies below the log start offset or beyond the log end offset.
     #[error("offset {offset} is outside of the log, {start} to {end}")]
     OutOfRange { offset: Offset, start: Offset, end: Offset },
-    /// The log cannot be truncated, since the records from the offset on may have replaced earlier ones. It can be reset.
+    /// The log cannot be truncated, because compaction may have removed earlier records in favour of those from the offset on. It
+    /// can be reset.
     #[error("cannot truncate at offset {offset}, since the log is compacted up to {reach}")]
     Cleaned { offset: Offset, reach: Offset },
 }
@@ -41,12 +42,12 @@ impl LogError {
         move |source| LogError::Io { operation, path, source }
     }
 
-    /// Whether the operation failed because the disk is full.
+    /// Returns whether the operation failed because the disk is full.
     pub fn is_full(&self) -> bool {
         matches!(self, LogError::Io { source, .. } if is_full(source))
     }
 
-    /// Whether the file system takes the log's name for that of another log.
+    /// Returns whether the file system treats the log's name as another log's name.
     pub fn is_name_taken(&self) -> bool {
         let LogError::Io { source, .. } = self else { return false };
         source.get_ref().is_some_and(|cause| cause.is::<NameTaken>())
@@ -61,7 +62,7 @@ impl LogError {
 )]
 pub(crate) struct NameTaken;
 
-/// Whether the disk is full.
+/// Returns whether the disk is full.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::StorageFull
 }
@@ -82,7 +83,7 @@ pub enum ReadError {
     /// all others remain readable.
     #[error("{file} is corrupt at byte {position}: offsets {first} up to {next} cannot be read")]
     Corrupt { file: String, position: u64, first: Offset, next: Offset },
-    /// The log has lost records of its end since the reader got its view: what it reads there now is something else.
+    /// The log was truncated after the reader got its view, so the same positions may now hold different data.
     #[error("the log was truncated while it was read")]
     Truncated,
     /// The disk failed to read.

@@ -1,7 +1,7 @@
 //! The version of a data directory's layout, which `meta.properties` records.
 //!
-//! Version 3 adds cleaned segments, empty batches and transactions. A directory gets it just before the first of these is written,
-//! so that Norn 0.2 refuses the directory exactly if it would misread it.
+//! Version 3 adds cleaned segments, empty batches and transactions. A directory is upgraded to it just before the first of these
+//! is written, so that Norn 0.2 refuses the directory exactly if it would misread it.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -36,13 +36,13 @@ impl DirFormat {
         self.is_raised.load(Relaxed)
     }
 
-    /// Permits a write of the file. Returns the version that it must have.
+    /// Acquires the permit to write `meta.properties`. Also returns the version that the file must contain.
     pub(crate) async fn begin_write(&self) -> (Permit, u32) {
         let permit = self.writes.acquire(1).await;
         (permit, if self.is_raised() { FORMAT_VERSION_MAX } else { FORMAT_VERSION })
     }
 
-    /// Gives the directory the highest version, durably. All other lines of the file stay.
+    /// Durably upgrades the directory to the highest version. All other lines of the file are unchanged.
     pub(crate) async fn raise(&self, disk: &Disk) -> io::Result<()> {
         if self.is_raised() {
             return Ok(());

@@ -16,7 +16,7 @@ pub struct LogId {
 /// Why a log's directory was renamed and is not in use any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RenameReason {
-    /// The log's topic was deleted. Its files are removed in the background, and by the next start.
+    /// The log's topic was deleted. Its files are removed in the background, and by the next startup.
     Deleted,
     /// The metadata has no such topic. Its files are kept until the operator decides.
     Stray,
@@ -73,7 +73,7 @@ impl LogId {
         format!("{}{tail}", &self.topic[..topic_len])
     }
 
-    /// Whether a directory with this name was renamed for this reason.
+    /// Returns whether a directory with this name was renamed for this reason.
     pub fn is_unused_dir_name(name: &str, why: RenameReason) -> bool {
         let Some((log, uuid)) = name.strip_suffix(why.suffix()).and_then(|name| name.rsplit_once('.')) else {
             return false;

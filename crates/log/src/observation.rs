@@ -1,4 +1,4 @@
-//! What logs and journals show to the simulator, which compares each flush with the content of its disks.
+//! The events that logs and journals report to the simulator, which checks each flush against the content of its disks.
 
 use std::path::PathBuf;
 
@@ -20,7 +20,7 @@ pub enum Observation {
     Log(TopicId, i32, LogObservation),
 }
 
-/// What an open log shows.
+/// An event that an open log reports to the simulator.
 #[derive(Debug)]
 pub enum LogObservation {
     /// The records before `end` were appended to the segment with this base offset.

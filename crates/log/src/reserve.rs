@@ -1,5 +1,5 @@
-//! The reserve of a data directory: a file that holds nothing but space. It is removed once the disk is full, so that the
-//! metadata log and a clean shutdown can still be written.
+//! A data directory's reserve: a file that only occupies space. It is deleted when the disk is full, so that the metadata log and
+//! a clean shutdown can still be written.
 
 use std::future::Future;
 use std::io;
@@ -35,13 +35,13 @@ pub async fn free(disk: &Disk) -> io::Result<bool> {
     let existed = none_if_missing(disk.remove(FILE).await)?.is_some();
     if existed {
         norn_env::sometimes!("reserve of a full disk freed");
-        tracing::warn!(dir = %disk.root().display(), "the disk is full: its reserve is freed");
+        tracing::warn!(dir = %disk.root().display(), "the disk is full: its reserved space was released");
     }
     Ok(existed)
 }
 
-/// Runs an operation that the broker cannot do without. If the disk is full, frees the reserve and retries after pauses. The
-/// space may return late, since another task may have the file open or be about to free it.
+/// Runs an operation that is essential for the broker. If the disk is full, this frees the reserve and retries with backoff. The
+/// space may become available late, since another task may have the file open or be about to free it.
 pub(crate) async fn with<T, F: Future<Output = io::Result<T>>>(
     disk: &Disk,
     operation: impl Fn() -> F,

@@ -12,11 +12,12 @@ const VERSION: &str = "0";
 pub struct CleanerCheckpoint {
     /// The cleaned offset: below it, no record is followed by another with its key, and none belongs to a transaction.
     pub cleaned: Offset,
-    /// Records below this offset may be rewritten, or may have replaced others. They are committed and durable, and are never truncated.
+    /// The end of the range that compaction may have touched. Records below this offset may be rewritten, or may have superseded
+    /// others. They are committed and durable, and are never truncated.
     pub reach: Offset,
     /// The first tombstone or marker that waits for its removal.
     pub first_removable: Option<Offset>,
-    /// Offsets that all replicas have cleaned up to, rising, and since when in Unix ms.
+    /// The offsets up to which all replicas have compacted, in ascending order, each with the time of that observation in Unix ms.
     pub passed: Vec<(Offset, i64)>,
     pub notes: ReplicaNotes,
     /// The generations that the last pass has left below the cleaned offset, each with the base offset from which it applies.
@@ -25,10 +26,10 @@ pub struct CleanerCheckpoint {
     pub(crate) restart_at: Option<Offset>,
 }
 
-/// What a replica knows of the compaction of the other replicas. The log only stores it.
+/// A replica's knowledge of compaction on the other replicas. The log only stores it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaNotes {
-    /// Records below this offset may have replaced others in the log that this one was copied from.
+    /// The offset below which the log that this one was copied from may have been compacted.
     pub sparse_end: Offset,
     /// The lowest cleaned offset of all replicas.
     pub everywhere: Offset,
@@ -64,7 +65,7 @@ impl CleanerCheckpoint {
         text.into_bytes()
     }
 
-    /// Whether the last pass has replaced the segment with this base offset and generation.
+    /// Returns whether the last pass has replaced the segment with this base offset and generation.
     pub(crate) fn has_replaced(&self, base: Offset, generation: u64) -> bool {
         let from = self.generations.partition_point(|(first, _)| *first <= base);
         base < self.cleaned && self.generations[..from].last().is_some_and(|(_, left)| generation < *left)

@@ -1,4 +1,4 @@
-//! Writes what the cleaner keeps of one or more adjacent segments.
+//! Writes the records that the cleaner retains from one or more adjacent segments.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ const PREFIX: &str = "cleaned-";
 /// A segment that is being written, and is not part of its log yet.
 pub struct CleanedSegment {
     temporary: TemporaryFile,
-    /// Keeps the size and the index.
+    /// Tracks the size and the index of the written data.
     written: Segment,
     inputs: Vec<Arc<Segment>>,
     /// The time of its first batch with records.
@@ -41,7 +41,7 @@ impl CleanedSegment {
 
     /// Adds the next closed segment to the inputs, if the result can be one segment. Returns whether it can.
     pub fn merge(&mut self, input: &Arc<Segment>, config: &LogConfig) -> bool {
-        // Retention removes whole segments by their newest record. Without a limit, merges would keep old records for ever.
+        // Retention removes whole segments by their newest record. Without a limit, merges would keep old records forever.
         let span_max = match config.retention_ms {
             Some(retention_ms) if config.cleanup.deletes() => retention_ms.min(config.segment_ms),
             _ => i64::MAX,
@@ -102,8 +102,8 @@ impl CleanedSegment {
         self.temporary.remove().await;
     }
 
-    /// Removes the files of all cleaned segments beside this one that have not replaced their inputs. Their steps are void from then on.
-    /// This lists the directory, so a pass does it only at its start, and if it fails.
+    /// Removes the files of all cleaned segments in this log's directory that were never swapped in, which invalidates their
+    /// steps. This lists the directory, so a cleaner pass calls it only when it starts or fails.
     pub async fn remove_abandoned(input: &Segment) {
         let _left_to_the_next_start = TemporaryFile::remove_all(input, PREFIX).await;
     }

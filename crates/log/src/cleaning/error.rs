@@ -1,4 +1,4 @@
-//! Why a segment cannot be rewritten. None of these takes the log offline.
+//! The errors of rewriting a segment. None of them takes the log offline.
 
 use std::io;
 

@@ -1,8 +1,8 @@
 //! The files of compaction: the cleaner's checkpoint, and segments that are rewritten beside a log.
 //!
-//! This crate does not decide what stays. The cleaner's task reads segments of a view with a [`SegmentReader`], and writes what it
-//! keeps to a [`CleanedSegment`]. Each change of the log itself is a [`CleaningStep`], which the log's owner applies. A
-//! [`RepairedSegment`] goes the same way.
+//! This crate does not decide which records are retained. The cleaner's task reads a view's segments with a [`SegmentReader`],
+//! and writes the retained records to a [`CleanedSegment`]. Each change to the log itself is a [`CleaningStep`], which the log's
+//! owner applies. A [`RepairedSegment`] is applied in the same way.
 
 pub(crate) mod checkpoint;
 mod cleaned_segment;

@@ -33,8 +33,8 @@ pub struct RepairedSegment {
 }
 
 impl LogView {
-    /// The cleaned offset that another replica needs in order to repair this range. With a lower one it may have values whose
-    /// tombstones this log is going to remove, or aborted records that this log would take for committed.
+    /// Returns the minimum cleaned offset that another replica needs in order to repair this range. A less compacted replica may
+    /// hold values whose tombstones this log is about to remove, or aborted records that this log would treat as committed.
     pub fn cleaned_for_repair(&self, range: &CorruptRange) -> Offset {
         let own = if range.first < self.cleaning.reach {
             self.cleaning.cleaned.max(range.next)
@@ -47,7 +47,7 @@ impl LogView {
         own.max(floor)
     }
 
-    /// Whether the range's segment is closed and committed. A rewritten segment is never appended to or truncated.
+    /// Returns whether the range's segment is closed and committed. A rewritten segment is never appended to or truncated.
     pub fn can_rewrite(&self, range: &CorruptRange, high_watermark: Offset) -> bool {
         self.closed_segment_of(range).is_some_and(|segment| segment.next_offset() <= high_watermark)
     }
@@ -149,7 +149,7 @@ impl RepairedSegment {
         Ok(CleaningStep::new(&log, Change::Repair(swap)))
     }
 
-    /// Removes what has been written. It may be as large as the segment, and no later rewrite may come to remove it.
+    /// Removes the partial file. It may be as large as the segment, and there may be no later rewrite to clean it up.
     pub async fn abandon(self) {
         self.temporary.remove().await;
     }

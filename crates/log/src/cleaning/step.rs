@@ -10,8 +10,8 @@ use crate::durability::SyncTicket;
 use crate::partition::view::LogView;
 use crate::segment::{age::Arrivals, Opened, Segment};
 
-/// One change, for [`PartitionLog::apply_cleaning`](crate::PartitionLog::apply_cleaning). It is void if the log was truncated or opened
-/// again after the view that it is based on.
+/// One change, for [`PartitionLog::apply_cleaning`](crate::PartitionLog::apply_cleaning). It is ignored if the log was truncated
+/// or opened again after the view that it is based on.
 pub struct CleaningStep {
     pub(crate) basis: LogView,
     pub(crate) change: Change,
@@ -43,12 +43,12 @@ impl CleaningStep {
         CleaningStep { basis: basis.clone(), change }
     }
 
-    /// Makes the log durable. This precedes a pass: a loss of power must not take a record that has replaced another.
+    /// Makes the log durable before a cleaner pass, so that a power loss cannot drop a record that has superseded another.
     pub fn flush(basis: &LogView) -> CleaningStep {
         CleaningStep::new(basis, Change::Flush)
     }
 
-    /// Records that the flushed and committed records below `reach` may replace others from now on.
+    /// Records that, from now on, the flushed and committed records below `reach` may supersede older records.
     pub fn begin(basis: &LogView, reach: Offset) -> CleaningStep {
         CleaningStep::new(basis, Change::Begin { reach })
     }
@@ -63,7 +63,7 @@ impl CleaningStep {
         CleaningStep::new(basis, Change::Note { passed })
     }
 
-    /// Whether the step removes older producer snapshots, so that the owner should store a current one first.
+    /// Returns whether the step removes older producer snapshots, so that the owner should store a current one first.
     pub fn wants_snapshot(&self) -> bool {
         matches!(self.change, Change::Begin { .. })
     }
@@ -85,7 +85,7 @@ impl fmt::Debug for CleaningStep {
 /// The outcome of a step, after which the log is still online.
 pub enum Applied {
     Done,
-    /// The step is done once this ticket has resolved. The log's owner does not wait for it.
+    /// The step is complete once this flush future resolves. The log's owner does not wait for it.
     Flushing(SyncTicket),
     /// The log has changed since the step's view.
     Cancelled,

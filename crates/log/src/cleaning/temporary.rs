@@ -1,4 +1,4 @@
-//! The temporary file in which a segment is rewritten. A start removes such files, and so does the next pass or repair.
+//! The temporary file into which a segment is rewritten. Startup removes leftover files, and so does the next cleaner pass or repair.
 
 use bytes::Bytes;
 use norn_env::disk::{Disk, File, Open, TEMPORARY_SUFFIX};
@@ -7,7 +7,7 @@ use super::error::RewriteError;
 use crate::error::none_if_missing;
 use crate::segment::{Segment, SEGMENT_BYTES_MAX};
 
-/// The file is synced after this many bytes. One long sync at its end would delay those of producers.
+/// The file is fsynced after this many bytes. One long fsync at the end would delay the fsyncs that producers wait for.
 const SYNC_BYTES: u64 = 16 << 20;
 
 /// A file that is written from its start to its end.
@@ -21,7 +21,7 @@ pub(super) struct TemporaryFile {
 }
 
 impl TemporaryFile {
-    /// Creates a file beside a segment. Its name is unique, so that an abandoned rewrite never passes for another.
+    /// Creates a file in a segment's directory. Its name is unique, so that an abandoned rewrite is never mistaken for another one.
     pub async fn create(
         beside: &Segment,
         prefix: &str,

@@ -1,9 +1,9 @@
-//! The clean-shutdown marker of a data directory. It says that all logs were closed, that their segments are synced
-//! up to the recovery points in the marker, and that the journal has nothing to replay. A directory with a log that
-//! failed or was not closed gets none.
+//! The clean-shutdown marker of a data directory. It says that all logs were closed, that their segments are synced up to the
+//! recovery points in the marker, and that the journal has nothing to replay. No marker is written if a log failed or was not
+//! closed.
 //!
-//! A start removes the marker durably, once the journal has its content and before anything is appended: after a
-//! later crash, no marker must be found.
+//! Startup durably removes the marker once its content is in the journal, and before anything is appended. So a later crash is
+//! never mistaken for a clean shutdown.
 
 use super::error::DirError;
 use super::files::Files;
@@ -22,7 +22,7 @@ pub(super) struct CleanShutdown {
     pub next_sequence: u64,
     /// Logs that were closed: each closed at its flushed offset.
     pub closed: LogStates,
-    /// Logs that were not opened, or failed to open: the next start recovers them from their flushed offset.
+    /// Logs that were not opened, or failed to open: the next startup recovers them from their flushed offset.
     pub unopened: LogStates,
 }
 
@@ -54,7 +54,7 @@ pub(super) async fn read(files: &Files) -> Result<Option<CleanShutdown>, DirErro
     Ok(files.read(MARKER_FILE).await?.and_then(|bytes| decode(&bytes)))
 }
 
-/// Removes the marker, and what an interrupted shutdown has written of one.
+/// Removes the marker, and any partial marker left by an interrupted shutdown.
 pub(super) async fn remove(files: &Files) -> Result<(), DirError> {
     for name in [MARKER_FILE, &format!("{MARKER_FILE}{TEMPORARY_SUFFIX}")] {
         if files.disk.exists(name).await.map_err(files.error("looking up", name))? {

@@ -1,7 +1,7 @@
 //! A file that records that a corrupt journal may have lost leader epochs, of any log.
 //!
-//! Each log must then verify its epochs against its records when it is opened. The start replaces the corrupt journal, and may
-//! end before all logs were opened. So this file remains until a shutdown at which all logs had been opened.
+//! Each log must then verify its epochs against its records when it is opened. Startup replaces the corrupt journal, and the
+//! process may exit before all logs were opened. So this file remains until a shutdown at which all logs had been opened.
 
 use super::error::DirError;
 use super::files::Files;
@@ -16,7 +16,7 @@ pub(super) async fn note(files: &Files, are_lost: bool) -> Result<bool, DirError
     Ok(are_lost || exists(files).await?)
 }
 
-/// Removes the note durably.
+/// Durably removes the marker file.
 pub(super) async fn forget(files: &Files) -> Result<(), DirError> {
     if exists(files).await? {
         files.remove(FILE).await

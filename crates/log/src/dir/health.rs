@@ -8,8 +8,8 @@ use tokio::sync::watch;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Health {
     Online,
-    /// Nothing can be made durable in it any more. The reason names the file and the error. Its logs are offline
-    /// until the next start.
+    /// Nothing can be made durable in it any more. The reason names the file and the error. Its logs are offline until the next
+    /// startup.
     Offline(Arc<str>),
     /// Closed, with a clean-shutdown marker unless one of its logs failed or is still open.
     Closed,

@@ -22,8 +22,8 @@ pub fn data_directory_of(path: &str) -> Option<(&str, &str)> {
     Some((root, &path[root.len() + 1..]))
 }
 
-/// The recovery point of each log, by directory name, that a start would take from these files of a data directory.
-/// Each file is given by its name, as [`data_directory_of`] returns it, and its content. Corrupt frames are skipped.
+/// The recovery point of each log, by directory name, that startup would take from these files of a data directory. Each file is
+/// given by its name, as [`data_directory_of`] returns it, and its content. Corrupt frames are skipped.
 pub fn recorded_recovery_points(files: &[(&str, Bytes)]) -> Vec<(String, RecoveryPoint)> {
     let marker = files.iter().find(|(name, _)| *name == clean_shutdown::MARKER_FILE);
     let logs = match marker.and_then(|(_, bytes)| clean_shutdown::decode(bytes)) {
@@ -41,12 +41,12 @@ pub fn recorded_recovery_points(files: &[(&str, Bytes)]) -> Vec<(String, Recover
     logs.into_iter().map(|(log, state)| (log.to_string(), state.flushed)).collect()
 }
 
-/// What consecutive frames of the journal say about the bytes of segments. Logs are given by their directory names.
+/// The segment bytes that consecutive journal frames describe. Logs are identified by their directory names.
 #[derive(Debug, Default)]
 pub struct JournalFrames {
     /// Sequence of the last frame.
     pub sequence: u64,
-    /// The oldest frame that a start replays, if one of the frames is a checkpoint.
+    /// The oldest frame that startup replays, if one of the frames is a checkpoint.
     pub live_from: Option<u64>,
     pub ranges: Vec<(Arc<str>, FilePosition, Bytes)>,
     pub deleted_logs: Vec<Arc<str>>,

@@ -1,5 +1,5 @@
-//! The registration of the broker that last used a data directory. An old copy of the directory names an earlier one than the
-//! cluster's metadata does.
+//! The registration of the broker that last used a data directory. An old copy of the directory holds an earlier registration
+//! than the cluster's metadata does.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use norn_protocol::types::BrokerEpoch;
@@ -62,7 +62,7 @@ impl LogDir {
         self.files.replace(FILE, run.encode()).await
     }
 
-    /// Gives the directory a new id, durably, so that the controller no longer counts on its replicas. The metadata log keeps its
+    /// Gives the directory a new id, durably, so that the controller no longer relies on its replicas. The metadata log keeps its
     /// id in the quorum.
     #[doc(hidden)]
     pub async fn renew_id(&mut self) -> Result<(), DirError> {
@@ -75,7 +75,8 @@ impl LogDir {
         .await
     }
 
-    /// Whether an earlier process had this log open in this directory. That is not so for a log that an operator has moved here.
+    /// Returns whether an earlier process had this log open in this directory. That is not so for a log that an operator has
+    /// moved here.
     #[doc(hidden)]
     pub fn has_hosted(&self, log: &LogId) -> bool {
         self.logs.contains_key(log.dir_name().as_str())

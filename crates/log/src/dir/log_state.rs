@@ -22,8 +22,8 @@ pub struct RecoveryPoint {
 }
 
 impl RecoveryPoint {
-    /// What remains of this point after a truncation to `to`. The order of the files alone does not decide that: a cleaned log
-    /// may restart in a later segment at an earlier offset.
+    /// Returns this recovery point after a truncation to `to`. File order alone does not decide the result, because a compacted
+    /// log may restart in a later segment at an earlier offset.
     pub(super) fn limited_to(self, to: RecoveryPoint) -> RecoveryPoint {
         if to.end < self.end {
             to
@@ -50,7 +50,7 @@ pub(crate) struct LogState {
 }
 
 impl LogState {
-    /// Whether a recovery without this state could lose records or leader epochs.
+    /// Returns whether a recovery without this state could lose records or leader epochs.
     pub fn is_needed(&self) -> bool {
         self.flushed != RecoveryPoint::default() || !self.epochs.is_empty()
     }
@@ -60,12 +60,12 @@ impl LogState {
         self.high_watermark.min(self.flushed.end)
     }
 
-    /// The high watermark, if it lies above the flushed offset. Only a loss of power explains a log that ends before it.
+    /// The high watermark, if it lies above the flushed offset. Only a power loss explains a log that ends before it.
     pub fn unflushed_high_watermark(&self) -> Option<Offset> {
         (self.high_watermark > self.flushed.end).then_some(self.high_watermark)
     }
 
-    /// Takes over a newer high watermark.
+    /// Raises the high watermark to a newer value.
     pub fn raise_high_watermark(&mut self, to: Offset) {
         self.high_watermark = self.high_watermark.max(to);
     }
@@ -181,7 +181,9 @@ fn put_state(out: &mut BytesMut, name: &str, state: &LogState) {
     let started = state.epochs.started();
     // The number of epochs plus one, since 0 means that nothing has changed.
     let count = if state.epochs.is_empty() { 0 } else { started.len() + 1 };
-    out.put_u16_le(u16::try_from(count).expect("a log saves its epochs to their file long before"));
+    out.put_u16_le(
+        u16::try_from(count).expect("a log checkpoints its epochs long before their count overflows"),
+    );
     if count > 0 {
         out.put_i64_le(state.epochs.kept_below().0);
         for epoch in started {

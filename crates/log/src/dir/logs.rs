@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// What a data directory has recorded of a log that an operator has moved to another one.
+/// The state that a data directory has recorded for a log that an operator has moved to another directory.
 #[derive(Clone, Copy, Debug)]
 pub struct MovedLog {
     last_shutdown: LastShutdown,
@@ -38,7 +38,7 @@ impl LogDir {
         self.open_replica(id, config, is_replicated, visit).await
     }
 
-    /// As [`LogDir::open_log`], for a log that may be [replicated](OpenLog::is_replicated).
+    /// Like [`LogDir::open_log`], for a log that may be [replicated](OpenLog::is_replicated).
     pub async fn open_replica(
         &self,
         id: LogId,
@@ -99,7 +99,7 @@ impl LogDir {
         opened
     }
 
-    /// How the last process left a log. `first` means that the present process has not opened the log yet.
+    /// Returns the state in which the previous process left a log. `first` means that this process has not opened the log yet.
     fn recorded(&self, name: &str, state: &LogState, first: bool) -> MovedLog {
         let last_shutdown = if first && self.closed.contains(name) {
             LastShutdown::Clean(Some(state.flushed.end))
@@ -132,7 +132,7 @@ impl LogDir {
         self.moved_here.lock()
     }
 
-    /// Has the journal forget a log that is not open.
+    /// Removes a log that is not open from the journal's state.
     async fn forget(&self, name: Arc<str>) -> Result<(), LogError> {
         let (key, _) = self.queue.register(name);
         self.forget_log(key).await?;
@@ -148,12 +148,12 @@ impl LogDir {
         answer.map_err(|_| LogError::from(SyncError::ended()))
     }
 
-    /// Waits until few enough other logs are being closed.
+    /// Waits for a permit to close a log, which bounds the number of concurrent closes.
     pub async fn permit_close(&self) -> Permit {
         self.closes.acquire(1).await
     }
 
-    /// Closes a log: everything is durable, and the next start need not scan it.
+    /// Closes a log: everything is durable, and the next startup need not scan it.
     pub async fn close_log(&self, log: PartitionLog) -> Result<Offset, LogError> {
         let key = log.key();
         let end = log.close().await?;
@@ -164,12 +164,12 @@ impl LogDir {
     /// Renames the directory of a closed log, durably, so that its topic's name is free. Returns the new name; `None`
     /// if there is no such directory.
     ///
-    /// The rename is atomic: a start after a crash finds either the log, or a directory that it knows how to treat.
+    /// The rename is atomic: after a crash, startup finds either the log or a renamed directory that it knows how to handle.
     pub async fn rename_log(&self, id: &LogId, reason: RenameReason) -> Result<Option<String>, LogError> {
         let name = id.dir_name();
         let io = |operation| LogError::io(operation, name.as_str());
-        // The journal must forget the log before its directory is renamed, or a start would replay its ranges into
-        // the next log of that name.
+        // The journal must forget the log before its directory is renamed, or startup would replay its ranges into the next log
+        // of that name.
         self.forget(name.as_str().into()).await?;
         let disk = self.disk();
         if !self.has_directory(id).await? {

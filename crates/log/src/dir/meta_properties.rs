@@ -1,8 +1,8 @@
 //! `meta.properties`: the cluster, node and directory id of a data directory. Its format is Kafka's
 //! (`MetaProperties`), with the version of Norn's own layout in addition.
 //!
-//! A directory is formatted in two steps. The first start writes its own id and the node's. The cluster's id follows once
-//! the metadata have one, and before the first log is created: a directory without it contains no records.
+//! A directory is formatted in two steps. The first startup writes its own id and the node's. The cluster's id follows once the
+//! metadata have one, and before the first log is created: a directory without it contains no records.
 
 use super::error::DirError;
 use super::files::Files;
@@ -23,13 +23,13 @@ pub(super) const MIGRATING: &str = "-migrating";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Meta {
     pub node_id: i32,
-    /// Drawn when the directory is created, so that a replaced disk has another one.
+    /// A random id from the directory's creation, so that a replaced disk gets a different one.
     pub directory_id: Uuid,
     /// `None` until the directory belongs to a cluster.
     pub cluster_id: Option<String>,
-    /// The node has voted, or may have, with a metadata log in this directory. If that log is missing, so are its votes.
+    /// Whether the node may have voted with a metadata log in this directory. If that log is missing, the node has lost its votes.
     pub had_metadata_log: bool,
-    /// Drawn when the metadata log is replaced; see [`Meta::quorum_id`].
+    /// A random id that is generated when the metadata log is replaced; see [`Meta::quorum_id`].
     pub metadata_log_id: Option<Uuid>,
     pub format_version: u32,
 }
@@ -41,7 +41,7 @@ impl Meta {
         self.metadata_log_id.unwrap_or(self.directory_id)
     }
 
-    /// A directory that was empty.
+    /// Creates the metadata for a new, empty directory.
     fn new(node_id: i32) -> Meta {
         Meta {
             node_id,
@@ -148,7 +148,7 @@ pub(super) async fn load(
     load_from(files, FORMAT_VERSION, node_id, cluster_id).await
 }
 
-/// As [`load`], for any format from version `oldest` on.
+/// Like [`load`], for any format from version `oldest` on.
 pub(super) async fn load_from(
     files: &Files,
     oldest: u32,
@@ -193,7 +193,7 @@ pub(super) fn check_cluster(meta: &Meta, dir: String, expected: &str) -> Result<
     }
 }
 
-/// Whether this name is only found in a directory that has been used.
+/// Returns whether this name is only found in a directory that has been used.
 fn is_ours(name: &str) -> bool {
     name == ring_files::DIR || name == METADATA_DIR || LogId::parse_dir_name(name).is_some()
 }

@@ -1,14 +1,14 @@
 //! Replaces the metadata log of a data directory: one that is corrupt or missing, or one from before a recovery of the cluster.
 //!
-//! A recovery prepares the new log in a directory of its own. Writing the new log's id to `meta.properties` decides the switch. The
-//! renames follow, and after a crash the next opening of the data directory makes up for them.
+//! A recovery prepares the new log in a separate directory. Writing the new log's id to `meta.properties` is the commit point of
+//! the switch. The renames follow, and after a crash they are completed when the data directory is next opened.
 
 use super::error::DirError;
 use super::files::Files;
 use super::{LogDir, Meta, METADATA_DIR};
 use uuid::Uuid;
 
-/// The end of the name of a log that is prepared, and of the one that it has replaced.
+/// The name suffixes of a prepared log, and of the log that it has replaced.
 const NEW: &str = "-new";
 const OLD: &str = "-old";
 

@@ -67,7 +67,7 @@ pub struct OlderDir {
     _lock: DirLock,
 }
 
-/// As [`check`](super::check), but accepts a directory that can be migrated.
+/// Like [`check`](super::check), but accepts a directory that can be migrated.
 pub async fn check_migratable(
     disk: &Disk,
     node_id: i32,
@@ -109,7 +109,7 @@ impl OlderDir {
         &self.meta
     }
 
-    /// Whether only [`OlderDir::finish`] remains. The old files may be gone then.
+    /// Returns whether only [`OlderDir::finish`] remains. The old files may be gone then.
     pub fn is_committed(&self) -> bool {
         self.is_committed
     }

@@ -64,8 +64,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{oneshot, watch};
 
-/// The file that a process keeps locked while it uses the directory, as in Kafka. It contains a [`Disk::boot_id`], by which a
-/// start detects a reboot; see [`LogDir::note_boot`]. A failed sync empties it, since that loses unsynced writes too.
+/// The file that a process keeps locked while it uses the directory, as in Kafka. It contains a [`Disk::boot_id`], from which
+/// startup detects a reboot; see [`LogDir::note_boot`]. A failed fsync empties the file, since that also loses unsynced writes.
 pub const LOCK: &str = ".lock";
 
 /// How a data directory is opened.
@@ -77,7 +77,7 @@ pub struct DirConfig {
     pub journal: JournalConfig,
 }
 
-/// What opening a directory did, for the start's log line.
+/// A summary of opening a directory, for the startup log line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DirReport {
     /// The directory was empty.
@@ -95,7 +95,7 @@ pub struct DirReport {
 /// How a directory was closed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Closed {
-    /// The directory has its clean-shutdown marker: its next start needs no recovery.
+    /// The directory has its clean-shutdown marker: its next startup needs no recovery.
     pub has_marker: bool,
     /// Directory names of logs that were not closed before.
     pub open: Vec<Arc<str>>,
@@ -104,7 +104,7 @@ pub struct Closed {
 /// How the directory's task ended: closed, or offline for this reason.
 pub type DirExit = Result<(), DirError>;
 
-/// The new logs that a directory creates at once. File systems create files on the CPU, which requests need too.
+/// The maximum number of logs that a directory creates concurrently. Creating files costs CPU time, which requests need too.
 const CREATIONS_MAX: u64 = 2;
 /// The logs that a directory closes at once: enough to fill group commits, but few enough to bound the memory.
 const CLOSES_MAX: u64 = 128;
@@ -126,7 +126,7 @@ pub struct LogDir {
     written: Arc<BTreeMap<Arc<str>, Offset>>,
     /// Logs that were moved here from other directories.
     moved_here: Arc<Mutex<BTreeMap<LogId, MovedLog>>>,
-    /// The names of the stray directories.
+    /// The names of the stray directories, whose topics are not in the cluster's metadata.
     strays: Arc<Mutex<BTreeSet<String>>>,
     names: Names,
     queue: Arc<Queue>,
@@ -168,8 +168,8 @@ impl LogDir {
         let LastProcess { next_sequence, logs, closed, written, newest_journal_file, is_journal_corrupt } =
             last_process(&files, config.journal, &mut report).await?;
 
-        // A log that a clean shutdown has not closed may have unsynced writes of a process that was killed before. The
-        // former boot is read here, before the present one replaces it below.
+        // A log that no clean shutdown has closed may have unsynced writes from an earlier, killed process. The previous boot id
+        // is read here, before the current one replaces it below.
         let is_synced = report.new || (report.clean && closed.len() == logs.len());
         report.lost_unsynced = !is_synced && !is_boot_noted(&files).await?;
         let may_hide_loss = report.lost_unsynced;
@@ -185,9 +185,9 @@ impl LogDir {
         let ring =
             journal::ring_files::open_ring(&files, config.journal, next_sequence, &logs, newest).await?;
 
-        // Without the present boot, a start that ends early would look like a power loss to the next one. That errs on
-        // the safe side, so a full disk may prevent the write. After a possible loss the former boot stays, until the
-        // controller knows of it; see `LogDir::note_boot`.
+        // Without the current boot id, an interrupted startup would look like a power loss to the next one. That is safe, so a
+        // full disk may prevent the write. After a possible loss, the old boot id stays until the controller knows of the loss;
+        // see `LogDir::note_boot`.
         if !may_hide_loss {
             let _may_fail = note_boot(&files).await;
         }
@@ -255,7 +255,7 @@ impl LogDir {
         self.change_meta(|meta| meta.had_metadata_log = true).await
     }
 
-    /// Records the machine's current boot, so that the next start does not report [`DirReport::lost_unsynced`] again. Call it
+    /// Records the machine's current boot, so that the next startup does not report [`DirReport::lost_unsynced`] again. Call it
     /// once the controller knows of the possible loss. A directory that is closed before gets no clean-shutdown marker, which
     /// would hide the loss.
     pub async fn note_boot(&self) -> Result<(), DirError> {
@@ -315,9 +315,9 @@ impl LogDir {
             .unwrap_or_else(|_| Err(SyncError::ended()))
     }
 
-    /// Makes all submitted writes durable, writes the clean-shutdown marker and frees the lock. The caller has closed
-    /// all logs before. If one is still open, or a sync of one failed, the directory gets no marker, and the next
-    /// start recovers all its logs.
+    /// Makes all submitted writes durable, writes the clean-shutdown marker and frees the lock. The caller has closed all logs
+    /// before. If one is still open, or a sync of one failed, the directory gets no marker, and the next startup recovers all its
+    /// logs.
     pub async fn close(&self) -> Result<Closed, DirError> {
         self.closing.signal();
         let mut health = self.health.clone();
@@ -339,7 +339,7 @@ impl LogDir {
     }
 }
 
-/// What the last process has left in the directory.
+/// The state that the previous process left in the directory.
 #[derive(Default)]
 struct LastProcess {
     /// The next sequence of the journal.
@@ -361,14 +361,14 @@ async fn lock(files: &Files) -> Result<DirLock, DirError> {
     })
 }
 
-/// Whether the lock file contains the present boot.
+/// Returns whether the lock file contains the current boot id.
 async fn is_boot_noted(files: &Files) -> Result<bool, DirError> {
     let noted = files.read(LOCK).await?;
     let now = files.disk.boot_id();
     Ok(noted.is_some_and(|noted| now.is_some_and(|now| noted == now)))
 }
 
-/// Writes the present boot into the lock file. Not synced: the note matters only while the machine has power.
+/// Writes the current boot id into the lock file. It needs no fsync, since it only matters until the next reboot.
 async fn note_boot(files: &Files) -> Result<(), DirError> {
     let Some(id) = files.disk.boot_id() else { return Ok(()) };
     let write = async {

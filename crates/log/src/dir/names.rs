@@ -1,7 +1,7 @@
 //! Keeps two logs from sharing a directory on a file system that ignores case, such as a folder of macOS or Windows.
 //!
-//! There `Orders-0` leads to the files of `orders-0`. So a log claims its name before it creates, changes, renames or removes its
-//! directory. The first spelling keeps the name until its directory is gone.
+//! On such a file system, `Orders-0` resolves to the files of `orders-0`. So a log reserves (*claims*) its name before it
+//! creates, changes, renames or removes its directory. The first spelling keeps the name until its directory is removed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -93,7 +93,8 @@ impl LogDir {
         Ok(exists)
     }
 
-    /// Fails unless an existing directory is listed under this very name. A file system may confuse names in other ways than by case.
+    /// Fails unless an existing directory is listed under exactly this name. A file system may also conflate names in ways other
+    /// than case.
     pub(super) async fn require_listed(&self, name: &str) -> Result<(), LogError> {
         let entries = self.disk().list("").await.map_err(LogError::io("list the parent of", name))?;
         if entries.iter().any(|entry| entry.name == name) {

@@ -1,4 +1,4 @@
-//! The space of a data directory's strays, which only an operator removes.
+//! Measures the disk space of stray log directories, whose topics are not in the metadata. Only an operator removes them.
 
 use std::io::ErrorKind;
 
@@ -6,7 +6,7 @@ use super::error::DirError;
 use super::LogDir;
 
 impl LogDir {
-    /// The bytes in the strays that the start has found, and in those that were renamed since. Reads nothing if there are none.
+    /// Returns the size of the stray directories found at startup or renamed since. Reads nothing if there are none.
     #[doc(hidden)]
     pub async fn stray_bytes(&self) -> Result<u64, DirError> {
         let names = self.strays.lock().clone();

@@ -1,4 +1,4 @@
-//! What a log keeps about its compaction: the cleaner's checkpoint with its file, and whether the present pass still counts.
+//! A log's compaction state: the cleaner's checkpoint with its file, and whether the current cleaner pass is still valid.
 
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ impl CleanerState {
         &self.checkpoint
     }
 
-    /// Whether `cleaned` may become the cleaned offset. An undone pass must not record its outcome. But a further repair may lower
-    /// the offset, which no pass does.
+    /// Returns whether `cleaned` may become the cleaned offset. A pass that a repair has invalidated must not record its result.
+    /// A further repair may still lower the offset, which a pass never does.
     pub fn may_finish_at(&self, cleaned: Offset) -> bool {
         !self.is_pass_undone || cleaned < self.checkpoint.cleaned
     }
@@ -40,7 +40,7 @@ impl CleanerState {
         self.change(files, |checkpoint| checkpoint.reach = checkpoint.reach.max(reach)).await
     }
 
-    /// Begins a repair that rewrites a segment up to `end`, which undoes the present pass.
+    /// Begins a repair that rewrites a segment up to `end`, which invalidates the current cleaner pass.
     pub async fn begin_repair(&mut self, files: &LogFiles, end: Offset) -> Result<(), LogError> {
         let reach = self.checkpoint.reach.max(end);
         // Save even an unchanged checkpoint. Recovery may have lowered the cleaned offset in memory, and the replica to repair

@@ -1,6 +1,6 @@
 //! Applies the steps of compaction to a log: saves the cleaner's checkpoint, swaps segments, and empties a cleaned log.
 //!
-//! A swap renames a durable file, syncs the directory, and only then removes the inputs. After a crash in between, a start finds
+//! A swap renames a durable file, syncs the directory, and only then removes the inputs. After a crash in between, startup finds
 //! both, and removes the lower generations. A full disk fails the step, and leaves the log online.
 //!
 //! # Crash safety
@@ -92,7 +92,11 @@ impl PartitionLog {
                 return Ok(Applied::Cancelled)
             }
             Change::Finish { cleaned, first_removable } => {
-                assert!(cleaned <= self.cleaning().reach, "a pass over {} ends within its reach", self.id());
+                assert!(
+                    cleaned <= self.cleaning().reach,
+                    "a cleaner pass over {} ends within the range that may be compacted",
+                    self.id()
+                );
                 let left = self.segments.iter().take_while(|segment| segment.base() < cleaned);
                 let mut generations: Vec<_> =
                     left.map(|segment| (segment.base(), segment.name().generation())).collect();
@@ -140,7 +144,11 @@ impl PartitionLog {
         if present.count() < inputs.len() {
             return Ok(Applied::Cancelled);
         }
-        assert!(end <= self.cleaning().reach, "rewritten segments of {} lie within the reach", self.id());
+        assert!(
+            end <= self.cleaning().reach,
+            "rewritten segments of {} lie within the range that may be compacted",
+            self.id()
+        );
 
         let generation = inputs.iter().map(|input| input.name().generation()).max().unwrap_or(0) + 1;
         let name = SegmentName { base, rewritten: Some(Rewritten { end, generation }) };
@@ -157,7 +165,7 @@ impl PartitionLog {
         let interval = self.config.index_interval_bytes;
         let segment = Arc::new(Segment::opened(self.files.disk.clone(), file, base, interval, opened));
         segment.inherit(untimed);
-        // A seal would hide corrupt ranges from the next start.
+        // A sealed index would hide corrupt ranges from the next startup.
         if is_complete {
             Writer::new(segment.clone(), &self.files.disk).seal().await;
         }

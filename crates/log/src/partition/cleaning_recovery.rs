@@ -108,7 +108,7 @@ impl FoundCleaning {
         let plain = files.iter().find(|(base, _)| !self.rewritten.contains_key(base));
         if let Some((first, _)) = plain.filter(|(first, _)| *first < self.checkpoint.cleaned) {
             self.checkpoint.cleaned = *first;
-            // Once the segment is repaired, the next start would take it for an older copy.
+            // Once the segment is repaired, the next startup would mistake it for an older copy.
             let _saved_by_the_next_pass =
                 checkpoint_file::write(&open.disk, &open.dir, CLEANER_FILE, &self.checkpoint.encode()).await;
         }

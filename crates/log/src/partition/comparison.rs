@@ -92,7 +92,7 @@ impl PartitionLog {
             found.has_empty |= header.is_empty();
             is_timed &= header.is_empty() || header.max_timestamp >= 0;
         }
-        // A closed segment may stand in for records that a repair has yet to bring.
+        // A closed segment may be a placeholder for records that a repair has yet to restore.
         if found.next < live.next && name.base < self.writer.segment().base() {
             return Ok(());
         }
@@ -107,7 +107,7 @@ impl PartitionLog {
         compare_index("index in memory", &segment.entries_from(0), &batches)?;
 
         let stored = index::decode(&read(&name.file_name(INDEX_SUFFIX)).unwrap_or_default());
-        // A start ignores the seal of a segment that has grown since.
+        // Startup ignores the seal of a segment that has grown since.
         if let Some(seal) = stored.seal.filter(|seal| seal.size >= live.size) {
             compare("seal of an index file", seal, expected(seal))?;
         }
@@ -128,6 +128,6 @@ fn compare<T: PartialEq + Debug>(subject: &'static str, used: T, stored: T) -> C
     if used == stored {
         Ok(())
     } else {
-        Err((subject, format!("the log relies on {used:?}, and its files give {stored:?}")))
+        Err((subject, format!("the log's state in memory is {used:?}, but its files give {stored:?}")))
     }
 }

@@ -77,7 +77,7 @@ impl EpochRecovery<'_> {
         Ok((read, EpochSource::Records))
     }
 
-    /// Whether a cache has the epoch of these records, as far as they are in the log.
+    /// Returns whether a cache has the epoch of these records, as far as they are in the log.
     fn has_run(&self, cache: &EpochCache, run: &EpochRun) -> bool {
         let first = run.first.max(self.start);
         let last = run.first.plus(run.offsets - 1);

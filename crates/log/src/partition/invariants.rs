@@ -1,5 +1,5 @@
-//! What holds for a log once it is opened, and before each operation on its files. Recovery establishes this whatever the files
-//! contain. Production does not check it, since one log must not end the process.
+//! The invariants of a log after it is opened, and before each operation on its files. Recovery establishes them whatever the
+//! files contain. Production does not check them, since one log must not crash the process.
 
 use std::sync::Arc;
 
@@ -20,9 +20,12 @@ impl PartitionLog {
         let id = self.id();
         let snapshots = self.snapshots.offsets();
         let cleaning = self.cleaning();
-        assert!(start <= end, "{id} starts at {start}, behind its end {end}");
+        assert!(start <= end, "{id} starts at {start}, beyond its end {end}");
         assert!(flushed_offset <= end, "{id} is flushed up to {flushed_offset}, beyond its end {end}");
-        assert!(segments.is_sorted_by(|one, next| one.base() < next.base()), "the segments of {id} rise");
+        assert!(
+            segments.is_sorted_by(|one, next| one.base() < next.base()),
+            "the base offsets of {id} increase"
+        );
         assert!(segments[0].base() <= *start, "{id} starts at {start}, before its first segment");
 
         let active = self.writer.segment();
@@ -31,10 +34,19 @@ impl PartitionLog {
             "{id} writes to its last segment"
         );
         assert_eq!(active.next_offset(), *end, "{id} ends with its last segment");
-        assert!(snapshots.is_sorted_by(|one, next| one < next), "the snapshots of {id} rise: {snapshots:?}");
+        assert!(
+            snapshots.is_sorted_by(|one, next| one < next),
+            "the snapshot offsets of {id} increase: {snapshots:?}"
+        );
         assert!(snapshots.last() <= Some(end), "{id} ends at {end}, before a snapshot: {snapshots:?}");
-        assert!(self.recent.last().is_none_or(|at| at <= *end), "{id} remembers only ends that it has");
-        assert!(cleaning.cleaned <= cleaning.reach, "{id} is cleaned only within the reach: {cleaning:?}");
+        assert!(
+            self.recent.last().is_none_or(|at| at <= *end),
+            "the recent end offsets of {id} are not beyond its end"
+        );
+        assert!(
+            cleaning.cleaned <= cleaning.reach,
+            "{id} is cleaned only within the range that may be compacted: {cleaning:?}"
+        );
 
         let epochs = self.epochs();
         assert!(
@@ -58,7 +70,7 @@ impl PartitionLog {
                 assert_eq!(
                     self.config.flush,
                     FlushMode::Sync,
-                    "{id} keeps bytes only for a sync that is near"
+                    "{id} keeps written bytes in memory only in FlushMode::Sync"
                 );
             }
         }

@@ -38,7 +38,7 @@ impl LeaderEpochs {
         LeaderEpochs { cache: Arc::default(), tickets: Vec::new(), unsaved_changes, is_file_missing: false }
     }
 
-    /// Takes over the recovered epochs of a log with these `offsets`.
+    /// Installs the recovered epochs of a log with these `offsets`.
     pub async fn restore(
         &mut self,
         files: &LogFiles,
@@ -63,7 +63,7 @@ impl LeaderEpochs {
         &self.cache
     }
 
-    /// Whether all changes are known to be durable.
+    /// Returns whether all changes are known to be durable.
     pub fn is_flushed(&self) -> bool {
         self.tickets.is_empty()
     }
@@ -148,12 +148,11 @@ impl LeaderEpochs {
         debug_assert_eq!(
             EpochCache::decode(&text).as_ref(),
             Some(&*self.cache),
-            "a start reads these epochs"
+            "startup would read these epochs"
         );
         let saved = checkpoint_file::write(&files.disk, &files.dir, EPOCHS_FILE, &text).await;
         saved.map_err(|e| files.failed("write the epochs of", &files.dir, e))?;
-        // If a crash loses this entry, a start applies the changes again to a file that has them, which changes
-        // nothing.
+        // If a crash loses this entry, startup applies the changes again to a file that has them, which changes nothing.
         drop(files.group_commit.change_epochs(files.key, EpochChange::Saved));
         self.unsaved_changes = 0;
         Ok(())

@@ -42,7 +42,7 @@ pub(super) async fn save(files: &LogFiles, start: Offset) -> Result<(), LogError
     write(files, start).await.map_err(|e| files.failed("write the start of", &files.dir, e))
 }
 
-/// As [`save`], for a log start offset that does not decrease. On a full disk it overwrites the file in place, and returns
+/// Like [`save`], for a log start offset that does not decrease. On a full disk it overwrites the file in place, and returns
 /// false if that fails too.
 pub(super) async fn try_save(files: &LogFiles, start: Offset) -> Result<bool, LogError> {
     let written = match write(files, start).await {

@@ -1,9 +1,10 @@
-//! Finds what a log has lost while no process had it open: files that were removed, truncated or replaced by older copies.
+//! Detects data that a log lost while no process had it open: files that were removed, truncated or replaced by older copies.
 //!
 //! The evidence is what the journal has recorded of the log, and the checkpoint of its start. A loss is one of two kinds:
 //!
 //! - The leader epochs still describe the whole log. The missing records then count as corrupt, and are repaired in place.
-//! - They do not. The log cannot be compared with its leader's, and is not opened: [`LogError::RecordsLost`].
+//! - The leader epochs no longer describe it. The log cannot be compared with its leader's, and is not opened:
+//!   [`LogError::RecordsLost`].
 //!
 //! Recovery keeps the evidence of both kinds, so the next startup finds the loss again if this one ends early.
 //!
@@ -46,7 +47,7 @@ impl OpenLog {
 
     /// Fails if a log that is about to be created has had records. `entries` are the files in its directory.
     pub(super) fn check_is_new(&self, entries: &[DirEntry]) -> Result<(), LogError> {
-        // A process may have been killed before the journal had more of its first records than their epoch.
+        // A process may have been killed when the journal had recorded only the epoch of the log's first records.
         let may_have_unflushed = self.config.flush == FlushMode::Async
             && matches!(self.last_shutdown, LastShutdown::Unclean { .. })
             && !self.epochs.is_empty()
@@ -58,10 +59,12 @@ impl OpenLog {
         }
     }
 
-    /// Puts an empty segment at the log start if `files` begin later, so that the records between count as corrupt. Otherwise the
-    /// log would begin later, as after a deletion, and once it is the leader's, all replicas would delete theirs.
+    /// Inserts an empty segment at the log start offset if `files` begin later, so that the missing records count as corrupt.
+    /// Otherwise the log would start later, as after a deletion, and if this replica became the leader, all replicas would delete
+    /// those records.
     ///
-    /// A log without other replicas has nowhere to get the records from. It begins later, unless an index proves the loss.
+    /// A log without other replicas cannot restore the records. Its start offset moves forward, unless a leftover index proves
+    /// the loss.
     pub(super) async fn replace_first_segments(
         &mut self,
         entries: &[DirEntry],
@@ -81,13 +84,15 @@ impl OpenLog {
             .filter_map(|entry| SegmentName::parse_with(&entry.name, INDEX_SUFFIX))
             .any(|index| index.base < end);
         if self.is_replicated && !fits {
-            return Err(self.lost("more of its first segments are missing than one can replace"));
+            return Err(
+                self.lost("more of its first segments are missing than one placeholder segment can cover")
+            );
         }
         if first.is_some() && !self.is_replicated && !(has_index && fits) {
             tracing::warn!(
                 log = %self.id,
-                "the log begins at offset {end}, and nothing records that those from {start} on were deleted. If its first \
-                 segments were removed by mistake, stop the broker and put them back"
+                "the log begins at offset {end}, and nothing records that the offsets from {start} on were deleted. If its \
+                 first segments were removed by mistake, stop the broker and put them back"
             );
             return Ok(files);
         }
@@ -96,7 +101,7 @@ impl OpenLog {
         if end > start && !has_index {
             norn_env::sometimes!("rare: first segment is lost with its index");
         }
-        // A loss of power during the creation may leave the metadata file without the segment, whose name is synced with it.
+        // A power loss during the creation may leave the metadata file without the segment, whose name is synced with it.
         if end > start {
             tracing::error!(
                 code = "segment-missing",
@@ -107,15 +112,15 @@ impl OpenLog {
         self.disk.open_file(&path, Open::Create).await.map_err(LogError::io("create", path.as_str()))?;
         self.disk.sync_dir(&self.dir).await.map_err(LogError::io("sync", &*self.dir))?;
         if let LastShutdown::Unclean { flushed } = &mut self.last_shutdown {
-            // The empty segment is no torn write, after which recovery would remove the others.
+            // Recovery must not treat the empty segment as a torn write, or it would remove the later segments.
             *flushed = end.max(*flushed);
         }
         files.insert(0, (start, 0));
         Ok(files)
     }
 
-    /// Whether a replica has lost records that it had written but not synced. If so, they count as flushed from now on, so that
-    /// a second recovery reports them. The first recovery has synced the remaining records.
+    /// Returns whether a replica has lost records that it had written but not synced. If so, they count as flushed from now on,
+    /// so that a second recovery reports them. The first recovery has synced the remaining records.
     pub(super) fn expect_written(&mut self, segments: &[RecoveredSegment]) -> bool {
         let is_short = segments.last().is_some_and(|last| last.segment.next_offset() < self.written);
         if is_short && self.is_replicated {
@@ -152,8 +157,8 @@ impl OpenLog {
         Ok(if lacks_first { Stored::Corrupt } else { stored })
     }
 
-    /// Whether any batch's epoch differs from the recorded one. Two logs that agree on a batch agree on all earlier batches. So
-    /// this checks only the last batch of the log, of each scanned segment, and of the range that the epoch file covers.
+    /// Returns whether any batch's epoch differs from the recorded one. Two logs that agree on a batch agree on all earlier batches.
+    /// So this checks only the last batch of the log, of each scanned segment, and of the range that the epoch file covers.
     async fn has_other_epochs(&self, epochs: &EpochCache, segments: &[RecoveredSegment]) -> io::Result<bool> {
         let filled = || segments.iter().filter(|recovered| recovered.segment.size() > 0);
         let suspects = filled().filter(|recovered| recovered.was_scanned).chain(filled().next_back());

@@ -19,9 +19,8 @@ pub(crate) async fn write(disk: &Disk, dir: &str, topic_id: TopicId) -> io::Resu
     disk.replace_file(&format!("{dir}/{METADATA_FILE}"), vec![encode(topic_id).into()]).await
 }
 
-/// Whether a directory with these files, but without a valid `partition.metadata`, may be from an interrupted
-/// creation. That writes an empty segment first and the metadata file last. With any other files, the metadata file
-/// was corrupted or lost.
+/// Returns whether a directory with these files, but without a valid `partition.metadata`, may be from an interrupted creation.
+/// That writes an empty segment first and the metadata file last. With any other files, the metadata file was corrupted or lost.
 pub(crate) fn is_unfinished(files: &[DirEntry]) -> bool {
     let first = file_name(Offset::ZERO, LOG_SUFFIX);
     let has_offsets = |file: &DirEntry| {
@@ -34,8 +33,8 @@ pub(crate) fn is_unfinished(files: &[DirEntry]) -> bool {
     !files.iter().any(has_offsets)
 }
 
-/// Whether a directory is not empty, and contains only files that the creation of a log writes. Any other file may belong to
-/// the operator.
+/// Returns whether a directory is not empty, and contains only files that the creation of a log writes. Any other file may belong
+/// to the operator.
 pub(crate) fn has_only_first_files(files: &[DirEntry]) -> bool {
     let first = [file_name(Offset::ZERO, LOG_SUFFIX), format!("{METADATA_FILE}{TEMPORARY_SUFFIX}")];
     !files.is_empty() && files.iter().all(|file| !file.is_dir && first.contains(&file.name))

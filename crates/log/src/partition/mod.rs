@@ -95,7 +95,7 @@ pub struct PartitionLog {
     writer: Writer,
     dirty: DirtyRanges,
     recent: RecentEnds,
-    /// Syncs without a caller that waits: of segments that were closed before their records were synced.
+    /// The pending fsyncs that no caller waits for. They belong to segments that were rolled before their records were synced.
     background_syncs: Vec<SyncTicket>,
 
     epochs: LeaderEpochs,
@@ -145,8 +145,8 @@ impl PartitionLog {
         self.high_watermark.min(self.end).max(self.start)
     }
 
-    /// Records the replica's high watermark with one of the next group commits, for the next start. A kill may lose
-    /// the last one, a power loss those of the last half second.
+    /// Records the replica's high watermark with an upcoming group commit, for the next startup. A kill may lose the last value,
+    /// and a power loss may lose the values of the last half second.
     pub fn record_high_watermark(&mut self, high_watermark: Offset) {
         self.high_watermark = high_watermark;
         self.files.group_commit.set_high_watermark(self.files.key, high_watermark);
@@ -156,7 +156,7 @@ impl PartitionLog {
         &self.config
     }
 
-    /// Changes the configuration. Existing segments keep their shape.
+    /// Changes the configuration. Existing segments are not affected.
     pub fn set_config(&mut self, config: LogConfig) {
         self.config = config;
         if self.config.flush == FlushMode::Async {
@@ -181,7 +181,7 @@ impl PartitionLog {
         Err(self.files.failed(
             "sync",
             segment.file().path(),
-            io::Error::other("it failed before the file was closed"),
+            io::Error::other("an earlier sync failed before the file was closed"),
         ))
     }
 
@@ -209,7 +209,7 @@ impl PartitionLog {
         self.append_showing(batches, epoch, log_append_time, None).await
     }
 
-    /// As [`PartitionLog::append`], and adds each batch to `shown` once it is written.
+    /// Like [`PartitionLog::append`], and adds each batch to `shown` once it is written.
     pub async fn append_showing(
         &mut self,
         batches: &[(Batch, Offset)],
@@ -256,7 +256,7 @@ impl PartitionLog {
         let mut bytes = Vec::with_capacity(batches.len() * 2);
         let mut end = self.end;
         for (batch, base) in batches {
-            assert_eq!(*base, end, "offsets of {} rise without gaps", self.id());
+            assert_eq!(*base, end, "offsets of {} increase without gaps", self.id());
             let header = BatchHeader {
                 base_offset: *base,
                 leader_epoch: epoch,
@@ -319,7 +319,7 @@ impl PartitionLog {
         self.dirty.take();
     }
 
-    /// Takes over the flushed offset that a ticket gave.
+    /// Stores the flushed offset that a ticket resolved with.
     pub fn synced(&mut self, flushed_offset: Offset) {
         assert!(flushed_offset <= self.end, "nothing is durable beyond the end of {}", self.id());
         self.flushed_offset = self.flushed_offset.max(flushed_offset);
@@ -338,7 +338,7 @@ impl PartitionLog {
     async fn roll_segment(&mut self) -> Result<(), LogError> {
         norn_env::sometimes!("segment-rolled");
         if self.segments.len() == 1 && self.start == Offset::ZERO {
-            // Retention may have to record a later start on a full disk, where it can only overwrite this file.
+            // On a full disk, retention can only record a later start offset by overwriting this file.
             log_start::try_save(&self.files, self.start).await?;
         }
         self.writer.seal().await;
@@ -413,7 +413,7 @@ impl PartitionLog {
         self.start_epoch(epoch, start)
     }
 
-    /// Whether a new snapshot is due.
+    /// Returns whether a new snapshot is due.
     pub fn snapshot_due(&self) -> bool {
         self.snapshots.is_due(self.config.segment_bytes)
     }
@@ -423,12 +423,12 @@ impl PartitionLog {
         self.snapshots.make_due();
     }
 
-    /// Whether so little was written since the last snapshot that another would not make a start faster.
+    /// Returns whether so little was written since the last snapshot that another would not make startup faster.
     pub fn has_short_tail(&self) -> bool {
         self.snapshots.has_short_tail()
     }
 
-    /// Whether the latest snapshot was taken at the log end offset, or the log never had a record.
+    /// Returns whether the latest snapshot was taken at the log end offset, or the log never had a record.
     pub fn is_snapshot_current(&self) -> bool {
         self.snapshots.latest() == Some(self.end) || self.end == Offset::ZERO
     }
@@ -441,8 +441,8 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Passes everything that the log has of its producers to `visit`. This rebuilds their state at a start, and
-    /// after a truncation. Returns the offset of the snapshot that was used.
+    /// Passes the log's producer snapshot and later batches to `visit`, to rebuild the producer state at startup or after a
+    /// truncation. Returns the offset of the snapshot that was used.
     pub async fn replay_producers(&self, visit: Visitor<'_>) -> Result<Option<Offset>, LogError> {
         self.snapshots.replay(&self.files, &self.segments, self.epochs.cache(), visit).await
     }
@@ -457,8 +457,7 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Makes everything durable and completes the index, so that the next start needs no scan. Returns the log end
-    /// offset.
+    /// Makes everything durable and completes the index, so that the next startup needs no scan. Returns the log end offset.
     pub async fn close(mut self) -> Result<Offset, LogError> {
         self.begin_operation()?;
         self.epochs.flush(&self.files).await?;
@@ -467,7 +466,7 @@ impl PartitionLog {
         Ok(end)
     }
 
-    /// Gives the data directory the format that has compaction and transactions.
+    /// Upgrades the data directory to the format that supports compaction and transactions.
     async fn raise_format(&self) -> Result<(), LogError> {
         let raised = self.format.raise(&self.files.disk).await;
         raised.map_err(|e| self.files.failed("raise the format version for", &self.files.dir, e))
@@ -486,7 +485,7 @@ impl PartitionLog {
         // A ticket that fails sets the fault.
         self.background_syncs.retain_mut(|ticket| ticket.now_or_never().is_none());
         if self.in_operation {
-            self.files.fault.set("an operation on the log was dropped before its end");
+            self.files.fault.set("an operation on the log was cancelled before it completed");
         }
         match self.fault() {
             Some(reason) => Err(LogError::Offline { reason }),

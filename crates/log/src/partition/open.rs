@@ -41,13 +41,13 @@ pub struct OpenLog {
     pub key: LogKey,
     pub config: LogConfig,
     pub group_commit: GroupCommitHandle,
-    /// The logs that the disk creates at once.
+    /// Limits the number of logs that the disk creates concurrently.
     pub creations: Budget,
     pub format: DirFormat,
     pub last_shutdown: LastShutdown,
     /// The high watermark that the last process recorded.
     pub high_watermark: Offset,
-    /// An offset that the log has reached, perhaps without a sync, and that no loss of power can have taken.
+    /// An offset that the log is known to have reached, perhaps without an fsync, with no power loss since.
     pub written: Offset,
     /// Changes of the log's epochs since their checkpoint file was written.
     pub epochs: EpochChanges,
@@ -104,7 +104,7 @@ pub(super) async fn open(open: OpenLog, visit: Visitor<'_>) -> Result<(Partition
 
     log.assert_at_rest();
     report.producer_snapshot = log.replay_producers(visit).await?;
-    // Without a new snapshot, each start of an idle log would read its records again.
+    // Without a new snapshot, each startup of an idle log would read its records again.
     if report.producer_snapshot != log.snapshots.latest() {
         log.snapshots.make_due();
     }
@@ -146,8 +146,8 @@ impl LogOpener {
         let epochs = self.open.check_epochs(epochs, &segments, start).await?;
         self.report.has_lost_records = segments.iter().any(|recovered| recovered.is_incomplete);
 
-        // The last process may have died before it synced what it had created, renamed or removed. From now on records
-        // are acknowledged that need these files, and a loss of power would take them.
+        // The previous process may have died before it synced the files that it created, renamed or removed. Records that depend
+        // on those files are about to be acknowledged, and must survive a power loss.
         if matches!(self.open.last_shutdown, LastShutdown::Unclean { .. }) && !self.report.created {
             let synced = self.open.disk.sync_dir(&self.open.dir).await;
             synced.map_err(LogError::io("sync", &*self.open.dir))?;
@@ -203,8 +203,8 @@ impl LogOpener {
         Ok(segments)
     }
 
-    /// Removes the last segments with their indexes, which a new segment at the same offset would take for its own.
-    /// The last one goes first, so that a crash leaves no gap.
+    /// Removes the last segments together with their indexes, which a new segment at the same offset would otherwise adopt. The
+    /// last segment is removed first, so that a crash leaves no gap.
     async fn remove_segments(&mut self, segments: &[(Offset, u64)]) -> Result<(), LogError> {
         let OpenLog { disk, dir, .. } = &self.open;
         for &(base, len) in segments.iter().rev() {

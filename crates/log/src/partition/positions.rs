@@ -23,7 +23,8 @@ impl LogView {
         Ok(FilePosition { byte, ..limit })
     }
 
-    /// An offset above the records before position `byte` in the segment with `offset`, by at most one index interval.
+    /// Returns an upper bound for the offsets before position `byte` in the segment that contains `offset`. It is at most one
+    /// index interval too high.
     pub fn offset_above(&self, offset: Offset, byte: u64) -> Offset {
         self.segment_of(offset).map_or(self.end, |segment| segment.offset_above(byte))
     }

@@ -1,5 +1,5 @@
-//! Producer snapshots: the state of a log's producers up to an offset, as opaque bytes (Kafka's `<offset>.snapshot`
-//! files). A start reads only the batches after the latest one.
+//! Producer snapshots: the state of a log's producers up to an offset, as opaque bytes (Kafka's `<offset>.snapshot` files).
+//! Startup reads only the batches after the latest one.
 
 use std::sync::Arc;
 
@@ -20,9 +20,9 @@ use crate::segment::{file_name, Segment};
 pub(crate) const SNAPSHOT_SUFFIX: &str = ".snapshot";
 /// The number of snapshots to keep. The second serves if the latest is corrupt or lies above a truncation.
 const SNAPSHOTS_KEPT: usize = 2;
-/// A new snapshot is due after this many bytes, which bounds what a start has to scan.
+/// A new snapshot is due after this many bytes, which bounds what startup has to scan.
 const SNAPSHOT_BYTES: u64 = 64 << 20;
-/// A start scans this many bytes about as fast as it reads a snapshot.
+/// Startup scans this many bytes about as fast as it reads a snapshot.
 const SHORT_TAIL_BYTES: u64 = 64 << 10;
 
 /// One step in the recovery of a log's producer states: snapshots from the newest on, until the visitor accepts one, then the batches

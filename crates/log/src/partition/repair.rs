@@ -1,8 +1,8 @@
 //! Replaces corrupt records by those of another replica.
 //!
-//! A leader epoch and an offset name one record for ever, and followers write batches as their leader has them. So the batches
-//! of another replica are, byte for byte, those that were here, and fit in their place. All other records stay where they are,
-//! and so do positions and indexes. Compaction ends that: see [`crate::RepairedSegment`].
+//! A leader epoch and an offset permanently identify one record, and followers store batches exactly as their leader does. So
+//! another replica's batches are byte-identical to the lost ones, and fit in their place. All other records, positions and
+//! indexes are unchanged. This no longer holds after compaction: see [`crate::RepairedSegment`].
 
 use bytes::Bytes;
 use norn_env::disk::Open;
@@ -72,9 +72,9 @@ impl LogView {
         Ok(range.filter(|range| range.first <= offset))
     }
 
-    /// Takes from the batches of another replica, which begin at the range's first offset, those that belong in the range.
-    /// `None` if there is none: offsets, leader epochs and lengths must be those of the lost batches, and the cleaner
-    /// must not have reached them.
+    /// Selects the batches that belong in the range from another replica's batches, which begin at the range's first offset.
+    /// Returns `None` if there are none. Offsets, leader epochs and lengths must match the lost batches, and the cleaner must not
+    /// have reached them.
     pub fn replacement(&self, range: &CorruptRange, batches: &Bytes) -> Option<Replacement> {
         let segment = self.segment_of(range.first).filter(|segment| segment.base() >= self.cleaning.reach)?;
         let Some(Ok((first, _))) = BatchIter::new(batches).next() else { return None };
@@ -167,7 +167,7 @@ impl PartitionLog {
         let replaced = if segment.base() == self.writer.segment().base() {
             segment.replace_in_active(position, batches, first, max_ts).await
         } else {
-            // The index knows nothing of these batches, so the next start scans the segment instead.
+            // The index knows nothing of these batches, so the next startup scans the segment instead.
             self.files.remove_file(&segment.index_path()).await?;
             self.files.sync_dir().await?;
             segment.replace(position, batches, resized.map(|(_, size)| size), first, max_ts).await
@@ -177,7 +177,7 @@ impl PartitionLog {
         Ok(true)
     }
 
-    /// Replaces the first segment, which is closed, by an empty one from `base` on. A start that finds both removes the old one.
+    /// Replaces the first segment, which is closed, by an empty one from `base` on. Startup that finds both removes the old one.
     async fn rebase_first_segment(&mut self, base: Offset) -> Result<(), LogError> {
         let path = path(&self.files.dir, base, LOG_SUFFIX);
         let file = self.files.disk.open_cached(&path, Open::CreateNew).await;

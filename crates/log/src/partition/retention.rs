@@ -42,7 +42,7 @@ pub(super) fn expired(log: &LogView, config: &LogConfig, now_ms: i64, limit: Off
                 .is_some_and(|keep| size.saturating_sub(segment_size) >= keep && size > keep);
         let is_expired = before_start || too_old || too_much;
 
-        // A segment that compaction has emptied has no age. It goes with the next one that expires.
+        // A segment that compaction has emptied has no age. It is deleted together with the next segment that expires.
         let is_ageless = deletes && segment.is_ageless();
         if !is_expired && !is_ageless {
             break;

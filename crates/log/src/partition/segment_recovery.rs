@@ -19,9 +19,9 @@ use crate::segment::recovery_scan::{recovery_scan, CorruptRange, KnownState, Sca
 use crate::segment::writer::Writer;
 use crate::segment::{offset_bound, Opened, Segment, SegmentName, INDEX_SUFFIX, LOG_SUFFIX};
 
-/// A recovered tail up to this length is written again before it is synced. After a failed sync, the operating system
-/// may have pages in its cache that are not on disk and count as clean, which a sync alone would skip. A log that
-/// syncs what it acknowledges never has a longer tail, and writing one would delay the start.
+/// A recovered tail up to this length is rewritten before it is fsynced. After a failed fsync, the page cache may hold pages that
+/// are marked clean but are not on disk, and an fsync alone would skip them. A log that fsyncs before it acknowledges never has a
+/// longer tail, and rewriting one would delay startup.
 const REWRITE_BYTES_MAX: u64 = 64 << 20;
 const REWRITE_CHUNK: usize = 1 << 20;
 
@@ -187,8 +187,9 @@ impl SegmentRecovery<'_> {
 
         let is_index_longer = last_stored.is_some_and(|e| u64::from(e.position) >= size)
             || seal.is_some_and(|seal| seal.size > size);
-        // A killed process may not have synced the batches of a repair. That leaves a closed segment without its index, and the
-        // active one with a surplus byte, which a lost tail may include. The sync precedes the truncation, which removes that sign.
+        // A killed process may not have synced a repair's batches. The sign of that is a missing index for a closed segment, and
+        // an extra byte for the active one, which may be part of a lost tail. The fsync must precede the truncation, which
+        // removes that sign.
         let is_closed_and_flushed = was_flushed && next.is_some();
         if is_closed_and_flushed || size < len || lost_tail {
             file.sync_data().await?;
@@ -202,15 +203,15 @@ impl SegmentRecovery<'_> {
         }
         if is_index_longer {
             norn_env::sometimes!("rare: index reaches beyond the end of its segment");
-            // The index has entries or a seal beyond the segment's end. They would be taken for those of the next batches
-            // there: retries have the same lengths, and other append times.
+            // The index has entries or a seal beyond the segment's end. They would be mistaken for the entries of the next
+            // batches at those positions, since retried batches have the same lengths but different append times.
             none_if_missing(self.open.disk.remove(&self.name.path(&self.open.dir, INDEX_SUFFIX)).await)?;
             self.open.disk.sync_dir(&self.open.dir).await?;
         }
 
         let opened = Opened { size, next: reached, max_ts, has_empty, verified_from, entries: Some(entries) };
         let segment = self.opened(file, base, opened);
-        // A seal would hide a loss from the next start.
+        // A sealed index would hide the loss from the next startup.
         if next.is_some() && !is_incomplete {
             Writer::new(segment.clone(), &self.open.disk).seal().await;
         }
@@ -229,7 +230,7 @@ impl SegmentRecovery<'_> {
                 position = range.position,
                 first,
                 next,
-                "records are corrupt: another replica may have them, else consumers get CORRUPT_MESSAGE for these offsets"
+                "records are corrupt: another replica may have them; otherwise consumers get CORRUPT_MESSAGE for these offsets"
             );
         }
         self.report.corrupt.extend(ranges);

@@ -45,11 +45,11 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Removes all records. The next one gets the offset `start`, wherever the log was before: a replica that its leader cannot
-    /// continue is reset. Durable when it returns.
+    /// Removes all records, so that the next record gets offset `start`, wherever the log ended before. This resets a replica
+    /// that cannot continue from its leader's log. The change is durable when this returns.
     ///
-    /// After a crash within it, the log begins at its former start or at the new one. A log that had reached `start` still does: its
-    /// replica may be eligible as leader, and must not give committed offsets to other records.
+    /// After a crash during this call, the log begins at either its old or its new start offset. A log that had reached `start`
+    /// still reaches it, because its replica may be eligible as leader, and must not assign committed offsets to other records.
     pub async fn restart(&mut self, start: Offset) -> Result<(), LogError> {
         self.begin_operation()?;
         if *self.cleaning() != CleanerCheckpoint::default() {
@@ -135,7 +135,7 @@ impl PartitionLog {
         self.segments = self.segments[..kept].into();
         // The base of the next segment says where the corrupt records end.
         match corrupt_until {
-            // A seal would hide the missing records from the next start.
+            // A sealed index would hide the missing records from the next startup.
             Some(until) if until == position => self.begin_segment(end, self.segments.to_vec()).await,
             Some(_) => self.roll_segment().await,
             None => Ok(()),
@@ -196,8 +196,8 @@ impl PartitionLog {
         Ok(self.start)
     }
 
-    /// As [`PartitionLog::delete_before`], for records that are kept elsewhere. It also works on a full disk, since whole segments
-    /// go first, and it removes the active segment if no record of that is left.
+    /// Like [`PartitionLog::delete_before`], for records that are stored elsewhere. It also works on a full disk, since whole
+    /// segments are deleted first. It removes the active segment too, if none of its records remain.
     pub async fn discard_before(&mut self, offset: Offset) -> Result<Offset, LogError> {
         self.begin_operation()?;
         let count = self.segments[1..].partition_point(|next| next.base() <= offset);
@@ -210,7 +210,7 @@ impl PartitionLog {
         self.delete_before(offset).await
     }
 
-    /// Whether a snapshot has the producers of all records before `offset`.
+    /// Returns whether a producer snapshot covers all records before `offset`.
     pub fn has_snapshot_from(&self, offset: Offset) -> bool {
         self.snapshots.latest() >= Some(offset)
     }
@@ -232,7 +232,8 @@ impl PartitionLog {
         Ok(Deleted { segments: count, bytes, start: self.start })
     }
 
-    /// Returns whether [`PartitionLog::retain`] would remove a segment. If not, this call has done all of its work, without a wait.
+    /// Returns whether [`PartitionLog::retain`] would remove a segment. If not, this call has already done the rest of its work
+    /// without blocking.
     pub fn check_retention(&mut self, now_ms: i64, limit: Offset) -> Result<bool, LogError> {
         self.begin_operation()?;
         let (count, _) = retention::expired(&self.view(), &self.config, now_ms, limit);
@@ -264,9 +265,9 @@ impl PartitionLog {
         let segments = self.segments.clone();
         let (removed, kept) = segments.split_at(count);
 
-        // After a power loss some removed segments may reappear. The persisted log start offset tells recovery to delete
-        // them again. If a full disk prevents that, each removal is synced before the next, oldest first. The next start
-        // then takes the segments for lost, until another replica shows that they were deleted.
+        // After a power loss some removed segments may reappear. The persisted log start offset tells recovery to delete them
+        // again. If a full disk prevents that, each removal is synced before the next, oldest first. The next startup then treats
+        // the segments as lost, until another replica shows that they were deleted.
         let is_saved =
             self.start >= kept[0].base() || log_start::try_save(&self.files, kept[0].base()).await?;
         self.segments = kept.into();
@@ -302,7 +303,7 @@ impl PartitionLog {
         let old = self.segments.len();
         self.end = self.end.max(self.start);
         self.flushed_offset = self.end;
-        // The old segment gets no seal, which would hide its loss from the next start.
+        // The old segment gets no seal, which would hide its loss from the next startup.
         self.begin_segment(self.end, self.segments.to_vec()).await?;
         if is_before_start {
             self.remove_first_segments(old).await?;

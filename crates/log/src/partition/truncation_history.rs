@@ -1,5 +1,5 @@
-//! The truncations of a log since it was opened. After one, the same offsets may name other records, so views and tickets from
-//! before it must notice it.
+//! The truncations of a log since it was opened. After a truncation, the same offsets may refer to different records, so earlier
+//! views and flush futures (tickets) must detect it.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::Arc;

@@ -47,13 +47,13 @@ pub struct LogView {
 }
 
 impl LogView {
-    /// Whether the log was truncated since, or is being truncated. What lies beyond its new end is no longer what the view says,
-    /// and may look corrupt.
+    /// Returns whether the log was truncated since this view was taken, or is being truncated. Data beyond the new end no longer
+    /// matches the view, and may look corrupt.
     pub fn is_truncated(&self) -> bool {
         self.truncations_now.load(Relaxed) != self.truncations
     }
 
-    /// Replaces the error of a reader that found something else than what the view says.
+    /// Replaces a read error that a concurrent truncation may have caused.
     fn checked<T>(&self, read: Result<T, ReadError>) -> Result<T, ReadError> {
         match read {
             Err(ReadError::Corrupt { .. }) if self.is_truncated() => Err(ReadError::Truncated),
@@ -77,7 +77,7 @@ impl LogView {
         self.locate_range(offset, max_bytes, limit, min_one, None).await
     }
 
-    /// As [`LogView::locate`], for a range that the caller sends without verifying it. No header in it has changed on disk.
+    /// Like [`LogView::locate`], for a range that the caller sends without verifying it. No header in it has changed on disk.
     ///
     /// A request that waits for more records locates a growing range again and again. It passes the length of its last one as
     /// `located_bytes`, whose headers are not read again.
@@ -133,7 +133,7 @@ impl LogView {
         self.read_range_verified(&range).await.map(Some)
     }
 
-    /// As [`LogView::read_verified`], for a range that this view has located. It may end early, before a corrupt batch.
+    /// Like [`LogView::read_verified`], for a range that this view has located. It may end early, before a corrupt batch.
     pub async fn read_range_verified(&self, range: &FileRange) -> Result<Bytes, ReadError> {
         let verified = self.verify(range).await;
         // After a truncation the same place may contain valid records of another leader.
@@ -165,7 +165,7 @@ impl LogView {
         }
     }
 
-    /// The first record with a timestamp of at least `timestamp` (Unix ms). Corrupt batches are skipped.
+    /// Returns the first record with a timestamp of at least `timestamp` (Unix ms). Corrupt batches are skipped.
     pub async fn offset_for_timestamp(
         &self,
         timestamp: i64,
@@ -174,8 +174,8 @@ impl LogView {
         self.search_timestamp(timestamp, decoding, &|_| true).await
     }
 
-    /// As [`LogView::offset_for_timestamp`], but fails at corrupt batches that a repair may bring back, since the record may be among
-    /// them. `is_lost` gets their first offset.
+    /// Like [`LogView::offset_for_timestamp`], but fails at corrupt batches that a repair may bring back, since the record may be
+    /// among them. `is_lost` gets their first offset.
     pub async fn search_timestamp(
         &self,
         timestamp: i64,
@@ -201,7 +201,7 @@ impl LogView {
         self.search_max_timestamp(decoding, &|_| true).await
     }
 
-    /// As [`LogView::max_timestamp`], but treats corrupt batches as [`LogView::search_timestamp`] does.
+    /// Like [`LogView::max_timestamp`], but treats corrupt batches as [`LogView::search_timestamp`] does.
     pub async fn search_max_timestamp(
         &self,
         decoding: &Decoding,
@@ -231,7 +231,7 @@ impl LogView {
         self.epochs.epoch_at(offset)
     }
 
-    /// Whether the segment that contains `offset` may have batches without records.
+    /// Returns whether the segment that contains `offset` may have batches without records.
     pub fn has_empty_batches(&self, offset: Offset) -> bool {
         self.segment_of(offset).is_some_and(|segment| segment.has_empty_batches())
     }
@@ -267,12 +267,12 @@ pub struct LogSnapshot {
 }
 
 impl LogSnapshot {
-    /// Whether [`LogSnapshot::position_of`] is exact for this offset, whatever the page cache has.
+    /// Returns whether [`LogSnapshot::position_of`] is exact for this offset, whatever the page cache has.
     pub fn knows_position_of(&self, offset: Offset) -> bool {
         self.boundaries.binary_search_by_key(&offset, |(at, _)| *at).is_ok()
     }
 
-    /// As [`PartitionLog::position_of`](super::PartitionLog::position_of), at the moment of the snapshot.
+    /// Like [`PartitionLog::position_of`](super::PartitionLog::position_of), at the moment of the snapshot.
     pub fn position_of(&self, offset: Offset) -> FilePosition {
         match self.boundaries.binary_search_by_key(&offset, |(at, _)| *at) {
             Ok(at) => self.boundaries[at].1,

@@ -1,4 +1,4 @@
-//! What an append has written, for an owner that passes the records on without reading them.
+//! The batches that an append has written, so that the log's owner can forward them without reading them back.
 
 use bytes::Bytes;
 use norn_env::disk::File;

@@ -1,7 +1,7 @@
-//! The age of a segment's records, by which retention, rolls and compaction go.
+//! The age of a segment's records, which drives retention, segment rolls and compaction.
 //!
-//! A record without a timestamp is as old as the time since this replica wrote it. Only memory has that time, so after a start such
-//! records count as new: they may stay longer than a setting asks, but a segment of them never goes earlier.
+//! For a record without a timestamp, the age is the time since this replica wrote it. That time is kept only in memory, so after a
+//! restart such records count as new. They may be retained longer than configured, but a segment of them is never deleted early.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use norn_protocol::batch::BatchHeader;
 
 use super::Segment;
 
-/// When the first and the last of a segment's batches without a timestamp were written, in Unix ms.
+/// The times at which the first and the last of a segment's batches without a timestamp were written, in Unix ms.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Arrivals {
     first_ms: i64,
@@ -57,18 +57,19 @@ impl Segment {
         }
     }
 
-    /// Whether this process has written a batch without a timestamp to the segment.
+    /// Returns whether this process has written a batch without a timestamp to the segment.
     pub(crate) fn has_untimed_batches(&self) -> bool {
         self.state().untimed.is_some()
     }
 
-    /// Whether compaction seems to have removed all records. After a start, a compacted segment without timestamps seems so too.
+    /// Returns whether compaction seems to have removed all records. After a restart, a compacted segment without timestamps
+    /// seems so too.
     pub(crate) fn is_ageless(&self) -> bool {
         let state = self.state();
         state.has_empty && state.max_ts < 0 && state.untimed.is_none()
     }
 
-    /// Takes over the arrivals of the segments that this one was made from.
+    /// Inherits the arrival times of the segments that this one was made from.
     pub(crate) fn inherit(&self, arrivals: Option<Arrivals>) {
         self.state().untimed = arrivals;
     }

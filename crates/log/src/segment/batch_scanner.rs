@@ -28,7 +28,7 @@ pub(crate) enum Next {
     End,
 }
 
-/// What a scan knows about the batches after corrupt bytes. No CRC covers their base offsets, which may be corrupt too.
+/// The context that a scan uses to validate batches after corrupt bytes. No CRC covers their base offsets, which may be corrupt too.
 #[derive(Clone, Copy)]
 struct Surroundings {
     /// The position and the first offset of the corrupt bytes.
@@ -41,12 +41,13 @@ struct Surroundings {
 }
 
 impl Surroundings {
-    /// Whether the base offset of the batch at `position` fits its neighbours. `following` begins with the next header, if any.
+    /// Returns whether the base offset of the batch at `position` fits its neighbours. `following` begins with the next header, if
+    /// any.
     fn admits(&self, position: u64, header: &BatchHeader, following: &[u8]) -> bool {
         let adjacent = self.corrupt.filter(|corrupt| self.start + corrupt.total_len() as u64 == position);
         if let Some(before) = adjacent {
             let offsets = i64::from(before.last_offset_delta) + 1;
-            // Two fields that agree are not the corrupt part of that batch.
+            // If the two fields agree, they are not the corrupt part of that batch.
             if offsets == i64::from(before.record_count) {
                 return header.base_offset == self.first.plus(offsets);
             }
@@ -99,7 +100,7 @@ impl<'a> BatchScanner<'a> {
         self.next_below(Offset(i64::MAX), check).await
     }
 
-    /// As [`BatchScanner::next`], but a batch whose header claims offsets at or above `ceiling` counts as corrupt.
+    /// Like [`BatchScanner::next`], but a batch whose header claims offsets at or above `ceiling` counts as corrupt.
     pub async fn next_below(&mut self, ceiling: Offset, check: Check<'_>) -> io::Result<Next> {
         loop {
             if self.position >= self.end {
@@ -141,7 +142,7 @@ impl<'a> BatchScanner<'a> {
         self.resync_with_open_end(bound, bound).await
     }
 
-    /// As [`BatchScanner::resync`], if the scanned batches are only known to reach `end_min`.
+    /// Like [`BatchScanner::resync`], if the scanned batches are only known to reach `end_min`.
     pub async fn resync_with_open_end(&mut self, end_min: Offset, bound: Offset) -> io::Result<bool> {
         let start = self.position;
         let after = self.expected;
@@ -174,8 +175,8 @@ impl<'a> BatchScanner<'a> {
         }
     }
 
-    /// Resynchronises where the corrupt batch's own length leads: right if only its content is corrupt. This is tried
-    /// before any search, since a record's value may itself contain what looks like a batch.
+    /// Tries to resynchronise at the position that the corrupt batch's length field points to, which works if only its content is
+    /// corrupt. This is tried before a search, since a record's value may itself contain something that looks like a batch.
     async fn resync_by_length(&mut self, around: &Surroundings, bound: Offset) -> io::Result<bool> {
         let Some(corrupt) = around.corrupt else { return Ok(false) };
         self.position = self.position.saturating_add(corrupt.total_len() as u64).min(self.end);

@@ -1,9 +1,9 @@
 //! A segment's sparse index: the position of one batch per `index.interval.bytes`, with the largest timestamp before
 //! it. So one entry serves lookups by offset and by timestamp. Pure.
 //!
-//! On disk an index is a sequence of blocks, each with its own CRC, appended as the segment grows. A closed segment's
-//! index ends with a seal, which describes the segment so that a start need not read it. The file is never synced:
-//! whatever is missing or corrupt is rebuilt from the segment.
+//! On disk an index is a sequence of blocks, each with its own CRC, appended as the segment grows. A closed segment's index ends
+//! with a *seal*, a footer that describes the segment so that startup need not read it. The file is never synced: whatever is
+//! missing or corrupt is rebuilt from the segment.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use norn_protocol::types::Offset;
@@ -19,7 +19,7 @@ pub(crate) struct Entry {
     pub max_ts_before: i64,
 }
 
-/// The last part of a closed segment's index file: the segment's size, end offset and largest timestamp.
+/// The footer of a closed segment's index file: the segment's size, end offset and largest timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seal {
     /// Length of the segment's valid part in bytes.
@@ -53,8 +53,8 @@ const SEAL_MAGICS: Magics = [b"NIE1", b"NIE2"];
 const FRAME_LEN: usize = 8;
 /// Length of an encoded [`Seal`] in bytes.
 pub(crate) const SEAL_LEN: usize = FRAME_LEN + 24;
-/// Entries in a block that is written while the segment grows: 2 MiB of records at the default interval. A start
-/// after a crash has to scan at most this much to complete the index.
+/// Entries in a block that is written while the segment grows: 2 MiB of records at the default interval. Startup after a crash
+/// has to scan at most this much to complete the index.
 pub(crate) const BLOCK_ENTRIES: usize = 512;
 
 /// One block of entries.

@@ -77,7 +77,7 @@ struct State {
     index: Option<Index>,
     /// When its batches without a timestamp were written, if this process knows of any.
     untimed: Option<Arrivals>,
-    /// When this process opened the segment, which stands for the arrivals that it does not know.
+    /// The time at which this process opened the segment. It is used in place of unknown arrival times.
     opened: Arrivals,
     /// Whether a reader has used the index since the last [`Segment::unload_idle_index`].
     used: bool,
@@ -192,7 +192,7 @@ impl Segment {
         self.interval
     }
 
-    /// Whether the segment may have batches without records.
+    /// Returns whether the segment may have batches without records.
     pub fn has_empty_batches(&self) -> bool {
         self.state().has_empty
     }
@@ -222,16 +222,16 @@ impl Segment {
         Seal { size: state.size, next: state.next, max_ts: state.max_ts, has_empty: state.has_empty }
     }
 
-    /// Shows readers the consecutive batches that were written at the segment's end. Returns the number of index entries.
+    /// Makes the consecutive batches written at the segment's end visible to readers. Returns the number of index entries.
     pub(crate) fn publish(&self, batches: impl Iterator<Item = BatchHeader>) -> usize {
         let mut guard = self.state();
         let state = &mut *guard;
         let index = state.index.get_or_insert_with(Index::default);
         for header in batches {
-            assert!(header.base_offset >= state.next, "offsets rise within a segment");
+            assert!(header.base_offset >= state.next, "offsets increase within a segment");
             let due = index.entries.last().is_none_or(|last| {
-                // What this process wrote begins with an entry of its own, so that each interval is verified or not
-                // as a whole.
+                // The bytes written by this process start with their own index entry, so that each interval is either fully
+                // verified or unverified.
                 state.size == state.verified_from
                     || state.size - u64::from(last.position) >= u64::from(self.interval)
             });

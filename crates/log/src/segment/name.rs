@@ -71,7 +71,7 @@ impl SegmentName {
         self.rewritten.map_or(0, |rewritten| rewritten.generation)
     }
 
-    /// Whether `other` was made from this segment, directly or not.
+    /// Returns whether `other` was made from this segment, directly or not.
     pub fn is_replaced_by(&self, other: &SegmentName) -> bool {
         let contains = |rewritten: Rewritten| (other.base..rewritten.end).contains(&self.base);
         other.rewritten.is_some_and(contains) && other.generation() > self.generation()

@@ -1,8 +1,8 @@
 //! Finds records in a segment. Readers get only bytes that this process wrote, or whose CRCs it has verified.
 //!
-//! Such bytes may leave by `sendfile`. All others are first read and verified, one index interval at a time; a bit
-//! for each interval remembers it. Corruption hides only the offsets that it hit: the batches around it are found one
-//! by one. Before bytes leave unread, their headers are also compared with the interval's [`Digest`].
+//! Those bytes may be sent with `sendfile`. All others are first read and verified, one index interval at a time, and a bit per
+//! interval records that. Corruption makes only the affected offsets unreadable: the batches around it are located one by one.
+//! Before bytes are sent without being read, their headers are also compared with the interval's [`Digest`].
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub struct FileRange {
     pub offset: Offset,
 }
 
-/// What a reader requests of a segment.
+/// The parameters of a read from a segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wanted {
     pub offset: Offset,
@@ -156,7 +156,7 @@ impl Segment {
         }
     }
 
-    /// As [`Segment::verify`], and also verifies the intervals whose headers do not match their digests. Headers before byte
+    /// Like [`Segment::verify`], and also verifies the intervals whose headers do not match their digests. Headers before byte
     /// `compared_to` are not read again.
     async fn compare_headers(
         &self,
@@ -299,7 +299,7 @@ impl Segment {
         Ok(boundary.min(end))
     }
 
-    /// As [`Segment::locate`], in an interval with corrupt batches: verifies batch by batch.
+    /// Like [`Segment::locate`], in an interval with corrupt batches: verifies batch by batch.
     async fn locate_among_corrupt(
         &self,
         home: Interval,

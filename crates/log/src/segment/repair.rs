@@ -72,9 +72,10 @@ impl Segment {
         }
     }
 
-    /// As [`Segment::replace`], for the active segment. Its file has a surplus byte until the batches are durable.
+    /// Like [`Segment::replace`], for the active segment. Its file has a surplus byte until the batches are durable.
     ///
-    /// A start after a kill takes that byte for a torn tail, and so syncs the file. Unlike a marker file, a hole needs no free space.
+    /// After a kill, startup treats that byte as a torn tail, and so fsyncs the file. Unlike a marker file, the byte is a hole
+    /// that needs no free space.
     pub(crate) async fn replace_in_active(
         &self,
         position: u64,
@@ -83,7 +84,7 @@ impl Segment {
         max_ts: i64,
     ) -> io::Result<()> {
         let file = self.file();
-        // A file that has lost its end must not get its whole size back, which would hide the loss from the next start.
+        // A file that has lost its end must not get its whole size back, which would hide the loss from the next startup.
         let len = file.len().await?.max(position + batches.len() as u64);
         file.truncate(len + 1).await?;
         self.replace(position, batches, None, first, max_ts).await?;
@@ -101,7 +102,7 @@ impl Segment {
         first: Offset,
         max_ts: i64,
     ) -> io::Result<()> {
-        // A mirror has empty batches that no cleaner has made.
+        // A mirrored log may have empty batches that did not come from the cleaner.
         let has_empty = BatchIter::new(&batches).map_while(Result::ok).any(|(header, _)| header.is_empty());
         self.file().write_at(position, vec![batches]).await?;
         if let Some(size) = size.filter(|size| *size < self.size()) {
@@ -114,7 +115,7 @@ impl Segment {
         state.has_empty |= has_empty;
         if let Some(size) = size {
             state.size = size;
-            // No entry leads to records at the end, if they were lost when the index was made.
+            // No index entry points to the records at the end if they were missing when the index was built.
             if let Some(index) = &mut state.index {
                 let is_after_last =
                     index.entries.last().is_none_or(|last| u64::from(last.position) < position);

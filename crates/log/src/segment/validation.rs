@@ -64,8 +64,8 @@ pub fn validate(bytes: &[u8], remaining: u64, expected: Offset, check: Check<'_>
     }
 }
 
-/// Whether a batch has the epoch `found` because bytes of the `expected` one were never written, and read as zeros. No CRC covers the
-/// epoch. Any other difference may be the error of an outdated epoch cache, and is no reason to end a log.
+/// Returns whether a batch has the epoch `found` because bytes of the `expected` one were never written, and read as zeros. No
+/// CRC covers the epoch. Any other difference may be the error of an outdated epoch cache, and is no reason to end a log.
 pub fn is_torn_epoch(found: LeaderEpoch, expected: LeaderEpoch) -> bool {
     let mut bytes = found.0.to_be_bytes().into_iter().zip(expected.0.to_be_bytes());
     found != expected && bytes.all(|(found, expected)| found == expected || found == 0)

@@ -116,7 +116,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Closes the segment: completes its index file, so that the next start need not scan the segment.
+    /// Closes the segment: completes its index file, so that the next startup need not scan the segment.
     pub async fn seal(&mut self) {
         self.keep_index(true).await;
     }
@@ -130,10 +130,10 @@ impl Writer {
 
     async fn keep_index(&mut self, seal: bool) {
         if let Err(error) = self.write_index(seal).await {
-            tracing::warn!(segment = self.segment.file().path(), %error, "cannot write a segment's index file: the next start scans the segment");
+            tracing::warn!(segment = self.segment.file().path(), %error, "cannot write a segment's index file: the next startup scans the segment");
             self.index_file = IndexFile::Abandoned;
-            // The file must not be taken for the index of batches that are written from now on. If it cannot be
-            // removed either, its seal and offsets do not match the segment, and the next start rebuilds it.
+            // The file must not be taken for the index of batches that are written from now on. If it cannot be removed either,
+            // its seal and offsets do not match the segment, and the next startup rebuilds it.
             let _ = self.disk.remove(&self.segment.index_path()).await;
         }
     }

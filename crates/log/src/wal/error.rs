@@ -1,12 +1,12 @@
-//! Errors of the WAL, as facts that its owner can act on.
+//! The errors of the WAL, with variants that its owner can act on.
 
 use std::io;
 
-/// What an operator can do about a metadata log that is corrupt or missing. A copy lacks the votes and entries since it was made,
-/// which other voters count on, so it is the last resort.
-pub const REMEDY: &str = "If this node is one of fewer than three voters, restore its metadata log from a copy, or recover the \
-                          cluster from another node's with `norn metadata recover`. Any other node gets a new one when it starts, \
-                          once a majority of the voters runs without it";
+/// The advice to an operator for a corrupt or missing metadata log. Restoring a copy is the last resort, because the copy lacks
+/// later votes and entries that other voters rely on.
+pub const REMEDY: &str = "If this node is one of fewer than three voters, restore its metadata log from a copy, or \
+    recover the cluster from another node's log with `norn metadata recover`. Any other node gets a new metadata log at startup, \
+    once a majority of the voters is running without it";
 
 /// Why the WAL could not be opened or can no longer be used.
 #[derive(Debug, thiserror::Error)]

@@ -35,7 +35,7 @@ pub struct Record {
     pub payload: Bytes,
 }
 
-/// What opening found, for the start's log line.
+/// A summary of the WAL's recovery, for the startup log line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WalRecovery {
     pub segments: usize,
@@ -55,7 +55,7 @@ struct Segment {
     bytes: u64,
 }
 
-/// An open WAL, which one task owns. After any method has failed, the WAL is stopped for good.
+/// An open WAL, which one task owns. After any method fails, the WAL is permanently stopped.
 #[derive(Debug)]
 pub struct Wal {
     disk: Disk,
@@ -80,7 +80,7 @@ impl Wal {
         Wal::open_if(disk, dir, config, visit, |_| Ok(())).await
     }
 
-    /// As [`Wal::open`], if `accept` has no objection to what was found. Otherwise no file is changed.
+    /// Like [`Wal::open`], but only if `accept` approves the recovery result. Otherwise no file is changed.
     pub async fn open_if<E: From<WalError>>(
         disk: Disk,
         dir: &str,
@@ -150,9 +150,9 @@ impl Wal {
         Ok(())
     }
 
-    /// Removes segments whose records all have an index of at most `index`, oldest first, but never the active
-    /// segment. The caller has a durable snapshot at `index` or later, and has appended again what else the log must
-    /// still have.
+    /// Removes the segments whose records all have an index of at most `index`, oldest first, but never the active segment. The
+    /// caller must have a durable snapshot at `index` or later, and must have re-appended any other record that the log still
+    /// needs.
     pub async fn drop_prefix(&mut self, index: u64) -> Result<(), WalError> {
         if self.stopped {
             return Err(WalError::Stopped);

@@ -83,8 +83,10 @@ pub fn recover(first_sequence: u64, bytes: &Bytes, last: bool) -> Result<Recover
     for frame in scan.frames {
         let position = frame.at as u64;
         let batch = decode_batch(frame.payload);
-        records
-            .extend(batch.ok_or(SegmentError::Corrupt { at: position, what: "a batch of wrong lengths" })?);
+        records.extend(
+            batch
+                .ok_or(SegmentError::Corrupt { at: position, what: "a batch has invalid record lengths" })?,
+        );
     }
     Ok(Recovered { records, end: at, next_sequence, torn })
 }

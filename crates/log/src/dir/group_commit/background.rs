@@ -1,4 +1,4 @@
-//! Decides on the work that keeps a free file ahead in the journal's ring: syncs of segments, and the preparation of files. Pure.
+//! Plans the background work that keeps the next file of the journal's ring free: segment fsyncs and file preallocation. Pure.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,7 +23,7 @@ pub(super) enum BackgroundDone {
     },
 }
 
-/// The work that keeps a free file ahead in the journal's ring: syncs of segments, and the preparation of files.
+/// The background work that keeps the next file of the journal's ring free: segment fsyncs and file preallocation.
 #[derive(Default)]
 pub(super) struct Background {
     /// The segments that are being synced, each with whether its log still exists.
@@ -34,7 +34,7 @@ pub(super) struct Background {
 }
 
 impl Background {
-    /// Whether a task is in progress or due, which may give the journal space.
+    /// Returns whether a task that may free journal space is running or due.
     pub fn has_work(&self, ring: &Ring) -> bool {
         ring.is_preparing || !self.syncs.is_empty() || self.next(ring).is_some()
     }
@@ -59,7 +59,7 @@ impl Background {
         Some(task)
     }
 
-    /// Takes over a task's result. An error names a segment whose log has to go offline.
+    /// Handles a task's result. An error names a segment whose log must go offline.
     pub fn done(
         &mut self,
         done: BackgroundDone,
@@ -75,7 +75,7 @@ impl Background {
             }
             BackgroundDone::Prepared(_, _, Err(error)) => {
                 // Without more journal files, group commits sync in place, which is slower and as safe.
-                tracing::warn!(dir, %error, "cannot prepare a journal file; small writes to many partitions get slower");
+                tracing::warn!(dir, %error, "cannot prepare a journal file; small writes to many partitions will be slower");
                 self.growth = self.growth.after_failure();
             }
             BackgroundDone::Synced { before, key, result } => {
@@ -90,7 +90,7 @@ impl Background {
         Ok(())
     }
 
-    /// A log was removed. The failure of its sync must not strike a new log with that name.
+    /// Handles a log's removal. A failure of its pending fsync must not affect a new log with the same name.
     pub fn forget_log(&mut self, name: &Arc<str>) {
         for ((log, _), has_log) in &mut self.syncs {
             *has_log &= log != name;

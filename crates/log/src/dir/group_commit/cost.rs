@@ -1,5 +1,5 @@
-//! Chooses between a sync in place and a copy into the journal by their costs. Pure, but for choices that only a
-//! simulation makes.
+//! Chooses by cost between an fsync of the segment file (in place) and a copy into the journal. Pure, except for choices that
+//! only a simulation makes.
 
 /// The dirty bytes of a segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,8 +16,8 @@ pub(super) const JOURNAL_FILES_MIN: usize = 3;
 /// With more dirty bytes than this, writing them twice costs as much as a second fdatasync: 64 KiB took 0.07 ms
 /// either way.
 pub(super) const JOURNAL_FILE_BYTES_MAX: u64 = 64 << 10;
-/// Fewer files are copied if they have at most this many dirty bytes each. An fdatasync after an append also commits the
-/// file system's own journal, with all that others have changed; one of preallocated space does not.
+/// The size limit for copying when there are only a few dirty files. Copying still pays off, because an fdatasync after an append
+/// also commits the file system's own journal, including unrelated changes. An fdatasync of preallocated space does not.
 pub(super) const FEW_FILES_BYTES_MAX: u64 = 16 << 10;
 
 /// Selects the files whose ranges are copied into the journal, at most `bytes_max` in all. The others are synced in

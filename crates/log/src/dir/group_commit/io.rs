@@ -1,4 +1,4 @@
-//! Performs the I/O that the planner orders, and turns its completions into the planner's events.
+//! Performs the I/O that the planner requests, and turns completions into planner events.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -62,7 +62,7 @@ impl InFlight {
         Observation::WritesJournal { root, path, position, bytes: buffers.concat() }
     }
 
-    /// Waits until an operation completes. Pending for ever if there is none. Cancel-safe.
+    /// Waits until an operation completes. Pending forever if there is none. Cancel-safe.
     pub async fn next(&mut self) -> Event {
         let Self { syncs, journal, background, .. } = self;
         norn_env::select! {

@@ -23,7 +23,8 @@ const NOTE_BYTES_MAX: usize = 320;
 /// The journal's write in flight.
 pub(super) struct JournalWrite {
     write: PlannedWrite,
-    /// The segments with a `Truncating` entry. Replayed without its `Truncated`, that would also truncate later writes.
+    /// The segments with a `Truncating` entry. If that entry were replayed without its `Truncated`, it would also truncate later
+    /// writes.
     truncating: Vec<SegmentKey>,
     /// The logs that wait for the write. Empty if it only records flushed offsets.
     pub logs: Vec<LogKey>,
@@ -41,8 +42,8 @@ impl Planner {
         }
     }
 
-    /// Begins the journal's write for this group commit, unless one is in flight or nothing needs it. Each log that needs the write
-    /// waits for it. Only the segments that it copies keep their mark.
+    /// Starts the journal write for this group commit, unless one is in flight or none is needed. Each log that needs the write
+    /// waits for it. Only the segments that are actually copied stay marked as copied.
     pub(super) fn begin_copy(&mut self, ready: &mut [LogCommit], now: Instant, actions: &mut Vec<Action>) {
         if self.journal.is_some() {
             return ready.iter_mut().for_each(LogCommit::sync_in_place);
@@ -53,7 +54,7 @@ impl Planner {
 
         let bytes: u64 = ready.iter().map(|commit| commit.bytes).sum();
         let mut frame = GroupCommitEncoder::new(ready.len(), bytes as usize);
-        // These entries come before the group commit's own, since the last flushed offset of a log counts.
+        // These entries must precede the group commit's own, since a log's last recorded flushed offset wins.
         let mut recorded = self.add_unrecorded(&mut frame);
         let mut added = self.add_commits(ready, &mut frame);
         let mut write = self.ring.plan(frame.finish(), || self.logs.states());
@@ -162,7 +163,7 @@ impl Planner {
         }
     }
 
-    /// Takes over the epoch changes of the next frame: later checkpoints of the journal must repeat them.
+    /// Applies the next frame's epoch changes to the recorded state, because later journal checkpoints must repeat them.
     fn change_epochs(&mut self, commit: &LogCommit) {
         for change in commit.epoch_changes() {
             let index = self.logs.find_or_add(commit.key, &commit.log);
@@ -173,19 +174,19 @@ impl Planner {
         }
     }
 
-    /// Whether epochs use much of a checkpoint, so that logs should save them to their files.
+    /// Returns whether epochs use much of a checkpoint, so that logs should save them to their files.
     pub fn has_many_epochs(&self) -> bool {
         self.epochs_bytes > self.config.file_bytes as usize / 3
     }
 
-    /// Whether pending high watermarks are to be recorded now. If not, this schedules them.
+    /// Returns whether pending high watermarks are to be recorded now. If not, this schedules them.
     pub fn records_high_watermarks(&mut self, now: Instant) -> bool {
         self.has_pending_high_watermarks = true;
         self.unrecorded.expect(now);
         self.unrecorded.due(now).is_some()
     }
 
-    /// Takes over the latest high watermarks of logs.
+    /// Stores the logs' latest high watermarks.
     pub(super) fn set_high_watermarks(&mut self, newest: Vec<HighWatermark>, now: Instant) {
         self.has_pending_high_watermarks = false;
         self.unrecorded.is_expecting = false;
@@ -216,15 +217,16 @@ impl Planner {
         count
     }
 
-    /// Whether the log is truncated below a high watermark that the journal may have. A start would take that for a loss.
+    /// Returns whether the log is being truncated below a high watermark that the journal may hold. Startup would mistake that
+    /// for data loss.
     pub(super) fn revokes_unflushed(&self, commit: &LogCommit) -> bool {
         let recorded =
             self.logs.state(commit.key, &commit.log).and_then(|log| log.unflushed_high_watermark());
         commit.file_changes().filter_map(truncated_to).any(|to| Some(to.end) < recorded)
     }
 
-    /// Schedules another record of the high watermarks above flushed offsets, since a checkpoint omits them. They may take a
-    /// quarter of a journal file.
+    /// Schedules the high watermarks above flushed offsets to be recorded again, since a checkpoint omits them. They may use up
+    /// to a quarter of a journal file.
     fn repeat_unflushed(&mut self, now: Instant) {
         let mut space = self.config.file_bytes as usize / 4;
         for (index, log) in self.logs.iter().filter(|(_, log)| log.state.unflushed_high_watermark().is_some())
@@ -237,7 +239,7 @@ impl Planner {
 
     /// The journal's write has completed.
     pub(super) fn journal_written(&mut self, result: io::Result<()>, now: Instant) -> Result<(), SyncError> {
-        let journal = self.journal.take().expect("a write to the journal that ended had begun");
+        let journal = self.journal.take().expect("a completed journal write was started before");
         let JournalWrite { write, truncating, logs, synced } = journal;
         self.copies_wait_until = None;
         if let Err(error) = result {

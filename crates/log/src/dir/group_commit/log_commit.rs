@@ -1,4 +1,4 @@
-//! One log's part in a group commit: its submissions, and the tickets that wait for them. Pure.
+//! One log's part of a group commit: its submissions, and the flush futures (tickets) that wait for them. Pure.
 
 use super::cost::DirtyBytes;
 use super::queue::Submission;
@@ -25,12 +25,12 @@ pub(super) struct DirtyFile {
 pub(super) struct LogCommit {
     pub key: LogKey,
     pub log: Arc<str>,
-    /// The journal records these in their order, and their tickets resolve in it.
+    /// The log's submissions. The journal records them in this order, and their tickets resolve in the same order.
     submissions: Vec<Submission>,
     pub files: Vec<DirtyFile>,
     /// Writes and syncs that have not completed.
     pub pending_io: usize,
-    /// An I/O operation has failed, and with it all tickets.
+    /// Whether an I/O operation has failed, which fails all tickets.
     pub failed: bool,
     /// The log was opened since its last group commit.
     pub opened: bool,
@@ -38,8 +38,8 @@ pub(super) struct LogCommit {
     pub deletes: bool,
     /// Bytes of the log's ranges.
     pub bytes: u64,
-    /// The journal must record the log's file changes before the tickets resolve. This never becomes false again: the
-    /// journal may already have entries that the changes revoke.
+    /// Whether the journal must record the log's file changes before the tickets resolve. Once true it stays true, because the
+    /// journal may already hold entries that the changes invalidate.
     pub must_record: bool,
     /// The journal's write that the log waits for also records its flushed offset.
     pub records_flushed: bool,
@@ -92,12 +92,12 @@ impl LogCommit {
         self.bytes += range.len;
     }
 
-    /// Whether the journal gets any of the ranges.
+    /// Returns whether the journal gets any of the ranges.
     pub fn has_copies(&self) -> bool {
         self.files.iter().any(|file| file.is_copied)
     }
 
-    /// Whether no file is synced in place.
+    /// Returns whether no file is synced in place.
     pub fn is_all_copied(&self) -> bool {
         self.files.iter().all(|file| file.is_copied)
     }
@@ -109,7 +109,7 @@ impl LogCommit {
         }
     }
 
-    /// Whether the log changes its files, or is removed.
+    /// Returns whether the log changes its files, or is removed.
     pub fn changes_files(&self) -> bool {
         self.deletes || self.file_changes().next().is_some()
     }
@@ -136,8 +136,8 @@ impl LogCommit {
         })
     }
 
-    /// The journal's entries for this log: the ranges of the copied files; the file changes, if the journal must
-    /// record them or they revoke a part of these ranges; and the flushed offset, if all ranges are copied.
+    /// Adds this log's entries to the journal frame. They are the ranges of the copied files, the file changes if they must be
+    /// recorded or invalidate part of those ranges, and the flushed offset if all ranges are copied.
     pub fn add_entries(&self, frame: &mut GroupCommitEncoder) {
         let log = &self.log;
         let all_copied = self.is_all_copied();
@@ -163,17 +163,17 @@ impl LogCommit {
         }
     }
 
-    /// Whether the log's entries include its file changes and its removal.
+    /// Returns whether the log's entries include its file changes and its removal.
     pub fn records_changes(&self) -> bool {
         self.must_record || self.has_copies()
     }
 
-    /// Whether the log has entries for the journal.
+    /// Returns whether the log has entries for the journal.
     pub fn needs_journal(&self) -> bool {
         self.records_changes() || self.has_epochs()
     }
 
-    /// Whether the log has changed its epochs, which only the journal records.
+    /// Returns whether the log has changed its epochs, which only the journal records.
     pub fn has_epochs(&self) -> bool {
         self.epoch_changes().next().is_some()
     }
@@ -186,7 +186,7 @@ impl LogCommit {
         })
     }
 
-    /// The journal does not record the changes of the log's epochs: the log must write their checkpoint file.
+    /// Declines to record the log's epoch changes in the journal, so the log must write its epoch checkpoint file instead.
     pub fn decline_epochs(&mut self) {
         for declined in self.submissions.extract_if(.., |item| matches!(item, Submission::Epochs(..))) {
             if let Submission::Epochs(_, reply) = declined {
@@ -220,7 +220,7 @@ impl LogCommit {
                     reply.send(Err(error.clone())).is_ok()
                 }
                 Submission::Epochs(_, reply) => reply.send(Err(error.clone())).is_ok(),
-                // The closed channel tells a caller that waits for the state.
+                // A caller that waits for the state learns of the failure from the closed channel.
                 Submission::Describe(_) | Submission::Opened(_) => true,
             };
         }
@@ -233,7 +233,7 @@ fn reached_by(request: &SyncRequest) -> Option<RecoveryPoint> {
     Some(RecoveryPoint { segment: last.segment, position: last.position + last.len, end: request.end })
 }
 
-/// Whether a file change lowers this recovery point.
+/// Returns whether a file change lowers this recovery point.
 pub(super) fn lowers(change: &FileChange, flushed: Option<RecoveryPoint>) -> bool {
     flushed.zip(truncated_to(change)).is_some_and(|(flushed, to)| flushed.limited_to(to) != flushed)
 }

@@ -1,7 +1,7 @@
 //! The recorded states of a disk's logs. Pure.
 //!
 //! A state belongs to a directory name, and outlives the key that its log has while it is open. The table remembers the latest
-//! key of each name, so that a steady sync compares no names.
+//! key of each name, so that syncs in the steady state need no name comparison.
 
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
@@ -56,7 +56,7 @@ impl LogTable {
         self.by_key.get(&key).or_else(|| self.by_name.get(name)).copied()
     }
 
-    /// As [`LogTable::find`], but adds a missing log, and remembers the key.
+    /// Like [`LogTable::find`], but adds a missing log, and remembers the key.
     pub fn find_or_add(&mut self, key: LogKey, name: &Arc<str>) -> LogIndex {
         let index = self.find(key, name).unwrap_or_else(|| self.add(name.clone()));
         if self[index].key != Some(key) {

@@ -1,5 +1,5 @@
-//! Plans group commits: which files are synced in place, which ranges are copied into the journal, and what the
-//! journal records. Pure: it takes submissions and completed I/O as events, orders I/O, and resolves tickets.
+//! Plans group commits: which files are fsynced in place, which ranges are copied into the journal, and what the journal records.
+//! Pure: it takes submissions and I/O completions as events, requests I/O, and resolves flush futures (tickets).
 //!
 //! Nothing is reported durable before a sync has completed that began after the write. A range that only the journal
 //! has durably stays there until its segment is synced. A failed sync is final for its log.
@@ -33,8 +33,8 @@ pub(super) const SYNCS_MAX: usize = 16;
 pub(super) const TIMEOUT: Duration = Duration::from_millis(5);
 /// Epochs may fill 1/`EPOCHS_SHARE` of a journal file, in the checkpoint at its beginning.
 const EPOCHS_SHARE: usize = 2;
-/// How long a group commit that wants to copy waits for the journal's write in flight. A disk that needs longer hangs,
-/// and syncs many files no faster.
+/// How long a group commit that wants to copy waits for the journal write in flight. A disk that takes longer is hanging, and
+/// would not fsync many files any faster.
 pub(super) const COPY_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// A completed sync of a segment.
@@ -57,11 +57,11 @@ pub(super) enum Event {
     Background(BackgroundDone),
     /// Time has passed.
     Tick,
-    /// The directory is closing. The clean-shutdown marker will have what the journal does not record any more.
+    /// The directory is closing. The clean-shutdown marker will hold the state that the journal no longer records.
     Closing,
 }
 
-/// I/O that the planner orders.
+/// An I/O operation that the planner requests.
 pub(super) enum Action {
     /// Sync a segment in place.
     Sync { log: LogKey, key: SegmentKey, file: File, before: u64 },
@@ -87,8 +87,8 @@ pub(super) struct Planner {
     pub(super) logs: LogTable,
     /// Bytes of the epochs in `logs`, for which a checkpoint of the journal must have space.
     pub(super) epochs_bytes: usize,
-    /// Logs that end at their flushed offset once all syncs are done: those that were opened, and those that a clean
-    /// shutdown closed.
+    /// The logs that end at their flushed offset once all fsyncs are done: those opened by this process, and those closed by a
+    /// clean shutdown.
     recovered: BTreeSet<Arc<str>>,
     pub(super) unrecorded: Unrecorded,
     /// The logs in `commits`, `pending` and `awaiting_journal`.
@@ -183,17 +183,17 @@ impl Planner {
         Ok(())
     }
 
-    /// Whether the next group commit may begin.
+    /// Returns whether the next group commit may begin.
     pub fn gathers(&self) -> bool {
         self.timeout.is_none()
     }
 
-    /// Whether the log takes part in no group commit, so that more of it may be submitted.
+    /// Returns whether the log takes part in no group commit, so that more of it may be submitted.
     pub fn accepts(&self, log: LogKey) -> bool {
         !self.busy.contains(&log)
     }
 
-    /// Whether logs wait for a group commit.
+    /// Returns whether logs wait for a group commit.
     pub fn is_busy(&self) -> bool {
         !self.commits.is_empty() || self.has_waiting()
     }
@@ -202,12 +202,12 @@ impl Planner {
         !self.pending.is_empty() || !self.awaiting_journal.is_empty()
     }
 
-    /// Whether no log waits, and no write to the journal is in flight.
+    /// Returns whether no log waits, and no write to the journal is in flight.
     pub fn is_idle(&self) -> bool {
         !self.is_busy() && self.journal.is_none()
     }
 
-    /// Whether a sync of a log has failed. Only a replay of the journal restores such a log.
+    /// Returns whether a sync of a log has failed. Only a replay of the journal restores such a log.
     pub fn has_failed(&self) -> bool {
         !self.failed.is_empty()
     }
@@ -317,13 +317,13 @@ impl Planner {
         has_space
     }
 
-    /// Declines changes of epochs that the journal has no space for. It repeats all that it has accepted at the beginning
-    /// of each of its files, until the log has saved them.
+    /// Declines the epoch changes that the journal has no space for. The journal repeats every accepted change at the start of
+    /// each of its files, until the log has written its epoch checkpoint.
     fn decline_epochs(&self, ready: &mut [LogCommit]) {
         let has_no_journal = !self.has_journal() && self.background.growth.has_failed();
         let mut bytes = self.epochs_bytes;
         for commit in ready.iter_mut().filter(|commit| commit.has_epochs()) {
-            // A start would apply earlier changes in the journal to a file with later ones.
+            // Startup would apply the journal's earlier changes to a checkpoint file that already has later ones.
             let has_earlier =
                 self.logs.state(commit.key, &commit.log).is_some_and(|log| !log.epochs.is_empty());
             let with_commit =
@@ -337,12 +337,12 @@ impl Planner {
         }
     }
 
-    /// Whether the journal has any frame, or will have once the write in flight completes.
+    /// Returns whether the journal has any frame, or will have once the write in flight completes.
     fn has_journal(&self) -> bool {
         self.ring.is_used() || self.journal.is_some()
     }
 
-    /// Whether a replay would undo the log's file changes if the journal did not record them.
+    /// Returns whether a replay would undo the log's file changes if the journal did not record them.
     fn must_record_changes(&self, commit: &LogCommit) -> bool {
         let flushed = self.logs.state(commit.key, &commit.log).map(|log| log.flushed);
         let key = |segment| (commit.log.clone(), segment);
@@ -360,8 +360,8 @@ impl Planner {
             && (deletes_live_log || commit.file_changes().any(must) || self.revokes_unflushed(commit))
     }
 
-    /// Applies truncations and removals to the recorded state first, so that the journal never records what they
-    /// revoke.
+    /// Applies truncations and removals to the recorded state first, so that the journal never records offsets that they
+    /// invalidate.
     fn truncate_state(&mut self, commit: &LogCommit) {
         if commit.deletes {
             self.remove_log(&commit.log);
@@ -418,13 +418,13 @@ impl Planner {
         }
     }
 
-    /// A segment's sync has failed. What is durable of the segment is unknown, so its log goes offline.
+    /// Handles a failed fsync of a segment. The segment's durable content is unknown, so its log goes offline.
     fn fail(&mut self, key: SegmentKey, error: &io::Error) {
         let (name, segment) = &key;
         tracing::error!(
             code = "segment-sync-failed",
             log = %name, segment = segment.0, %error,
-            "sync of a segment failed: its log is offline until the next start"
+            "sync of a segment failed: its log is offline until the next startup"
         );
         let error = SyncError::new(format!("sync of segment {} of {name} failed: {error}", segment.0));
         self.failed.insert(name.clone(), error.clone());

@@ -1,5 +1,5 @@
-//! Submissions of logs that no group commit has taken yet. Any thread adds to the queue; the group commits' task
-//! takes from it.
+//! The queue of log submissions that no group commit has taken yet. Any thread may add to it, and the group commit task takes
+//! from it.
 //!
 //! Its length is bounded by what callers have in flight: a log submits what it has appended, and the permits of the
 //! connections bound appends.
@@ -48,7 +48,7 @@ struct Registered {
     /// The name of the log's directory.
     name: Arc<str>,
     submissions: Vec<Submission>,
-    /// Where the log last added to the pending high watermarks. They may have been taken since.
+    /// The index of the log's last entry in the pending high watermarks. It is stale if those have been taken since.
     high_watermark_at: usize,
 }
 
@@ -66,12 +66,13 @@ struct State {
     unopenable: BTreeSet<Arc<str>>,
     /// The latest high watermarks that the journal has not recorded.
     high_watermarks: Vec<HighWatermark>,
-    /// A submission is pending that should be committed at once. Changes of epochs alone wait for others.
+    /// Whether a pending submission should be committed immediately. Epoch changes alone wait to be batched with other
+    /// submissions.
     urgent: bool,
     next_key: u64,
     /// A group commit is in progress.
     busy: bool,
-    /// A log has begun its sync with its write, and has not submitted yet.
+    /// Whether a log has started an early fsync together with its write, and has not submitted that write yet.
     early: bool,
     closed: bool,
 }
@@ -86,7 +87,7 @@ impl State {
                 || waiting
                     .flat_map(|log| &log.submissions)
                     .all(|item| matches!(item, Submission::Epochs(..))),
-            "only changes of epochs wait for others"
+            "only leader epoch changes may wait without triggering a group commit"
         );
     }
 
@@ -121,7 +122,8 @@ impl State {
 pub(in crate::dir) struct Queue {
     state: Mutex<State>,
     added: Notify,
-    /// Logs should save their epochs to their files, since those in the journal use too much of it. Each append reads this.
+    /// Whether logs should write their epoch checkpoint files, because epochs use too much of the journal. Each append reads this
+    /// flag.
     should_save_epochs: AtomicBool,
     /// The durations of syncs. The group commit task measures them, and the directory reports them.
     pub sync_times: SyncTimes,
@@ -161,7 +163,7 @@ impl Queue {
         self.state().remove(key);
     }
 
-    /// As [`Queue::unregister`], for a log that failed to open: its end is unknown.
+    /// Like [`Queue::unregister`], for a log that failed to open: its end is unknown.
     pub fn unregister_unopenable(&self, key: LogKey) {
         let mut state = self.state();
         let name = state.remove(key);
@@ -174,17 +176,17 @@ impl Queue {
         state.open.iter().filter_map(|key| state.logs.get(key)).map(|log| log.name.clone()).collect()
     }
 
-    /// Whether any log is open.
+    /// Returns whether any log is open.
     pub fn has_open_logs(&self) -> bool {
         !self.state().open.is_empty()
     }
 
-    /// Whether the log failed to open, and was not opened since.
+    /// Returns whether the log failed to open, and was not opened since.
     pub fn is_unopenable(&self, name: &str) -> bool {
         self.state().unopenable.contains(name)
     }
 
-    /// As [`Queue::unregister`], for a log that was not opened: its next registration still counts as the first.
+    /// Like [`Queue::unregister`], for a log that was not opened: its next registration still counts as the first.
     pub fn unregister_unopened(&self, key: LogKey) {
         let mut state = self.state();
         let name = state.remove(key);
@@ -226,7 +228,7 @@ impl Queue {
         self.added.notify_one();
     }
 
-    /// Whether a pending submission should be committed at once.
+    /// Returns whether a pending submission should be committed at once.
     pub fn is_urgent(&self) -> bool {
         self.state().urgent
     }
@@ -253,7 +255,7 @@ impl Queue {
             taken.push((log, name.clone(), items));
         }
         state.urgent &= !state.waiting.is_empty();
-        // If its write failed, the log submits nothing: then another log's group commit frees the claim.
+        // A log whose write failed submits nothing, so another log's group commit must release its early-fsync reservation.
         state.early &= taken.is_empty();
         state.assert_consistent();
         taken
@@ -279,7 +281,7 @@ impl Queue {
         }
     }
 
-    /// Whether high watermarks are pending.
+    /// Returns whether high watermarks are pending.
     pub fn has_high_watermarks(&self) -> bool {
         !self.state().high_watermarks.is_empty()
     }
@@ -299,8 +301,8 @@ impl Queue {
         self.state().busy = busy;
     }
 
-    /// See [`GroupCommit::claim_early_sync`]. A log that writes alone saves the round trip to the group commits'
-    /// task. Where several logs write, gathering them saves more.
+    /// See [`GroupCommit::claim_early_sync`]. A log that is the only writer saves the round trip to the group commit task. With
+    /// several writers, batching them saves more.
     fn claim_early_sync(&self, bytes: u64) -> bool {
         let is_copied = bytes <= FEW_FILES_BYTES_MAX;
         if is_copied {
@@ -317,7 +319,7 @@ impl Queue {
         self.added.notified().await;
     }
 
-    /// Whether no submission is pending.
+    /// Returns whether no submission is pending.
     pub fn is_empty(&self) -> bool {
         self.state().waiting.is_empty()
     }

@@ -1,6 +1,6 @@
 //! Whether the planner may prepare more files of the journal. Pure.
 
-/// Whether the ring may grow. After a failure it does not grow until it must, and then there is one more attempt.
+/// Whether the ring may grow. After a failure, growth is retried only once, when the journal runs out of space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum RingGrowth {
     #[default]

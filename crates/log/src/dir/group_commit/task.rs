@@ -22,8 +22,7 @@ use crate::dir::log_state::LogStates;
 use crate::dir::JournalConfig;
 use crate::durability::SyncError;
 
-/// How long changes of epochs wait for others: partitions that are elected together follow each other within this
-/// time.
+/// How long epoch changes wait to be batched. Partitions whose leaders are elected together submit within this time.
 const GATHERING: Duration = Duration::from_millis(20);
 
 /// The state of the group commit task.
@@ -32,7 +31,7 @@ pub(in crate::dir) struct GroupCommitTask {
     planner: Planner,
     in_flight: InFlight,
     timer: Option<(Instant, BoxFuture<'static, ()>)>,
-    /// When pending changes of epochs are committed, if no caller waits for them before.
+    /// The time at which pending epoch changes are committed, unless a caller waits for them earlier.
     gathering: Option<Instant>,
     duty: Duty,
 }
@@ -53,9 +52,8 @@ impl GroupCommitTask {
         GroupCommitTask { queue, planner, in_flight, timer: None, gathering: None, duty }
     }
 
-    /// Runs until the directory is closed. Returns the clean-shutdown marker, or why the directory is offline. `None`
-    /// means that there must be no marker, since a sync of a log failed or a log is still open: the next start
-    /// recovers.
+    /// Runs until the directory is closed. Returns the clean-shutdown marker, or why the directory is offline. `None` means that
+    /// there must be no marker, since a sync of a log failed or a log is still open: the next startup recovers.
     pub async fn run(mut self, mut closing: Shutdown) -> Result<Option<CleanShutdown>, SyncError> {
         let mut closed = false;
         let shown = norn_env::pending::PendingWork::of("group commits");
@@ -64,7 +62,7 @@ impl GroupCommitTask {
                 break Err(error);
             }
             if closed && (self.planner.has_failed() || self.queue.has_open_logs()) {
-                // Waiting for a log that hangs would gain nothing, since the next start replays the journal anyway.
+                // Waiting for a log that hangs would gain nothing, since the next startup replays the journal anyway.
                 break Ok(false);
             }
             if closed && self.planner.is_idle() && self.queue.is_empty() {
@@ -134,9 +132,10 @@ impl GroupCommitTask {
                     Event::Tick
                 }
                 () = self.queue.added() => {
-                    // The logs that have written together submit one after the other.
+                    // Yield first, so that the other logs that wrote in the same batch can submit too.
                     task::gather().await;
-                    // On a busy node that takes long, and a write that has ended meanwhile must not seem to hang.
+                    // Yielding takes long on a busy node, so check for completions: a write that has finished meanwhile must not
+                    // appear to hang.
                     self.in_flight.next().now_or_never().unwrap_or(Event::Tick)
                 }
                 () = closing.signaled(), if !closed => Event::Closing,

@@ -1,9 +1,9 @@
 //! Tracks flushed offsets and high watermarks that the journal has not recorded yet, and when to record them. Pure.
 //!
-//! A log that was synced in place is durable without the journal, and its tickets do not wait for a record. Its
-//! flushed offset is recorded twice: soon, by a write that a killed process leaves behind; and less often, by a
-//! synced write that a power loss leaves too. So a start after a kill scans the last few milliseconds, one after a
-//! power loss the last half second. All records before that are known to have been durable.
+//! A log that was fsynced in place is durable without the journal, so its tickets do not wait for a journal entry. Its flushed
+//! offset is recorded twice: soon, by an unsynced write that survives a process kill; and less often, by a synced write that also
+//! survives a power loss. So startup scans the last few milliseconds of records after a kill, and the last half second after a
+//! power loss. All earlier records are known to have been durable.
 
 use super::log_table::LogIndex;
 use norn_env::clock::{Duration, Instant};
@@ -14,8 +14,8 @@ const WRITE_AFTER: Duration = Duration::from_millis(20);
 /// A new flushed offset is durable in the journal after this time. A sync of the journal takes 0.04 to 3 ms, so that
 /// it delays less than one in a hundred syncs of logs.
 const SYNC_AFTER: Duration = Duration::from_millis(500);
-/// The record is synced earlier once this many bytes were synced in place. That is less than the tail that a start
-/// writes again (see `partition::segment_recovery`), and worth the cost of a sync.
+/// The journal entry is synced earlier once this many bytes were fsynced in place. That is less than the tail that startup
+/// rewrites (see `partition::segment_recovery`), and is worth the cost of an fsync.
 const SYNC_BYTES: u64 = 16 << 20;
 
 /// The most bytes of a log's flushed offset and high watermarks in a frame.
@@ -23,7 +23,7 @@ pub(super) fn record_bytes(log: &str) -> usize {
     27 + 2 * 11 + 3 * log.len()
 }
 
-/// How the journal records.
+/// The way in which the journal records offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Record {
     /// Record by a write without a sync.
@@ -43,7 +43,7 @@ pub(super) struct Unrecorded {
     bytes: u64,
     write_at: Option<Instant>,
     sync_at: Option<Instant>,
-    /// High watermarks are pending elsewhere, and are added when the next record is due.
+    /// Whether high watermarks are pending in the queue. They are added when the next journal entry is due.
     pub is_expecting: bool,
 }
 
@@ -61,7 +61,7 @@ impl Unrecorded {
         self.schedule(now);
     }
 
-    /// Schedules a record of high watermarks that are not here yet. Records of other logs do not cancel it.
+    /// Schedules a journal write for high watermarks that are still in the queue. Writes for other logs do not cancel it.
     pub fn expect(&mut self, now: Instant) {
         self.is_expecting = true;
         self.schedule(now);
@@ -93,12 +93,15 @@ impl Unrecorded {
 
     /// Asserts that a synced record is scheduled while there is something to record.
     pub fn assert_scheduled(&self, has_pending_high_watermarks: bool) {
-        assert_eq!(self.is_expecting, has_pending_high_watermarks, "pending high watermarks are expected");
+        assert_eq!(
+            self.is_expecting, has_pending_high_watermarks,
+            "the expected and the pending high watermarks agree"
+        );
         let has_news = self.is_expecting || !self.logs.is_empty();
         assert!(!has_news || self.sync_at.is_some(), "each new offset becomes durable in the journal");
     }
 
-    /// How to record now, if a record is due.
+    /// Returns the kind of journal write that is due now, if any.
     pub fn due(&self, now: Instant) -> Option<Record> {
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         match () {
@@ -108,7 +111,7 @@ impl Unrecorded {
         }
     }
 
-    /// When the next record is due, if nothing moves before.
+    /// Returns when the next journal write is due, if no offset changes before then.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.write_at.into_iter().chain(self.sync_at).min()
     }

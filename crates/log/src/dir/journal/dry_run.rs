@@ -1,6 +1,6 @@
 //! Follows the writes to a journal, and tells the simulator what their replay would do to a live log. Pure.
 //!
-//! While the machine has power, the segments have every write. So a replay must change nothing, and must miss no flushed record.
+//! Without a power loss, the segments contain every write. So a replay must change nothing, and must miss no flushed record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::dir::log_state::LogStates;
 use crate::numbered_name;
 use crate::segment::LOG_SUFFIX;
 
-/// The frames of one process that a start would replay.
+/// The frames of one process that startup would replay.
 #[doc(hidden)]
 #[derive(Default)]
 pub struct JournalDryRun {

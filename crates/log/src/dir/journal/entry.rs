@@ -60,15 +60,16 @@ pub(in crate::dir) enum Change {
     /// The log's flushed offset, by the ranges of this group commit or by a sync in place.
     Flushed(RecoveryPoint),
     File(FileChange),
-    /// The log's high watermark. A value above the flushed offset only says that the records were written. A second entry then
-    /// follows, capped at the flushed offset: Norn 0.2 does not know the difference, and keeps the last value.
+    /// The log's high watermark. A value above the flushed offset only means that the records were written. It is followed by a
+    /// second entry that is capped at the flushed offset, because Norn 0.2 does not know the difference and keeps the last value.
     HighWatermark(Offset),
     Epochs(EpochChange),
     /// The log's directory is about to be removed.
     LogDeleted,
 }
 
-/// Pieces of ranges up to this length are joined. Copying one costs less than its own step in the CRC and in the write.
+/// Pieces of ranges up to this length are concatenated. Copying one costs less than a separate buffer does in the CRC and in the
+/// write.
 const SHORT_BYTES_MAX: usize = 2 << 10;
 /// The usual bytes of a log's entries.
 const LOG_BYTES: usize = 128;
@@ -77,7 +78,7 @@ const LOG_BYTES: usize = 128;
 pub(in crate::dir) struct GroupCommitEncoder {
     list: BytesMut,
     entries: usize,
-    /// The first piece stands for the list.
+    /// The pieces of the payload. The first is a placeholder for the entry list.
     pieces: Vec<Bytes>,
     /// The short pieces that follow `pieces`.
     joined: BytesMut,
@@ -316,7 +317,7 @@ pub(in crate::dir) mod tests {
             Entry { log: "t-0".into(), change: Change::Range { segment: Offset(0), position: 4, bytes } };
         let Some(Ok(JournalFrame::GroupCommit(read))) = decode(encode_group_commit(&[entry]).concat().into())
         else {
-            panic!("a group commit decodes as one");
+            panic!("an encoded group commit decodes as a group commit");
         };
         let bytes = vec![Bytes::from(whole)];
         assert_eq!(read[0].change, Change::Range { segment: Offset(0), position: 4, bytes });

@@ -1,6 +1,5 @@
-//! A disk's journal: a ring of preallocated files. A group commit copies many small ranges into it and makes them
-//! durable with one fdatasync, and the journal records the flushed offsets of what was synced in place. Only a start
-//! after a crash reads it.
+//! A disk's journal: a ring of preallocated files. A group commit copies many small ranges into it and makes them durable with
+//! one fdatasync, and the journal records the flushed offsets of what was synced in place. Only startup after a crash reads it.
 //!
 //! # Design
 //!
@@ -40,7 +39,7 @@ pub struct JournalConfig {
     /// Number of files in the ring, at least 2: one is written while the segments with ranges in the others are
     /// synced.
     pub files: usize,
-    /// Length of each file, unless a checkpoint needs more than half of that. A start after a crash reads them all.
+    /// Length of each file, unless a checkpoint needs more than half of that. Startup after a crash reads them all.
     pub file_bytes: u64,
 }
 

@@ -1,7 +1,7 @@
 //! Compares a journal that has lost frames with the segments.
 //!
-//! A lost frame may have recorded that a log was truncated, or deleted and created again under its name. What the remaining frames say
-//! of that log is then outdated: they would give it records, a flushed offset and a high watermark that it never had.
+//! A lost frame may have recorded that a log was truncated, or deleted and recreated under the same name. The remaining frames
+//! are then outdated for that log: replaying them would give it records, a flushed offset and a high watermark that it never had.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,7 +19,7 @@ use crate::segment::{self, parse_name, SegmentName, LOG_SUFFIX};
 
 /// Removes from the plan what the segments contradict.
 ///
-/// While the machine has power, a file keeps its length. A segment that is too short then contradicts the journal too.
+/// Without a power loss, a file keeps its length. In that case a segment that is too short also contradicts the journal.
 pub(super) async fn remove(files: &Files, plan: &mut ReplayPlan) -> Result<(), DirError> {
     let had_power = is_boot_noted(files).await?;
     let mut contradicted = BTreeSet::new();
@@ -72,8 +72,8 @@ async fn remove_writes(
     Ok(has_outdated)
 }
 
-/// Lowers a flushed offset that the log does not reach, to the base of its last segment before. The state of a log that cannot be listed
-/// stays: an operator may have moved it, and any other error shows when the log is opened.
+/// Lowers a flushed offset that the log does not reach to the base offset of the last segment before it. If the log cannot be
+/// listed, its state is kept: an operator may have moved it, and any other error surfaces when the log is opened.
 async fn lower_flushed(files: &Files, log: &str, state: &mut LogState) {
     let Ok(listed) = files.disk.list(log).await else { return };
     let RecoveryPoint { segment, position, end } = state.flushed;
@@ -89,8 +89,8 @@ async fn lower_flushed(files: &Files, log: &str, state: &mut LogState) {
         tracing::warn!(
             log,
             flushed = end.0,
-            "the log ends before the flushed offset in the corrupt journal, and counts as truncated or created again since. If it was \
-             neither, it has lost records"
+            "the log ends before the flushed offset in the corrupt journal, so it is assumed to have been truncated or \
+             recreated since. If it was neither, it has lost records"
         );
         state.truncate(RecoveryPoint { segment: base, position: 0, end: base });
     }

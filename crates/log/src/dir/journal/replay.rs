@@ -1,4 +1,4 @@
-//! Replays the journal at a start after a crash: reads its files, and writes their ranges into the segments.
+//! Replays the journal at startup after a crash: reads its files, and writes their ranges into the segments.
 
 use super::entry::{self, JournalFrame, UnknownKind};
 use super::outdated;
@@ -18,7 +18,7 @@ use norn_env::disk::Open;
 /// Segments that are written and synced at once.
 const REPLAYED_TOGETHER: usize = 16;
 
-/// What the replay did, for the start's log line.
+/// A summary of the replay, for the startup log line.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(in crate::dir) struct ReplayReport {
     pub frames: u64,
@@ -154,7 +154,7 @@ impl JournalContent {
             let last = scan.frames.last().map(|last| (last.sequence, path.to_owned()));
             self.newest = self.newest.take().max(last);
 
-            // Behind corrupt bytes, what looks like a frame may be a part of a producer's record.
+            // After corrupt bytes, something that looks like a frame may be part of a producer's record.
             let is_from_start = at == 0;
             for Frame { sequence, at, payload } in scan.frames {
                 match entry::decode(payload) {
@@ -215,7 +215,7 @@ pub(in crate::dir) async fn write_segment(
                 }
                 report.bytes_written += bytes.len() as u64;
                 let write = || file.write_at(*position, vec![bytes.clone()]);
-                // Otherwise a full disk would keep the directory offline until the next start.
+                // Otherwise a full disk would keep the directory offline until the next startup.
                 let written = reserve::with(&files.disk, write).await;
                 written.map_err(files.error("writing", &path))?;
                 length = length.max(*position + bytes.len() as u64);

@@ -1,8 +1,8 @@
 //! Turns the journal's frames, in order, into the writes that each segment needs. Pure.
 //!
-//! An old range never overwrites newer bytes: when a file was truncated, created again or removed, the ranges
-//! recorded before lose what it dropped. The mutants `journal-replayed-over-newer` and `journal-reused-early` show
-//! what happens otherwise.
+//! An old range must never overwrite newer bytes. When a file was truncated, recreated or removed, the ranges recorded earlier
+//! are trimmed or dropped accordingly. The mutants `journal-replayed-over-newer` and `journal-reused-early` show what happens
+//! otherwise.
 
 use super::entry::{Change, Entry, JournalFrame};
 use super::ring::segments_of;
@@ -20,14 +20,13 @@ pub(in crate::dir) enum FileOperation {
     Truncate { len: u64 },
 }
 
-/// What a start has to do before it opens any log, and the states of the logs.
+/// The writes that startup must perform before it opens any log, and the logs' recorded states.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::dir) struct ReplayPlan {
-    /// Operations by log directory and segment, in order. Those on a missing file are void, since the file was
-    /// removed.
+    /// Operations by log directory and segment, in order. Those on a missing file are skipped, since the file was removed.
     pub segments: BTreeMap<(Arc<str>, Offset), Vec<FileOperation>>,
     pub logs: LogStates,
-    /// High watermarks above flushed offsets. While the machine has power, the logs have these records too.
+    /// The high watermarks above flushed offsets. Unless there was a power loss, the logs contain these records too.
     pub written: BTreeMap<Arc<str>, Offset>,
     /// Sequence of the next frame.
     pub next_sequence: u64,
@@ -66,7 +65,7 @@ pub(in crate::dir) fn plan(frames: Vec<(u64, JournalFrame)>) -> ReplayPlan {
 }
 
 impl ReplayPlan {
-    /// Keeps [`ReplayPlan::written`], which holds until a truncation.
+    /// Updates [`ReplayPlan::written`], whose values stay valid until a truncation.
     fn note_written(&mut self, log: &Arc<str>, change: &Change) {
         match change {
             Change::HighWatermark(at) if self.logs.get(log).is_some_and(|state| *at > state.flushed.end) => {

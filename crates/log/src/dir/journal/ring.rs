@@ -1,9 +1,9 @@
 //! The state of the journal's ring: which file is active, which may be used again, and which ranges are durable
 //! nowhere else. Pure: it plans writes, and learns when they are durable.
 //!
-//! A file may be used again once every segment with ranges in it has been synced. The first frame of each file is a
-//! checkpoint, which says from which frame on the journal counts. Until that checkpoint is durable, a start would
-//! still replay older frames, so that changes of their files must be recorded.
+//! A file may be reused once every segment with ranges in it has been fsynced. The first frame of each file is a checkpoint,
+//! which names the oldest frame that must be replayed. Until that checkpoint is durable, startup would still replay older frames,
+//! so changes to their segment files must be recorded.
 //!
 //! A checkpoint has the states of all logs. The files grow with it.
 
@@ -28,7 +28,7 @@ pub(super) fn segments_of(log: &Arc<str>, from: Offset) -> RangeInclusive<Segmen
     (log.clone(), from)..=(log.clone(), Offset(i64::MAX))
 }
 
-/// The most unsynced frames that may follow the latest valid frame at a start: one with flushed offsets, and the two of a write
+/// The most unsynced frames that may follow the latest valid frame at startup: one with flushed offsets, and the two of a write
 /// that begins a file.
 pub(super) const SEQUENCES_UNSURE: u64 = 3;
 
@@ -41,7 +41,7 @@ pub(in crate::dir) struct RingFile {
     len: u64,
     /// Position of the next frame.
     position: u64,
-    /// Sequence of the file's checkpoint; 0 while no frame in it counts.
+    /// The sequence of the file's checkpoint, or 0 if the file has no live frame.
     first_sequence: u64,
     /// Segments with ranges in the file that were not synced since.
     dirty: BTreeMap<SegmentKey, File>,
@@ -64,11 +64,13 @@ pub(in crate::dir) struct Ring {
     next_sequence: u64,
     /// The active file ends with an unsynced frame, which has the next sequence and will be overwritten.
     unsynced_tail: bool,
-    /// The oldest frame that a start would replay.
+    /// The oldest frame that startup would replay.
     live_from: u64,
-    /// A frame in the latest file with an entry about the segment's bytes. A replay begins with a whole file.
+    /// For each segment, a frame in the latest file that has an entry about its bytes. A replay always starts at the beginning of a
+    /// file.
     live: BTreeMap<SegmentKey, u64>,
-    /// Segments that are dirty in the active file, so that their further ranges change nothing. Some may be missing.
+    /// A cache of the segments that are already dirty in the active file, so that further ranges need no update. It may be
+    /// incomplete.
     known_dirty: KeyMap<(Offset, File)>,
     /// Segments whose sync failed. The ring files with their ranges are never used again.
     unsyncable: BTreeSet<SegmentKey>,
@@ -103,7 +105,7 @@ pub(in crate::dir) enum BackgroundTask {
 }
 
 impl Ring {
-    /// Creates a ring of existing files, without any frame that counts. File `first` becomes active first.
+    /// Creates a ring from existing files, with no live frames. File `first` becomes active first.
     pub fn new(config: JournalConfig, found: Vec<Option<File>>, first: usize, next_sequence: u64) -> Ring {
         assert!(found.len() >= 2, "a ring of {} files", found.len());
         let file = |file| RingFile {
@@ -134,19 +136,19 @@ impl Ring {
         self.next_sequence
     }
 
-    /// Whether a replay would write to this segment, so that changes of its file must be recorded.
+    /// Returns whether a replay would write to this segment, so that changes of its file must be recorded.
     pub fn is_live(&self, key: &SegmentKey) -> bool {
         self.live.get(key).is_some_and(|sequence| *sequence >= self.live_from)
     }
 
-    /// As [`Ring::is_live`], for this segment and all later ones of its log.
+    /// Like [`Ring::is_live`], for this segment and all later ones of its log.
     pub fn is_live_from(&self, first: SegmentKey) -> bool {
         let (log, _) = &first;
         let last = (log.clone(), Offset(i64::MAX));
         self.live.range(first..=last).any(|(_, sequence)| *sequence >= self.live_from)
     }
 
-    /// Whether the journal has any frame.
+    /// Returns whether the journal has any frame.
     pub fn is_used(&self) -> bool {
         self.active.is_some()
     }
@@ -245,7 +247,10 @@ impl Ring {
             self.active = Some(write.index);
             self.is_rotating = false;
             let file = &mut self.files[write.index];
-            assert!(file.dirty.is_empty(), "a ring file is used again with ranges that are nowhere else");
+            assert!(
+                file.dirty.is_empty(),
+                "a journal file is reused although it holds the only durable copy of some ranges"
+            );
             file.first_sequence = first_sequence;
             file.position = 0;
             self.known_dirty.clear();
@@ -319,15 +324,15 @@ impl Ring {
         }
     }
 
-    /// Takes over a prepared file with this length.
+    /// Adds a preallocated file of this length to the ring.
     pub fn prepared(&mut self, index: usize, file: File, len: u64) {
         self.files[index].file = Some(file);
         self.files[index].len = len;
     }
 
-    /// The next background task, which prepares or frees the file that follows the active one. The first file is
-    /// prepared only if it is `wanted`. A ring always needs a second file, since the checkpoint of a start must not
-    /// overwrite the frames that the start has just read.
+    /// The next background task, which prepares or frees the file that follows the active one. The first file is prepared only if
+    /// it is `wanted`. A ring always needs a second file, since the checkpoint of startup must not overwrite the frames that the
+    /// start has just read.
     pub fn background_task(
         &self,
         wanted: bool,

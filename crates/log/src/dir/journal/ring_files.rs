@@ -1,7 +1,7 @@
-//! The files of the journal's ring: opened at a start, and preallocated when the ring needs another.
+//! The files of the journal's ring: opened at startup, and preallocated when the ring needs another.
 //!
-//! All files exist before the first frame is written, and one that is not in use is empty. So a start can tell a lost file from an
-//! unused one.
+//! All files exist before the first frame is written, and one that is not in use is empty. So startup can tell a lost file from
+//! an unused one.
 
 use super::entry;
 use super::ring::{Ring, SEQUENCES_UNSURE};
@@ -23,16 +23,17 @@ pub(in crate::dir) const DIR: &str = ".journal";
 const PREPARE_CHUNK_BYTES: usize = 128 << 10;
 /// Bytes of zeros per sync. Group commits wait behind it at the device: for 20 ms if a whole file is synced at once.
 const PREPARE_SYNC_BYTES: u64 = 1 << 20;
-/// After a sync that takes longer, the rest is synced at once. The first writes to a new directory wait for the whole file.
+/// If one fsync takes longer than this, the rest of the file is synced in one go. The first writes to a new directory wait for
+/// the whole file.
 const PREPARE_SYNC_SLOW: Duration = Duration::from_millis(100);
 
 pub(super) fn path(index: usize) -> String {
     format!("{DIR}/{index:04}")
 }
 
-/// Opens the ring once everything in it is durable in the segments. Its first frame is a checkpoint, which is durable
-/// before anything is appended: no later start replays older frames. `newest` is the file with the latest frame, if
-/// the journal was read.
+/// Opens the ring once everything in it is durable in the segments. Its first frame is a checkpoint, which is durable before
+/// anything is appended: no later startup replays older frames. `newest` is the file with the latest frame, if the journal was
+/// read.
 ///
 /// # Errors
 /// Also if no file can be written while something is known of a log. Without its flushed offset, a later start would take corrupt
@@ -54,8 +55,8 @@ pub(in crate::dir) async fn open_ring(
 
     let unused: Vec<String> = (0..config.files).filter(|index| found[*index].is_none()).map(path).collect();
 
-    // The last process may have newest valid frames that it never synced and that this start has not seen. Their
-    // sequences are skipped, so that such a frame is never taken for a new one.
+    // The previous process may have written valid frames that it never synced, and that this startup has not seen. Their
+    // sequences are skipped, so that such a frame is never mistaken for a new one.
     let mut ring = Ring::new(config, vec![None; config.files], first, next_sequence + SEQUENCES_UNSURE);
     for (index, slot) in found.into_iter().enumerate() {
         if let Some((file, len)) = slot {
@@ -72,8 +73,8 @@ pub(in crate::dir) async fn open_ring(
     if !ring.is_used() && logs.values().any(LogState::is_needed) {
         norn_env::sometimes!("rare: startup finds no space for a journal file");
         let error = std::io::Error::other(
-            "no journal file can be written to record how much of each log is durable; free as much space as \
-             internal.journal.file.bytes says, or lower that setting",
+            "no journal file can be written to record how much of each log is durable; free at least \
+             internal.journal.file.bytes of disk space, or lower that setting",
         );
         return Err(files.error("beginning", DIR)(error));
     }
@@ -112,15 +113,14 @@ async fn first_file(
             tracing::warn!(
                 dir = files.dir(),
                 %error,
-                "cannot prepare a journal file; if this start is interrupted, the next one scans more of \
-                 the logs"
+                "cannot prepare a journal file; if this startup is interrupted, the next one scans more of the logs"
             );
             newest.unwrap_or(next)
         }
     }
 }
 
-/// What was found of the ring.
+/// The ring's files as found on disk.
 struct OpenFiles {
     /// The files of a usable size, with their lengths.
     found: Vec<Option<(File, u64)>>,
@@ -138,8 +138,8 @@ async fn open_files(
 ) -> Result<OpenFiles, DirError> {
     let disk = &files.disk;
     disk.create_dir_all(DIR).await.map_err(files.error("creating", DIR))?;
-    // The last process may have died before it synced the names of a log's directory or of a journal file. From now on
-    // this process writes there what must survive a loss of power.
+    // The previous process may have died before it synced the directory entries of a log or of a journal file. This process is
+    // about to write data there that must survive a power loss.
     disk.sync_dir("").await.map_err(files.error("syncing the directory of", DIR))?;
     let mut found: Vec<Option<(File, u64)>> = vec![None; config.files];
     let mut outgrown = None;

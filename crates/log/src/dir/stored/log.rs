@@ -1,4 +1,4 @@
-//! One stored log: its checkpoints, and the segments that a start would keep.
+//! One stored log: its checkpoints, and the segments that startup would keep.
 
 use std::cmp::Reverse;
 use std::io;
@@ -97,8 +97,8 @@ impl<'a> StoredLog<'a> {
         self.segments.iter().map(|segment| replayed_len(segment.file_len, segment.operations)).sum()
     }
 
-    /// Passes all batches to `visit`, and all that is wrong between them, from the segment with offset `from` on. Returns the offset
-    /// that the scan has reached, which is the log end offset unless `visit` has ended it.
+    /// Passes all batches, and every defect between them, to `visit`, starting at the segment with offset `from`. Returns the
+    /// offset that the scan reached, which is the log end offset unless `visit` stopped it.
     pub async fn scan(
         &self,
         from: Offset,

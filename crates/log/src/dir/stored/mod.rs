@@ -1,5 +1,5 @@
-//! Reads the logs of a data directory that no process has open, and changes nothing. Each segment appears as a start would find it
-//! after the replay of the journal, so acknowledged records show even if a loss of power has taken them from their file.
+//! Reads the logs of a data directory that no process has open, without changing anything. Each segment appears as startup would find
+//! it after replaying the journal, so acknowledged records are visible even if a power loss dropped them from their segment file.
 
 mod content;
 mod log;

@@ -18,7 +18,7 @@ pub enum Found<'a> {
     Batch { file: &'a str, position: u64, batch: Batch },
     /// Records that were durable, and are corrupt or missing.
     Corrupt(CorruptRange),
-    /// Bytes after the log's end that were never flushed. The next start truncates them.
+    /// Bytes after the log's end that were never flushed. The next startup truncates them.
     Unfinished { file: &'a str, position: u64, bytes: u64 },
 }
 

@@ -1,4 +1,4 @@
-//! What holds for the planner after each step that succeeds. Production does not check it.
+//! The planner's invariants after each successful step. Production does not check them.
 
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ impl Planner {
         assert!(self.syncs_in_flight <= SYNCS_MAX, "the syncs in flight are bounded");
         assert!(
             self.waiting_syncs.is_empty() || self.syncs_in_flight == SYNCS_MAX,
-            "a sync waits only for others"
+            "an fsync is queued only while the maximum number is in flight"
         );
 
         let may_wait = self.copies_wait_until.is_some();
@@ -75,14 +75,17 @@ impl Planner {
         let in_journal = self.journal.as_ref().map_or(0, |write| write.logs.len());
         let awaited: usize = self.commits.values().map(|commit| commit.pending_io).sum();
         let ordered = self.syncs_in_flight + self.waiting_syncs.len() + in_journal;
-        assert_eq!(awaited, ordered, "tickets wait for exactly the syncs and copies that were ordered");
+        assert_eq!(
+            awaited, ordered,
+            "flush futures wait for exactly the fsyncs and journal copies that were requested"
+        );
 
         let taken = self.commits.len() + self.pending.len() + self.awaiting_journal.len();
         assert_eq!(taken, self.busy.len(), "each busy log takes part in one group commit at a time");
 
         for (log, commit) in &self.commits {
-            assert!(!self.accepts(*log), "{} submits no more during its group commit", commit.log);
-            assert!(commit.pending_io > 0, "the tickets of {} resolve with its last sync", commit.log);
+            assert!(!self.accepts(*log), "{} accepts no submissions during its group commit", commit.log);
+            assert!(commit.pending_io > 0, "the flush futures of {} resolve with its last fsync", commit.log);
             if self.failed.contains_key(&commit.log) {
                 assert!(commit.failed || commit.deletes, "a failed sync is final for {}", commit.log);
             }
