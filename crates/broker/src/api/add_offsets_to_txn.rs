@@ -30,7 +30,7 @@ pub(super) async fn handle(
         let code = code_of(&outcome, responder.version >= FENCED_SINCE);
         responder.respond(&AddOffsetsToTxnResponse::default().with_error_code(code))
     };
-    // Producers look for the group's coordinator only after this request.
+    // Create the offsets topic now, because producers look up the group's coordinator only after this request.
     if controller.image().topic_by_name(OFFSETS_TOPIC).is_none() {
         if let Err(error) = creator.create_offsets_topic(call.received + CREATE_TIMEOUT).await {
             return Reply::Ready(encode(Err(error)));

@@ -124,7 +124,8 @@ async fn ask(transactions: &TxnCoordinators, id: Arc<str>, request: Request, dea
     }
 }
 
-/// The partitions of a request, each once. If any is denied, mirrored or missing, none is added, and the error has the results.
+/// Returns the deduplicated partitions of a request. If any is denied, mirrored or missing, none is added, and the error holds
+/// the per-partition results.
 fn existing(
     image: &Image,
     topics: &[Topic],

@@ -1,8 +1,8 @@
-//! AddRaftVoter (key 80, KIP-853): gives a learner of the metadata quorum a vote. The request's listeners are not used: the node has
-//! stated its address itself.
+//! AddRaftVoter (key 80, KIP-853): promotes a learner of the metadata quorum to a voter. The request's listeners are ignored,
+//! because the node has already reported its own address.
 //!
-//! The response always waits for the commit. Kafka's controllers clear `ack_when_committed` since they cannot fetch during their own
-//! request (KIP-1186), which does not hold up a node here.
+//! The response always waits for the commit. Kafka's controllers clear `ack_when_committed` because they cannot fetch during
+//! their own request (KIP-1186). Norn's nodes do not have that limitation.
 
 use kafka_protocol::messages::{AddRaftVoterRequest, AddRaftVoterResponse};
 use norn_core::controller::Failure;
@@ -52,13 +52,14 @@ async fn add(
     if members.voting_nodes().contains(&node) {
         return Err(Failure {
             code: ErrorCode::DuplicateVoter,
-            message: format!("Node {node} votes already."),
+            message: format!("Node {node} is already a voter."),
         });
     }
 
     let learner = members.of_node(node).max();
     if learner.is_some_and(|learner| !key.names(learner, &members, &controller.image())) {
-        let message = format!("Node {node} follows the metadata log with another data directory than {key}.");
+        let message =
+            format!("Node {node} replicates the metadata log with a data directory other than {key}.");
         return Err(Failure { code: ErrorCode::InvalidVoterKey, message });
     }
     Ok(controller.change_members(Change::Promote(node), deadline).await?)

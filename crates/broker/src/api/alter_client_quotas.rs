@@ -1,4 +1,4 @@
-//! AlterClientQuotas (key 49). All valid entries of a request are one request to the controller.
+//! AlterClientQuotas (key 49). All valid entries of a request are sent to the controller in a single request.
 
 use kafka_protocol::messages::{
     alter_client_quotas_request::EntryData,

@@ -91,7 +91,8 @@ fn to_forward(
     }
     let target = requested.replicas.as_ref().map(|nodes| nodes.iter().map(|node| NodeId(node.0)).collect());
     let asked = PartitionMove { topic: topic.id, partition, target };
-    // An invalid target may have any length, and the controller of a lower level does not know the request.
+    // Validate locally first: an invalid target may be arbitrarily long, and a controller at a lower feature level does not
+    // support the request.
     if asked.target.is_some() || !image.has_level(FeatureLevel::NODE_CHANGES) {
         asked.check(image, may_change_factor)?;
     }

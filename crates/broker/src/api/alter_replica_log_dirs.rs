@@ -1,5 +1,5 @@
-//! AlterReplicaLogDirs (key 34). Replicas do not move between the disks of a broker, so only the directory that a replica is in is
-//! accepted. Kafka's reassignment tool names those in the plan that it prints for a rollback.
+//! AlterReplicaLogDirs (key 34). Replicas cannot move between the disks of a broker, so only a replica's current directory is
+//! accepted. Kafka's reassignment tool lists the current directories in the rollback plan that it prints.
 
 use std::{path::Path, sync::Arc};
 
@@ -40,7 +40,7 @@ pub(super) async fn handle(
     call.ready(&AlterReplicaLogDirsResponse::default().with_results(results))
 }
 
-/// The index of the data directory among the open ones.
+/// Returns the index of the data directory at `path` among the open directories.
 fn find_dir(data_dirs: &DataDirs, path: &str) -> Result<usize, ErrorCode> {
     let dir = data_dirs.iter().find(|dir| Path::new(dir.path()) == Path::new(path));
     dir.ok_or(ErrorCode::LogDirNotFound)?.online().ok_or(ErrorCode::KafkaStorageError)
@@ -51,7 +51,7 @@ fn check(table: &PartitionTable, topic: &str, index: i32, dir: usize) -> Result<
         Ok(partition) if partition.dir() == dir => Ok(()),
         Ok(_) => Err(ErrorCode::PolicyViolation),
         Err(ErrorCode::KafkaStorageError) => Err(ErrorCode::KafkaStorageError),
-        // The tool asks again, until a replica that a move adds is open.
+        // Kafka's tool retries on this error until the replica that a reassignment adds has been opened.
         Err(_) => Err(ErrorCode::ReplicaNotAvailable),
     }
 }

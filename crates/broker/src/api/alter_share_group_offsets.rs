@@ -71,7 +71,8 @@ pub(super) async fn handle(
         .await
 }
 
-/// The offsets for the coordinator, and the results with the errors of all other partitions.
+/// Validates and authorizes the request. Returns the offsets to send to the coordinator, and results that hold the errors of all
+/// other partitions.
 async fn admit(call: &Call, asked: Vec<AskedTopic>, image: &Image) -> (Offsets, Vec<TopicResult>) {
     let mut offsets = Offsets::new();
     let mut results = vec![];

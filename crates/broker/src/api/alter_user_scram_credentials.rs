@@ -23,7 +23,8 @@ use crate::{
     server::Reply,
 };
 
-/// Users in one request to the controller. With the longest names and salts it stays within a message between nodes.
+/// The maximum number of users per controller request. Even with the longest names and salts, the request fits into one
+/// inter-node message.
 const USERS_AT_ONCE: usize = 200;
 
 type Edit = (ScramMechanism, Option<ScramCredential>);
@@ -48,7 +49,7 @@ pub(super) async fn handle(
     let deadline = call.received + REQUEST_TIMEOUT;
     let controller = controller.clone();
     let audit = audit.clone();
-    // A pending reply is also sent to a client that deletes its own user.
+    // Use a pending reply, because it is still sent to a client that deletes its own user.
     Reply::Pending(Box::pin(async move {
         for changes in changes.chunks(USERS_AT_ONCE) {
             let request = Request::ChangeUsers(UserRequest::Alter(changes.to_vec()));
@@ -70,7 +71,7 @@ pub(super) async fn handle(
     }))
 }
 
-/// The valid change of each user, or its first error.
+/// Returns the validated change for each user, or the user's first error.
 async fn by_user(
     request: &AlterUserScramCredentialsRequest,
 ) -> BTreeMap<&str, Result<UserChange, CredentialError>> {

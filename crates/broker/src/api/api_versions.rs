@@ -41,7 +41,8 @@ pub(super) fn unsupported_version(correlation: i32) -> Reply {
     Reply::Ready(responder.respond(&body))
 }
 
-/// As in Kafka, each listener has the same list, also with the APIs that it refuses. Tools guess a broker's release from it.
+/// Returns the supported APIs. As in Kafka, all listeners advertise the same list, including APIs that they reject, because tools
+/// infer a broker's release from it.
 fn supported() -> ApiVersionsResponse {
     let keys = HANDLED.iter().filter_map(|key| versions::range(*key)).map(|range| {
         ApiVersion::default()

@@ -34,9 +34,9 @@ use crate::{
 
 /// The epoch with which a member joins.
 const JOINING: i32 = 0;
-/// The epoch with which a static member leaves for a while.
+/// The epoch with which a static member leaves temporarily.
 const LEAVING_STATIC: i32 = -2;
-/// The rebalance timeout of a member that keeps its former one.
+/// The rebalance timeout value that means "unchanged".
 const UNCHANGED: i32 = -1;
 
 pub(super) async fn handle(
@@ -77,8 +77,8 @@ async fn require_protocol(
     protocols: &GroupProtocols,
 ) -> Result<(), Refusal> {
     if !protocols.consumer_enabled {
-        let message =
-            "The broker's group.coordinator.rebalance.protocols lacks consumer: use group.protocol=classic.";
+        let message = "The broker's group.coordinator.rebalance.protocols does not include consumer: use \
+             group.protocol=classic.";
         return Err(Refusal::new(ErrorCode::UnsupportedVersion, message));
     }
     require_level(call, controller, "group.protocol=consumer").await

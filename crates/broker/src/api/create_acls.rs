@@ -1,4 +1,4 @@
-//! CreateAcls (key 30). The valid ACLs of a request take effect together. One that exists counts as created.
+//! CreateAcls (key 30). The valid ACLs of a request take effect atomically. An ACL that already exists counts as created.
 
 use kafka_protocol::messages::{
     create_acls_request::AclCreation, create_acls_response::AclCreationResult, CreateAclsRequest,

@@ -1,4 +1,4 @@
-//! CreatePartitions (key 37). All topics of a request are one request to the controller.
+//! CreatePartitions (key 37). All topics of a request are sent to the controller in a single request.
 
 use kafka_protocol::messages::{
     create_partitions_request::{CreatePartitionsAssignment, CreatePartitionsTopic},

@@ -1,4 +1,5 @@
-//! CreateTopics (key 19). All topics of a request are one request to the controller, and one entry in the metadata log.
+//! CreateTopics (key 19). All topics of a request are sent to the controller in a single request, and become one entry in the
+//! metadata log.
 
 use kafka_protocol::messages::{
     create_topics_request::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig},

@@ -1,5 +1,5 @@
-//! The APIs of delegation tokens (keys 38 to 41, KIP-48), which are refused as by a Kafka without `delegation.token.secret.key`.
-//! They are advertised since tools guess a broker's release from its APIs.
+//! The delegation token APIs (keys 38 to 41, KIP-48). Requests are rejected in the same way as by a Kafka broker without
+//! `delegation.token.secret.key`. The APIs are advertised because tools infer a broker's release from its API list.
 
 use norn_core::acl::Principal;
 use norn_protocol::ErrorCode;

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{controller::RequestError, security::authorizer::Authorizer, server::Reply};
 
-/// What one filter selects.
+/// The ACLs that one filter selects, or the filter's error.
 type Selected = Result<Vec<Arc<Acl>>, Failure>;
 
 pub(super) async fn handle(call: Call, request: DeleteAclsRequest, authorizer: &Authorizer) -> Reply {
@@ -85,7 +85,7 @@ async fn select(
     let mut selected = Vec::with_capacity(filters.len());
     let mut count = 0;
     for filter in filters {
-        // Each filter may read all ACLs.
+        // Yield after each filter, because a filter may scan all ACLs.
         tokio::task::yield_now().await;
         if clock::now() >= deadline {
             return Err(RequestError::DeadlineExceeded.into());

@@ -17,7 +17,8 @@ use super::{
 };
 use crate::server::Reply;
 
-/// How long a request waits for the high watermarks of all new leaders. Not every client repeats it after an error.
+/// How long a request waits for newly elected leaders to establish their high watermarks. Not every client retries after an
+/// error.
 const NEW_LEADERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn handle(call: Call, request: DeleteRecordsRequest, replicas: &Replicas) -> Reply {

@@ -88,7 +88,7 @@ pub(super) async fn handle(
     call.ready(&DeleteTopicsResponse::default().with_responses(responses))
 }
 
-/// Returns the keys that may go on, and an error response for each other one. As in Kafka, only a client that may describe a topic
+/// Returns the authorized keys, and an error response for each other key. As in Kafka, only a client that may describe a topic
 /// learns that it is missing, or which name its id has.
 async fn authorize(
     call: &Call,

@@ -29,7 +29,7 @@ pub(super) async fn handle(
     };
     let response = DescribeClientQuotasResponse::default();
 
-    // Needs no yields: the check ends with the first duplicate, and there are three types of entities.
+    // This check needs no yields: it stops at the first duplicate, and there are only three entity types.
     if let Err(error) = check_quota_filter(filter()) {
         let message = Some(str_bytes(&error.to_string()));
         return call.ready(
@@ -37,7 +37,7 @@ pub(super) async fn handle(
         );
     }
 
-    // Another broker may just have acknowledged a change.
+    // Refresh the metadata first, because another broker may have just acknowledged a change.
     controller.refresh().await;
     let image = controller.image();
     task::compute(image.quotas().len() > ENTITIES_AT_ONCE, || {

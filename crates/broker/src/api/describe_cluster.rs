@@ -43,7 +43,8 @@ pub(super) async fn handle(
         return call.ready(&response);
     }
 
-    // As in Kafka, each client may see the brokers. Troubles name topics and paths.
+    // As in Kafka, every client may list the brokers. Health issues need a permission, because they contain topic names and
+    // paths.
     if request.unknown_tagged_fields.contains_key(&TROUBLES_TAG) {
         if let Err(error) = call.access.check(Operation::Describe, Resource::CLUSTER).await {
             let response = DescribeClusterResponse::default().with_error_code(error.code());
@@ -76,7 +77,8 @@ pub(super) async fn handle(
     )
 }
 
-/// The troubles of this node and the dedicated controllers, if the request asks for them. The response says who is fenced.
+/// Returns the known health issues and the list of dedicated controllers as tagged fields, if the request asks for them. The
+/// response itself says which brokers are fenced.
 fn troubles(
     request: &DescribeClusterRequest,
     controller: &Controller,
@@ -93,6 +95,6 @@ fn troubles(
     let controllers: Vec<_> = controllers
         .filter_map(|controller| Some((controller.node.0, controller.rpc.as_ref()?, controller.fenced)))
         .collect();
-    let controllers = serde_json::to_vec(&controllers).expect("numbers and strings have a form in JSON");
+    let controllers = serde_json::to_vec(&controllers).expect("numbers and strings always serialize to JSON");
     BTreeMap::from([(TROUBLES_TAG, lines.join("\n").into()), (CONTROLLERS_TAG, controllers.into())])
 }

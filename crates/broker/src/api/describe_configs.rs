@@ -68,7 +68,8 @@ pub(super) async fn handle(
                     let keys: BTreeSet<&str> = keys.collect();
                     let is_requested = |setting: &Described| {
                         if keys.is_empty() {
-                            // As in Kafka, so that tools do not mistake a default for a leftover throttle.
+                            // As in Kafka, omit default throttle rates, so that tools do not mistake them for a leftover
+                            // throttle.
                             setting.source != ConfigSource::Default
                                 || ![LEADER_RATE, FOLLOWER_RATE].contains(&setting.name)
                         } else {
@@ -149,7 +150,7 @@ fn settings_of(
         BROKER_LOGGER => {
             check_broker(name, node).map(|()| vec![]).map_err(|failure| (failure.code, failure.message))
         }
-        // Norn has no settings of these, so that there are none to list.
+        // Norn has no client metrics settings, so the list is empty.
         CLIENT_METRICS => Ok(vec![]),
         other => Err((ErrorCode::InvalidRequest, format!("Unsupported resource type: {other}"))),
     }

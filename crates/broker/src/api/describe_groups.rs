@@ -65,7 +65,7 @@ pub(super) async fn handle(
     }))
 }
 
-/// Describes a classic group. The error says whether a group of another type has the id.
+/// Describes a classic group. The error value says whether the id belongs to a group of another type.
 fn describe(state: &Coordinator, id: &str) -> Result<Described, bool> {
     state.describe_group(id).ok_or(state.group_type(id).is_some())
 }

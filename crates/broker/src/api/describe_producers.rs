@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{partition::Partition, server::Reply};
 
-/// Producers in one response: as many as a request may have elements.
+/// The maximum number of producers in one response. It equals the limit on elements in a request.
 const PRODUCERS_MAX: usize = ELEMENTS_MAX;
 
 pub(super) async fn handle(call: Call, request: DescribeProducersRequest, replicas: &Arc<Replicas>) -> Reply {
@@ -33,7 +33,7 @@ pub(super) async fn handle(call: Call, request: DescribeProducersRequest, replic
     let responder = call.responder();
     let replicas = replicas.clone();
     Reply::Pending(Box::pin(async move {
-        // The time begins when the connection's earlier responses are complete.
+        // The timeout starts when the connection's earlier responses are complete.
         let deadline = clock::now() + REQUEST_TIMEOUT;
         let mut description = Description {
             replicas,

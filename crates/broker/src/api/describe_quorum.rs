@@ -74,8 +74,7 @@ fn unknown_partitions(request: &DescribeQuorumRequest) -> DescribeQuorumResponse
     DescribeQuorumResponse::default().with_error_message(None).with_topics(topics.collect())
 }
 
-/// The metadata partition. `ends`: the last index of other members' logs, by node and
-/// data directory.
+/// Describes the metadata partition. `ends` holds the last log index of the other members, by node and data directory.
 fn metadata_partition(
     controller: &Controller,
     data_dirs: &DataDirs,
@@ -96,7 +95,7 @@ fn metadata_partition(
         let is_own = id(member.node).0 == this_node && Some(member.directory) == own_directory;
         let last =
             if is_own { Some(quorum.last) } else { ends.get(&(member.node, member.directory)).copied() };
-        // Kafka's leader gives the time of the last fetch. Here each member was just asked.
+        // Kafka's leader reports the time of the last fetch. Norn has just queried each member, so it reports the current time.
         let at = |holds: bool| if holds { now } else { -1 };
         ReplicaState::default()
             .with_replica_id(id(member.node))

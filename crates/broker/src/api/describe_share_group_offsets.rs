@@ -44,7 +44,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const LAG_SINCE: i16 = 1;
 /// How long the leaders may take for one group. The lag of a partition without an answer stays unknown.
 const LAG_TIMEOUT: Duration = Duration::from_secs(1);
-/// The whole states that are read at once. Each may have a megabyte.
+/// The maximum number of full share-partition states that are read concurrently. Each may be a megabyte.
 const STATES_AT_ONCE: usize = 16;
 
 pub(super) async fn handle(
@@ -106,7 +106,7 @@ fn without_offset(index: i32) -> PartitionOffset {
     partition.with_start_offset(Offset::NONE.0).with_leader_epoch(LeaderEpoch::NONE.0)
 }
 
-/// The topics of a request, as yet without offsets. A denied one has no id. As in Kafka, a missing one has no error.
+/// Returns the requested topics, without offsets yet. A denied topic has no id. As in Kafka, a missing topic has no error.
 async fn named(asked: Vec<AskedTopic>, access: &Access, image: &Image) -> Vec<TopicOffsets> {
     let mut topics = Vec::with_capacity(asked.len());
     let mut yielder = Yielder::default();
@@ -216,7 +216,7 @@ async fn fill_lags(
 
     let keys: Vec<_> = started.keys().copied().collect();
     let mut readable = readable_offsets(controller, &keys, deadline.min(clock::now() + LAG_TIMEOUT)).await;
-    // Only the whole state says which records behind the start offset are finished.
+    // The lag needs the full state, which alone says which records after the start offset are finished.
     let mut behind = vec![];
     for (key, described) in started {
         yielder.tick().await;
@@ -242,7 +242,8 @@ async fn fill_lags(
     }
 }
 
-/// Takes all fields from one state. The start offset may have moved since the summary, and the lag counts from it.
+/// Fills all fields from the same state snapshot. The start offset may have moved since the summary was read, and the lag is
+/// counted from it.
 fn describe_with_lag(described: &mut PartitionOffset, state: &Snapshot, readable: &Range<Offset>) {
     let Some(start) = state.progress.start_offset else { return };
     let Some(lag) = state.progress.lag(readable) else { return };

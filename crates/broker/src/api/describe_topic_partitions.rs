@@ -28,7 +28,8 @@ pub(super) async fn handle(
     controller: &Controller,
 ) -> Reply {
     controller.refresh().await;
-    // No client routes by this answer, and an isolated node's guess of the leader would contradict the ISR.
+    // Use the plain image: no client routes requests by this response, and an isolated node's guess of the leader would
+    // contradict the ISR.
     let image = controller.image();
     let start = match page_start(&request) {
         Ok(start) => start,

@@ -1,5 +1,5 @@
-//! ElectLeaders (key 43, KIP-460). The controller elects. If the request is for all partitions, the response contains only
-//! those that needed an election.
+//! ElectLeaders (key 43, KIP-460). The controller runs the elections. If the request is for all partitions, the response contains
+//! only those that needed an election.
 
 use kafka_protocol::messages::{
     elect_leaders_response::{PartitionResult, ReplicaElectionResult},
@@ -46,7 +46,7 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
     let known = topics.iter().filter_map(|(_, id, partitions)| Some((*id.as_ref()?, partitions)));
     let partitions = known.flat_map(|(id, all)| all.iter().map(move |index| (id, PartitionIndex(*index))));
 
-    // The controller gets no more partitions than exist.
+    // Only partitions that exist are sent to the controller, which bounds the request's size.
     let exists =
         |(id, index): &PartitionId| image.topic(*id).is_some_and(|topic| topic.partition(*index).is_some());
     let partitions: Vec<PartitionId> = partitions.filter(exists).collect();

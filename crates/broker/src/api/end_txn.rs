@@ -10,7 +10,7 @@ use super::{
 use crate::{server::Reply, transactions::TxnCoordinators};
 
 const FENCED_SINCE: i16 = 2;
-/// From this version on the epoch rises with each transaction, and the response has the next one (KIP-890).
+/// From this version on, the producer epoch is bumped after each transaction, and the response contains the new epoch (KIP-890).
 const EPOCH_RISES_SINCE: i16 = 5;
 
 pub(super) async fn handle(call: Call, request: EndTxnRequest, transactions: &TxnCoordinators) -> Reply {

@@ -29,7 +29,7 @@ const KEY_GROUP: i8 = 0;
 const KEY_TRANSACTION: i8 = 1;
 const KEY_SHARE: i8 = 2;
 
-/// librdkafka sends these versions for transactions.
+/// The highest version that librdkafka sends for transactions.
 const LIBRDKAFKA_MAX: i16 = 2;
 
 /// How long the creation of the topic may take. Then the client gets COORDINATOR_NOT_AVAILABLE, and retries.
@@ -82,7 +82,7 @@ async fn denied_keys(call: &Call, key_type: i8, keys: &[StrBytes]) -> (Denied, F
             call.access.denied(keys, |id| Need::new(Operation::Describe, Resource::transactional_id(id)));
         (denied.await, access::failure(ErrorCode::TransactionalIdAuthorizationFailed))
     } else {
-        // Each other type is an error for all clients.
+        // Any other key type is an error for all clients, so it needs no authorization.
         let groups = if key_type == KEY_GROUP { keys } else { &[] };
         let denied = call.access.denied(groups, |id| Need::new(Operation::Describe, Resource::group(id)));
         (denied.await, access::failure(ErrorCode::GroupAuthorizationFailed))
@@ -97,7 +97,8 @@ async fn prepare_topic(
     creator: &TopicCreator,
 ) -> Result<&'static str, Failure> {
     let deadline = call.received + CREATE_TIMEOUT;
-    // Most clients do not retry after UNSUPPORTED_VERSION. librdkafka does, for ever, unless the id is not authorized.
+    // Most clients do not retry after UNSUPPORTED_VERSION. librdkafka retries forever unless the error is an authorization
+    // failure.
     let unsupported = |message: String| match call.version {
         ..=LIBRDKAFKA_MAX => Failure { code: ErrorCode::TransactionalIdAuthorizationFailed, message },
         _ => Failure { code: ErrorCode::UnsupportedVersion, message },

@@ -30,7 +30,8 @@ pub(super) async fn handle(call: Call, request: HeartbeatRequest, coordinators: 
             let result = match response {
                 Ok(Response::Heartbeat(result)) => result,
                 Ok(_) => Err(ErrorCode::UnknownServerError),
-                // The coordinator has not begun to load yet. The member must keep its partitions, as it does during the load.
+                // The coordinator has not started loading yet. Report success, as during the load, so that the member keeps its
+                // partitions.
                 Err(ErrorCode::CoordinatorLoadInProgress) => Ok(()),
                 Err(error) => Err(error),
             };

@@ -27,7 +27,7 @@ pub(super) async fn handle(call: Call, request: LeaveGroupRequest, coordinators:
     let leave = LeaveRequest { group_id: strings::shared_str(&request.group_id.0), members };
     let group_id = leave.group_id.clone();
 
-    // A member that leaves by itself names its own id, and no other.
+    // A member that leaves voluntarily names only its own id. Anything else is an administrative removal.
     let is_removal = request.members.len() > 1
         || request
             .members

@@ -24,7 +24,7 @@ use crate::{
     server::Reply,
 };
 
-/// Groups that a coordinator lists in one query.
+/// The maximum number of groups that a coordinator lists per query.
 const PAGE_GROUPS_MAX: usize = 1024;
 
 pub(super) async fn handle(
@@ -60,7 +60,8 @@ pub(super) async fn handle(
             }
         }
 
-        // Groups without a coordinator must not seem deleted. Partitions that other brokers lead are listed by those brokers.
+        // Fail if a local coordinator is not running, so that its groups do not appear deleted. Other brokers list the groups of
+        // the partitions that they lead.
         if coordinators.is_any_missing() {
             failed.get_or_insert(ErrorCode::CoordinatorLoadInProgress);
         }

@@ -52,7 +52,8 @@ const EARLIEST_PENDING_UPLOAD: i64 = -6;
 /// has the largest timestamp. It is committed within milliseconds, but by then a newer record has arrived.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long one request waits for the object store. The later responses of its connection wait with it, and the client asks again.
+/// How long one request waits for the object store. The wait also delays the connection's later responses. After a timeout, the
+/// client retries.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The searches in the object store that one request runs at once. Each takes up to three round trips.
 const STORE_SEARCHES_AT_ONCE: usize = 16;
@@ -71,8 +72,8 @@ pub(super) async fn handle(
     let replicas = replicas.clone();
     let decoding = budgets.decoding().clone();
     Reply::Pending(Box::pin(async move {
-        // The time begins when the connection's earlier responses are complete. An earlier Fetch of the connection may have
-        // waited long.
+        // The timeout starts when the connection's earlier responses are complete, because an earlier Fetch may have waited for a
+        // long time.
         let now = clock::now();
         let lookup = Lookup {
             partitions: PartitionLookup::new(&replicas),
@@ -126,7 +127,8 @@ impl Lookup {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for requested in topic.partitions {
                 yielder.tick().await;
-                // A search reads records. Kafka refuses every partition that a request repeats.
+                // A timestamp search reads records, so duplicate searches are rejected. Kafka rejects every duplicate partition
+                // in a request.
                 let is_search = requested.timestamp >= 0 || requested.timestamp == MAX_TIMESTAMP;
                 let index = requested.partition_index;
                 let is_repeated_search = is_search && !searched.insert((topic.name.clone(), index));
@@ -253,7 +255,8 @@ impl Lookup {
         }
     }
 
-    /// The latest offset for this client, once it cannot lie before an earlier answer of any leader.
+    /// Returns the latest offset for this client. Fails while that offset could be lower than one that an earlier leader has
+    /// returned.
     fn latest(&self, view: &View) -> Result<Offset, ErrorCode> {
         self.check_stable(view)?;
         let bounds = Bounds { start: view.log_start, high_watermark: view.high_watermark, end: view.log_end };
@@ -269,8 +272,8 @@ impl Lookup {
         }
     }
 
-    /// Waits until the record at `offset` is committed. Kafka responds that there is no record. Once this broker no longer leads
-    /// in `epoch`, another record may have replaced it.
+    /// Waits until the record at `offset` is committed, whereas Kafka responds that there is no record. Fails once this broker no
+    /// longer leads in `epoch`, because another record may have replaced it.
     async fn wait_until_committed(
         &self,
         partition: &Partition,
@@ -308,7 +311,7 @@ impl Lookup {
             Ok(Err(ReadError::Truncated)) => Err(ErrorCode::NotLeaderOrFollower),
             Ok(Err(cause)) => {
                 partition.log_read_error(&cause);
-                // The next search finds corrupt records repaired, or skips them as lost.
+                // By the time the client retries, the corrupt records are repaired or are skipped as lost.
                 Err(ErrorCode::KafkaStorageError)
             }
             Err(_) => Err(ErrorCode::RequestTimedOut),
@@ -324,7 +327,7 @@ fn response(index: i32, found: Result<Found, ErrorCode>, version: i16) -> ListOf
             response.with_timestamp(found.timestamp).with_offset(found.offset).with_leader_epoch(epoch)
         }
         Err(error) => {
-            // As in Kafka, whose older clients do not repeat the request for the other error.
+            // As in Kafka, map the error for older clients, which do not retry after OFFSET_NOT_AVAILABLE.
             let error = match error {
                 ErrorCode::OffsetNotAvailable if version < OFFSET_NOT_AVAILABLE_SINCE => {
                     ErrorCode::LeaderNotAvailable

@@ -1,4 +1,5 @@
-//! ListPartitionReassignments (key 46, KIP-455): the partitions that move. As in Kafka, unknown topics and partitions are no error.
+//! ListPartitionReassignments (key 46, KIP-455): lists the ongoing reassignments. As in Kafka, unknown topics and partitions are
+//! not an error.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,8 +18,8 @@ pub(super) async fn handle(
     request: ListPartitionReassignmentsRequest,
     controller: &Controller,
 ) -> Reply {
-    // An old image would show a move as complete that has just begun. Tools that describe topics ask too, and must work without
-    // a quorum.
+    // Refresh the metadata, because a stale image would show a just-started reassignment as complete. The refresh is best effort:
+    // tools that describe topics also send this request, and must work without a quorum.
     controller.refresh().await;
     let image = controller.image();
     let mut yielder = Yielder::default();

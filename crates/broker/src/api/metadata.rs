@@ -83,7 +83,8 @@ pub(super) async fn handle(
         topic.with_topic_authorized_operations(operations)
     };
 
-    // The limit of the metadata bounds this response. A client could not work with a part of it.
+    // The size limit of the cluster's metadata bounds this response, so it is never truncated. A client could not work with
+    // partial metadata.
     let mut topics = Listing::new(call.responder(), budgets);
     let mut yielder = Yielder::default();
     if all {
@@ -135,7 +136,7 @@ async fn check_names(
         } else if may_create && is_missing() {
             let create = Need::new(Operation::Create, Resource::topic(name))
                 .or(Alternative::OnCluster(Operation::Create));
-            // Only the current image shows that the topic is missing, and not just new.
+            // Only a caught-up image can show that the topic is missing, and not merely newly created.
             if !call.access.is_granted_now(create).await && !is_missing() {
                 continue;
             }
@@ -236,7 +237,7 @@ fn topic_response(
     keyed_error(key, error, version)
 }
 
-/// An error that contains no more about the topic than the request does.
+/// Returns an error entry that reveals no more about the topic than the request contains.
 fn keyed_error(key: TopicKey, error: ErrorCode, version: i16) -> MetadataResponseTopic {
     let response = MetadataResponseTopic::default().with_error_code(error.code());
     match key {

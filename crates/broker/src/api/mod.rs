@@ -2,16 +2,17 @@
 //!
 //! [`dispatch`] parses a request's header, checks its version, and calls the handler. The table below is the only list of
 //! handlers, so ApiVersions advertises exactly the APIs that are served. A handler receives only the components that the table
-//! names for it. The table also says what each API needs of the ACLs, so that none can be added without a rule.
+//! names for it. The table also says which ACL permissions each API needs, so that no API can be added without an authorization
+//! rule.
 //!
-//! No handler has to guard against a request that multiplies: [`large`] bounds its entries and names, and [`repeats`] merges what it
-//! names twice. A handler whose entries grow with the broker's state builds its response in a [`common::listing`].
+//! Handlers need not guard against request amplification: [`large`] bounds the entries and names of a request, and [`repeats`]
+//! merges duplicates. A handler whose response grows with the broker's state builds it in a [`common::listing`].
 //!
 //! A handler that makes an administrative change tells the audit log through a [`Change`].
 //!
-//! A handler runs on its connection's task until the request is in the queues of its owners: partitions, group
-//! coordinators, or the controller. The returned [`Reply`] only waits for their responses. A handler never holds a lock
-//! across an await and never accesses the disk.
+//! A handler runs on its connection's task until the request is queued for the tasks that own the state: partitions, group
+//! coordinators, or the controller. The returned [`Reply`] only waits for their responses. A handler never holds a lock across an
+//! await and never accesses the disk.
 
 mod add_offsets_to_txn;
 mod add_partitions_to_txn;
@@ -113,7 +114,7 @@ use common::{change::Change, charged, large, recheck, repeats, rules, yielder::Y
 
 use crate::{budgets::Budgets, partition::PartitionTable, security::quotas::Account, server::Reply};
 
-/// How long a request may take that names no time limit. Kafka's clients wait 30 s by default, and then close the connection.
+/// The timeout for requests that specify none. Kafka's clients wait 30 s by default, and then close the connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The isolation level with which Fetch and ListOffsets end at the last stable offset.
@@ -235,7 +236,7 @@ handlers! {
     DeleteShareGroupOffsets => delete_share_group_offsets(coordinators, controller) needs group(Delete) and items,
 }
 
-/// Parses one request and calls its handler. Returns when the request is in the queues of its owners.
+/// Parses one request and calls its handler. Returns once the request is queued for the tasks that execute it.
 pub(crate) async fn dispatch(
     frame: Bytes,
     memory: FrameMemory,

@@ -1,5 +1,5 @@
-//! OffsetCommit (key 8). The group's coordinator gets the commits in chunks that each fit into one batch. It commits a chunk
-//! completely or not at all. Partitions that do not exist get their error here.
+//! OffsetCommit (key 8). The commits are sent to the group's coordinator in chunks that each fit into one batch. Each chunk is
+//! committed atomically. Partitions that do not exist get their error in this handler.
 //!
 //! From version 10 on a request names its topics by id, so that a late commit cannot reach a new topic of the same name.
 
@@ -88,7 +88,7 @@ pub(super) async fn handle(
     }))
 }
 
-/// Adds the names to topics that have only an id, and returns the names for the ACLs. An unknown id gets none.
+/// Resolves the names of topics that have only an id, and returns the names to authorize. An unknown id gets no name.
 async fn resolve_names(
     topics: &mut [OffsetCommitRequestTopic],
     version: i16,

@@ -64,7 +64,7 @@ pub(super) async fn handle(
             None => Remaining::All { after: None, ended: false },
         };
         return Reply::Pending(Box::pin(async move {
-            // The query starts once the earlier requests of the connection are answered: a commit among them counts.
+            // The query starts once the connection's earlier requests are answered, so that it sees any commit among them.
             let group_id = shared_str(&request.group_id.0);
             let deadline = clock::now() + COORDINATOR_TIMEOUT;
             let mut query = GroupQuery::new(&coordinators, &controller, group_id, deadline, remaining);
@@ -197,7 +197,7 @@ enum Remaining {
     Named(VecDeque<Partitions>),
 }
 
-/// Some offsets, and the image that says to which topics they belong.
+/// A chunk of offsets, and the metadata image that maps their topic ids to names.
 type ChunkResult = Result<(FetchedPart, Arc<Image>), ErrorCode>;
 type ChunkResponse = Result<oneshot::Receiver<Result<ChunkResult, ErrorCode>>, ErrorCode>;
 
@@ -314,7 +314,8 @@ impl GroupQuery {
     }
 }
 
-/// Corrects the positions that consumers have brought from a mirror's source. They may have committed before the copy had an end.
+/// Adjusts committed offsets that consumers brought from a mirror's source, so that they fit the local copy. They may have been
+/// committed before the copy's end was fixed.
 fn fit_to_copy(offsets: &mut FetchedTopic, image: &Image) {
     let Some(topic) = image.topic_by_name(&offsets.topic) else { return };
     for fetched in &mut offsets.partitions {

@@ -27,7 +27,8 @@ use crate::{
     server::Reply,
 };
 
-/// How long a request waits for the manifests of tiered partitions. Its other partitions wait with them, and the client asks again.
+/// How long a request waits for the manifests of tiered partitions. The wait also delays its other partitions. After a timeout,
+/// the client retries.
 const MANIFESTS_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) async fn handle(call: Call, request: OffsetForLeaderEpochRequest, replicas: &Replicas) -> Reply {
@@ -100,14 +101,14 @@ async fn end_of_epoch(
 
     let lineage = lookup.lineage(&partition);
     if lineage.is_some_and(|lineage| lineage.current() != view.epoch) {
-        // A promotion may lie between the image and the view.
+        // The mirror may have been promoted between reading the image and reading the view.
         return Err(ErrorCode::NotLeaderOrFollower);
     }
     let Some(copied) = lineage.and_then(|lineage| lineage.copied(epoch)) else {
         return end_in_log(lookup, &partition, &view, epoch, deadline).await;
     };
     let (_, end) = end_in_log(lookup, &partition, &view, copied.ends_with, deadline).await?;
-    // The log knows no later epoch until it has recorded that of this leader.
+    // The log has no later epoch until it has recorded the current leader's epoch.
     let end = if end == Offset::NONE { view.epoch_start } else { end };
     Ok((copied.epoch, end))
 }

@@ -22,9 +22,10 @@ use crate::{
     server::{Reply, Response},
 };
 
-/// How long a command may take. Its client then repeats it, with another broker.
+/// How long a command may take. After that, its client retries on another broker.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Far more than any command needs. Bounds the memory for parsing, and the error that quotes the request.
+/// The size limit of a command, far above what any command needs. It bounds the memory for parsing, and the error that quotes the
+/// request.
 const COMMAND_BYTES_MAX: usize = 1024;
 /// The size limit of a check of ACLs, which contains a principal and a resource's name, and of a restore with its settings.
 const CHECK_BYTES_MAX: usize = 16 << 10;
@@ -112,7 +113,7 @@ fn execute_for_nodes(correlation: i32, command: Command, client: &Arc<Client>, c
     }))
 }
 
-/// What the command changes, for the audit log.
+/// Describes the command's change for the audit log. Returns `None` for a read-only command.
 fn described(command: Command) -> Option<String> {
     Some(match command {
         Command::List {} | Command::PlanBalance {} => return None,
@@ -165,6 +166,6 @@ fn respond(correlation: i32, outcome: Result<Answer, Failure>) -> Response {
 }
 
 fn encode(correlation: i32, answer: &impl serde::Serialize) -> Response {
-    let body = serde_json::to_vec(answer).expect("an answer has a form in JSON");
+    let body = serde_json::to_vec(answer).expect("an answer always serializes to JSON");
     Response::bytes(private::encode_response(correlation, &body))
 }

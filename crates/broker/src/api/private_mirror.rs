@@ -15,12 +15,12 @@ use super::{
 };
 use crate::mirror::control::{Executed, Mirrors};
 
-/// How long a command may take. This is longer than the brokers take to give up on a source.
+/// How long a command may take. This is longer than the brokers' timeout for an unreachable source.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
-/// Holds two patterns of the longest kind, or the names of a thousand topics.
+/// The size limit of a command. It fits two patterns of maximum length, or the names of a thousand topics.
 const COMMAND_BYTES_MAX: usize = 64 << 10;
 
-/// Parses a command. Returns `None` if the body is no command for mirrors, or is too long.
+/// Parses a command. Returns `None` if the body is not a mirror command, or is too long.
 pub(super) fn parse(body: &[u8]) -> Option<Result<Command, String>> {
     #[derive(serde::Deserialize)]
     struct Tagged {
@@ -41,7 +41,7 @@ pub(super) fn operation(command: &Command) -> Operation {
 
 pub(super) async fn execute(command: Command, client: Arc<Client>, mirrors: Arc<Mirrors>) -> CheckedAnswer {
     let what = described(&command);
-    // The requests that only keep a planned promotion going would fill the log.
+    // A planned promotion repeats its request to keep going. Logging each repetition would flood the audit log.
     let is_repeated = matches!(command, Command::Promote { force: false, .. });
     let change = match &what {
         Some(what) if !is_repeated => Some(Change::new(&client, what)),
@@ -58,7 +58,7 @@ pub(super) async fn execute(command: Command, client: Arc<Client>, mirrors: Arc<
     CheckedAnswer::new(mirrors, waits, outcome.err())
 }
 
-/// What the command changes, for the audit log.
+/// Describes the command's change for the audit log. Returns `None` for a read-only command.
 fn described(command: &Command) -> Option<String> {
     Some(match command {
         Command::Status { .. }
@@ -101,7 +101,7 @@ fn described(command: &Command) -> Option<String> {
     })
 }
 
-/// A further part of a description, which is empty without values.
+/// Formats a labelled list for an audit description. Returns an empty string if there are no values.
 fn clause(label: &str, values: &[String]) -> String {
     if values.is_empty() {
         return String::new();

@@ -1,4 +1,4 @@
-//! The commands of `norn tier` in the private API: what they need of the ACLs, and what they leave in the audit log.
+//! The `norn tier` commands in the private API: their required ACL permissions, and their audit log entries.
 
 use std::sync::Arc;
 

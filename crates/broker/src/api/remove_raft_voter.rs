@@ -1,4 +1,4 @@
-//! RemoveRaftVoter (key 81, KIP-853): takes a node's vote in the metadata quorum. The node goes on as a learner.
+//! RemoveRaftVoter (key 81, KIP-853): demotes a voter of the metadata quorum to a learner.
 
 use kafka_protocol::messages::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 use norn_core::controller::Failure;
@@ -47,7 +47,7 @@ async fn remove(
     let node = key.node;
     if !members.voters().any(|voter| key.names(voter, &members, &controller.image())) {
         let message = format!(
-            "Node {node} does not vote with the data directory {key}. The voters are {:?}.",
+            "Node {node} is not a voter with the data directory {key}. The voters are {:?}.",
             members.voting_nodes()
         );
         return Err(Failure { code: ErrorCode::VoterNotFound, message });

@@ -1,5 +1,5 @@
-//! SaslHandshake (key 17) on a listener without SASL, or in a session that needs no renewal, as in Kafka. The error names the cause
-//! to a client whose settings expect SASL. The requests of a login never reach a handler.
+//! SaslHandshake (key 17) on a listener without SASL, or in a session that needs no re-authentication, as in Kafka. The error
+//! explains the cause to a client that is configured for SASL. Requests that are part of a login never reach a handler.
 
 use kafka_protocol::messages::{SaslHandshakeRequest, SaslHandshakeResponse};
 use norn_protocol::ErrorCode;

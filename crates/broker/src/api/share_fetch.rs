@@ -1,6 +1,7 @@
 //! ShareFetch (key 78, KIP-932): takes a member's acknowledgements, and locks further records for it.
 //!
-//! The records are acquired after the acknowledgements are stored, so that no lock runs while the response waits for those.
+//! Records are acquired only after the acknowledgements are stored, so that their lock timeouts do not run while the response
+//! waits for that write.
 
 use std::sync::Arc;
 
@@ -38,11 +39,11 @@ use crate::{
     share::{Shares, Want},
 };
 
-/// How long the rejection of a new session waits at most. Share consumers ask again at once.
+/// The maximum delay before a new session is rejected. The delay slows down share consumers, which retry immediately.
 const REJECTION_PAUSE: Duration = Duration::from_millis(500);
 
-/// The partitions of one request that do not exist, as after the deletion of a topic. Each takes six bytes of the request, and more than
-/// a kilobyte in its session and response.
+/// The maximum number of nonexistent partitions in one request, which occur after a topic is deleted. Each takes six bytes in the
+/// request, but more than a kilobyte in its session and response.
 const UNKNOWN_PARTITIONS_MAX: usize = 20_000;
 
 /// The values of `share.acquire.mode` (KIP-1206).
@@ -132,10 +133,10 @@ fn check_modes(body: &ShareFetchRequest) -> Result<(), Failure> {
     let mode = body.share_acquire_mode;
     if ![BATCH_OPTIMIZED, RECORD_LIMIT].contains(&mode) {
         return Err(invalid(format!(
-            "{mode} is no acquire mode: use 0 (batch_optimized) or 1 (record_limit)."
+            "{mode} is not a valid acquire mode: use 0 (batch_optimized) or 1 (record_limit)."
         )));
     }
-    // A wait for records would use up the renewed locks (KIP-1222).
+    // A renewal must not wait for records, because the renewed locks would expire meanwhile (KIP-1222).
     if body.is_renew_ack && [body.max_wait_ms, body.min_bytes, body.max_bytes, body.max_records] != [0; 4] {
         return Err(invalid("With IsRenewAck, set MaxWaitMs, MinBytes, MaxBytes and MaxRecords to 0."));
     }
@@ -152,7 +153,8 @@ fn check_unknown(partitions: &[PartitionId], replicas: &Replicas) -> Result<(), 
     match partitions.iter().filter(is_unknown).count() {
         ..=UNKNOWN_PARTITIONS_MAX => Ok(()),
         count => Err(invalid(format!(
-            "{count} partitions of the request do not exist, and the most is {UNKNOWN_PARTITIONS_MAX}."
+            "{count} partitions of the request do not exist; at most {UNKNOWN_PARTITIONS_MAX} unknown \
+             partitions are allowed."
         ))),
     }
 }
@@ -225,13 +227,14 @@ impl Fetch {
         failure
     }
 
-    /// A client adds and forgets a partition in one request if it only has acknowledgements for it. An error ends the session.
+    /// Applies the added and forgotten partitions to the session. A client adds and forgets a partition in the same request if it
+    /// only has acknowledgements for it. An error ends the session.
     async fn update(&self, session: &mut Session, answers: &mut Answers) -> Result<(), Failure> {
         let mut yielder = Yielder::default();
         for id in &self.added {
             yielder.tick().await;
             session.add(*id, &self.request.shares.session_partitions)?;
-            // The first response names each partition, and later ones only those with news.
+            // The first response lists every partition. Later responses list only those with something to report.
             if self.epoch == INITIAL_EPOCH {
                 answers.of(*id);
             }

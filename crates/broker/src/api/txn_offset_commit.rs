@@ -1,4 +1,4 @@
-//! TxnOffsetCommit (key 28): offsets that count once their transaction commits (KIP-447).
+//! TxnOffsetCommit (key 28): commits offsets that take effect when their transaction commits (KIP-447).
 //!
 //! The transaction's coordinator first confirms that the transaction includes the group's partition, or from version 5 on
 //! adds it (KIP-890). Only then does the group's coordinator check the member, so that no rebalance comes between that check
@@ -78,7 +78,7 @@ pub(super) async fn handle(
     }))
 }
 
-/// The group and the offsets, as an OffsetCommit has them.
+/// Converts the request's group and offsets to an OffsetCommit request.
 async fn plain_offsets(request: &TxnOffsetCommitRequest) -> OffsetCommitRequest {
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut yielder = Yielder::default();
@@ -101,8 +101,8 @@ async fn plain_offsets(request: &TxnOffsetCommitRequest) -> OffsetCommitRequest 
     OffsetCommitRequest::default().with_group_id(request.group_id.clone()).with_topics(topics)
 }
 
-/// Asks the transaction's coordinator. The answer holds only for the group coordinator that ran before the question, since a
-/// later one may have another log.
+/// Verifies the partition with the transaction's coordinator. The result is valid only for the group coordinator that was running
+/// before the call, since a later one may have a different log.
 async fn verify(
     request: &TxnOffsetCommitRequest,
     version: i16,
@@ -178,7 +178,7 @@ async fn encode(
     responder.respond(&TxnOffsetCommitResponse::default().with_topics(topics))
 }
 
-/// The error with this meaning that clients of this version handle.
+/// Maps an error to the equivalent that clients of this version handle.
 fn known_in(version: i16, error: ErrorCode) -> ErrorCode {
     match error {
         // The partition answers CONCURRENT_TRANSACTIONS after a marker has overtaken the verification. The retry verifies again.

@@ -1,5 +1,5 @@
-//! UnregisterBroker (key 64, KIP-631). Unlike Kafka, it rejects a broker with replicas or a vote, and also ends the broker's
-//! membership in the metadata quorum.
+//! UnregisterBroker (key 64, KIP-631). Unlike Kafka, Norn rejects the request if the broker has replicas or is a voter, and also
+//! removes the broker from the metadata quorum.
 
 use kafka_protocol::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use norn_protocol::types::NodeId;

@@ -1,7 +1,7 @@
-//! The APIs of Streams groups (keys 88 and 89), and those with which Kafka's brokers reach their share coordinators (83 to 87).
-//! They get UNSUPPORTED_VERSION, as the former do from a Kafka that has Streams groups disabled.
+//! The Streams group APIs (keys 88 and 89), and the APIs that Kafka's brokers use to call their share coordinators (83 to 87).
+//! All return UNSUPPORTED_VERSION, as the Streams APIs do on a Kafka broker with Streams groups disabled.
 //!
-//! They are advertised since franz-go takes a broker for Kafka 4 only if it lists exactly the APIs of one release.
+//! They are advertised because franz-go recognizes a broker as Kafka 4 only if it lists exactly the APIs of one release.
 
 use kafka_protocol::{messages as m, protocol::StrBytes};
 use norn_protocol::ErrorCode;

@@ -99,7 +99,7 @@ async fn update(
         .collect();
     let upgrade = Upgrade { level, voters, exempt: exempt(request)?, validate_only: request.validate_only };
 
-    // The controller checks again. But a controller of version 0.2 does not know the request.
+    // The controller checks this too, but a controller of version 0.2 does not support the request.
     let checked = upgrade.check(&image);
     checked.map_err(|error| {
         invalid(format!("Invalid update version {level} for feature {NORN_VERSION}. {error}"))

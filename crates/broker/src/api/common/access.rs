@@ -1,7 +1,7 @@
-//! What the client of one request may do.
+//! Authorizes the operations of one request.
 //!
-//! Each decision reads the latest image. That may lag behind a grant, and clients treat a denial as final. So before its first
-//! denial of a named resource, a request waits for the current image.
+//! Each decision reads the latest local metadata image. That image may lag behind a newly granted ACL, and clients treat a denial
+//! as final. So before a request is first denied a named resource, it waits for the image to catch up with the controller.
 
 use std::{
     collections::BTreeSet,
@@ -26,7 +26,8 @@ use crate::{
     security::{audit::Denial, authorizer::Authorizer},
 };
 
-/// The default permits everything, as for a super user or without an authorizer. Clones belong to the same request.
+/// The authorization context of one request, shared by its clones. The default permits everything, as for a super user or without
+/// an authorizer.
 #[derive(Clone, Default)]
 pub(crate) struct Access(Option<Arc<Restricted>>);
 
@@ -47,7 +48,7 @@ struct Grant {
     name: Box<str>,
 }
 
-/// The permissions on which a pending reply rests.
+/// The permissions that a pending reply depends on, kept so that they can be checked again.
 pub(in crate::api) struct Grants {
     access: Access,
     /// The rules that applied when the request arrived.
@@ -56,7 +57,7 @@ pub(in crate::api) struct Grants {
 }
 
 impl Grants {
-    /// Whether the ACLs still permit all that they have permitted for the request.
+    /// Returns whether the current ACLs still grant every permission that the request was granted.
     pub async fn hold(&self) -> bool {
         let Some(restricted) = &self.access.0 else { return true };
         if self.access.rules() == self.rules {
@@ -76,24 +77,24 @@ impl Grants {
     }
 }
 
-/// Whether a request may act or read only when the responses before it are made. A Produce acts on arrival, and the others
-/// here check their ACLs again by themselves.
+/// Returns whether a request of this API may have to wait for the connection's earlier responses before it acts or reads. Produce
+/// acts on arrival, and the other APIs listed here recheck their ACLs themselves.
 fn waits_for_turn(key: i16) -> bool {
     use ApiKey::{Fetch, JoinGroup, Produce, ShareFetch, SyncGroup};
     !matches!(ApiKey::try_from(key), Ok(Produce | Fetch | ShareFetch | JoinGroup | SyncGroup))
 }
 
-/// An operation on a resource that a request needs.
+/// A permission that a request requires: an operation on a resource.
 #[derive(Clone, Copy)]
 pub(in crate::api) struct Need<'a> {
     operation: Operation,
     resource: Resource<'a>,
     alternative: Alternative,
-    /// Whether a denial holds in audit mode too.
+    /// Whether a denial is enforced even in audit mode.
     is_strict: bool,
 }
 
-/// A permission that serves in place of the needed one.
+/// A permission that is accepted instead of the required one.
 #[derive(Clone, Copy)]
 pub(in crate::api) enum Alternative {
     None,
@@ -110,7 +111,8 @@ impl<'a> Need<'a> {
         Need { alternative, ..self }
     }
 
-    /// Enforces this need in audit mode too. This is for changes with which a client could keep its access after that mode.
+    /// Enforces this permission even in audit mode. Used for changes that would let a client keep its access after audit mode
+    /// ends.
     pub fn strict(self) -> Need<'a> {
         Need { is_strict: true, ..self }
     }
@@ -126,7 +128,7 @@ impl Denied {
     }
 }
 
-/// The ACLs and the mode of one image. While they are equal, so are all decisions.
+/// The ACLs and the authorizer mode of one metadata image. Equal rules give equal authorization decisions.
 #[derive(Clone, Debug)]
 pub(crate) struct Rules {
     acls: Arc<Acls>,
@@ -159,7 +161,7 @@ impl Access {
         }))
     }
 
-    /// The same client, for decisions long after the request. It keeps no part of the request's frame.
+    /// Returns a copy for authorizing the same client long after the request. The copy holds no reference to the request's frame.
     pub(in crate::api) fn lasting(&self) -> Access {
         Access(self.0.as_deref().map(|Restricted { authorizer, principal, peer, key, .. }| {
             let authorizer = authorizer.clone();
@@ -192,7 +194,7 @@ impl Access {
         self.0.is_some()
     }
 
-    /// Decides on a resource that the client has named, and logs a denial.
+    /// Authorizes an operation on a resource that the client has named, and logs a denial.
     pub(in crate::api) async fn check(
         &self,
         operation: Operation,
@@ -212,7 +214,8 @@ impl Access {
         Ok(())
     }
 
-    /// Whether the ACLs grant the need. Logs nothing, but waits for the current image before it refuses, as a denial does.
+    /// Returns whether the ACLs grant the permission, without logging. Like a denial, it waits for the metadata to catch up
+    /// before it returns false.
     pub(in crate::api) async fn is_granted_now(&self, need: Need<'_>) -> bool {
         match &self.0 {
             Some(restricted) if !restricted.is_granted(need) => {
@@ -222,7 +225,7 @@ impl Access {
         }
     }
 
-    /// Checks what each of the items needs, and returns the names of those that are denied.
+    /// Authorizes each item, and returns the names of the denied ones.
     pub(in crate::api) async fn denied<T: Sync>(&self, items: &[T], need: fn(&T) -> Need<'_>) -> Denied {
         let mut denied = Denied::default();
         let mut yielder = Yielder::default();
@@ -238,7 +241,7 @@ impl Access {
         denied
     }
 
-    /// Decides at once and without a line in the log, for listings and for optional parts of a response.
+    /// Authorizes without waiting or logging. Used to filter listings and optional parts of a response.
     pub(in crate::api) fn permits(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.0.as_ref().is_none_or(|restricted| {
             let image = restricted.authorizer.controller.image();
@@ -264,7 +267,7 @@ impl Access {
         Some(Rules { acls: image.acls().clone(), mode: authorizer.mode(&image) })
     }
 
-    /// Waits until there are other rules than these.
+    /// Waits until the ACLs or the authorizer mode differ from `rules`.
     pub(in crate::api) async fn rules_changed(&self, rules: Option<&Rules>) {
         if let Some(restricted) = &self.0 {
             let mut images = restricted.authorizer.controller.images();
@@ -325,7 +328,8 @@ impl Restricted {
             }
     }
 
-    /// Waits for the current image once in each request. Audit mode must not slow clients down, and does not wait.
+    /// Returns the image on which to base a denial. Waits for the metadata to catch up at most once per request, and not in audit
+    /// mode, which must not slow clients down.
     async fn image_for_denial(&self, need: Need<'_>) -> Arc<Image> {
         let image = self.authorizer.controller.image();
         if (need.is_strict || self.is_enforced(&image)) && !self.has_caught_up.swap(true, Relaxed) {
@@ -335,7 +339,7 @@ impl Restricted {
         }
     }
 
-    /// Denies, unless the current image grants, or the broker only audits.
+    /// Denies the permission, unless the caught-up image grants it or the broker is in audit mode.
     async fn deny(&self, need: Need<'_>) -> Result<(), ErrorCode> {
         let image = self.image_for_denial(need).await;
         if self.is_granted_in(&image, need) {

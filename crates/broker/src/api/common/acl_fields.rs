@@ -1,4 +1,4 @@
-//! ACLs and their filters, as the requests about ACLs state them.
+//! Converts the ACL and ACL filter fields of requests.
 
 use kafka_protocol::protocol::StrBytes;
 use norn_core::{
@@ -7,7 +7,7 @@ use norn_core::{
 };
 use norn_protocol::ErrorCode;
 
-/// The codes that only filters have.
+/// The wire codes that are valid only in filters.
 const ANY: i8 = 1;
 const MATCH: i8 = 2;
 
@@ -20,7 +20,7 @@ pub(in crate::api) fn invalid(error: InvalidAcl) -> Failure {
     Failure { code: ErrorCode::InvalidRequest, message: error.to_string() }
 }
 
-/// The value with this code. `what` names the field for the error.
+/// Decodes an enum field from its wire code. `what` names the field in the error.
 pub(in crate::api) fn known<T>(
     what: &'static str,
     code: i8,

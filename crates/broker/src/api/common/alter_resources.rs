@@ -29,7 +29,7 @@ pub(in crate::api) const BROKER: i8 = 4;
 pub(in crate::api) const BROKER_LOGGER: i8 = 8;
 pub(in crate::api) const GROUP: i8 = 32;
 
-/// The resource whose ACLs guard the settings of this type and name.
+/// Returns the ACL resource that guards the settings of this resource type and name.
 pub(in crate::api) fn acl_resource(kind: i8, name: &str) -> acl::Resource<'_> {
     match kind {
         TOPIC => acl::Resource::topic(name),
@@ -102,7 +102,7 @@ pub(in crate::api) async fn alter_resources(
     let mut results = ItemResults::from(response);
     let mut changes = changes.into_iter();
     let mut result = |(kind, mode_change): (i8, Option<String>)| {
-        // The controller has no part in a change of loggers.
+        // Logger changes are local, and do not involve the controller.
         if kind == BROKER_LOGGER {
             return Ok(());
         }
@@ -148,7 +148,7 @@ fn change(call: &Call, resource: &ResourceEdits) -> Change {
     change
 }
 
-/// Kafka answers an invalid setting of a broker with another code than one of a topic (KAFKA-13609).
+/// Maps a failure to Kafka's error code, which differs between invalid broker settings and invalid topic settings (KAFKA-13609).
 fn failure_for_resource(kind: i8, failure: Failure) -> Failure {
     match (kind, failure.code) {
         (BROKER, ErrorCode::InvalidConfig) => Failure { code: ErrorCode::InvalidRequest, ..failure },
@@ -173,7 +173,8 @@ impl Resource {
             .map_err(failure)
     }
 
-    /// Probes the store if the changes make a topic tiered. `probed` keeps the result for the other resources of the request.
+    /// Probes the object store if the changes enable tiering for a topic. `probed` caches the result for the request's other
+    /// resources.
     async fn probe_store(
         &self,
         call: &Call,
@@ -203,7 +204,7 @@ impl Resource {
         tier::probe_folder(controller, &self.name, call.received + REQUEST_TIMEOUT).await
     }
 
-    /// What the changes do to the mode of the authorizers, in words for the audit log.
+    /// Describes the change to the authorizer mode, if any, for the audit log.
     fn mode_change(&self) -> Option<String> {
         if self.kind != BROKER {
             return None;

@@ -30,7 +30,7 @@ pub(crate) struct Call {
     pub quota: Option<Account>,
     pub received: Instant,
     pub memory: FrameMemory,
-    /// The limit for the response, apart from records.
+    /// The maximum size of the response, excluding records.
     pub response_bytes_max: usize,
 }
 
@@ -45,7 +45,7 @@ impl Call {
         Reply::Ready(self.responder().respond(body))
     }
 
-    /// Encodes the response later, when the request is already dropped.
+    /// Returns a responder, which can encode the response after the request has been dropped.
     pub fn responder(&self) -> Responder {
         let correlation = self.head.correlation;
         let bytes_max = self.response_bytes_max;
@@ -62,8 +62,8 @@ impl Call {
         self.received + Duration::from_millis(timeout_ms.max(0) as u64)
     }
 
-    /// As [`deadline`](Self::deadline), for a long poll. It ends in time for its client to renew the session, whose end would
-    /// close the connection.
+    /// Like [`deadline`](Self::deadline), but for a long poll. The poll ends early enough for the client to re-authenticate,
+    /// because an expired SASL session closes the connection.
     pub fn deadline_of_poll(&self, max_wait_ms: i32) -> Instant {
         let last = self.client.session_end().and_then(|end| end.checked_sub(POLL_MARGIN));
         last.filter(|last| *last > self.received).into_iter().fold(self.deadline(max_wait_ms), Instant::min)
@@ -75,10 +75,11 @@ impl Call {
     }
 }
 
-/// How long before the end of its session a long poll is answered.
+/// How long before its SASL session expires a long poll is answered.
 const POLL_MARGIN: Duration = Duration::from_millis(100);
 
-/// The least time that the broker has for its own part of a request. Kafka's `timeout_ms` limits only the wait for other replicas.
+/// The minimum time allowed for the broker's local work on a request. Kafka's `timeout_ms` limits only the wait for other
+/// replicas.
 const OWN_PART: Duration = Duration::from_secs(1);
 
 /// Encodes the response to one request, in the request's version.
@@ -91,8 +92,8 @@ pub(crate) struct Responder {
 }
 
 impl Responder {
-    /// Encodes the response. A body beyond the limit closes the connection.
-    /// A [`Listing`](super::listing::Listing) has errors for its last entries instead.
+    /// Encodes the response. A body that exceeds the size limit closes the connection. A [`Listing`](super::listing::Listing)
+    /// avoids that by returning errors for its last entries.
     pub fn respond<T: Encodable + HeaderVersion>(&self, body: &T) -> Response {
         match response::encode_within(self.correlation, self.key, self.version, body, self.bytes_max) {
             Ok(bytes) => Response::bytes(bytes),

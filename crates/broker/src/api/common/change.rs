@@ -1,7 +1,7 @@
-//! An administrative change on its way, which becomes a line of the audit log.
+//! Tracks an administrative change in progress, and writes it to the audit log.
 //!
-//! A handler makes a [`Change`] when it passes the work on, and ends it with the result. If the client disconnects, the handler is
-//! dropped while the work continues. So a change that is dropped is logged too, with an unknown outcome.
+//! A handler creates a [`Change`] when it submits the work, and ends it with the result. If the client disconnects, the handler
+//! is dropped while the work continues. So a dropped change is logged too, with an unknown outcome.
 
 use std::{
     fmt::{self, Display, Write},
@@ -16,9 +16,9 @@ use norn_protocol::ErrorCode;
 
 use crate::{api::Client, config::setting};
 
-/// The longest description of a change, in bytes. It holds all settings of a topic.
+/// The maximum length of a change's description, in bytes. It is large enough for all settings of a topic.
 const TEXT_BYTES_MAX: usize = 4096;
-/// The characters of one name or value, so that a long one does not displace the others.
+/// The maximum number of characters of one name or value, so that a long one does not crowd out the others.
 const WORD_CHARS_MAX: usize = 255;
 
 /// An administrative change in progress. It writes one line to the audit log when it ends or is dropped.
@@ -43,7 +43,7 @@ impl Outcome {
         };
         match error {
             None => Outcome::Done,
-            // The change may have been written before the deadline, or before the election.
+            // After these errors the change may still have been written, before the deadline or before the controller election.
             Some(
                 RequestTimedOut
                 | NotController
@@ -57,14 +57,14 @@ impl Outcome {
 }
 
 impl Change {
-    /// `what` is an imperative, such as "delete topic orders".
+    /// Starts a change. `what` is an imperative description, such as "delete topic orders".
     pub fn new(client: &Arc<Client>, what: impl Display) -> Change {
         let mut text = Text::default();
         text.add(what);
         Change { client: client.clone(), text, outcome: Outcome::Unknown }
     }
 
-    /// Names one more part of the change.
+    /// Appends one more part to the change's description.
     pub fn add(&mut self, part: impl Display) {
         self.text.add(format_args!(", {part}"));
     }
@@ -92,7 +92,7 @@ impl Change {
         self.outcome = Outcome::of(error);
     }
 
-    /// As [`end`](Self::end), and passes the controller's result on.
+    /// Like [`end`](Self::end), but also returns the controller's result.
     pub fn end_with<T>(self, result: Result<T, Failure>) -> Result<T, Failure> {
         self.end(result.as_ref().err().map(|failure| failure.code));
         result
@@ -122,7 +122,7 @@ impl Drop for Change {
     }
 }
 
-/// Ends the next of the changes of a request with its result. A request that only validates has none.
+/// Ends the next of a request's changes with its result. A validate-only request has no changes.
 pub(in crate::api) fn end_next<T>(
     changes: &mut impl Iterator<Item = Change>,
     result: Result<T, Failure>,
@@ -138,7 +138,7 @@ pub(in crate::api) fn word(text: &str) -> &str {
     text.char_indices().nth(WORD_CHARS_MAX).map_or(text, |(end, _)| &text[..end])
 }
 
-/// A text that ends with dots at its bound.
+/// A length-limited text, which ends with an ellipsis if it was truncated.
 #[derive(Default)]
 struct Text(String);
 

@@ -1,4 +1,4 @@
-//! Handles the request of a client with quotas: charges its time and its response, and puts the throttle time into the response.
+//! Applies quotas to a request: charges its handling time and its response, and sets the throttle time in the response.
 
 use std::future::Future;
 

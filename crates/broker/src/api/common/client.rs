@@ -15,10 +15,10 @@ use norn_env::{
 
 use crate::security::{audit::Audit, quotas::Throttle};
 
-/// Commits that follow each other within this time are the progress of a consumer.
+/// Offset commits that are at most this far apart are treated as a consumer's progress, not as an administrative reset.
 const COMMIT_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// What the handlers know about a connection. It lives as long as the connection.
+/// The per-connection state that handlers use. It lives as long as the connection.
 pub(crate) struct Client {
     pub peer: SocketAddr,
     /// The name of the listener that accepted the connection. Responses contain the brokers' endpoints for this listener.
@@ -35,7 +35,7 @@ pub(crate) struct Client {
     /// When the client's SASL session ends.
     session_end: Mutex<Option<Instant>>,
     pub audit: Arc<Audit>,
-    /// The group and the time of its last commit without a membership.
+    /// The group and the time of the client's last offset commit as a non-member.
     last_commit: Mutex<Option<(Arc<str>, Instant)>>,
 }
 
@@ -62,7 +62,7 @@ impl Client {
         self.closing.signal();
     }
 
-    /// The signal that the connection reads no more requests, or has ended.
+    /// Returns a signal that fires when the connection stops reading requests, or ends.
     pub fn closing(&self) -> Shutdown {
         self.closing.subscribe()
     }
@@ -79,14 +79,14 @@ impl Client {
         *self.session_end.lock() = end;
     }
 
-    /// Whether a commit without a membership continues a series. A consumer that assigns its own partitions sends the same request
-    /// as a tool that resets offsets, but again and again.
+    /// Returns whether an offset commit by a non-member follows a recent one for the same group. A consumer with manually
+    /// assigned partitions sends the same request as an offset reset tool, but repeatedly.
     pub fn keeps_committing(&self, group: &str) -> bool {
         let last = self.last_commit.lock();
         last.as_ref().is_some_and(|(of, at)| **of == *group && clock::now() < *at + COMMIT_PAUSE_MAX)
     }
 
-    /// Records that a commit without a membership has taken effect.
+    /// Records that an offset commit by a non-member has taken effect.
     pub fn note_commit(&self, group: Arc<str>) {
         *self.last_commit.lock() = Some((group, clock::now()));
     }
@@ -95,12 +95,12 @@ impl Client {
         self.is_java.get() == Some(&true)
     }
 
-    /// Anonymous until the client has authenticated.
+    /// Returns the client's principal, which is anonymous until the client has authenticated.
     pub fn principal(&self) -> &Principal {
         self.principal.get().unwrap_or(&self.anonymous)
     }
 
-    /// The first principal stays for the life of the connection: its fetch sessions hold grants.
+    /// Sets the principal once. It cannot change during the connection, because fetch sessions cache its permissions.
     pub fn set_principal(&self, principal: Principal) {
         self.principal.get_or_init(|| principal);
     }

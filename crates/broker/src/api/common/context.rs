@@ -29,7 +29,7 @@ pub(crate) struct Context {
     pub cluster_id: String,
     /// The settings that this broker was started with.
     pub config: Config,
-    /// The startup settings with the dynamic changes of the metadata image on top.
+    /// The startup settings, overridden by the dynamic settings in the metadata image.
     pub effective_config: Arc<EffectiveConfig>,
 
     /// Publishes the metadata image, and takes requests to change it.
@@ -55,7 +55,7 @@ pub(crate) struct Context {
     /// The memory for requests and responses.
     pub budgets: Budgets,
 
-    // Only acceptors and connections use the rest.
+    // The remaining fields are used only by acceptors and connections.
     pub logins: Logins,
     pub quotas: Arc<Quotas>,
     pub tls: Arc<NodeTls>,

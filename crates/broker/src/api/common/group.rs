@@ -43,7 +43,7 @@ pub(in crate::api) async fn ask_coordinator(
     match submitted {
         Ok(response) => {
             let mut stopping = coordinators.stopping();
-            // Joins and syncs wait for other members. A shutdown does not wait for those.
+            // JoinGroup and SyncGroup wait for other members. A broker shutdown does not wait for such requests.
             let waits_for_members = deadline > call.received + COORDINATOR_TIMEOUT;
             Reply::Pending(Box::pin(async move {
                 encode(select! {
@@ -72,7 +72,8 @@ pub(in crate::api) fn recheck(
     }
 }
 
-/// Requires the feature level of consumer groups and share groups. Clients give up after the error, so only a current image may cause it.
+/// Requires the feature level for consumer groups and share groups. Clients do not retry this error, so it is returned only after
+/// the metadata has caught up.
 pub(in crate::api) async fn require_level(
     call: &Call,
     controller: &Controller,
@@ -87,10 +88,10 @@ pub(in crate::api) async fn require_level(
     level.map_err(|too_low| Refusal::new(ErrorCode::UnsupportedVersion, too_low.to_string()))
 }
 
-/// Partitions that a coordinator processes at once: about a millisecond of work.
+/// The maximum number of partitions that a coordinator processes at once: about a millisecond of work.
 pub(in crate::api) const CHUNK_PARTITIONS_MAX: usize = 1024;
 
-/// Bytes of names and metadata in one chunk. Together with the rest of its records, they fit into `message.max.bytes`.
+/// The maximum bytes of names and metadata in one chunk, chosen so that the chunk's records fit into `message.max.bytes`.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 
 /// Splits the partitions of a large request into chunks, which the coordinator processes one by one. `T` is a topic with
@@ -168,7 +169,7 @@ pub(in crate::api) struct PartitionResults {
     by_topic: BTreeMap<Arc<str>, BTreeMap<PartitionIndex, Option<ErrorCode>>>,
     /// The error of a chunk to which the coordinator did not respond.
     pub chunk_error: Option<ErrorCode>,
-    /// Topics that the coordinator did not get, since the client may not read them.
+    /// The topics that were not sent to the coordinator, because the client may not read them.
     denied: Denied,
 }
 
@@ -193,7 +194,7 @@ impl PartitionResults {
         self.by_topic.values().flat_map(BTreeMap::values).any(Option::is_none)
     }
 
-    /// Ends a change of offsets with these results.
+    /// Writes an offset change with these results to the audit log.
     pub fn audit(&self, change: crate::api::Change) {
         let answered = self.by_topic.iter().flat_map(|(topic, all)| {
             all.iter().map(move |(index, error)| (format!("{topic}-{index}"), *error))
@@ -249,7 +250,7 @@ pub(in crate::api) async fn query_group<T: Send + 'static>(
     await_response(response, deadline).await?
 }
 
-/// Copies a part of a request. A group keeps the part for long, and a slice would keep the whole frame in memory.
+/// Copies a part of a request. A group keeps the part for a long time, and a slice would keep the whole frame in memory.
 pub(in crate::api) fn copied(part: &Bytes) -> Bytes {
     Bytes::copy_from_slice(part)
 }

@@ -17,7 +17,9 @@ impl<T> ItemResults<T> {
     /// The result of the next item.
     pub fn next(&mut self) -> Result<T, Failure> {
         match self {
-            ItemResults::Each(results) => results.next().expect("the controller answers for each item"),
+            ItemResults::Each(results) => {
+                results.next().expect("the controller must return a result for each item")
+            }
             ItemResults::AllFailed(failure) => Err(failure.clone()),
         }
     }

@@ -1,4 +1,4 @@
-//! Requests with very many elements: which are refused, and how the others are kept from delaying other clients.
+//! Handles requests with very many elements: rejects excessive ones, and keeps the others from delaying other clients.
 
 use std::{
     future::{poll_fn, Future},
@@ -15,17 +15,17 @@ use norn_protocol::{
 
 use crate::server::Reply;
 
-/// The number of elements that take a handler about a millisecond.
+/// The number of elements that a handler processes in about a millisecond. A request with more counts as large.
 const ELEMENTS_AT_ONCE: usize = 4096;
 
 /// The higher threshold for Produce and Fetch. They are frequent also with thousands of partitions, and their handlers yield often.
 const PARTITIONS_AT_ONCE: usize = 32_768;
 
-/// Measuring a body of this length may take a millisecond.
+/// The body length at which counting a request's elements may take a millisecond.
 const BYTES_AT_ONCE: usize = 128 << 10;
 
-/// The number of a handler's steps that share one change of threads. Most steps end in a yield, which no task needs while another
-/// thread serves them. On a busy machine, each change may start a thread.
+/// The number of handler steps that share one handoff of the executor's tasks to another thread. Most steps end in a yield, which
+/// is unnecessary while another thread runs the other tasks. On a busy machine, each handoff may start a thread.
 const STEPS_AT_ONCE: usize = 32;
 
 /// Checks that a request's cost is in proportion to its length. Returns whether it is large, or the reason to close its connection.
@@ -34,7 +34,7 @@ pub(in crate::api) fn admit(key: ApiKey, head: &RequestHead) -> Result<bool, Str
         return Ok(false);
     }
 
-    // The bytes of a Produce are records, which are skipped.
+    // A Produce body consists mostly of records, which the measurement skips.
     let is_long = key != ApiKey::Produce && head.body.len() > BYTES_AT_ONCE;
     let size = task::compute(is_long, || layout::measure(key, head.version, &head.body));
     let size = size.map_err(|error| {
@@ -65,8 +65,8 @@ pub(in crate::api) async fn handle(
     }
 }
 
-/// Whether the pending response waits for another task after each entry. A change of threads would cost more than such a step, and on
-/// a busy machine thousands of them start ever more threads.
+/// Returns whether this API's pending response waits for another task after each entry. A thread handoff would cost more than
+/// such a step, and on a busy machine thousands of handoffs start more and more threads.
 fn has_short_steps(key: ApiKey) -> bool {
     matches!(
         key,

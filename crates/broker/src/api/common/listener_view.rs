@@ -1,5 +1,5 @@
-//! Partitions as the clients of one listener see them. A listener is added node by node, and a broker that lacks it does not exist
-//! for its clients.
+//! Describes partitions from the viewpoint of one listener's clients. A listener is added node by node, and a broker without the
+//! listener is invisible to its clients.
 
 use kafka_protocol::messages::BrokerId;
 use norn_core::metadata::{Image, Partition};
@@ -23,7 +23,7 @@ impl ListenerView<'_> {
 
     /// The unavailable replicas of a partition.
     pub fn offline_replicas(self, partition: &Partition) -> Vec<BrokerId> {
-        // A replica on a live broker that could be elected, and is not, has resigned because its log is offline.
+        // If an eligible replica on a live broker has not been elected, it has resigned because its log is offline.
         let has_resigned = |node| {
             partition.leader.is_none() && (partition.isr.contains(&node) || partition.elr.contains(&node))
         };

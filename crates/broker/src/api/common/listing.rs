@@ -1,4 +1,4 @@
-//! Builds a response within its budget, for APIs whose entries are much longer than the names that request them.
+//! Builds a response within a memory budget, for APIs whose response entries are much larger than the names in the request.
 
 use std::future::Future;
 
@@ -21,10 +21,10 @@ pub(in crate::api) const RESPONSE_FULL: ErrorCode = ErrorCode::PolicyViolation;
 
 /// The message of [`RESPONSE_FULL`], for responses that have one.
 pub(in crate::api) fn response_full_message() -> Option<StrBytes> {
-    Some(StrBytes::from_static_str("The response is full: request fewer at once."))
+    Some(StrBytes::from_static_str("The response is full: request fewer items at once."))
 }
 
-/// Entries of this length take about a millisecond.
+/// The number of bytes between yields. Encoding this much takes about a millisecond.
 const BYTES_BETWEEN_YIELDS: usize = 64 << 10;
 
 /// The main array of a response. It keeps only the encoding of each entry.
@@ -32,7 +32,7 @@ pub(in crate::api) struct Listing<T> {
     responder: Responder,
     entries: Entries<T>,
     reservation: Reservation,
-    /// The entries that there was no space for.
+    /// The number of entries that did not fit.
     refused: usize,
     yielder: Yielder,
     yielded_at_bytes: usize,
@@ -52,8 +52,8 @@ impl<T: Encodable + Default> Listing<T> {
         }
     }
 
-    /// Adds the entry that `describe` makes, or else the `refusal`, which has the error [`RESPONSE_FULL`]. After the first refusal nothing
-    /// more is described, so the budget bounds the work too.
+    /// Adds the entry that `describe` produces. If it does not fit, adds `refusal`, which has the error [`RESPONSE_FULL`]. After
+    /// the first refusal `describe` is no longer run, so the budget also bounds the work.
     pub async fn add(&mut self, describe: impl Future<Output = T>, refusal: impl FnOnce() -> T) {
         if self.refused > 0 || !self.push(describe.await).await {
             self.refused += 1;
@@ -74,7 +74,7 @@ impl<T: Encodable + Default> Listing<T> {
             && self.entries.push_within(&entry, bytes_max)
     }
 
-    /// Adds an entry beyond the budget, in a response that has another bound.
+    /// Adds an entry regardless of the budget, for responses whose size is bounded in another way.
     pub async fn add_beyond(&mut self, entry: T) {
         self.entries.push_within(&entry, usize::MAX);
         self.tick().await;
@@ -88,13 +88,14 @@ impl<T: Encodable + Default> Listing<T> {
         }
     }
 
-    /// `envelope` has the other fields of the response, and `with_entries` sets its array.
+    /// Encodes the response. `envelope` holds its other fields, and `with_entries` sets its array.
     pub fn respond<R: Encodable>(self, envelope: R, with_entries: fn(R, Vec<T>) -> R) -> Response {
         let Responder { key, correlation, .. } = self.responder;
         if self.refused > 0 {
             info!(
                 target: LOG_TARGET,
-                "a {key:?} response has no more memory after {} bytes (queued.max.request.bytes): its last {} entries have an error",
+                "a {key:?} response ran out of memory after {} bytes (queued.max.request.bytes): its last \
+                 {} entries have an error",
                 self.entries.bytes(),
                 self.refused
             );
@@ -108,14 +109,15 @@ impl<T: Encodable + Default> Listing<T> {
     }
 }
 
-/// The error messages of the partitions in one response. A partition takes four bytes of a request, and its message hundreds.
+/// A byte budget for the per-partition error messages of one response. A partition takes four bytes in a request, but its message
+/// takes hundreds.
 #[derive(Default)]
 pub(in crate::api) struct Messages {
     bytes: usize,
 }
 
 impl Messages {
-    /// Enough for 10,000 usual messages.
+    /// The budget in bytes, enough for 10,000 typical messages.
     const BYTES_MAX: usize = 1 << 20;
 
     /// The message for the next error. Once the budget is spent, errors have only their code.

@@ -1,4 +1,4 @@
-//! The levels of the log, which clients read and change as the settings of the resource BROKER_LOGGER (KIP-412).
+//! The log levels, which clients read and change as settings of the resource BROKER_LOGGER (KIP-412).
 //!
 //! A logger is a target of `tracing`, with dots in place of `::`, which `kafka-configs` rejects. Its level holds for the modules below
 //! it too. As in Kafka, a change lasts until the process ends.
@@ -32,7 +32,7 @@ const OFF: Level = ("OFF", LevelFilter::OFF);
 const LEVELS: [Level; 7] = [
     OFF,
     ("ERROR", LevelFilter::ERROR),
-    // What ends a node is logged as an error.
+    // Fatal conditions are logged at the error level.
     ("FATAL", LevelFilter::ERROR),
     ("WARN", LevelFilter::WARN),
     ("INFO", LevelFilter::INFO),
@@ -52,8 +52,8 @@ pub struct Loggers {
 }
 
 impl Loggers {
-    /// `levels` are those of the present filter by target, where an empty one stands for all others. After each change, `apply` gets
-    /// all levels in the form `info,norn_log=debug`.
+    /// Creates the loggers. `levels` are the current filter's levels by target, where the empty target is the default. After each
+    /// change, `apply` receives all levels in the form `info,norn_log=debug`.
     pub fn new(
         levels: impl IntoIterator<Item = (String, LevelFilter)>,
         apply: impl Fn(&str) + Send + Sync + 'static,
@@ -61,7 +61,7 @@ impl Loggers {
         let named = |filter| LEVELS.into_iter().find(|(_, of)| *of == filter).unwrap_or(OFF);
         let mut at_start: Levels =
             levels.into_iter().map(|(target, filter)| (target, named(filter))).collect();
-        // The audit log keeps its level, or a client could hide its own changes.
+        // The audit log's level is pinned, so that a client cannot hide its own changes.
         at_start.insert(audit::TARGET.to_owned(), inherited(&at_start, audit::TARGET));
         Loggers { present: Mutex::new(at_start.clone()), at_start, apply: Box::new(apply) }
     }
@@ -137,7 +137,7 @@ fn target(logger: &str) -> String {
     }
 }
 
-/// The level in effect for `target`. The longest prefix decides, which is the last in the order of the map.
+/// Returns the effective level of `target`. The longest matching prefix wins, which is the last match in the map's order.
 fn inherited(levels: &Levels, target: &str) -> Level {
     levels.iter().rfind(|(prefix, _)| target.starts_with(*prefix)).map_or(OFF, |(_, level)| *level)
 }

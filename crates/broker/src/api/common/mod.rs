@@ -1,5 +1,5 @@
-//! What several handlers share: the call and its client, authorization, limits on requests and responses, and the
-//! ways to partitions, coordinators and the controller.
+//! Code that several handlers share: the request and its client, authorization, limits on requests and responses, and access to
+//! partitions, coordinators and the controller.
 
 pub(super) mod access;
 pub(super) mod acl_fields;

@@ -1,4 +1,4 @@
-//! The new leader in errors of Produce and Fetch, so that a client need not ask for metadata (KIP-951).
+//! Adds the new leader to Produce and Fetch errors, so that a client does not need a Metadata request (KIP-951).
 
 use norn_core::metadata::Endpoint;
 use norn_protocol::{

@@ -1,4 +1,4 @@
-//! Finds the partitions that requests name: here in the partition table, elsewhere in the metadata image.
+//! Looks up the partitions that requests name: local ones in the partition table, all others in the metadata image.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ impl PartitionLookup {
         PartitionLookup { table, image: controller.image(), cache }
     }
 
-    /// The records of a partition that only the object store has, if there are any.
+    /// Returns the partition's remote log, if some of its records exist only in the object store.
     pub fn remote<'a>(&'a self, partition: &'a Partition, view: &'a View) -> Option<RemoteLog<'a>> {
         let cache = self.cache.as_deref()?;
         if !is_remote(view, view.log_start) {
@@ -50,7 +50,8 @@ impl PartitionLookup {
 
     /// Finds a partition by the topic name of a request, or by the topic id if the request has no name.
     ///
-    /// A partition that is still being opened is not "unknown": librdkafka would give up its ListOffsets, and skip to the log's end.
+    /// A partition that is still being opened is not reported as unknown: librdkafka would abandon its ListOffsets, and skip to
+    /// the log's end.
     pub fn resolve(&self, name: Option<&str>, id: TopicId, index: i32) -> Result<Arc<Partition>, ErrorCode> {
         let found = self.table.resolve(name, id, index);
         found.map_err(|error| match in_image(&self.image, error, name, id, index) {
@@ -60,8 +61,8 @@ impl PartitionLookup {
     }
 }
 
-/// The error for a partition that the table of `node` lacks. If other brokers have it, the client's metadata are old, and
-/// "unknown" would not tell it to refresh them (Kafka's `ReplicaManager.getPartitionOrError`).
+/// Returns the error for a partition that is not in the table of `node`. If other brokers host it, the client's metadata is
+/// stale, and an "unknown" error would not trigger a refresh (Kafka's `ReplicaManager.getPartitionOrError`).
 pub(in crate::api) fn missing_here(
     image: &Image,
     node: NodeId,

@@ -1,17 +1,20 @@
-//! Checks the ACLs of a pending reply again when its turn comes.
+//! Rechecks the ACLs of a pending reply when it reaches the head of its connection's queue.
 //!
-//! A request is authorized when it is read, but its reply only starts to work once those before it are made. Behind a long poll,
-//! that is as late as its client likes.
+//! A request is authorized when it is read, but its pending reply only starts to run once the earlier responses are complete.
+//! Behind a long poll, the client can delay that arbitrarily.
 
 use super::access::Grants;
 use crate::server::{Reply, Response};
 
-/// Gives a pending reply up, and closes its connection, if one of its `grants` has been revoked before its turn.
+/// Wraps a pending reply so that it is dropped, and its connection closed, if one of its `grants` is revoked before it starts to
+/// run.
 pub(in crate::api) fn at_its_turn(reply: Reply, grants: Option<Grants>) -> Reply {
     match (reply, grants) {
         (Reply::Pending(pending), Some(grants)) => Reply::Pending(Box::pin(async move {
             if !grants.hold().await {
-                return Response::withheld("a request has lost its ACL while it waited behind others");
+                return Response::withheld(
+                    "a request's ACL permission was revoked while it waited behind earlier requests",
+                );
             }
             drop(grants);
             pending.await

@@ -1,6 +1,6 @@
-//! Merges what a request names more than once, so that its handler does the work once and answers once.
+//! Merges duplicate items in a request, so that the handler processes and answers each item once.
 //!
-//! Each request type must say here how it treats repeats, or the table of handlers does not compile.
+//! Each request type must declare here how it treats duplicates, or the table of handlers does not compile.
 
 use std::collections::{btree_map::Entry, BTreeMap};
 
@@ -33,7 +33,7 @@ fn keep_last<T, K: Ord>(items: &mut Vec<T>, key: impl Fn(&T) -> K) {
     merge(items, key, |first, later| *first = later);
 }
 
-/// Joins two selections, of which `None` selects everything.
+/// Computes the union of two selections, where `None` selects everything.
 fn unite<T>(first: &mut Option<Vec<T>>, later: Option<Vec<T>>) {
     match (first.as_mut(), later) {
         (Some(first), Some(later)) => first.extend(later),
@@ -41,7 +41,8 @@ fn unite<T>(first: &mut Option<Vec<T>>, later: Option<Vec<T>>) {
     }
 }
 
-/// Merges the topics of one name or id, and then their partitions. These are indexes, or structures with an `$index`.
+/// Merges topics with the same name or id, and then their partitions. A partition is an index, or a struct with an `$index`
+/// field.
 macro_rules! merge_topics {
     ($topics:expr, $($name:ident)|+, $partitions:ident $(. $index:ident)?) => {{
         let topics: &mut Vec<_> = $topics;
@@ -177,7 +178,7 @@ macro_rules! unmerged {
     ($($request:ident),*) => {$(impl Repeats for m::$request {})*};
 }
 
-// These name one thing at most.
+// These requests name at most one item.
 unmerged!(
     HeartbeatRequest,
     SaslHandshakeRequest,
@@ -194,7 +195,8 @@ unmerged!(
 );
 unmerged!(AddRaftVoterRequest, RemoveRaftVoterRequest);
 
-// Their handlers refuse a repeat with Kafka's error. ListOffsets does so for searches, as its other answers cost nothing.
+// The handlers of these requests reject a duplicate with Kafka's error. ListOffsets does so only for timestamp searches, since
+// its other lookups are cheap.
 unmerged!(
     CreateTopicsRequest,
     DeleteTopicsRequest,
@@ -205,7 +207,7 @@ unmerged!(
 unmerged!(IncrementalAlterConfigsRequest, DescribeClientQuotasRequest, AlterClientQuotasRequest);
 unmerged!(DescribeUserScramCredentialsRequest, AlterUserScramCredentialsRequest);
 
-// Their handlers collect the names in a set, and work on that.
+// The handlers of these requests deduplicate the names in a set.
 unmerged!(
     FetchRequest,
     MetadataRequest,
@@ -222,7 +224,8 @@ unmerged!(
 );
 unmerged!(ShareGroupHeartbeatRequest, AlterShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequest);
 
-// A repeat costs about as much as its bytes in the request. It has a meaning of its own, or clients find results by position.
+// In these requests, a duplicate costs about as much as its bytes in the request. It either has its own meaning, or clients match
+// results by position.
 impl Repeats for norn_protocol::produce::ProduceRequest {}
 unmerged!(
     FindCoordinatorRequest,
@@ -234,7 +237,7 @@ unmerged!(
 unmerged!(OffsetCommitRequest, TxnOffsetCommitRequest);
 unmerged!(AlterReplicaLogDirsRequest, DescribeQuorumRequest, ShareFetchRequest, ShareAcknowledgeRequest);
 
-// These are refused as a whole.
+// These requests are always rejected as a whole.
 unmerged!(
     InitializeShareGroupStateRequest,
     ReadShareGroupStateRequest,
@@ -249,7 +252,7 @@ unmerged!(
     DescribeDelegationTokenRequest
 );
 
-// Its handler limits the filters, and the ACLs that they select together.
+// The DeleteAcls handler limits the number of filters, and the total number of ACLs that they select.
 unmerged!(DeleteAclsRequest);
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The partitions of this broker, as requests for records and offsets reach them.
+//! Gives the handlers of record and offset requests access to this broker's partitions.
 
 use std::sync::Arc;
 
@@ -64,7 +64,7 @@ impl Replicas {
         let opened = async {
             select! {
                 _ = stopping.signaled() => {}
-                // These also end with an error, when no further table or image will be published.
+                // These waits also end, with an error, when no further table or image will be published.
                 _ = tables.wait_for(|table| table.is_open_or_offline(topic.id, index)) => {}
                 _ = images.wait_for(|image| image.topic(topic.id).is_none()) => {}
             }

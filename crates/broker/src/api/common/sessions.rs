@@ -1,10 +1,12 @@
 //! A broker's table of fetch sessions, or of share sessions.
 //!
-//! As in Kafka, any connection may continue a session. Each principal has its own sessions, and cannot see or end those of others.
-//! One request at a time has a session, as a [`Lease`]. The next request recalls it, which ends a long poll.
+//! As in Kafka, any connection may continue a session. Each principal has its own sessions, and cannot see or end those of
+//! others. One request at a time has exclusive use of a session, through a [`Lease`]. The next request recalls the lease, which
+//! ends a long poll.
 //!
-//! A session ends when its client closes or replaces it, when it is idle, or soon after all its connections have ended. Until then
-//! it is an *orphan*, and makes way for a new session if the table is full. Each session has a small task that waits for that end.
+//! A session ends when its client closes or replaces it, when it is idle, or soon after all its connections have ended. A session
+//! without connections is an *orphan*, and is evicted for a new session if the table is full. Each session has a small task that
+//! expires it.
 
 use std::{
     collections::BTreeMap,
@@ -24,23 +26,23 @@ use crate::api::Client;
 
 /// How long a session lasts without a request. Its client then opens another.
 const IDLE_MAX: Duration = Duration::from_secs(300);
-/// How long a request waits for the one before it, which may be storing acknowledgements.
+/// How long a request waits for the previous request to release the session. That request may be storing acknowledgements.
 const RECALL_TIMEOUT: Duration = Duration::from_secs(13);
-/// The open connections that a session remembers. Clients use one or two.
+/// The maximum number of open connections that a session tracks. Clients use one or two.
 const CONNECTIONS_MAX: usize = 4;
 
-/// What a table needs to know of its kind of sessions.
+/// The behaviour that differs between fetch sessions and share sessions.
 pub(crate) trait Kind: Send + Sync + 'static {
     type Id: Ord + Clone + Send + Sync + 'static;
 
     /// How long an orphan waits for a new connection.
     const ORPHAN_TIMEOUT: Duration;
-    /// The partitions of all orphans together. No limit on connections bounds their memory.
+    /// The maximum total number of partitions in orphaned sessions. Connection limits do not bound their memory.
     const ORPHAN_PARTITIONS_MAX: u64;
 
     fn partitions(&self) -> usize;
 
-    /// Until when the session is not idle, although no request comes.
+    /// Returns the time until which the session must not expire as idle, even without requests.
     fn needed_until(&self) -> Option<Instant> {
         None
     }
@@ -60,7 +62,7 @@ pub(crate) struct Sessions<S: Kind> {
 
 struct Entry<S> {
     state: State<S>,
-    /// The session's connections, each with the signal of its end.
+    /// The session's connections, each with the signal that fires when it closes.
     connections: Vec<(Weak<Client>, Shutdown)>,
     /// The client that sent the last request.
     latest: Weak<Client>,
@@ -81,7 +83,7 @@ struct Orphan {
 
 enum State<S> {
     Idle(S),
-    /// Dropping this recalls the lease too.
+    /// A request holds the session's lease. Dropping this state also recalls the lease.
     Lent {
         recall: ShutdownTrigger,
         returned: Shutdown,
@@ -89,7 +91,7 @@ enum State<S> {
 }
 
 impl<S> State<S> {
-    /// The state of a session that is lent to a request, and the other ends of its two signals.
+    /// Returns the state of a session that a request has leased, and the lease's ends of the recall and return signals.
     fn lent() -> (Self, Shutdown, ShutdownTrigger) {
         let (recall, recalled) = task::shutdown();
         let (returning, returned) = task::shutdown();
@@ -97,7 +99,7 @@ impl<S> State<S> {
     }
 }
 
-/// A session in the hands of one request. Dropping it returns the session.
+/// Exclusive use of a session by one request. Dropping the lease returns the session to the table.
 pub(crate) struct Lease<S: Kind> {
     table: Arc<Sessions<S>>,
     key: Key<S>,
@@ -108,7 +110,7 @@ pub(crate) struct Lease<S: Kind> {
 }
 
 impl<S: Kind> Sessions<S> {
-    /// Each session takes one of the `slots`.
+    /// Creates an empty table. Each session takes one permit of `slots`.
     pub fn new(slots: Budget) -> Arc<Self> {
         let orphan_partitions = Budget::new("partitions of orphaned sessions", S::ORPHAN_PARTITIONS_MAX);
         Arc::new(Sessions { slots, orphan_partitions, entries: Mutex::new(BTreeMap::new()) })
@@ -142,7 +144,7 @@ impl<S: Kind> Sessions<S> {
         let (state, recalled, returning) = State::lent();
         let expiry = Self::expire(Arc::downgrade(self), key.clone(), identity.clone());
 
-        // The task must not look for its entry before that exists.
+        // Hold the lock while spawning, so that the expiry task cannot look up its entry before the entry exists.
         let mut entries = self.lock();
         let entry = Entry {
             state,
@@ -191,7 +193,8 @@ impl<S: Kind> Sessions<S> {
         }
     }
 
-    /// If another request has the session, recalls it and returns the signal of its return.
+    /// Leases the session if it is free. If another request holds it, recalls the lease and returns a signal that fires on its
+    /// release.
     fn try_take(self: &Arc<Self>, client: &Arc<Client>, key: &Key<S>) -> Option<Result<Lease<S>, Shutdown>> {
         let mut entries = self.lock();
         let entry = entries.get_mut(key)?;
@@ -203,13 +206,13 @@ impl<S: Kind> Sessions<S> {
 
         let (lent, recalled, returning) = State::lent();
         let State::Idle(mut session) = std::mem::replace(&mut entry.state, lent) else {
-            unreachable!("the session is not lent")
+            unreachable!("the session is not leased to a request")
         };
         entry.latest = Arc::downgrade(client);
         entry.check_invariants();
         debug_assert!(
             entry.connections.iter().any(|(known, _)| known.ptr_eq(&entry.latest)),
-            "a session lasts as long as the connection that uses it"
+            "a session must track the connection that is using it"
         );
         let table = self.clone();
         let key = key.clone();
@@ -230,7 +233,7 @@ impl<S: Kind> Sessions<S> {
         }
     }
 
-    /// Removes the session if it is over. Otherwise returns the signal and the time at which to look again.
+    /// Removes the session if it has expired. Otherwise returns the signal and the time that trigger the next check.
     fn review(&self, key: &Key<S>, identity: &Arc<()>) -> Option<(Shutdown, Instant)> {
         let mut entries = self.lock();
         let entry = entries.get_mut(key).filter(|entry| Arc::ptr_eq(&entry.identity, identity))?;
@@ -248,14 +251,20 @@ impl<S: Kind> Entry<S> {
             return;
         }
 
-        assert!(self.connections.len() <= CONNECTIONS_MAX, "a session remembers few connections");
+        assert!(
+            self.connections.len() <= CONNECTIONS_MAX,
+            "a session must track at most CONNECTIONS_MAX connections"
+        );
         for (at, (client, _)) in self.connections.iter().enumerate() {
             let is_repeated = self.connections[..at].iter().any(|(other, _)| other.ptr_eq(client));
-            assert!(!is_repeated, "a session remembers a connection once");
+            assert!(!is_repeated, "a session must not track a connection twice");
         }
-        assert!(self.orphan.is_none() || self.connections.is_empty(), "an orphan has no connection");
+        assert!(
+            self.orphan.is_none() || self.connections.is_empty(),
+            "an orphaned session must have no connection"
+        );
         if let State::Lent { returned, .. } = &self.state {
-            assert!(!returned.is_signaled(), "a lent session has a lease that will return it");
+            assert!(!returned.is_signaled(), "a leased session must have a live lease that will return it");
             assert!(self.orphan.is_none(), "a session in use cannot be evicted");
         }
     }
@@ -272,7 +281,7 @@ impl<S: Kind> Entry<S> {
         !is_its(&self.latest)
     }
 
-    /// The signal and the time for the next review, or `None` if the session is over.
+    /// Returns the signal and the time that trigger the next expiry check, or `None` if the session has expired.
     fn review(&mut self, orphan_partitions: &Budget, now: Instant) -> Option<(Shutdown, Instant)> {
         self.connections.retain(|(_, closing)| !closing.is_signaled());
         let closing = self.connections.first().map(|(_, closing)| closing.clone());

@@ -1,4 +1,4 @@
-//! What the handlers of share groups have in common.
+//! Code shared by the handlers of the share group APIs.
 
 use kafka_protocol::protocol::StrBytes;
 use norn_core::group::{

@@ -9,9 +9,10 @@ pub(in crate::api) fn str_bytes(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-/// As [`str_bytes`], for a text of the broker's state that may be long. It is not copied until the response is known to have space.
+/// Like [`str_bytes`], but for a possibly long string from the broker's state. The string is not copied until it is known to fit
+/// into the response.
 pub(in crate::api) fn borrowed_str_bytes(text: &Arc<str>) -> StrBytes {
-    /// Sharing a text takes about this much memory.
+    /// Shorter strings are copied, because sharing a string has about this much memory overhead.
     const COPIED_LEN_MAX: usize = 64;
     if text.len() <= COPIED_LEN_MAX {
         return str_bytes(text);

@@ -40,14 +40,16 @@ const LOG_TARGET: &str = "norn_broker::api::topics";
 const SEGMENT_BYTES_MIN: i32 = 1 << 20;
 const INTERNAL_SEGMENT_BYTES_MIN: i32 = 256;
 
-/// Holds the largest snapshot of a share-partition, also where `message.max.bytes` is lower.
+/// The batch size limit for the share state topic. It fits the largest share-partition snapshot, even if `message.max.bytes` is
+/// lower.
 const SHARE_STATE_BYTES_MAX: i32 = 1 << 20;
 
-/// How long after this broker's start a new topic waits for other brokers that are fenced. Nodes that start together are unfenced one
-/// after the other, and the first would be the preferred leader of all partitions of a topic that a waiting client creates.
+/// How long after this broker's startup a topic creation waits for other brokers that are still fenced. Nodes that start together
+/// are unfenced one by one. Without the wait, the first node would become the preferred leader of all partitions of the new
+/// topic.
 const STARTED_TOGETHER_WITHIN: Duration = Duration::from_secs(2);
 
-/// Sends requests for new topics to the controller, and follows their partitions on this broker.
+/// Sends topic creation requests to the controller, and waits for the new partitions to open on this broker.
 pub(crate) struct TopicCreator {
     controller: Controller,
     tables: watch::Receiver<Arc<PartitionTable>>,
@@ -57,7 +59,7 @@ pub(crate) struct TopicCreator {
     share_state: ShareStateTopic,
     internal: InternalTopics,
     growth: Growth,
-    /// The partitions and replicas of topics that are created on demand.
+    /// The partition count and replication factor of auto-created topics.
     auto_created: (i32, i16),
     board: Arc<Board>,
     started: Instant,
@@ -223,7 +225,8 @@ impl TopicCreator {
         if let Some(min_isr) = replicas.min_isr(factor) {
             configs.push(("min.insync.replicas".to_owned(), Some(min_isr.to_string())));
         }
-        // The topic may come into being although the request times out, so its growth begins first.
+        // Start the task that raises the replication factor first, because the topic may be created even if the request times
+        // out.
         self.growth.begin(&self.controller, replicas, factor);
 
         let name = replicas.topic;
@@ -281,7 +284,7 @@ impl TopicCreator {
         }
     }
 
-    /// Waits while other brokers may be about to serve, but leaves half of the time until the deadline to the request.
+    /// Waits for other brokers that may be about to be unfenced, for at most half of the time until the deadline.
     async fn wait_for_starting_brokers(&self, deadline: Instant) {
         let now = clock::now();
         let until =
@@ -314,7 +317,7 @@ impl TopicCreator {
             })
         });
 
-        // A topic that is deleted soon enough never changes the table.
+        // Also watch the image, because a topic that is deleted quickly never appears in the partition table.
         let mut images = self.controller.images();
         let deleted = images.wait_for(|image| image.topic_by_name(name).is_none());
         let opened = async {
@@ -329,7 +332,7 @@ impl TopicCreator {
     }
 }
 
-/// The settings of an internal topic: its `own`, and those that all have.
+/// Returns the settings of an internal topic: the topic-specific ones in `own`, plus those common to all internal topics.
 fn internal_configs(segment_bytes: i32, own: &[(&str, &str)]) -> Vec<(String, Option<String>)> {
     let segment_setting = match segment_bytes {
         ..SEGMENT_BYTES_MIN => "internal.segment.bytes",
@@ -359,7 +362,8 @@ pub(in crate::api) fn new_topic_id() -> TopicId {
 #[derive(Clone, Copy)]
 pub(in crate::api) struct CreateOptions {
     pub validate_only: bool,
-    /// False for CreateTopics, which may not give internal topics settings with which they would lose records.
+    /// Whether the broker itself creates the topic. False for CreateTopics, which may not give internal topics settings that
+    /// would lose records.
     pub is_on_demand: bool,
     pub deadline: Instant,
 }
@@ -379,7 +383,7 @@ pub(in crate::api) fn warn_if_limited<T>(results: &[Result<T, Failure>]) {
     }
 }
 
-/// Up to this many new partitions, the response to a creation waits until they are open, which spares clients a retry.
+/// Up to this many new partitions, the response to a creation waits until they are open, which saves clients a retry.
 const AWAITED_PARTITIONS_MAX: i32 = 100;
 
 /// How long a response waits for new partitions to open. A client without a timely response would try to create the topic again.

@@ -14,7 +14,8 @@ use crate::{
     transactions::TxnCoordinators,
 };
 
-/// Sends one request to the coordinator of its id. `encode` makes the client's response from the id's owner, or from the error.
+/// Sends one request to the coordinator of its transactional id. `encode` builds the client's response from the producer that
+/// owns the id, or from the error.
 pub(in crate::api) async fn ask_coordinator(
     call: &Call,
     transactions: &TxnCoordinators,
@@ -32,7 +33,7 @@ pub(in crate::api) fn producer(id: messages::ProducerId, epoch: i16) -> Producer
     Producer { id: ProducerId(id.0), epoch: ProducerEpoch(epoch) }
 }
 
-/// The code of an outcome. Clients before PRODUCER_FENCED (KIP-588) get INVALID_PRODUCER_EPOCH in its place.
+/// Returns the error code of an outcome. Clients that predate PRODUCER_FENCED (KIP-588) get INVALID_PRODUCER_EPOCH instead.
 pub(in crate::api) fn code_of<T>(outcome: &Result<T, ErrorCode>, knows_fenced: bool) -> i16 {
     match outcome {
         Ok(_) => 0,

@@ -10,7 +10,7 @@ use norn_protocol::{
 use norn_quorum::Members;
 use uuid::Uuid;
 
-/// A node and its data directory. It is displayed as the directory's id, in Kafka's spelling.
+/// A node id and its data directory id. `Display` shows the directory id in Kafka's format.
 pub(in crate::api) struct VoterKey {
     pub node: u64,
     directory: Uuid,
@@ -25,21 +25,22 @@ impl VoterKey {
         own_cluster: &str,
     ) -> Result<Self, Failure> {
         if cluster.is_some_and(|cluster| cluster != own_cluster) {
-            let message = format!("The request is for another cluster than this one, {own_cluster}.");
+            let message =
+                format!("The request's cluster id does not match this cluster's id, {own_cluster}.");
             return Err(Failure { code: ErrorCode::InconsistentClusterId, message });
         }
         match u64::try_from(node) {
             Ok(node) if !directory.is_nil() => Ok(VoterKey { node, directory }),
             _ => {
                 let message =
-                    "A voter needs a node id from 0 on, and the id of its first data directory.".to_owned();
+                    "A voter needs a node id >= 0, and the id of its first data directory.".to_owned();
                 Err(Failure { code: ErrorCode::InvalidRequest, message })
             }
         }
     }
 
-    /// Whether this is the member with that Raft id. After its metadata log was replaced, a node has another id in the quorum than
-    /// the `directory.id` that Kafka's tool reads, so its registered directories count too.
+    /// Returns whether this key identifies the member with that Raft id. After a node's metadata log is replaced, its id in the
+    /// quorum differs from the `directory.id` that Kafka's tool reads, so its registered directories also match.
     pub fn names(&self, raft_id: u64, members: &Members, image: &Image) -> bool {
         let registered = image.broker(NodeId(self.node as i32));
         let is_registered = registered.is_some_and(|node| node.directories.contains(&self.directory));

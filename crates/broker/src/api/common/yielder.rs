@@ -10,7 +10,7 @@ impl Yielder {
     /// Items between two yields: well below a millisecond of work.
     const ITEMS: usize = 256;
 
-    /// To be awaited before each item.
+    /// Counts one item, and yields periodically. Call it before each item.
     pub async fn tick(&mut self) {
         self.items += 1;
         if self.items.is_multiple_of(Self::ITEMS) {

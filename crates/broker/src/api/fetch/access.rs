@@ -1,4 +1,4 @@
-//! The permission that Fetch needs: READ on the topic, whatever `replica_id` says, since followers do not fetch (CVE-2018-1288).
+//! Authorizes Fetch. It needs READ on the topic regardless of `replica_id`, since Norn's followers do not fetch (CVE-2018-1288).
 
 use norn_core::acl::{Operation, Resource};
 use norn_protocol::ErrorCode;
@@ -6,8 +6,8 @@ use norn_protocol::ErrorCode;
 use super::subscription::Subscription;
 use crate::api::{Access, Replicas};
 
-/// Authorizes a subscription, and returns whether there is a new grant to remember. An unknown topic id gets no grant, since it
-/// has no partition to read yet.
+/// Authorizes a subscribed partition, and returns whether there is a new permission to cache. Nothing is cached for an unknown
+/// topic id, since it has no partition to read yet.
 pub(super) async fn check(
     access: &Access,
     replicas: &Replicas,

@@ -3,7 +3,7 @@
 //! Errors end the wait in the same cases as in Kafka:
 //! - `KafkaApis.handleFetchRequest`: unknown partitions wait together with the others.
 //! - `ReplicaManager.fetchMessages`: errors that the client must handle are returned at once.
-//! - `DelayedFetch.tryComplete`: so are errors that arise during the wait.
+//! - `DelayedFetch.tryComplete`: errors that arise during the wait are also returned at once.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,7 +39,7 @@ use crate::{
     partition::Partition,
 };
 
-/// How long each partition's read may take, even if those before it took all the time.
+/// The minimum timeout for each partition's read, even if earlier reads have used up the request's time.
 pub(super) const READ_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// A response is complete once its records in memory reach this size. Records of compacted and tiered segments are in memory.
@@ -48,7 +48,7 @@ const COPIED_BYTES_MAX: u64 = 4 << 20;
 /// The partitions of a response, by slot.
 pub(super) type Partitions = BTreeMap<u32, (PartitionKey, FetchedPartition<File>)>;
 
-/// What one request has collected so far.
+/// The data that one Fetch has collected so far.
 #[derive(Default)]
 pub(super) struct Collector {
     pub partitions: Partitions,
@@ -65,16 +65,16 @@ pub(super) struct Collector {
     yielder: Yielder,
 }
 
-/// What one round over the pending partitions has found.
+/// The result of one pass over the pending partitions.
 #[derive(Default)]
 struct Round {
     /// Whether earlier rounds have collected records, whose partitions this round may skip.
     is_partial: bool,
-    /// Bytes that the client could read of partitions for which this response has no space.
+    /// The readable bytes of partitions that did not fit into this response.
     unread_bytes: u64,
-    /// An error or another replica must be reported at once.
+    /// Whether an error or a preferred read replica must be reported immediately.
     must_respond: bool,
-    /// The client has not received one of the errors before.
+    /// Whether any error is new to the client.
     has_new_error: bool,
 }
 
@@ -115,7 +115,7 @@ impl Collector {
         is_ready
     }
 
-    /// Whether the response has no records yet, and tiered ones are on their way.
+    /// Returns whether the response has no records yet, and tiered records are being loaded.
     pub fn awaits_tier(&self) -> bool {
         self.loads.waiting > 0 && self.bytes == 0
     }
@@ -150,7 +150,7 @@ impl Collector {
         self.copied += copied_bytes(&read);
         if let Some(error) = read.error {
             self.failed += 1;
-            // A client that has received the error before would only repeat its request at once.
+            // If the client has already received this error, an early response would only make it repeat its request immediately.
             let is_new = !subscription.has_reported(error);
             let arose_while_waiting = self.has_waited && error_before != Some(error);
             round.has_new_error |= is_new;
@@ -181,7 +181,7 @@ impl Collector {
         }
     }
 
-    /// The answer for one partition, with the available bytes, and whether it sends the client to a follower.
+    /// Returns the result for one partition, its available bytes, and whether the result redirects the client to a follower.
     async fn answer(
         &mut self,
         replicas: &Replicas,
@@ -212,7 +212,7 @@ impl Collector {
         (read, available, is_redirect)
     }
 
-    /// Reads one partition, as [`read_partition`]. A disk that hangs must not keep the records of other disks from the client.
+    /// Reads one partition like [`read_partition`], with a timeout. A hung disk must not block the records on other disks.
     async fn read(
         &mut self,
         replicas: &Replicas,

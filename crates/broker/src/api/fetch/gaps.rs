@@ -1,10 +1,11 @@
 //! Reads from the compacted part of a log, where batches may be empty or have lost their last records.
 //!
-//! Consumers get gaps in place of batches that have no record for them: kafka-go panics on two empty batches in a row, and repeats its
-//! request for a batch without a new record. librdkafka takes a response of only empty batches for a message that is too large.
-//! An empty batch is sent only if no record follows, so that the consumer's position reaches the end.
+//! Consumers get offset gaps instead of batches that have no record for them. kafka-go panics on two empty batches in a row, and
+//! repeats its request after a batch without a new record. librdkafka interprets a response with only empty batches as a message
+//! that is too large. An empty batch is sent only if no record follows, so that the consumer's position reaches the end.
 //!
-//! Adjacent batches leave as a range of their file. Several such runs are copied together, within the memory for copies.
+//! A run of adjacent batches is sent as a file range. Several runs are copied into one buffer, within the memory budget for
+//! copies.
 
 use std::ops::Range;
 
@@ -23,7 +24,7 @@ use norn_protocol::{
 use super::read::Space;
 use crate::budgets::{charged, Budgets};
 
-/// The bytes of one read. While the memory for copies is exhausted, reads have the smaller length.
+/// The size limits of one read. While the memory budget for copies is exhausted, reads use the minimum.
 pub(super) const READ_BYTES_MIN: u64 = 64 << 10;
 const READ_BYTES_MAX: u64 = 1 << 20;
 /// The limit on reads for one response that find only empty batches. The last empty batch then advances the consumer.
@@ -35,7 +36,7 @@ const AT_LEAST_ONE_BATCH: bool = true;
 /// Batches for a consumer, and the offset at which they were read.
 pub(super) type Batches = (Vec<Part<File>>, Offset);
 
-/// The batches of a range as they are in their file.
+/// Returns the batches of a file range without copying them.
 pub(super) fn in_file(range: FileRange) -> Batches {
     (vec![Part::File { file: range.file, pos: range.pos, len: range.len }], range.offset)
 }
@@ -50,14 +51,14 @@ pub(super) struct GapReader<'a> {
     pub end: Offset,
     pub limit: FilePosition,
     pub space: Space,
-    /// Whether the consumer is known to hide markers from its application.
+    /// Whether the consumer is known to hide transaction markers from its application.
     pub hides_markers: bool,
 }
 
 /// The outcome of one read.
 enum Read {
     Batches(Option<Batches>),
-    /// The last of some empty batches, and the offset after it.
+    /// Only empty batches were found. Holds the last one, and the offset after it.
     Gap {
         last: Bytes,
         next: Offset,
@@ -83,7 +84,8 @@ impl GapReader<'_> {
                     last_empty = Some(last);
                     offset = next;
                 }
-                // The consumer gets the error at the offset that is corrupt, and not at one before it.
+                // Return the empty batch first, so that the consumer gets the error at the corrupt offset and not at an earlier
+                // one.
                 Err(ReadError::Corrupt { .. }) if last_empty.is_some() => break,
                 Err(error) => return Err(error),
             }
@@ -101,7 +103,7 @@ impl GapReader<'_> {
         bytes: u64,
         min_one: bool,
     ) -> Result<Option<FileRange>, ReadError> {
-        // The range of an earlier round may have begun after a gap.
+        // Do not reuse the range from an earlier round, because it may have started after a gap.
         let located_bytes = 0;
         self.log.locate_to_send(offset, bytes, self.limit, min_one, located_bytes).await
     }
@@ -126,7 +128,7 @@ impl GapReader<'_> {
         let _memory = budget.acquire(range.len as usize).await;
         let batch = Batch { header, bytes: read_start(&range, range.len).await? };
 
-        // A consumer cannot check the CRC of a batch that it does not get.
+        // Verify the CRC here, because the consumer cannot verify a batch that is skipped.
         if verify_crc(&batch.bytes).is_err() {
             return Ok(None);
         }
@@ -144,14 +146,14 @@ impl GapReader<'_> {
 
         let copies = self.budgets.copies();
         let longest = space.bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
-        // Slow consumers may hold all of that memory, so nobody waits for it.
+        // Do not wait for this memory, because slow consumers may hold all of it.
         let memory = copies.try_acquire(longest as usize);
         let wanted = if memory.is_some() { longest } else { READ_BYTES_MIN };
         let Some(range) = self.locate(offset, wanted, AT_LEAST_ONE_BATCH).await? else {
             return Ok(Read::Batches(None));
         };
         if range.len > wanted {
-            // It is one batch, and not an empty one.
+            // The range is a single batch, and that batch is not empty.
             return Ok(Read::Batches(space.admits(0, range.len).then(|| in_file(range))));
         }
 
@@ -174,7 +176,8 @@ impl GapReader<'_> {
         }
     }
 
-    /// Adds the [marker](end_marker) to batches that end the log, if the last of them has lost its last record.
+    /// Appends the [marker](end_marker) to batches that reach the log's end, if compaction has removed the last record of the
+    /// last batch.
     async fn with_end_marker(&self, batches: Batches) -> Batches {
         let (mut parts, from) = batches;
         let ends_log = self.hides_markers && parts.last().is_some_and(|last| self.ends_log(last, from));
@@ -199,8 +202,9 @@ impl GapReader<'_> {
     }
 }
 
-/// A marker of no producer for the log's last offset, which has no record. librdkafka advances its position and its commits only by
-/// records and markers. The cleaner leaves such an end only by removing a record without a key; version 0.3 also by removing a tombstone.
+/// Builds a synthetic transaction marker, without a producer, for the log's last offset when that offset has no record.
+/// librdkafka advances its position and its commits only on records and markers. The cleaner leaves such a log end only by
+/// removing a record without a key; version 0.3 also did so by removing a tombstone.
 pub(super) fn end_marker(log: &LogView) -> Bytes {
     let marker = EndMarker {
         producer_id: ProducerId::NONE,
@@ -219,7 +223,7 @@ async fn read_start(range: &FileRange, len: u64) -> Result<Bytes, ReadError> {
     read.map_err(|source| ReadError::Io { path: range.file.path().to_owned(), source })
 }
 
-/// Joins runs of `bytes`. The result counts towards `budget` until it is in the socket.
+/// Concatenates `runs` of `bytes`. The result counts towards `budget` until it is written to the socket.
 fn copy(bytes: &[u8], runs: Vec<Range<usize>>, reserved: Option<Permit>, budget: &Budget) -> Bytes {
     let joined = runs.into_iter().map(|run| &bytes[run]).collect::<Vec<_>>().concat();
     let permit = match reserved {
@@ -230,7 +234,7 @@ fn copy(bytes: &[u8], runs: Vec<Range<usize>>, reserved: Option<Permit>, budget:
     charged(joined.into(), permit)
 }
 
-/// What some stored batches have for a consumer.
+/// The result of filtering stored batches for a consumer.
 #[derive(Debug, PartialEq)]
 enum Found {
     /// The positions of adjacent batches with records. There is none if the first such batch is too long.
@@ -243,7 +247,7 @@ enum Found {
     Corrupt,
 }
 
-/// The first of the batches contains `offset`.
+/// Finds the runs of non-empty batches. The first of `batches` contains `offset`.
 fn without_empty(batches: &[u8], offset: Offset, space: Space) -> Found {
     let mut runs = Vec::<Range<usize>>::new();
     let mut last_empty = None;
@@ -253,7 +257,7 @@ fn without_empty(batches: &[u8], offset: Offset, space: Space) -> Found {
     for (header, batch) in BatchIter::new(batches).map_while(Result::ok) {
         let is_in_place = header.base_offset == next
             || (next == offset && (header.base_offset..header.next_offset()).contains(&next));
-        // A consumer cannot check the CRC of a batch that it does not get.
+        // Verify the CRC here, because the consumer cannot verify a batch that is skipped.
         if !is_in_place || (header.is_empty() && verify_crc(batch).is_err()) {
             break;
         }

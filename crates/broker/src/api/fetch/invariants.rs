@@ -1,4 +1,4 @@
-//! The promises of a Fetch and its session, which debug builds check.
+//! Invariants of a Fetch and its session, which debug builds check.
 
 use kafka_protocol::messages::FetchRequest;
 use norn_core::{
@@ -18,7 +18,7 @@ use crate::api::{Access, Client, READ_COMMITTED};
 
 /// Sessions with more partitions are not checked.
 const SLOTS_MAX: usize = 16;
-/// The marker for the end of a compacted log is added beyond all limits, and is shorter than this.
+/// An upper bound on the size of the end marker of a compacted log. The marker is added regardless of size limits.
 const END_MARKER_BYTES: u64 = 100;
 
 /// Checks which sessions a request has opened and closed.
@@ -28,16 +28,23 @@ pub(super) fn check_sessions(
     request: &FetchRequest,
     active: &ActiveSession,
 ) {
-    assert_eq!(active.lease.is_some(), active.id != 0, "a client learns the id of a session that is kept");
+    assert_eq!(
+        active.lease.is_some(),
+        active.id != 0,
+        "a response must have a session id if and only if the session is kept"
+    );
     if request.session_epoch == FINAL_EPOCH {
-        assert_eq!(active.id, 0, "the final epoch leaves no session");
+        assert_eq!(active.id, 0, "a request with the final epoch must leave no session");
     }
     if ![0, active.id].contains(&request.session_id) {
-        assert!(!table.contains(client, request.session_id), "a session that is not continued ends");
+        assert!(
+            !table.contains(client, request.session_id),
+            "a session that the request does not continue must be closed"
+        );
     }
     if active.id != 0 && !active.incremental {
         let is_counted = client.fetch_sessions.lock().contains(&active.id);
-        assert!(is_counted, "a session counts towards the limit of its connection");
+        assert!(is_counted, "a new session must count towards its connection's session limit");
     }
 }
 
@@ -54,17 +61,23 @@ pub(super) fn check_request(subscriptions: &Subscriptions, request: &FetchReques
             assert_eq!(
                 (kept.offset.0, kept.leader_epoch.0, kept.max_bytes),
                 (asked.fetch_offset, asked.current_leader_epoch, asked.partition_max_bytes.max(0) as u64),
-                "a session has the client's latest position"
+                "a session must store the client's latest fetch position"
             );
-            assert!(subscriptions.pending.contains(slot), "a partition that a request names is read");
+            assert!(
+                subscriptions.pending.contains(slot),
+                "a partition named in the request must be scheduled for a read"
+            );
         } else {
             let is_forgotten = request.forgotten_topics_data.iter().any(|topic| {
                 is_named(topic.topic.as_str(), topic.topic_id) && topic.partitions.contains(&key.index)
             });
-            assert!(!is_forgotten, "a forgotten partition leaves its session");
+            assert!(!is_forgotten, "a forgotten partition must be removed from the session");
         }
         let reads_committed = request.isolation_level == READ_COMMITTED;
-        assert_eq!(kept.reads_committed, reads_committed, "an isolation level applies to the whole session");
+        assert_eq!(
+            kept.reads_committed, reads_committed,
+            "the request's isolation level must apply to the whole session"
+        );
     }
 }
 
@@ -107,7 +120,7 @@ fn check_sums(collector: &Collector) {
     assert_eq!(
         (collector.bytes, collector.copied, collector.failed),
         (bytes, copied, failed),
-        "the sums of a response are those of its partitions"
+        "the totals of a response must equal the sums over its partitions"
     );
 }
 
@@ -117,12 +130,12 @@ fn check_grants(subscriptions: &Subscriptions, access: &Access) {
         // The rules may have changed during the round. The next round follows the new ones.
         assert!(
             access.permits(Operation::Read, Resource::topic(name)) || subscriptions.rules != access.rules(),
-            "a session remembers only the grants that its rules give"
+            "a session may cache only permissions that the current ACLs grant"
         );
     }
 }
 
-/// No partition is left behind, or starved by the others.
+/// Checks that no partition is skipped, or starved by the others.
 fn check_slots(collector: &Collector, subscriptions: &Subscriptions) {
     let read_of = |slot: u32| collector.partitions.get(&slot).map(|(_, read)| read);
     for (slot, subscription) in subscriptions.slots() {
@@ -135,20 +148,23 @@ fn check_slots(collector: &Collector, subscriptions: &Subscriptions) {
             let request = subscription.request;
             let end = if request.reads_committed { known.last_stable } else { known.high_watermark };
             if known.error.is_none() && !has_records && request.offset < end {
-                assert!(subscriptions.pending.contains(slot), "records that were not sent are read again");
+                assert!(
+                    subscriptions.pending.contains(slot),
+                    "a partition with unsent records must be read again"
+                );
             }
         }
         if collector.has_waited && subscription.partition.is_err() {
             let PartitionKey { name, id, index } = &subscription.key;
             let is_open = subscriptions.table.resolve(name.as_deref(), *id, *index).is_ok();
-            assert!(!is_open, "a waiting Fetch finds a partition that has been opened");
+            assert!(!is_open, "a waiting Fetch must notice that a partition has been opened");
         }
     }
 
     if collector.bytes > 0 {
         let last = subscriptions.cursor.checked_sub(1).and_then(read_of);
         let is_served = last.is_some_and(|read| record_bytes(read) > 0 || read.error.is_some());
-        assert!(is_served, "the next response starts behind a partition that this one serves");
+        assert!(is_served, "the next response must start after a partition that this response serves");
     }
 }
 
@@ -159,10 +175,13 @@ fn check_changes(collector: &Collector, subscriptions: &Subscriptions) {
                 || read.error.is_some()
                 || read.preferred_read_replica != NodeId::NONE
                 || *reported != Some(reported_state(read));
-            assert!(has_news, "an incremental response omits the partitions without news");
+            assert!(has_news, "an incremental response must omit unchanged partitions");
         } else {
             let is_known = reported.is_some_and(|reported| reported.error.is_none());
-            assert!(is_known, "an incremental response has each partition that is new or had an error");
+            assert!(
+                is_known,
+                "an incremental response must include each partition that is new or had an error"
+            );
         }
     }
 }
@@ -180,20 +199,24 @@ fn check_limits(collector: &Collector, subscriptions: &Subscriptions, limits: Li
     }
 }
 
-/// A Fetch waits only while it has nothing that its client must get at once.
+/// Checks that a Fetch waits only while it has nothing that must be sent immediately.
 fn check_wait(collector: &Collector, subscriptions: &Subscriptions, limits: Limits) {
     let reads = || collector.partitions.values().map(|(_, read)| read);
     let bytes: u64 = reads().filter_map(|read| read.records.first()).map(Part::len).sum();
     let is_loading = bytes == 0 && collector.loads.waiting > 0;
-    assert!(bytes < limits.min_bytes || is_loading, "a Fetch with min_bytes does not wait");
+    assert!(bytes < limits.min_bytes || is_loading, "a Fetch that has collected min_bytes must not wait");
 
     let mut new_errors = 0;
     for (slot, subscription) in subscriptions.slots() {
         let Some((_, read)) = collector.partitions.get(slot) else { continue };
         match read.error {
-            None => assert_eq!(read.preferred_read_replica, NodeId::NONE, "a redirect does not wait"),
+            None => assert_eq!(
+                read.preferred_read_replica,
+                NodeId::NONE,
+                "a Fetch with a preferred read replica to report must not wait"
+            ),
             Some(error) if read.error != subscription.reported.and_then(|reported| reported.error) => {
-                assert!(!fetch_answers_at_once(error), "a new {error:?} does not wait");
+                assert!(!fetch_answers_at_once(error), "a Fetch with a new {error:?} must not wait");
                 new_errors += 1;
             }
             Some(_) => {}
@@ -202,7 +225,7 @@ fn check_wait(collector: &Collector, subscriptions: &Subscriptions, limits: Limi
     assert!(new_errors < subscriptions.len(), "a Fetch waits only if some partition may bring records");
 }
 
-/// A client whose Fetch ends early without a reason asks again in a busy loop.
+/// Checks that a Fetch does not end early without a reason, which would put the client into a busy loop.
 fn check_early_end(collector: &Collector, subscriptions: &Subscriptions, limits: Limits) {
     if collector.bytes > 0 || limits.min_bytes == 0 || subscriptions.slots().is_empty() {
         return;
@@ -220,7 +243,7 @@ fn check_early_end(collector: &Collector, subscriptions: &Subscriptions, limits:
 /// Checks a session whose response is complete.
 pub(super) fn check_answered(subscriptions: &Subscriptions) {
     for (slot, Subscription { reported, .. }) in subscriptions.slots().iter().take(SLOTS_MAX) {
-        assert!(reported.is_some(), "the client has got an answer for each of its partitions");
+        assert!(reported.is_some(), "each partition of the session must have been reported to the client");
         if reported.is_some_and(|reported| reported.error.is_some()) {
             assert!(subscriptions.pending.contains(slot), "a partition with an error is read again");
         }

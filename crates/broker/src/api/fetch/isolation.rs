@@ -1,5 +1,5 @@
-//! What `read_committed` changes in the read of a partition: it ends at the last stable offset, and names the aborted
-//! transactions among its records, which the consumer skips.
+//! Applies `read_committed` to a partition read: the read ends at the last stable offset, and lists the aborted transactions
+//! among its records, which the consumer skips.
 
 use norn_env::disk::File;
 use norn_log::{FilePosition, ReadError};
@@ -23,7 +23,7 @@ pub(super) fn readable_end(
         return Ok(view.high_watermark);
     }
     let end = partition.committed_end(view, request.offset)?;
-    // Upon an empty response, librdkafka would tell its application that it has read everything.
+    // Return an error, because after an empty response librdkafka would report the end of the partition to its application.
     if view.is_stable_lowered && (view.last_stable..view.high_watermark).contains(&request.offset) {
         Err(ErrorCode::KafkaStorageError)
     } else {
@@ -41,7 +41,8 @@ pub(super) async fn limit(view: &View, from: Offset, end: Offset) -> Result<File
     Ok(view.log.position_of(end).await?.min(committed))
 }
 
-/// The aborted transactions among `records`, which were read at `offset` and lie below `end`. May name some after them.
+/// Returns the aborted transactions among `records`, which were read at `offset` and lie below `end`. The result may include
+/// later transactions.
 pub(super) fn aborted(
     view: &View,
     offset: Offset,

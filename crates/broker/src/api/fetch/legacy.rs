@@ -1,8 +1,8 @@
 //! Fetch 0 to 3, whose clients read only message formats v0 and v1. The long poll finds ranges of files as for any client. Only
 //! then are they read and converted, one partition after another.
 //!
-//! A converted response stays in memory until its client reads it. So it takes a part of the memory for responses at most,
-//! and is short while that memory is exhausted (KAFKA-6927).
+//! A converted response stays in memory until its client reads it. So it may use only a fraction of the response memory budget,
+//! and is kept short while that budget is exhausted (KAFKA-6927).
 //!
 //! Before Fetch 3, a message that exceeds the client's limit for a partition arrives truncated. Old
 //! consumers advance only by records, so they stop before a gap at the end of a compacted log.
@@ -41,7 +41,7 @@ use crate::{
 
 /// From this version on, a request limits the whole response, and gets a first message of any length (KIP-74).
 const TOTAL_LIMIT_SINCE: i16 = 3;
-/// The number of responses of the greatest length that fill the memory for responses.
+/// The number of maximum-size responses that fit into the response memory budget.
 const RESPONSES_PER_BUDGET: u64 = 4;
 /// The length of a response while the memory for responses is exhausted, in bytes. Such a response does not wait for other clients.
 const SHORT_RESPONSE: usize = 64 << 10;
@@ -49,7 +49,8 @@ const SHORT_RESPONSE: usize = 64 << 10;
 const MESSAGE_WITHOUT_WAIT: usize = 2 << 20;
 /// How long a longer first message waits for memory. The response is then sent without the message, and the client asks again.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
-/// While responses take this multiple of their memory, no message exceeds a short response. Each slow client would hold one.
+/// While responses use this multiple of their memory budget, no message larger than a short response is sent. Otherwise each slow
+/// client could hold one.
 const OVERDRAFT_MAX: u64 = 3;
 /// The delay of a response that omits its message because of [`OVERDRAFT_MAX`], since the client asks again at once.
 const OVERDRAFT_PAUSE: Duration = Duration::from_secs(1);
@@ -62,7 +63,7 @@ pub(super) struct Converter {
     response: Collector,
     /// The memory of the response, until the connection takes it over.
     permits: Vec<Permit>,
-    /// Bytes of messages that the permits still cover.
+    /// The number of message bytes that the permits still have space for.
     space: usize,
     /// The number of complete messages in the response.
     count: u64,
@@ -79,7 +80,7 @@ struct Stored<'a> {
     len: usize,
 }
 
-/// What a client gets of stored batches.
+/// The result of converting stored batches for a client.
 enum Outcome {
     /// Empty if the response is full.
     Messages(Bytes),
@@ -103,8 +104,8 @@ impl Converter {
         }))
     }
 
-    /// Waits for records like any Fetch, and converts them. Old clients advance only by the messages that they get, so the
-    /// read continues behind batches without any.
+    /// Waits for records like any Fetch, and converts them. Old clients advance only by the messages that they get, so the read
+    /// continues past batches without messages.
     pub async fn fetch(
         mut self: Box<Self>,
         replicas: &Replicas,
@@ -117,7 +118,8 @@ impl Converter {
         let min_bytes = limits.min_bytes.min(max_bytes);
         let reads_until = limits.deadline + READS_TIMEOUT;
         let mut limits = Limits { max_bytes, min_bytes, batch_of_each: true, ..limits };
-        // Clients without a limit of their own do not rotate their partitions, so the first ones would fill each response.
+        // Start at a random partition. Clients without a total size limit do not rotate their partitions, so the first ones would
+        // fill every response.
         let count = active.session.lock().subscriptions.len() as u64;
         let first = if self.has_total_limit || count < 2 { 0 } else { 1 + rand::below(count) as u32 };
         if let Some(last) = first.checked_sub(1) {
@@ -142,7 +144,8 @@ impl Converter {
         self.response
     }
 
-    /// Adds the partitions to the response, from the slot `first` on. Returns whether any is to be read again, further on.
+    /// Adds the partitions to the response, starting at the slot `first`. Returns whether any partition must be read again at a
+    /// later offset.
     async fn convert_all(
         &mut self,
         replicas: &Replicas,
@@ -164,7 +167,7 @@ impl Converter {
             let subscribed =
                 current.and_then(|subscription| Some((subscription.partition.ok()?, subscription.request)));
             if let (Some(part), Some((partition, request))) = (read.records.pop(), subscribed) {
-                // Short conversions run on the executor.
+                // Yield between partitions, because short conversions run on the executor.
                 tokio::task::yield_now().await;
                 if let Some(next) =
                     self.convert_partition(replicas, partition, request, part, &mut read, limits).await
@@ -215,7 +218,7 @@ impl Converter {
         None
     }
 
-    /// Takes memory for `len` bytes of messages, or for a short response if so much is not free.
+    /// Reserves memory for `len` bytes of messages, or only for a short response if that much is not free.
     fn reserve(&mut self, len: usize) {
         let responses = self.budgets.responses();
         let free = if responses.is_exhausted() { None } else { responses.try_acquire(len) };
@@ -245,7 +248,7 @@ impl Converter {
             if self.count == 0 {
                 // The first message of a response may exceed all limits, or the client would never get it.
                 if len > MESSAGE_WITHOUT_WAIT {
-                    // It may need all of the memory, and must not wait for this response's own part.
+                    // Release this response's permits first, because the message may need the whole budget.
                     self.permits = vec![];
                     self.space = 0;
                 }
@@ -256,7 +259,7 @@ impl Converter {
             }
         }
 
-        // Later partitions would only be read in vain.
+        // Once the response is full, skip the reads of later partitions.
         let is_full = matches!(converted.stop, Stop::Full { .. }) && self.space < partition_max;
         self.space = if is_full { 0 } else { self.space.saturating_sub(converted.messages.len()) };
         self.count += converted.count;
@@ -275,14 +278,14 @@ impl Converter {
         }
     }
 
-    /// Reads about `bytes_max` bytes, but at least one batch, and converts them into at most as many.
+    /// Reads about `bytes_max` bytes, but at least one batch, and converts them into at most `bytes_max` bytes of messages.
     async fn convert(&self, stored: &Stored<'_>, bytes_max: usize) -> Result<DownConverted, ErrorCode> {
         let budget =
             self.budgets.fetch_conversion(stored.partition.dir()).ok_or(ErrorCode::KafkaStorageError)?;
         let mut batches = stored.read(bytes_max.max(HEADER_LEN), budget).await?;
         let first_len = BatchHeader::parse(&batches).map_or(0, |header| header.total_len());
         if first_len > batches.len() && first_len <= stored.len {
-            // The permit is released first: two readers must not wait for each other's.
+            // Release the permit first, so that two readers cannot deadlock on each other's permits.
             drop(batches);
             batches = stored.read(first_len, budget).await?;
         }
@@ -297,7 +300,7 @@ impl Converter {
 }
 
 impl Stored<'_> {
-    /// The first `len` bytes. Those from a file hold a permit of `budget`.
+    /// Reads the first `len` bytes. Bytes that are read from a file hold a permit of `budget`.
     async fn read(&self, len: usize, budget: &Budget) -> Result<Bytes, ErrorCode> {
         let len = len.min(self.len);
         let (file, pos) = match &self.part {
@@ -323,9 +326,10 @@ impl Stored<'_> {
     }
 }
 
-/// Memory for a message of `len` bytes. `None` if there is none in time.
+/// Reserves memory for a message of `len` bytes. Returns `None` on timeout.
 async fn permit_for_message(responses: &Budget, len: usize) -> Option<Permit> {
-    // A free permit does not tell this: a connection charges its response beyond the limit if others wait for the memory.
+    // Check the total usage, not just for a free permit: a connection charges its response over the limit if others are waiting
+    // for memory.
     let may_exceed = || len <= SHORT_RESPONSE || responses.in_flight() < responses.limit() * OVERDRAFT_MAX;
     if !may_exceed() {
         clock::idle_for(OVERDRAFT_PAUSE).await;
@@ -342,7 +346,7 @@ async fn permit_for_message(responses: &Budget, len: usize) -> Option<Permit> {
     Some(permit)
 }
 
-/// Reports the batch with `offset`, whose bytes were not valid, for a repair. Returns the error for the client.
+/// Reports the corrupt batch at `offset` so that it is repaired. Returns the error for the client.
 async fn corrupt(replicas: &Replicas, partition: &Partition, offset: Offset) -> ErrorCode {
     let view = partition.view();
     match view.log.corrupt_range(offset).await {

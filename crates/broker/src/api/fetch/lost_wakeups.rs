@@ -1,7 +1,7 @@
-//! Shows the simulator a long poll that a partition with news has not woken.
+//! Reports missed wake-ups to the simulator: long polls that were not woken although a partition has changed.
 //!
-//! A partition wakes its readers as it publishes, so no race explains that. Each wait is inspected, since another partition usually
-//! ends it before the deadline.
+//! A partition wakes its readers when it publishes its view, so no race can explain a missed wake-up. Every wait is inspected,
+//! not only those that time out, because another partition usually ends the wait first.
 
 use norn_env::{
     clock::Duration,
@@ -17,7 +17,7 @@ use crate::partition::{awaits_partition, View};
 /// Bounds the cost for a session with thousands of idle partitions.
 const INSPECTED_MAX: usize = 64;
 
-/// Reports the partitions whose news are neither in the response nor announced.
+/// Reports the partitions that have changed, but are neither up to date in the response nor in the ready set.
 pub(super) fn report(subscriptions: &Subscriptions, collector: &Collector) {
     let ready = subscriptions.ready();
     for (slot, subscription) in subscriptions.slots().iter().take(INSPECTED_MAX) {
@@ -31,7 +31,7 @@ pub(super) fn report(subscriptions: &Subscriptions, collector: &Collector) {
     }
 }
 
-/// Whether the partition has ceased to serve, or has other offsets than its client knows.
+/// Returns whether the partition has stopped serving reads, or its offsets differ from those that the client knows.
 fn has_news(view: &View, known: ReportedState) -> bool {
     let serves = view.unavailable.is_none() || view.reads.following.is_some();
     !serves

@@ -65,13 +65,13 @@ const FINAL_EPOCH: i32 = -1;
 /// Clients before this version do not know KAFKA_STORAGE_ERROR, and would not retry.
 const STORAGE_ERROR_SINCE: i16 = 6;
 
-/// Some clients before this version, such as kafka-go's reader, take the markers of transactions for records.
+/// Some clients before this version, such as kafka-go's reader, mistake transaction markers for records.
 const HIDES_MARKERS_SINCE: i16 = 11;
 
 /// From this version on, requests name topics by id.
 const TOPIC_IDS_SINCE: i16 = 13;
 
-/// Partitions of one session. A client with more gets responses without a session.
+/// The maximum number of partitions in one session. A client with more gets sessionless responses.
 const SESSION_PARTITIONS_MAX: usize = 100_000;
 
 pub(super) async fn handle(
@@ -100,8 +100,8 @@ pub(super) async fn handle(
     let quota = call.quota.clone();
     let sessions = sessions.clone();
 
-    // The session is taken here and not on arrival: a connection makes its responses one after another, so its requests do not
-    // recall the session from each other.
+    // Lease the session here and not on arrival. A connection builds its responses in order, so its own requests never recall the
+    // session from each other.
     Reply::Pending(Box::pin(async move {
         let limits = match quota {
             None => limits,
@@ -141,7 +141,7 @@ struct Limits {
     deadline: Instant,
     min_bytes: u64,
     max_bytes: u64,
-    /// Whether each partition yields a batch that exceeds its limit, not only the first one with records.
+    /// Whether every partition may return one batch that exceeds its limit, not only the first partition with records.
     batch_of_each: bool,
 }
 
@@ -337,7 +337,7 @@ struct Wakeup {
 }
 
 impl Wakeup {
-    /// Whether the broker stops, or another request wants the session.
+    /// Returns whether the broker is shutting down, or another request is waiting for the session.
     fn is_interrupted(&self) -> bool {
         self.stopping.is_signaled() || self.recalled.as_ref().is_some_and(Shutdown::is_signaled)
     }

@@ -1,4 +1,4 @@
-//! Sends consumers to the replica in their rack, and back to the leader (KIP-392).
+//! Redirects consumers to the replica in their rack, and back to the leader (KIP-392).
 //!
 //! The leader redirects a consumer to a follower in its rack if that follower is in the ISR, is connected,
 //! and has the offset on its disk. The redirect is sent at once and has no records.
@@ -25,7 +25,7 @@ const FOLLOWERS_SINCE: i16 = 11;
 /// The replica id of tools that compare replicas.
 const DEBUGGING_REPLICA: i32 = -2;
 
-/// Whether followers serve the request, as they do in Kafka with any `replica.selector.class`.
+/// Returns whether a follower may serve the request. As in Kafka, this does not depend on `replica.selector.class`.
 pub(super) fn reads_followers(version: i16, request: &FetchRequest) -> bool {
     version >= FOLLOWERS_SINCE || request.replica_id.0 == DEBUGGING_REPLICA
 }
@@ -51,7 +51,7 @@ impl Rack {
         })
     }
 
-    /// A leader's response that names a follower in this rack, unless the leader is in it itself.
+    /// Returns the leader's redirect to a follower in this rack, or `None` if the leader is in that rack itself.
     pub fn redirect(
         &self,
         replicas: &Replicas,
@@ -67,7 +67,7 @@ impl Rack {
 
         let bounds = Bounds { start: view.log_start, high_watermark: view.high_watermark, end: view.log_end };
         let mut having = view.reads.replicas.iter().filter(|replica| replica.has(request.offset, bounds));
-        // Followers that run version 0.2 serve nobody.
+        // Followers that run version 0.2 cannot serve consumers.
         let serves = |node| {
             image.broker(node).is_some_and(|broker| broker.features.max >= FeatureLevel::NODE_CHANGES.0)
         };

@@ -1,5 +1,5 @@
-//! Reads one partition for a Fetch: checks the client's epoch and offset against the published view, and locates the file
-//! range to send. The partition is not involved.
+//! Reads one partition for a Fetch: checks the client's epoch and offset against the published view, and locates the file range
+//! to send. The read does not go through the partition's task.
 
 use norn_core::replica::{check_epoch, Bounds, FetchAt};
 use norn_env::disk::File;
@@ -22,7 +22,7 @@ use crate::{
     remote::{is_remote, RemoteLog},
 };
 
-/// What a response has left for one partition.
+/// The space that is left in a response for one partition.
 #[derive(Clone, Copy)]
 pub(super) struct Space {
     pub bytes: u64,
@@ -68,7 +68,7 @@ pub(super) async fn read(
             .reads
             .following
             .is_some_and(|following| check_epoch(following.epoch, request.leader_epoch).is_ok());
-    // A client may reset its position upon OFFSET_OUT_OF_RANGE, which the leader alone may cause.
+    // Only the leader may return OFFSET_OUT_OF_RANGE, because a client may reset its position on that error.
     let out_of_range = if is_follower { ErrorCode::OffsetNotAvailable } else { ErrorCode::OffsetOutOfRange };
     let refusal = if is_follower {
         None
@@ -85,7 +85,7 @@ pub(super) async fn read(
     let failed = |error| (FetchedPartition { error: Some(error), ..without_records(key.index, view) }, 0);
     let end = match isolation::readable_end(partition, view, request) {
         Ok(end) => end,
-        // Without offsets, since librdkafka ignores the error if the last stable offset equals its position.
+        // Send the error without offsets, because librdkafka ignores it if the last stable offset equals its position.
         Err(error) => return (FetchedPartition::failed(index, error), 0),
     };
     let bounds = Bounds { start: view.log_start, high_watermark: end, end: view.log_end };
@@ -103,7 +103,8 @@ pub(super) async fn read(
             .await
         {
             Ok(Tiered::Batches { parts, aborted }) => {
-                // As in an older segment, `min_bytes` counts as reached. So no Fetch waits while it holds a chunk.
+                // As for an older local segment, `min_bytes` counts as reached. So a Fetch never waits while it holds a cached
+                // chunk.
                 let available = if parts.is_empty() { 0 } else { u64::MAX };
                 let aborted = request.reads_committed.then_some(aborted);
                 return (FetchedPartition { records: parts, aborted, ..empty }, available);
@@ -172,9 +173,9 @@ async fn records(
     Ok((found, limit))
 }
 
-/// How many bytes the partition has for the client, as Kafka counts them towards `min_bytes`: from the start of the read
-/// range up to the reader's `limit`, at most the partition's `max_bytes`. The last batch need not fit. In a segment before
-/// that of the limit, the number counts as unlimited.
+/// Returns the bytes that count towards `min_bytes`, computed as in Kafka: from the start of the read range up to the reader's
+/// `limit`, capped at the partition's `max_bytes`. The last batch need not fit. If the read starts in an earlier segment than the
+/// limit, the result is unlimited.
 fn available_bytes(read: &FetchedPartition<File>, limit: FilePosition, request: PartitionRequest) -> u64 {
     match read.records.first() {
         Some(_) if request.offset < limit.segment => u64::MAX,

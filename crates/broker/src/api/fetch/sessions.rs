@@ -12,7 +12,7 @@ use crate::api::{
     Client,
 };
 
-/// Sessions that one connection has opened. A client uses one; others are abandoned.
+/// The maximum number of sessions per connection. A client uses one session, so any others have been abandoned.
 const SESSIONS_MAX: usize = 8;
 
 /// A fetch session. Only the request that has the session's lease locks it.
@@ -23,7 +23,7 @@ pub(crate) type FetchSessions = Sessions<Shared>;
 impl Kind for Shared {
     type Id = i32;
 
-    /// Longer than the pauses of a client between its attempts to connect.
+    /// This timeout is longer than a client's reconnect backoff.
     const ORPHAN_TIMEOUT: Duration = Duration::from_secs(60);
     const ORPHAN_PARTITIONS_MAX: u64 = 100_000;
 
@@ -31,7 +31,7 @@ impl Kind for Shared {
         self.lock().subscriptions.len()
     }
 
-    /// ACLs may name hosts, so a grant holds for one connection.
+    /// Drops the cached permissions. ACLs may name hosts, so a permission is valid for only one connection.
     fn change_connection(&mut self) {
         self.lock().subscriptions.check_all();
     }

@@ -1,7 +1,7 @@
 //! The partitions that a fetcher reads, and which of them have changed since its last response.
 //!
-//! A partition that changes adds its slot to the [`ReadySet`] once. A response therefore costs as much as has changed, not
-//! as much as is subscribed.
+//! A partition that changes adds its slot to the [`ReadySet`] once. The cost of a response is therefore proportional to the
+//! number of changed partitions, not of subscribed ones.
 //!
 //! For clients that name topics by id, a subscription also remembers the topic's name, as Kafka's `FetchSession` does. After
 //! a deletion, the error then tells the client that the topic is deleted, or that its name belongs to a new topic.
@@ -32,7 +32,7 @@ pub(crate) struct PartitionKey {
     pub index: i32,
 }
 
-/// What the client requests from one partition.
+/// The client's fetch parameters for one partition.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PartitionRequest {
     pub offset: Offset,
@@ -58,7 +58,7 @@ pub(crate) struct Subscription {
     pub reported: Option<ReportedState>,
     /// The topic's name, if the client names topics by id and the topic has existed.
     name: Option<Arc<str>>,
-    /// Whether the client may read the topic, by the rules that the subscriptions follow.
+    /// Whether the client may read the topic, cached for the ACL rules that the subscriptions currently use.
     pub is_granted: bool,
 }
 
@@ -100,7 +100,8 @@ pub(crate) struct Subscriptions {
     ready: Arc<ReadySet>,
     /// Slots to read next: their partition or request changed, or they may have more data.
     pub(super) pending: BTreeSet<u32>,
-    /// Slots with records in the latest response, and their available bytes. While that response waits, only a change makes them pending.
+    /// The slots with records in the latest response, and their available bytes. While that response waits, they become pending
+    /// again only if they change.
     pub(super) collected: BTreeMap<u32, u64>,
     /// The sum of the bytes in `collected`.
     available_bytes: u64,
@@ -138,7 +139,7 @@ impl Subscriptions {
         self.ready.clone()
     }
 
-    /// Sets the isolation level of all partitions, which each request of a session names anew.
+    /// Sets the isolation level of all partitions. Each request of a session specifies the level again.
     pub fn set_isolation(&mut self, reads_committed: bool) {
         if self.slots.values().next().is_some_and(|first| first.request.reads_committed != reads_committed) {
             for subscription in self.slots.values_mut() {
@@ -148,7 +149,7 @@ impl Subscriptions {
         }
     }
 
-    /// After a change of the ACLs, each partition is authorized again, also one without new records.
+    /// Adopts the current ACL rules. If they have changed, every partition is authorized again, even one without new records.
     pub fn follow(&mut self, rules: Option<Rules>) {
         if self.rules != rules {
             self.rules = rules;
@@ -156,7 +157,7 @@ impl Subscriptions {
         }
     }
 
-    /// The next request authorizes and reads each partition.
+    /// Makes the next request authorize and read every partition.
     pub fn check_all(&mut self) {
         for subscription in self.slots.values_mut() {
             subscription.is_granted = false;
@@ -164,8 +165,8 @@ impl Subscriptions {
         self.pending.extend(self.slots.keys());
     }
 
-    /// Remembers a grant, unless the rules changed during its check. Otherwise a grant from audit mode, for example, would survive
-    /// a return to the former rules.
+    /// Caches a granted permission, unless the ACL rules changed during its check. Otherwise a permission granted in audit mode,
+    /// for example, would survive a return to the former rules.
     pub fn set_granted(&mut self, slot: u32, rules: Option<Rules>) {
         if self.rules != rules {
             self.follow(rules);
@@ -297,7 +298,7 @@ impl Subscriptions {
 
         assert_eq!(self.by_key.len(), self.slots.len(), "each subscribed partition has one slot");
         let available: u64 = self.collected.values().sum();
-        assert_eq!(self.available_bytes, available, "the available bytes are the sum of the slots");
+        assert_eq!(self.available_bytes, available, "the available bytes must equal the sum over all slots");
         if self.slots.len() <= CHECKED_SLOTS_MAX {
             let missing = self.slots.iter().filter(|(_, subscription)| subscription.partition.is_err());
             assert!(
@@ -316,7 +317,7 @@ impl Subscriptions {
         self.available_bytes = self.available_bytes - before.unwrap_or(0) + available.unwrap_or(0);
     }
 
-    /// What the client could read of the slots with records in the response.
+    /// Returns the total readable bytes of the slots with records in the response.
     pub fn available_bytes(&self) -> u64 {
         self.available_bytes
     }

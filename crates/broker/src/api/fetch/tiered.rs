@@ -1,5 +1,5 @@
-//! Reads one partition below its local start, from the cache of tiered records. It never waits for the store: a partition whose chunk is
-//! missing has no records in this round, and the end of the load wakes the Fetch.
+//! Reads one partition below its local log start offset, from the cache of tiered records. The read never waits for the object
+//! store: after a cache miss the partition has no records in this round, and the completed load wakes the Fetch.
 //!
 //! A topic may have been compacted before it was tiered. Consumers get gaps in place of its empty batches, for the reasons in `gaps`.
 
@@ -20,7 +20,7 @@ use crate::{
     remote::{is_remote, OnMiss, OpenRequest, Records, RemoteLog, WAITING_MAX},
 };
 
-/// The chunks, and about the bytes, that one partition adds to a response.
+/// The limits on the chunks, and approximately on the bytes, that one partition adds to a response.
 const CHUNKS_MAX: usize = 64;
 const BYTES_MAX: u64 = 4 << 20;
 
@@ -30,13 +30,13 @@ pub(super) struct Loads {
     pub ready: Option<Arc<ReadySet>>,
     /// The slot of the partition that is being read.
     pub slot: u32,
-    /// The partitions that have missed the cache in this round, or for whose chunks the response has no space.
+    /// The number of partitions that missed the cache in this round, or whose chunks did not fit into the response.
     pub waiting: usize,
     /// The slots that have missed the cache in this round, and were allowed to load.
     loading: Vec<u32>,
-    /// Whether the response has parts of chunks.
+    /// Whether the response references cached chunks.
     pub holds_chunks: bool,
-    /// Tells the cache that the Fetch still waits. A Fetch of local records has none.
+    /// Tells the cache that the Fetch is still waiting. `None` for a Fetch of only local records.
     request: Option<OpenRequest>,
 }
 
@@ -77,7 +77,7 @@ impl Loads {
 pub(super) enum Tiered {
     /// The batches that were read. There are none while they are loading, or if the first is too long.
     Batches { parts: Vec<Part<File>>, aborted: Vec<(ProducerId, Offset)> },
-    /// No record lies before this offset, which the local log has.
+    /// There is no record for the client before this offset, which is in the local log.
     GapUpTo(Offset),
 }
 
@@ -129,7 +129,8 @@ impl<'a> TierReader<'a> {
             let on_miss = if self.parts.is_empty() { loads.on_miss() } else { OnMiss::Nothing };
             let records = match self.log.records(self.next, on_miss) {
                 Ok(Some(records)) => records,
-                // The consumer gets an error at the offset that has it, and not at one before it.
+                // Return the records collected so far, so that the consumer gets the error at the failing offset and not at an
+                // earlier one.
                 _ if !self.parts.is_empty() => break,
                 Err(ErrorCode::CorruptMessage) if self.skipped.is_some() => break,
                 Err(error) => return Err(error),
@@ -172,10 +173,12 @@ impl<'a> TierReader<'a> {
     }
 
     fn admits_chunk_after(&self, last: &Records) -> bool {
-        // Clients would skip committed records if the lists of two objects were merged. A restore or an unclean election may have lost an
-        // abort's marker between them. And a replica that began within a transaction lists it again, with a later first offset.
+        // Do not merge the aborted-transaction lists of two objects, or clients could skip committed records. A restore or an
+        // unclean election may have lost an abort marker between the objects. Also, a replica whose log began within a
+        // transaction lists it again, with a later first offset.
         let names_aborted = self.reads_committed && !self.aborted.is_empty();
-        // A response that ends with a chunk frees that chunk. Old clients' messages are converted from one part.
+        // Ending the response at a chunk boundary lets the cache free that chunk. For old clients, messages are converted from a
+        // single part.
         !names_aborted && self.reads_batches && self.bytes + u64::from(last.chunk.len) <= self.space.bytes
     }
 
@@ -210,7 +213,7 @@ impl<'a> TierReader<'a> {
             self.next = header.next_offset();
         }
 
-        // After an unclean election, an abort may reach back to records that an earlier object has as committed.
+        // After an unclean election, an aborted transaction may start at records that an earlier object treats as committed.
         let lowest = if self.parts.is_empty() { Offset::ZERO } else { records.chunk.first };
         self.parts.extend(runs.into_iter().map(|run| Part::Bytes(records.part(run))));
         if let Some(first) = first {
@@ -221,7 +224,7 @@ impl<'a> TierReader<'a> {
 
     /// Whether compaction has removed all records of the batch in `range` from the next offset on.
     async fn has_no_record(&self, header: BatchHeader, records: &Records, range: Range<usize>) -> bool {
-        // With more records than offsets before the next one, a record is left.
+        // If the batch has more records than offsets before `next`, at least one record remains for the consumer.
         if header.is_empty() || i64::from(header.record_count) > self.next.0 - header.base_offset.0 {
             return header.is_empty();
         }

@@ -35,7 +35,7 @@ use crate::{
     transactions::{TxnCoordinators, TxnMachine},
 };
 
-/// Ids that a coordinator lists in one query.
+/// The maximum number of ids that a coordinator lists per query.
 const PAGE_IDS_MAX: usize = 1024;
 
 pub(super) async fn handle(
@@ -81,7 +81,8 @@ async fn list_all(
         }
     }
 
-    // Ids without a coordinator must not seem expired. Partitions that other brokers lead are listed by those brokers.
+    // Fail if a local coordinator is not running, so that its ids do not appear expired. Other brokers list the ids of the
+    // partitions that they lead.
     if transactions.coordinators.is_any_missing() {
         return Err(ErrorCode::CoordinatorLoadInProgress);
     }

@@ -1,5 +1,6 @@
-//! Matches a client's pattern against transactional ids. A match takes time in proportion to the compiled pattern and to the id,
-//! so it runs on a thread for blocking work. Requests take turns there, and a costly pattern is refused after a while.
+//! Matches a client's pattern against transactional ids. The time of a match is proportional to the size of the compiled pattern
+//! and of the id, so it runs on a blocking thread. Requests share those threads in time slices, and an expensive pattern is
+//! rejected after a time limit.
 
 use kafka_protocol::messages::list_transactions_response::TransactionState;
 use norn_env::{
@@ -18,10 +19,10 @@ const COMPILED_BYTES_MAX: usize = 64 << 10;
 /// The limit on capturing groups. A match takes memory for each group in each state of the compiled pattern.
 const GROUPS_MAX: usize = 200;
 
-/// A pattern of this compiled size has about a hundred states. It is never refused for its time, however busy the machine is.
+/// A pattern of this compiled size has about a hundred states. It is exempt from the time limit, however busy the machine is.
 const CHEAP_BYTES_MAX: usize = 4 << 10;
 
-/// The time that a larger pattern has for one request, and in addition for each id. A usual match takes a microsecond.
+/// The time budget of a larger pattern: a base per request, plus an allowance per id. A typical match takes a microsecond.
 const TIME_MAX: Duration = Duration::from_millis(500);
 const TIME_PER_ID: Duration = Duration::from_micros(50);
 
@@ -38,7 +39,7 @@ impl Pattern {
     pub fn compile(text: &str) -> Result<Pattern, ErrorCode> {
         let build = |source: &str, bytes_max| RegexBuilder::new(source).size_limit(bytes_max).build().ok();
         let compile = || {
-            // Only the pattern alone shows that its parentheses are balanced.
+            // Compile the pattern unwrapped first, because only that shows whether its own parentheses are balanced.
             let groups = build(text, COMPILED_BYTES_MAX)?.captures_len().saturating_sub(1);
             let whole_id = build(&format!(r"\A(?:{text})\z"), COMPILED_BYTES_MAX)?;
             (groups <= GROUPS_MAX)

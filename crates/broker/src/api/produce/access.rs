@@ -24,7 +24,7 @@ pub(super) async fn check_topic(
         _ if !access.is_restricted() => Ok(()),
         TopicRef::Name(name) => access.check(Operation::Write, Resource::topic(name.as_str())).await,
         TopicRef::Id(id) => {
-            // An unknown id ends here: a later lookup might find a topic that was not checked.
+            // Reject an unknown id here, because a later lookup might find a topic that was not authorized.
             let topic = controller.image().topic(*id).cloned().ok_or(ErrorCode::UnknownTopicId)?;
             access.check(Operation::Write, Resource::topic(&topic.name)).await
         }

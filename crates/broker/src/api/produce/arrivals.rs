@@ -1,8 +1,8 @@
-//! Tells which idempotent producers have followed this broker since an election.
+//! Tracks which idempotent producers have been sending to this broker since a leader election.
 //!
-//! A new leader asks an unknown producer for one retry, since its previous batch may be in flight to the former leader. That is not
-//! harmless: if only some partitions of a request fail, KafkaJS reuses the sequences of the others, and loses records. So a producer
-//! is exempt if it has kept sending here since the election, for longer than a request stays in flight.
+//! A new leader makes an unknown producer retry once, since its previous batch may be in flight to the former leader. That retry
+//! is risky: if only some partitions of a request fail, KafkaJS reuses the sequence numbers of the others, and loses records. So
+//! a producer is exempt if it has kept sending to this broker since the election, for longer than a request can stay in flight.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use norn_protocol::types::ProducerId;
 const IN_FLIGHT_MAX: Duration = Duration::from_secs(30);
 /// `producer.id.expiration.ms` must cover the clients' `delivery.timeout.ms`, which by default lasts for four requests.
 const REQUESTS_PER_EXPIRATION: u32 = 4;
-/// The producers of one generation. A forgotten producer only loses its exemption for a while.
+/// The maximum number of producers in one generation of the table. An evicted producer only loses its exemption for a while.
 const GENERATION_MAX: usize = 16_384;
 
 /// When each recent producer has sent requests to this broker, on any connection.
@@ -30,7 +30,8 @@ struct Seen {
 }
 
 impl Arrivals {
-    /// Notes a producer's request. Returns a time such that the producer follows each leader that was elected here before it.
+    /// Records a producer's request. Returns a cutoff time: the producer is known to follow every leader that was elected on this
+    /// broker before it.
     pub(super) fn note(
         &mut self,
         producer: ProducerId,

@@ -17,13 +17,14 @@ use crate::{
     partition::Partition,
 };
 
-/// A set may be this many times longer than `max.message.bytes`. An empty message has 34 bytes, and its record at least 7.
+/// A message set may be this many times larger than `max.message.bytes`, because conversion shrinks it. An empty message has 34
+/// bytes, and its record at least 7.
 const SHRINKS_AT_MOST: usize = 5;
-/// What a batch may have beyond twice the length of its set at the first attempt, in bytes: headers of batch and codec.
+/// The bytes for batch and codec headers. The first attempt reserves them in addition to twice the length of the message set.
 const HEADERS_LEN: usize = 256;
 
-/// The batch, which holds the permit for its memory, and the time that its records of format v0 have got. Waits for memory, so
-/// the caller sets a deadline.
+/// Converts a message set. Returns the batch, which holds the permit for its memory, and the timestamp given to its records of
+/// format v0. Waits for memory, so the caller must set a deadline.
 pub(super) async fn convert(
     set: Bytes,
     partition: &Partition,

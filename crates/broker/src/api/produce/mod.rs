@@ -51,13 +51,14 @@ use crate::{
 /// handler responds this much later instead.
 const GRACE: Duration = Duration::from_millis(250);
 
-/// Invalid records that one response lists. A few kilobytes of compressed records may contain millions of them.
+/// The maximum number of invalid records that one response lists. A few kilobytes of compressed records may contain millions of
+/// them.
 const RECORD_ERRORS_MAX: usize = 1000;
 
 /// Clients before this version do not know KAFKA_STORAGE_ERROR, and would not retry.
 const STORAGE_ERROR_SINCE: i16 = 4;
 
-/// The memory of the decoder for a batch of up to 1 MiB, and for each MiB of a longer one.
+/// The decoder memory allowed for a batch of up to 1 MiB, and per MiB of a larger batch.
 const DECODER_BYTES_PER_MIB: u64 = 80 << 20;
 
 pub(super) async fn handle(
@@ -203,7 +204,7 @@ enum Append {
     Enqueued(oneshot::Receiver<Result<Produced, ErrorCode>>),
 }
 
-/// Why a batch has no partition.
+/// The reason why a batch's partition could not be resolved.
 enum Unresolved {
     Error(ErrorCode),
     /// The partition's log was not opened within the timeout of the request.
@@ -252,7 +253,8 @@ struct Appender<'a> {
 impl Appender<'_> {
     /// Notes the producer of the next batch, which is usually the same for the whole request.
     fn note_producer(&mut self, producer: ProducerId) {
-        // Java's client does send to a new leader while a batch is in flight to the former one, and a retry does not harm it.
+        // The Java client is never exempt: it does send to a new leader while a batch is in flight to the former one, and a retry
+        // does not harm it.
         if !producer.is_some() || producer == self.producer || self.call.client.is_java() {
             return;
         }
@@ -337,7 +339,8 @@ impl Appender<'_> {
                 let plain_max = if limit == CLIENT_BUFFER_MAX { plain_bytes_max(&records) } else { limit };
                 let validate = || rules.validate(&records, now, record_errors_max, plain_max);
                 match &quota {
-                    // With this limit the validation runs on a blocking thread, whose time the handler's polls do not include.
+                    // With this limit the validation runs on a blocking thread, so its time must be measured separately from the
+                    // handler's polls.
                     Some(account) if limit == CLIENT_BUFFER_MAX => account.measure(validate),
                     _ => validate(),
                 }
@@ -350,8 +353,8 @@ impl Appender<'_> {
     }
 }
 
-/// The most that a batch may decompress to. A decoder uses only as much of its window as the records fill. So zstd's highest level,
-/// whose window has 128 MiB, works unless a short batch would fill it.
+/// Returns the maximum decompressed size of a batch. A decoder uses only as much of its window as the records fill. So zstd's
+/// highest level, with a window of 128 MiB, works unless a small batch would fill that window.
 fn plain_bytes_max(batch: &Batch) -> u64 {
     let codec = batch.header.compression().unwrap_or_default();
     let affordable = DECODER_BYTES_PER_MIB * (batch.bytes.len() as u64).div_ceil(1 << 20);

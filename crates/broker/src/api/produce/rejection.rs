@@ -48,7 +48,8 @@ impl Rejection {
         }
     }
 
-    /// Whether a client sends these records again, with the same sequences. Java's splits a batch that is too large.
+    /// Returns whether a client resends these records with the same sequence numbers. The Java client splits a batch that is too
+    /// large.
     pub fn is_sent_again(&self) -> bool {
         self.code.is_retriable() || self.code == ErrorCode::MessageTooLarge
     }
@@ -100,8 +101,8 @@ fn name(partition: &Partition) -> String {
     format!("{}-{}", partition.topic(), partition.index())
 }
 
-/// Whether a response with this error contains the partition's log start. In Kafka, all have it except the errors that
-/// `ReplicaManager.appendRecordsToLeader` expects.
+/// Returns whether a response with this error contains the partition's log start offset. In Kafka, all responses do, except for
+/// the errors that `ReplicaManager.appendRecordsToLeader` expects.
 fn includes_log_start(code: ErrorCode) -> bool {
     !matches!(
         code,
@@ -141,7 +142,7 @@ impl From<ErrorCode> for Rejection {
                 "the records are written, but fewer replicas are in sync than min.insync.replicas requires",
             ),
             ErrorCode::InvalidTxnState => {
-                Some("the batch does not fit the state of its producer's transaction")
+                Some("the batch is not valid in the current state of its producer's transaction")
             }
             ErrorCode::TransactionAbortable => Some("the partition is not part of an ongoing transaction"),
             ErrorCode::UnsupportedVersion => Some(

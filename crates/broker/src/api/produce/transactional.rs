@@ -12,7 +12,7 @@ const ABORTABLE_SINCE: i16 = 11;
 /// From this version on, clients leave it to the broker to add a partition to their transaction (KIP-890).
 const ADDS_SINCE: i16 = 12;
 
-/// What the partition needs to verify a transactional batch of a request with this version.
+/// Returns the data that the partition needs to verify a transactional batch from a request of this version.
 pub(super) fn origin(
     version: i16,
     transactional_id: Option<&str>,

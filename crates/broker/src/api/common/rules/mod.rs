@@ -1,4 +1,5 @@
-//! The rules that a row of the table of handlers can name. Each runs before the handler, and returns the response of a denial.
+//! The authorization rules that a row of the handler table can name. Each runs before the handler, and returns the error response
+//! if the request is denied.
 
 mod refusals;
 
@@ -53,12 +54,13 @@ macro_rules! of_share_group {
 
 of_share_group!(ShareFetchRequest, ShareAcknowledgeRequest);
 
-/// Every client may send the request.
+/// Requires no permission: every client may send the request.
 pub(in crate::api) async fn nothing<R>(_call: &Call, _request: &R) -> Option<Reply> {
     None
 }
 
-/// The handler decides through [`Call::access`], since the response has a result for each resource, or the rule depends on fields.
+/// Leaves authorization to the handler, through [`Call::access`]. Used when the response has a result per resource, or the rule
+/// depends on request fields.
 pub(in crate::api) async fn items<R>(_call: &Call, _request: &R) -> Option<Reply> {
     None
 }
@@ -71,7 +73,7 @@ pub(in crate::api) async fn cluster<R: Refusable>(
     refuse_without(call, request, Need::new(operation, Resource::CLUSTER)).await
 }
 
-/// As [`cluster`], also in audit mode.
+/// Like [`cluster`], but enforced even in audit mode.
 pub(in crate::api) async fn security<R: Refusable>(
     call: &Call,
     request: &R,

@@ -1,4 +1,5 @@
-//! The responses to requests that are denied as a whole. The error stands where Kafka puts it: clients look nowhere else.
+//! Builds the responses to requests that are denied as a whole. The error is in the same field as in Kafka, because clients look
+//! nowhere else.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +32,7 @@ fn message(error: ErrorCode) -> Option<StrBytes> {
     Some(StrBytes::from_string(failure(error).message))
 }
 
-/// Responses with an error code of their own.
+/// Implements the denial for responses with a top-level error code.
 macro_rules! with_code {
     ($($request:ident),*) => {$(
         impl Refusable for $request {
@@ -42,7 +43,7 @@ macro_rules! with_code {
     )*};
 }
 
-/// Responses with an error code and a message of their own.
+/// Implements the denial for responses with a top-level error code and message.
 macro_rules! with_message {
     ($($request:ident),*) => {$(
         impl Refusable for $request {

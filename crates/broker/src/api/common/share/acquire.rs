@@ -1,4 +1,4 @@
-//! The long poll of a ShareFetch: asks the session's partitions in turn, until one has records or the time is over.
+//! The long poll of a ShareFetch: polls the session's partitions round-robin, until one has records or the deadline passes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,14 +28,14 @@ use crate::{
 
 /// The time for all reads of a request, in addition to its `max_wait_ms`.
 const READS_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time for one read while the locks of other partitions run.
+/// The time allowed for one read while the locks acquired on other partitions are already running.
 const READ_TIMEOUT_MIN: Duration = Duration::from_millis(500);
-/// How much longer a request without records waits for a share-partition's state. A short `max_wait_ms` would otherwise end before
-/// each slow write.
+/// How much longer a request without records waits for a share-partition's state to be written. Otherwise, a request with a short
+/// `max_wait_ms` would time out before every slow write.
 const POSTPONED_MAX: Duration = Duration::from_secs(3);
-/// The wait of a request that would only repeat an error. Share consumers send the next one at once.
+/// The delay of a response that would only repeat an error, because share consumers send their next request immediately.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
-/// How often a session tries to link to a share-partition's task, which may end at just that moment.
+/// How many times a session tries to connect to a share-partition's task, which may be ending at that moment.
 const LINK_ATTEMPTS: usize = 3;
 
 /// The outcome of asking a slot for records. The slot is not asked again before the next request, unless it is woken.
@@ -73,7 +73,8 @@ impl Loads {
             Some(Asked::Uncached) => {
                 self.deferred.insert(slot);
             }
-            // New records also wake a slot, and a postponed request has not looked at the cache. So the load may still be queued.
+            // This slot's load may still be queued: new records also wake a slot, and a postponed request has not checked the
+            // cache.
             Some(Asked::Postponed) => {}
             Some(Asked::Delivered | Asked::Failed | Asked::Short(_) | Asked::Apart) | None => {
                 self.loading.remove(&slot);
@@ -85,16 +86,17 @@ impl Loads {
 pub(in crate::api) struct LongPoll<'a> {
     request: &'a ShareRequest,
     answers: &'a mut Answers,
-    /// What the response still has space for.
+    /// The remaining capacity of the response.
     want: Want,
     deadline: Instant,
     asked: BTreeMap<u32, Asked>,
     loads: Loads,
-    /// The response has records, or an error that is news to the client.
+    /// Whether the response has records, or an error that the client has not seen yet.
     is_due: bool,
-    /// Once the connection reads no more requests, records would probably reach nobody, and lose a delivery.
+    /// Fires when the connection stops reading requests. Records acquired after that would probably be lost, and waste a delivery
+    /// attempt.
     closing: Shutdown,
-    /// Another request waits for the session.
+    /// Fires when another request is waiting for the session.
     recalled: Shutdown,
 }
 
@@ -151,7 +153,8 @@ impl<'a> LongPoll<'a> {
                 continue;
             }
 
-            // The loads have brought this member nothing, as when another one has taken their records.
+            // The finished loads gave this member no records, for example because another member acquired them. Start the
+            // deferred loads.
             if self.loads.loading.is_empty() && !self.loads.deferred.is_empty() {
                 session.add_pending(std::mem::take(&mut self.loads.deferred));
                 continue;
@@ -159,7 +162,8 @@ impl<'a> LongPoll<'a> {
 
             let is_postponed = self.asked.values().any(|asked| *asked == Asked::Postponed);
             let until = self.deadline + if is_postponed { POSTPONED_MAX } else { Duration::ZERO };
-            // New records need not come, but the write for which a delivery is postponed has to end.
+            // New records may never arrive, so that wait is idle. But the write that a postponed delivery waits for must
+            // complete.
             let changed = if is_postponed {
                 Either::Left(clock::timeout_at(until, ready.changed()))
             } else {
@@ -169,7 +173,7 @@ impl<'a> LongPoll<'a> {
             select! {
                 () = self.interrupted() => break,
                 changed = changed => if changed.is_err() || clock::now() >= until {
-                    // The partitions with less than `min_bytes` get a last turn.
+                    // Poll the partitions with less than `min_bytes` one last time.
                     if self.short_slots().is_empty() {
                         break;
                     }
@@ -182,8 +186,9 @@ impl<'a> LongPoll<'a> {
         session.end_poll(self.want.settings, self.asked.into_keys());
     }
 
-    /// Waits for the member's quota, and returns whether the member may get records. A pause after a delivery would keep the member
-    /// from acknowledging. The wait covers only the debt at the first attempt, so that other clients of the quota cannot starve it.
+    /// Waits for the member's quota, and returns whether the member may get records. Throttling after a delivery would keep the
+    /// member from acknowledging. The wait covers only the quota debt at the first attempt, so that other clients that share the
+    /// quota cannot starve the member.
     async fn wait_for_quota(&mut self, session: &mut Session, account: &Account) -> bool {
         let Some(balance) = account.fetch_balance() else { return true };
         if !balance.delay().is_zero() {
@@ -220,7 +225,7 @@ impl<'a> LongPoll<'a> {
         self.want.records_max > 0 && (self.want.bytes_max > 0 || self.want.at_least_one_batch) && !is_over
     }
 
-    /// The slots with less than `min_bytes`, if they have enough together or the time is over.
+    /// Returns the slots with less than `min_bytes`, if together they have enough or the deadline has passed.
     fn short_slots(&self) -> Vec<u32> {
         let mut slots = vec![];
         let mut bytes = 0;
@@ -284,7 +289,7 @@ impl<'a> LongPoll<'a> {
         slot.link.insert(link).acquire(self.want, deadline).await
     }
 
-    /// Puts an offer into the response.
+    /// Adds a share-partition's answer (records or an error) to the response.
     fn take(&mut self, slot: &mut Slot, offer: Result<Offer, ErrorCode>) -> Option<Asked> {
         let reported = std::mem::replace(&mut slot.reported, offer.as_ref().err().copied());
         self.answers.clear_error(slot.id);

@@ -61,7 +61,7 @@ pub(in crate::api) struct Answers(BTreeMap<PartitionId, Answer>);
 pub(in crate::api) type TopicAnswers = (TopicId, Vec<(i32, Answer)>);
 
 impl Answers {
-    /// Makes the partition a part of the response.
+    /// Returns the partition's result, adding the partition to the response if necessary.
     pub fn of(&mut self, id: PartitionId) -> &mut Answer {
         self.0.entry(id).or_default()
     }

@@ -1,4 +1,4 @@
-//! The limits of a ShareFetch hold for all its partitions together. Only debug builds check this.
+//! Checks in debug builds that the limits of a ShareFetch hold across all its partitions.
 
 use norn_core::share::count;
 use norn_protocol::fetch::Part;
@@ -16,7 +16,10 @@ pub(in crate::api) fn check_deliveries(want: &Want, topics: &[TopicAnswers]) {
     for (_, answer) in topics.iter().flat_map(|(_, answers)| answers) {
         let delivery = &answer.delivery;
         let acquired: usize = delivery.acquired.iter().map(|(offsets, _)| count(offsets)).sum();
-        assert!(acquired == 0 || answer.error.is_none(), "no error hides locked records");
+        assert!(
+            acquired == 0 || answer.error.is_none(),
+            "a partition with acquired records must not have an error"
+        );
         partitions += usize::from(acquired > 0);
         records += acquired;
         bytes += delivery.batches.iter().map(Part::len).sum::<u64>();
@@ -24,10 +27,16 @@ pub(in crate::api) fn check_deliveries(want: &Want, topics: &[TopicAnswers]) {
         is_apart |= delivery.is_apart;
     }
 
-    assert!(!want.is_record_limit || records <= want.records_max, "a record limit is strict");
+    assert!(
+        !want.is_record_limit || records <= want.records_max,
+        "in record-limit mode, a response must not exceed max_records"
+    );
     if partitions > 1 {
-        assert!(!is_apart, "records near the delivery limit have their own response");
-        assert!(bytes <= want.bytes_max, "only a first batch exceeds max_bytes");
-        assert!(records - largest < want.records_max, "no partition is asked beyond max_records");
+        assert!(!is_apart, "records near the delivery limit must be sent in a response of their own");
+        assert!(bytes <= want.bytes_max, "only the first batch may exceed max_bytes");
+        assert!(
+            records - largest < want.records_max,
+            "no further partition may be read once max_records is reached"
+        );
     }
 }

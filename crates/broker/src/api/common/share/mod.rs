@@ -1,4 +1,4 @@
-//! What ShareFetch and ShareAcknowledge have in common: share sessions, acknowledgements, and the results for partitions.
+//! Code shared by ShareFetch and ShareAcknowledge: share sessions, acknowledgements, and per-partition results.
 
 pub(in crate::api) mod acknowledge;
 pub(in crate::api) mod acquire;

@@ -1,4 +1,4 @@
-//! The sender of a ShareFetch or a ShareAcknowledge, and the checks that both make.
+//! Identifies the member that sent a ShareFetch or a ShareAcknowledge, and performs the checks common to both.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::{
 /// The longest member id. Clients choose a UUID.
 const MEMBER_ID_LEN_MAX: usize = 255;
 
-/// What the pending response needs.
+/// The request state that the pending response needs.
 pub(in crate::api) struct ShareRequest {
     pub id: SessionId,
     /// The group's settings at the time when the request arrived.
@@ -65,7 +65,7 @@ impl ShareRequest {
         })
     }
 
-    /// How long the locks last that this request acquires or renews.
+    /// Returns the duration of the locks that this request acquires or renews.
     pub fn lock_timeout_ms(&self) -> i32 {
         i32::try_from(self.settings.share_record_lock_duration.as_millis()).unwrap_or(i32::MAX)
     }

@@ -1,6 +1,6 @@
-//! One share session: the partitions from which a member fetches here, and its links to their tasks.
+//! One share session: the partitions that a member fetches from on this broker, and its links to their share-partition tasks.
 //!
-//! A request asks only the partitions that may have records. The others wake the session.
+//! A request polls only the partitions that may have records. The others wake the session when records arrive.
 
 mod invariants;
 
@@ -23,13 +23,13 @@ use crate::{
     share::{Link, Waker},
 };
 
-/// The partitions of one session.
+/// The maximum number of partitions in one session.
 const PARTITIONS_MAX: usize = 100_000;
 
 pub(super) struct Slot {
     pub id: PartitionId,
     pub link: Option<Link>,
-    /// When the last lock of the link expires.
+    /// The time at which the last lock acquired through the link expires.
     pub locked_until: Option<Instant>,
     /// The error in the last response.
     pub reported: Option<ErrorCode>,
@@ -40,7 +40,8 @@ pub(crate) type ShareSessions = Sessions<Session>;
 
 pub(crate) struct Session {
     pub(super) next_epoch: i32,
-    /// When the member's wait for its quota ends. The first debt after its last delivery sets this time, and later debts do not delay it.
+    /// The time at which the member's quota wait ends. It is set by the first quota debt after the last delivery, and later debts
+    /// do not extend it.
     pub(super) turn: Option<Instant>,
     slots: BTreeMap<u32, Slot>,
     by_id: BTreeMap<PartitionId, u32>,
@@ -49,7 +50,7 @@ pub(crate) struct Session {
     forgotten: BTreeSet<u32>,
     /// The slots to ask for records.
     pending: BTreeSet<u32>,
-    /// The slot that is asked first, so that all get their turn.
+    /// The slot to poll first, for round-robin fairness.
     cursor: u32,
     ready: Arc<ReadySet>,
     /// The group's settings during the last long poll that ran to its end.
@@ -59,8 +60,8 @@ pub(crate) struct Session {
 impl Kind for Session {
     type Id = SessionId;
 
-    /// A client that closes may drop the connection of its long poll first, and open another for its last acknowledgements. The records
-    /// of a member that has crashed wait as long.
+    /// A closing client may drop the connection of its long poll first, and open another for its last acknowledgements. The
+    /// records of a crashed member also stay locked for this long.
     const ORPHAN_TIMEOUT: Duration = Duration::from_secs(3);
     const ORPHAN_PARTITIONS_MAX: u64 = 10 * PARTITIONS_MAX as u64;
 
@@ -107,7 +108,10 @@ impl Session {
 
         let Some(permit) = partitions.try_acquire(1) else {
             let limit = partitions.limit();
-            let message = format!("The share sessions of this broker have {limit} partitions: add brokers.");
+            let message = format!(
+                "The share sessions of this broker have reached their limit of {limit} partitions: add \
+                 brokers."
+            );
             return Err(Failure { code: ErrorCode::ShareSessionLimitReached, message });
         };
         while self.slots.contains_key(&self.next_slot) {
@@ -146,8 +150,8 @@ impl Session {
         self.slots.len() == self.forgotten.len()
     }
 
-    /// With other settings, a partition may have records although nothing has happened to it. And a long poll that was dropped with its
-    /// connection has not said which partitions are still to be asked.
+    /// Marks all slots as pending in two cases. After a settings change, an unchanged partition may have records. And a long poll
+    /// that was dropped with its connection has not recorded which partitions still need polling.
     pub(super) fn begin_poll(&mut self, settings: GroupSettings) {
         if self.settings.take() != Some(settings) {
             self.add_pending(self.slots.keys().copied().collect::<Vec<_>>());
@@ -176,7 +180,7 @@ impl Session {
         self.pending.extend(slots.into_iter().filter(is_fetched));
     }
 
-    /// Takes the pending slot whose turn it is.
+    /// Removes and returns the next pending slot in round-robin order.
     pub(super) fn next_pending(&mut self) -> Option<(Waker, &mut Slot)> {
         let slot = *self.pending.range(self.cursor..).next().or(self.pending.first())?;
         self.pending.remove(&slot);

@@ -1,4 +1,4 @@
-//! How a request finds its share session. The end of a session releases its records.
+//! Opens and looks up share sessions. Ending a session releases its acquired records.
 
 use std::sync::Arc;
 
@@ -19,13 +19,13 @@ pub(crate) struct SessionId {
     pub member: Arc<str>,
 }
 
-/// Replaces an earlier session of the member.
+/// Opens a session, replacing any earlier session of the member.
 pub(in crate::api) fn open(request: &ShareRequest) -> Result<Lease<Session>, Failure> {
     let ShareRequest { id, client, sessions, .. } = request;
     sessions.open(client, id.clone(), Session::new()).map_err(|_| Failure {
         code: ErrorCode::ShareSessionLimitReached,
         message: format!(
-            "This broker has {} share sessions (group.share.max.share.sessions).",
+            "This broker has reached its limit of {} share sessions (group.share.max.share.sessions).",
             sessions.limit()
         ),
     })
@@ -35,7 +35,7 @@ pub(in crate::api) fn open(request: &ShareRequest) -> Result<Lease<Session>, Fai
 pub(in crate::api) async fn take(request: &ShareRequest, epoch: i32) -> Result<Lease<Session>, Failure> {
     let Some(mut session) = request.sessions.take(&request.client, request.id.clone()).await else {
         let message = format!(
-            "This broker has no share session of the member for this user: open one with epoch {INITIAL_EPOCH}."
+            "This broker has no share session for this member and user: open one with epoch {INITIAL_EPOCH}."
         );
         return Err(Failure { code: ErrorCode::ShareSessionNotFound, message });
     };
