@@ -114,7 +114,7 @@ def test_the_port_for_nodes_admits_only_nodes(node, tmp_path):
     assert not is_admitted(None)
     assert not is_admitted(Authority(tmp_path, "other").issue("stranger", subject=subject))
     assert not is_admitted(node.ca.issue("client"))
-    node.wait_for_log('subject "CN=client" is not that of a node')
+    node.wait_for_log('subject "CN=client" is not an allowed node principal')
     assert answer(socket.create_connection(("127.0.0.1", port), 30), RPC_PREFACE) == b""
     node.wait_for_log("this listener for other nodes needs TLS")
 
@@ -212,7 +212,7 @@ def test_a_join_and_a_recovery_dial_with_tls(tmp_path):
         assert "node 1 of this cluster runs" in norn("metadata", "recover", *settings, timeout=60).stderr
         stranger.launch()
         try:
-            stranger.wait_for_log('subject "CN=node" is not that of a node')
+            stranger.wait_for_log('subject "CN=node" is not an allowed node principal')
             assert not stranger.answers(2)
         finally:
             stranger.kill()

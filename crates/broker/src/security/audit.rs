@@ -1,7 +1,7 @@
 //! The audit log: logins, denials, and administrative changes, as lines of the broker's log with their own target.
 //!
-//! Clients cause these lines, so their number is bounded. Each kind has its own bound: a flood of denials hides no change. Texts of
-//! clients are values of fields, which the log escapes.
+//! Clients cause these lines, so they are rate-limited. Each kind has its own limit, so that a flood of denials cannot hide a
+//! change. Client-supplied text appears only in field values, which the log escapes.
 //!
 //! Some administrative changes use the same requests as applications:
 //!
@@ -29,18 +29,18 @@ use tracing::{info, warn};
 
 pub(crate) const TARGET: &str = "norn_broker::audit";
 
-/// The period to which the bounds on lines apply.
+/// The window of the rate limits.
 const WINDOW: Duration = Duration::from_secs(10);
-/// Lines in one window: of logins, of failed logins, and of denials.
+/// The maximum number of lines per window. It applies separately to logins, failed logins and denials.
 const LINES_MAX: usize = 2000;
 /// The limit on logged changes in one window. One request may change 10,000 ACLs.
 const CHANGES_MAX: usize = 20_000;
 /// The limit on logged changes outside security, by all principals together. Each principal gets at most [`CHANGES_MAX`], so that
 /// it cannot hide the changes of others.
 const ADMIN_CHANGES_MAX: usize = 3 * CHANGES_MAX;
-/// Denials of one principal in one window, so that it cannot hide those of others.
+/// The maximum number of logged denials per principal and window, so that one principal cannot hide the denials of others.
 const DENIALS_OF_ONE_MAX: usize = 200;
-/// The longest text of a client in a line, in bytes.
+/// The maximum length of client-supplied text in a line, in bytes.
 const TEXT_BYTES_MAX: usize = 1024;
 
 /// The audit log of one node.
@@ -54,14 +54,14 @@ pub(crate) struct Audit {
     pub counts: AuditCounts,
 }
 
-/// All events, also those without a line.
+/// The counters of all audit events, including those that were not logged.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AuditCounts {
     pub denials: Counter,
     /// Denials that were only logged.
     pub audited_denials: Counter,
     pub changes: Counter,
-    /// Lines beyond a bound. Repeated denials do not count.
+    /// The lines dropped by a rate limit. Repeated denials are not counted.
     pub dropped_lines: Counter,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct Denial<'a> {
     pub operation: Operation,
     pub resource: Resource<'a>,
     pub reason: Reason,
-    /// False if the request goes on, in audit mode.
+    /// False in audit mode, where the request proceeds despite the denial.
     pub is_enforced: bool,
 }
 
@@ -105,7 +105,7 @@ impl Audit {
         }
     }
 
-    /// A change that has taken effect. `what` says it in a sentence.
+    /// Logs a security change that has taken effect. `what` describes it.
     pub fn change(&self, principal: &Principal, peer: SocketAddr, what: &str) {
         self.counts.changes.inc();
         if self.admits(&self.changes, "changes", |window| window.add(CHANGES_MAX)) {
@@ -131,7 +131,7 @@ impl Audit {
         }
     }
 
-    /// A change of topics, settings, groups or nodes. The caller bounds its text.
+    /// Logs a change to topics, settings, groups or nodes. The caller limits the length of `change`.
     pub fn admin_change(&self, principal: &Principal, peer: SocketAddr, change: &str, is_certain: bool) {
         if self.admits(&self.admin_changes, "administrative changes", |window| {
             window.add_change(hash(principal))
@@ -174,7 +174,7 @@ impl Audit {
         }
     }
 
-    /// Whether to write a line. The first that exceeds a bound in a window is announced.
+    /// Returns whether the rate limit allows a line. Logs a warning for the first dropped line in each window.
     fn admits(&self, window: &Mutex<Window>, kind: &str, add: impl FnOnce(&mut Window) -> Line) -> bool {
         let mut window = window.lock();
         window.advance(clock::now());

@@ -1,6 +1,6 @@
 //! The authorizer of a broker: its settings together with the ACLs of its latest image.
 //!
-//! The broker that receives a request decides on it. Other nodes, and the broker's own use of internal topics, need no ACL.
+//! The broker that receives a request authorizes it. Other nodes, and the broker's own use of internal topics, need no ACL.
 
 use std::{fmt, sync::Arc};
 
@@ -34,7 +34,8 @@ struct Switch {
 }
 
 impl Switch {
-    /// `None` without an authorizer. A broker that lacks one when the cluster begins to enforce must not stay open to all.
+    /// Returns the authorizer mode, or `None` without an authorizer. If the cluster's mode is enforcing, even a broker without an
+    /// authorizer enforces ACLs, so that it does not stay open to everyone.
     fn mode(self, image: &Image) -> Option<Mode> {
         if self.enabled {
             Some(image.authorizer_mode().unwrap_or(self.mode))
@@ -45,7 +46,8 @@ impl Switch {
 }
 
 impl Authorizer {
-    /// The image of `controller` is no older than this broker's registration, so it has all earlier ACLs (KAFKA-13649).
+    /// Creates the authorizer. The image of `controller` is at least as new as this broker's registration, so it has all earlier
+    /// ACLs (KAFKA-13649).
     pub fn new(
         settings: &AclSettings,
         is_broker: bool,
@@ -57,7 +59,10 @@ impl Authorizer {
         let image = controller.image();
         match switch.mode(&image) {
             Some(Mode::Audit) if is_broker => {
-                warn!("authorizer.mode=audit: denials are only logged, so each client may read and write all topics");
+                warn!(
+                    "authorizer.mode=audit: denials are only logged, so every client may read and write \
+                     all topics"
+                );
             }
             None if is_broker && !image.acls().is_empty() => {
                 warn!("the cluster has ACLs, and this broker ignores them: authorizer.class.name is not set");
@@ -120,13 +125,17 @@ impl Collector for AuthorizerMetrics {
         let image = self.images.borrow().clone();
         let is_in = |mode| i64::from(self.switch.mode(&image) == Some(mode));
         let gauges = [
-            ("norn_acls", "ACLs of the cluster", image.acls().len() as i64),
+            ("norn_acls", "Number of ACLs in the cluster", image.acls().len() as i64),
             (
                 "norn_authorizer_enforcing",
-                "1 if this broker rejects what the ACLs deny",
+                "1 if this broker rejects operations that the ACLs deny",
                 is_in(Mode::Enforce),
             ),
-            ("norn_authorizer_auditing", "1 if this broker only logs what the ACLs deny", is_in(Mode::Audit)),
+            (
+                "norn_authorizer_auditing",
+                "1 if this broker only logs operations that the ACLs deny (audit mode)",
+                is_in(Mode::Audit),
+            ),
         ];
         encode_gauges(&mut encoder, gauges)?;
 
@@ -135,7 +144,7 @@ impl Collector for AuthorizerMetrics {
             ("norn_authorization_denials", "Operations on a resource that were denied", denials),
             (
                 "norn_authorization_audited_denials",
-                "Operations that only audit mode has let pass",
+                "Operations that the ACLs deny but that were allowed because of audit mode",
                 audited_denials,
             ),
             (
@@ -145,7 +154,7 @@ impl Collector for AuthorizerMetrics {
             ),
             (
                 "norn_audit_dropped_lines",
-                "Lines that the audit log has omitted, since there were too many",
+                "Audit log lines that were dropped by the rate limit",
                 dropped_lines,
             ),
         ];

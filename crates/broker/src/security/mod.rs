@@ -1,4 +1,4 @@
-//! Security: who is at the other end of a connection, and what they may do.
+//! Authentication, encryption, authorization and quotas for connections.
 
 pub(crate) mod audit;
 pub(crate) mod authorizer;

@@ -1,9 +1,9 @@
-//! Bounds the connections of one port that have not yet shown who they are: their number, their memory and their time. Every port of a
-//! node uses this. Where there is no login, a connection is pending until its first request has arrived, and with HTTP for all its life.
+//! Limits the number, memory and lifetime of one port's unauthenticated connections. Every port of a node uses this. On a port
+//! without logins, a connection is pending until its first request has arrived. An HTTP connection is pending for its whole life.
 //!
-//! Anybody can open such a connection, so it uses none of the memory that admitted clients share. A full port closes the
-//! connection that has made no progress for longest. Those that never log in therefore cannot keep a valid client out.
-//! They also give way when any port is short of descriptors.
+//! Anybody can open such a connection, so it uses none of the memory that authenticated clients share. A full port evicts
+//! (*displaces*) the connection that has made no progress for the longest time. Connections that never log in therefore cannot
+//! lock out a valid client. They are also evicted when any port is short of file descriptors.
 
 mod invariants;
 
@@ -28,8 +28,8 @@ use tokio::sync::Notify;
 
 use crate::config::{sasl, Config};
 
-/// How long a connection may make no progress before a new one can displace it. Meanwhile new ones wait in the backlog.
-/// Without this, more valid clients than there are slots would displace each other for ever.
+/// The grace period: how long a connection may make no progress before a new one can evict it. Meanwhile new connections wait in
+/// the listen backlog. Without it, valid clients would evict each other forever if they outnumbered the slots.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// The memory for requests that exceed a connection's small buffer.
@@ -40,7 +40,7 @@ const LARGE_REQUEST_BYTES_MAX: usize = 16 << 20;
 pub enum Evicted {
     #[error("it has not logged in or sent a request within {0:?}")]
     TimedOut(Duration),
-    #[error("it has not logged in or sent a request, and newer connections need its place")]
+    #[error("it has not logged in or sent a request, and newer connections need its slot")]
     Displaced,
 }
 
@@ -52,7 +52,8 @@ struct Shared {
     connections_max: usize,
     timeout: Duration,
     table: Mutex<Table>,
-    /// A displaced connection has left the table at once, but holds its permit until its buffer is freed.
+    /// The memory budget for large requests. An evicted connection leaves the table immediately, but holds its permit until its
+    /// buffer is freed.
     memory: Budget,
     /// Notified when a slot is freed, or its connection can be displaced again.
     changed: Notify,
@@ -64,16 +65,16 @@ struct Shared {
 struct Table {
     next_id: u64,
     entries: BTreeMap<u64, Entry>,
-    /// The connections that wait for their peers, by the end of their grace.
+    /// The connections that are waiting for their peers, ordered by the end of their grace period.
     waiting: BTreeSet<(Instant, u64)>,
-    /// The connections with a large request, by its length. Among equal ones the oldest is last.
+    /// The connections with a large request, ordered by its length. Among equal lengths, the oldest connection is last.
     large: BTreeSet<(usize, Reverse<u64>)>,
     large_bytes: usize,
 }
 
 struct Entry {
     grace_ends: Instant,
-    /// Whether its steps still count as progress.
+    /// Whether further progress still restarts the connection's grace period.
     earns_grace: bool,
     large_bytes: usize,
     displaced: Arc<Notify>,
@@ -93,7 +94,7 @@ impl Table {
         }
     }
 
-    /// Displaces the connection that has waited longest, if its grace has ended.
+    /// Evicts the connection that has waited longest, if its grace period has ended.
     fn displace_stalled(&mut self, now: Instant) -> bool {
         let stalled = self.waiting.first().filter(|(grace_ends, _)| now >= *grace_ends).copied();
         stalled.inspect(|(_, id)| self.displace(*id)).is_some()
@@ -109,7 +110,8 @@ impl Table {
         stalled.find(has_memory).or_else(|| self.large.last().map(|(_, Reverse(id))| *id))
     }
 
-    /// Notes that a connection waits for its peer from now on, or with `None` that the broker works for it.
+    /// Records that a connection has been waiting for its peer since `since`. `None` means that it is waiting for the broker
+    /// instead.
     fn set_waiting(&mut self, id: u64, since: Option<Instant>) {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.earns_grace) else { return };
         self.waiting.remove(&(entry.grace_ends, id));
@@ -145,7 +147,7 @@ impl PendingLogins {
         PendingLogins::new(node.pending_logins_max, node.login_timeout, Gauge::default())
     }
 
-    /// Each of the connections has `timeout` to log in. `gauge` gets their number.
+    /// Creates the table. Each connection has `timeout` to log in. `gauge` tracks the number of connections.
     pub(crate) fn new(connections_max: usize, timeout: Duration, gauge: Gauge) -> Self {
         PendingLogins(Arc::new(Shared {
             connections_max,
@@ -158,8 +160,9 @@ impl PendingLogins {
         }))
     }
 
-    /// Waits for a slot for a connection that was just accepted, at most for the timeout of the others. Only one task may call it.
-    /// During a `scarcity` the port has few slots, and further connections wait in the backlog, where they take no descriptor.
+    /// Waits for a slot for a newly accepted connection, at most until the other connections time out. Only one task may call
+    /// this. During a file descriptor shortage (`scarcity`) the port has few slots, and further connections wait in the backlog,
+    /// where they use no descriptor.
     pub async fn enter(&self, scarcity: Option<Scarcity>) -> LoginSlot {
         let connections_max =
             self.0.connections_max.min(scarcity.map_or(usize::MAX, |scarcity| scarcity.spare()));
@@ -204,7 +207,7 @@ impl PendingLogins {
         self.change(|table| table.entries.len() >= self.0.connections_max)
     }
 
-    /// Closes all connections that make no progress, since another limit keeps new ones out.
+    /// Evicts all connections that make no progress. Called when another limit keeps new connections out.
     pub fn displace_stalled(&self) {
         let now = clock::now();
         self.change(|table| loop {
@@ -275,7 +278,7 @@ impl LoginSlot {
         self.pending.0.changed.notify_one();
     }
 
-    /// Notes the last step that counts as progress, for a peer that could make any number of them.
+    /// Starts the connection's final grace period. Used for a peer that could otherwise make an unlimited number of steps.
     pub fn last_progress(&self) {
         self.pending.change(|table| table.set_last_grace(self.id, clock::now() + GRACE));
     }
@@ -288,7 +291,7 @@ impl LoginSlot {
         });
     }
 
-    /// Runs a part of the login for which the broker is responsible. Meanwhile no new connection displaces this one.
+    /// Runs a part of the login that waits for the broker, not for the peer. Meanwhile no new connection can evict this one.
     pub async fn working<F: Future>(&self, work: F) -> F::Output {
         self.pending.change(|table| table.set_waiting(self.id, None));
         let output = work.await;

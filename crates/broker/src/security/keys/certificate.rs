@@ -1,4 +1,4 @@
-//! The facts in a certificate that principals, messages and metrics need. Nothing here verifies a certificate.
+//! Extracts the certificate fields that principals, messages and metrics need. This module does not verify certificates.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub struct Certificate {
     /// The subject, as Java's `X500Principal.getName()` prints it.
     pub subject: String,
     pub issuer: String,
-    /// 1 to 3.
+    /// The X.509 version, from 1 to 3.
     pub version: u8,
     pub not_before_ms: i64,
     pub not_after_ms: i64,
@@ -26,7 +26,7 @@ pub struct Certificate {
     pub(super) key_info: SubjectPublicKeyInfo,
 }
 
-/// Bytes that are no certificate.
+/// The error for bytes that are not a valid certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the certificate is malformed: {0}")]
 pub struct CertificateError(String);
@@ -36,7 +36,8 @@ impl Certificate {
         let malformed = |error: x509_cert::der::Error| CertificateError(error.to_string());
         let certificate = x509_cert::Certificate::from_der(der).map_err(malformed)?;
         let signed = certificate.tbs_certificate();
-        // TLS ignores alternative names of kinds that it does not know, so a certificate with such a name must still have a subject.
+        // Ignore alternative names that cannot be parsed. TLS ignores unknown kinds of names, so such a certificate must still
+        // yield its subject.
         let alt_names = signed.get_extension::<SubjectAltName>().ok().flatten();
         let constraints = signed.get_extension::<BasicConstraints>().ok().flatten();
         Ok(Certificate {

@@ -8,6 +8,7 @@ pub struct Entries {
     pub keys: Vec<PrivateKeyDer<'static>>,
     /// All certificates. Those that the store links to a key come first.
     pub certificates: Vec<CertificateDer<'static>>,
-    /// The certificates that count if it is a trust store. As in Java, the issuers in a key's chain do not.
+    /// The certificates that are trusted if the store is used as a trust store. As in Java, the issuers in a key's chain are
+    /// excluded.
     pub trusted: Vec<CertificateDer<'static>>,
 }

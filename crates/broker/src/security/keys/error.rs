@@ -20,9 +20,7 @@ pub enum Cause {
     UnknownFormat,
     #[error("{what} is not supported; convert it with: {command}")]
     Unsupported { what: &'static str, command: &'static str },
-    #[error(
-        "{0} needs a decoder that the program `norn` has, but this one has not; use PEM without encryption"
-    )]
+    #[error("{0} needs a decoder that only the `norn` binary includes; use PEM without encryption")]
     NoDecoder(&'static str),
     #[error("it is incomplete or corrupt: {0}")]
     Corrupt(&'static str),
@@ -32,7 +30,7 @@ pub enum Cause {
     WrongPassword,
     #[error("its key is encrypted: set ssl.key.password")]
     NoKeyPassword,
-    #[error("wrong password for its key: check ssl.key.password, which defaults to that of the store")]
+    #[error("wrong password for its key: check ssl.key.password, which defaults to the store's password")]
     WrongKeyPassword,
     #[error("it has no private key; a key store needs a key and its certificate")]
     NoKey,
@@ -48,7 +46,7 @@ pub enum Cause {
     NoRevocationList,
 }
 
-/// Settings that describe no store.
+/// The error for invalid key store or trust store settings.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name} must be {allowed}")]
 pub struct SettingError {

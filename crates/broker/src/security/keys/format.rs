@@ -66,7 +66,7 @@ pub(super) fn entries(
     }
 }
 
-/// The only key of a store. Java would choose among several by the order of a hash table.
+/// Returns the store's only key, or an error if it has several. Java would choose among them in hash table order.
 pub(super) fn only<K>(mut keys: Vec<K>) -> Result<K, Cause> {
     match keys.len() {
         0 | 1 => keys.pop().ok_or(Cause::NoKey),

@@ -47,7 +47,7 @@ pub(super) fn assemble(
     Ok(Identity { chain: chain.into_iter().map(|(_, der)| der).collect(), key })
 }
 
-/// `key` in a form that TLS can load, if it is the key of `certificate`.
+/// Returns `key` in a form that TLS can load, if it matches `certificate`.
 fn key_for(key: &PrivateKeyDer<'static>, certificate: &Certificate) -> Option<PrivateKeyDer<'static>> {
     let key = with_public_point(key, certificate).unwrap_or_else(|| key.clone_key());
     let loaded = crypto::provider().key_provider.load_private_key(key.clone_key()).ok()?;

@@ -1,7 +1,7 @@
 //! Reads Java's own format of key stores. It has no specification; `sun.security.provider.JavaKeyStore` defines it.
 //!
-//! A file is a header, entries, and a SHA-1 digest of the password and all that. Certificates are in the clear. Each key is masked with
-//! a chain of SHA-1 digests of its own password.
+//! A file consists of a header, entries, and a SHA-1 digest over the password and those bytes. Certificates are unencrypted. Each
+//! key is masked with a chain of SHA-1 digests of its own password.
 
 use norn_env::crypto::{self, Hash};
 use norn_env::tls::{CertificateDer, PrivateKeyDer};
@@ -15,7 +15,7 @@ const KEY_ENTRY: u32 = 1;
 const CERTIFICATE_ENTRY: u32 = 2;
 const DIGEST_BYTES: usize = 20;
 const DATE_BYTES: usize = 8;
-/// Stands between the password and the entries in the file's digest.
+/// The constant that is hashed between the password and the entries in the file's digest.
 const DIGEST_PHRASE: &[u8] = b"Mighty Aphrodite";
 
 const TRUNCATED: Cause = Cause::Corrupt("it ends within an entry");
@@ -47,7 +47,7 @@ pub(super) fn read<'a>(content: &'a [u8], password: Option<&str>) -> Result<(Ent
                 entries.trusted.extend(entries.certificates.get(first).cloned());
             }
             CERTIFICATE_ENTRY => others.push(reader.certificate()?),
-            _ => return Err(Cause::Corrupt("an entry is of an unknown kind")),
+            _ => return Err(Cause::Corrupt("an entry has an unknown type")),
         }
     }
 
@@ -94,7 +94,7 @@ fn utf16(password: &str) -> Vec<u8> {
 
 struct Reader<'a> {
     rest: &'a [u8],
-    /// Whether the name of its type precedes each certificate.
+    /// Whether each certificate is preceded by the name of its type.
     has_types: bool,
 }
 

@@ -21,7 +21,7 @@ pub(super) enum Key {
     Plain(PrivateKeyDer<'static>),
     /// An `EncryptedPrivateKeyInfo` of PKCS8.
     Encrypted(Vec<u8>),
-    /// With the headers of RFC 1421, whose key derivation is one round of MD5.
+    /// A key encrypted in the traditional format of RFC 1421, whose key derivation is one round of MD5.
     EncryptedTraditionally,
 }
 
@@ -76,7 +76,7 @@ impl Sections {
 }
 
 fn decode(body: &str) -> Result<Vec<u8>, Cause> {
-    // A value from the environment keeps the escapes that a properties file would resolve.
+    // A value from an environment variable still contains the escapes that a properties file would have resolved.
     let mut body = body.replace("\\n", "").replace("\\r", "");
     body.retain(|c| !c.is_whitespace() && c != '\\');
     STANDARD.decode(body).map_err(|_| Cause::Corrupt("a section is not Base64"))

@@ -1,5 +1,5 @@
-//! What the program adds to the broker: decoders that need ciphers, and the operating system's trusted certificates. The simulator
-//! and programs that embed a broker work without them.
+//! Hooks that the binary supplies to the broker: decoders that need ciphers, and the operating system's trusted certificates. The
+//! simulator and programs that embed a broker work without them.
 
 use std::fmt;
 
@@ -10,14 +10,15 @@ use super::error::Cause;
 
 /// The functions of a [`Platform`]. Each may block for some time.
 pub struct Decoders {
-    /// Decodes a PKCS12 file with the passwords of the store and of its key. One that is not set is empty.
+    /// Decodes a PKCS12 file with the passwords of the store and of its key. A password that is not set is passed as an empty
+    /// string.
     pub pkcs12: fn(&[u8], &str, &str) -> Result<Entries, Cause>,
     /// Decrypts an `EncryptedPrivateKeyInfo` of PKCS8 with its password.
     pub encrypted_key: fn(&[u8], &str) -> Result<PrivateKeyDer<'static>, Cause>,
     pub system_roots: fn() -> Vec<CertificateDer<'static>>,
 }
 
-/// The default has no decoders, and trusts no certificate of the system.
+/// The optional platform hooks. The default has no decoders, and trusts no system certificates.
 #[derive(Clone, Copy, Default)]
 pub struct Platform(Option<&'static Decoders>);
 

@@ -34,7 +34,7 @@ enum Case {
 }
 
 impl PrincipalRules {
-    /// The error is the end of a sentence that starts with "must be".
+    /// Parses the rules. The error text completes a sentence that starts with "must be".
     pub fn parse(text: &str) -> Result<PrincipalRules, String> {
         let is_separator = |c: char| c == ',' || c.is_whitespace();
         let mut rules = Vec::new();
@@ -90,7 +90,8 @@ impl Rule {
         let compile = |pattern: &str| {
             Regex::new(pattern).map_err(|error| {
                 format!(
-                    "rules with regular expressions without look-around, back references and \\p classes; {source:?} is none: {error}"
+                    "rules with regular expressions without look-around, back references and \\p classes; \
+                     {source:?} is not valid: {error}"
                 )
             })
         };
@@ -98,7 +99,10 @@ impl Rule {
         let pattern = compile(&translated)?;
         let whole = compile(&format!(r"\A(?:{translated})\z"))?;
         let replacement = pieces(replacement, &pattern).ok_or_else(|| {
-            format!("rules in whose replacements each $ names a group, unlike in {replacement:?}")
+            format!(
+                "rules in which each $ of a replacement names a group of the pattern; {replacement:?} has \
+                 one that does not"
+            )
         })?;
         Ok((Rule::Replace { whole, pattern, replacement, case }, rest))
     }
@@ -137,7 +141,7 @@ fn until_slash(text: &str) -> Option<(&str, &str)> {
     })
 }
 
-/// `\<` and `\>` are plain characters in Java, but boundaries of words here.
+/// Unescapes `\<` and `\>`, which are literal characters in Java but word boundaries in Rust's regex syntax.
 fn without_word_boundaries(pattern: &str) -> String {
     let mut out = String::with_capacity(pattern.len());
     let mut is_escaped = false;
@@ -151,7 +155,8 @@ fn without_word_boundaries(pattern: &str) -> String {
     out
 }
 
-/// Parses a replacement with `$1`, `${name}` and escapes. As in Kafka, a number that no group has stands for itself.
+/// Parses a replacement with `$1`, `${name}` and escapes. As in Kafka, a reference to a nonexistent group number is kept
+/// literally.
 fn pieces(replacement: &str, pattern: &Regex) -> Option<Vec<Piece>> {
     let digit = |text: &str| text.chars().next()?.to_digit(10).map(|digit| digit as usize);
     let mut pieces = Vec::new();
@@ -166,7 +171,7 @@ fn pieces(replacement: &str, pattern: &Regex) -> Option<Vec<Piece>> {
                 Piece::Group(pattern.capture_names().position(|known| known == Some(name))?)
             }
             '$' if digit(rest)? < pattern.captures_len() => {
-                // The longest number that is a group.
+                // Take the longest digit sequence that is a valid group number.
                 let mut group = 0;
                 while let Some(longer) = digit(chars.as_str()).map(|digit| group * 10 + digit) {
                     if longer >= pattern.captures_len() {
@@ -257,7 +262,7 @@ mod tests {
         }
         for (rules, reason) in [
             ("RULE:(?=a)a/b/", "look-around"),
-            ("RULE:a)|(b/c/", "is none"),
+            ("RULE:a)|(b/c/", "is not valid"),
             ("RULE:(a)/$x/", "names a group"),
             ("RULE:(a)/${x}/", "names a group"),
         ] {

@@ -53,7 +53,7 @@ impl Location {
         match (path, text) {
             (Some(_), Some(_)) => invalid(format!("empty, since {inline} is set too; remove one of the two")),
             (Some(path), None) if path.contains("-----BEGIN") => {
-                invalid(format!("the path of a file; PEM itself belongs into {inline}"))
+                invalid(format!("the path of a file; PEM itself belongs in {inline}"))
             }
             (Some(path), None) => Ok(Some(Location::File(path.into()))),
             (None, text) => {
@@ -94,7 +94,7 @@ fn check_type(name: &'static str, kind: Option<String>) -> Result<(), SettingErr
     }
 }
 
-/// Where a key and its certificates are.
+/// The location of a private key and its certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyStore {
     location: Location,
@@ -149,7 +149,7 @@ impl fmt::Display for KeyStore {
     }
 }
 
-/// Where trusted certificates are.
+/// The location of trusted certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrustStore {
     location: Location,

@@ -44,7 +44,8 @@ fn attribute(attribute: &AttributeTypeAndValue) -> Result<String> {
     Ok(printed)
 }
 
-/// The value, if it is a valid string. Java replaces invalid characters, which gives different subjects the same name.
+/// Returns the value if it is a valid string. Java instead replaces invalid characters, which can give different subjects the
+/// same name.
 fn text(value: &Any) -> Option<String> {
     let bytes = value.value();
     match value.tag() {

@@ -1,5 +1,5 @@
-//! Fetches a JWKS from a file, or with HTTP or HTTPS. Redirects are not followed: only the operator says where keys come from.
-//! The commands fetch their tokens in the same way.
+//! Fetches a JWKS from a file, or over HTTP or HTTPS. Redirects are not followed, so that only the operator decides where keys
+//! come from. The CLI fetches its tokens in the same way.
 
 use std::fmt;
 use std::io;
@@ -36,7 +36,7 @@ pub enum Endpoint {
 
 /// A request for a token.
 pub struct Form {
-    /// The value of the header.
+    /// The value of the `Authorization` header.
     pub authorization: String,
     /// URL-encoded fields.
     pub body: String,
@@ -54,7 +54,7 @@ pub enum FetchError {
     TimedOut,
     #[error("the answer has the status {0}")]
     Status(StatusCode),
-    #[error("the answer is a redirect ({0}); use the URL to which it leads")]
+    #[error("the answer is a redirect ({0}); use the redirect's target URL")]
     Redirect(StatusCode),
     #[error("the answer has the status {status}: {}", one_line(reason))]
     Explained { status: StatusCode, reason: String },
@@ -98,8 +98,8 @@ impl Endpoint {
         Some(Endpoint::Http { uri, host, port, has_tls })
     }
 
-    /// The answer to a POST of `form`, or to a GET without one. A file is only read. HTTPS trusts `trust_store`, or else the system's
-    /// certificates.
+    /// Sends a POST with `form`, or a GET without one, and returns the body. A file endpoint is simply read. HTTPS trusts
+    /// `trust_store`, or else the system's certificates.
     pub async fn send(
         &self,
         form: Option<&Form>,
@@ -218,7 +218,8 @@ async fn request(stream: Stream, uri: &Uri, form: Option<&Form>) -> Result<Bytes
         }
     };
     let transfer = async {
-        // The exchange gets the errors of the connection, and may still have a body to read when the connection ends.
+        // Never complete this branch: the request sees the connection's errors itself, and may still have a body to read after
+        // the connection ends.
         let _ended = connection.await;
         std::future::pending::<Result<Bytes, FetchError>>().await
     };

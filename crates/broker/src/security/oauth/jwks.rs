@@ -5,7 +5,8 @@ use norn_env::crypto::{self, RsaScheme};
 use norn_env::text;
 use serde_json::Value;
 
-/// The keys that are tried for one token. Only a token without a key id, or a provider that repeats one, needs more than one.
+/// The maximum number of keys that are tried for one token. More than one is needed only if the token has no key id, or the
+/// provider reuses an id.
 const ATTEMPTS_MAX: usize = 8;
 const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 /// The accepted algorithms, for messages.
@@ -59,7 +60,7 @@ pub struct KeySet {
     keys: Vec<Key>,
 }
 
-/// A document that is no JWKS.
+/// The reason why a document is not a valid JWKS.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeySetError {
     #[error("it is not JSON: {0}")]
@@ -98,7 +99,8 @@ impl KeySet {
         self.keys.is_empty()
     }
 
-    /// `id` and `algorithm` are the token's claims about itself. They only select among keys, which decide their algorithms.
+    /// Verifies a signature. `id` and `algorithm` come from the untrusted token, so they only select among the keys. Each key
+    /// determines which algorithms it allows.
     pub(super) fn verify(
         &self,
         id: Option<&str>,

@@ -5,14 +5,14 @@ use serde_json::Value;
 use super::jwks::{decode, Algorithm, KeySet, Signature, ALGORITHMS};
 use crate::security::keys::date;
 
-/// Providers that list a user's groups issue tokens of some ten kilobytes.
+/// The size limit of a token. Providers that list a user's groups issue tokens of tens of kilobytes.
 const TOKEN_BYTES_MAX: usize = 64 * 1024;
 /// How much of a token's own text a message quotes.
 const QUOTED_CHARS_MAX: usize = 100;
 /// The standard claim for the audience.
 pub(super) const AUDIENCE_CLAIM: &str = "aud";
 
-/// What a token must state.
+/// The claims that a valid token must have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expected {
     pub issuer: String,
@@ -28,12 +28,13 @@ pub struct Expected {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
     pub subject: String,
-    /// When its session ends, by the wall clock: at the token's expiry. If that has passed, at the end of the allowed clock skew.
+    /// The wall-clock time at which the token's session ends: the token's expiry or, if that has passed, the end of the allowed
+    /// clock skew.
     pub expires_ms: i64,
     pub scopes: Vec<String>,
 }
 
-/// Why a token is invalid. Each message is one line, and has nothing with which a reader could log in.
+/// The reason why a token is invalid. Each message is one line, and contains no secret that could be used to log in.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     #[error("the token is not a signed JWT of at most {TOKEN_BYTES_MAX} bytes")]
@@ -42,7 +43,7 @@ pub enum TokenError {
     Algorithm(String),
     #[error("the token has critical header parameters, which are not supported")]
     Critical,
-    #[error("none of the provider's known keys has signed the token, whose key id is {0}")]
+    #[error("the token is not signed by any known key of the provider; its key id is {0}")]
     UnknownKey(String),
     #[error("the token's signature is not valid for its key {0}")]
     Signature(String),
@@ -60,7 +61,10 @@ pub enum TokenError {
 
 fn audience_advice(audience: &str) -> &'static str {
     match audience {
-        "null" => "; let the provider add one, or name another claim in sasl.oauthbearer.audience.claim.name",
+        "null" => {
+            "; configure the provider to add one, or name another claim in \
+             sasl.oauthbearer.audience.claim.name"
+        }
         _ => "",
     }
 }

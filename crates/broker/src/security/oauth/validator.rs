@@ -13,11 +13,12 @@ use super::jwt::{Expected, Token, TokenError, AUDIENCE_CLAIM};
 use crate::metrics::JwksMetrics;
 use crate::security::keys::{Platform, TrustStore};
 
-/// The least time after a fetch before a token may trigger the next. Anybody can send a token with an unknown key id.
+/// The minimum time between a fetch and the next one that a token triggers, because anybody can send a token with an unknown key
+/// id.
 const DEMAND_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a token with an unknown key id waits for a fetch.
 const DEMAND_TIMEOUT: Duration = Duration::from_secs(4);
-/// A file is read as often as the key stores are.
+/// The reload interval of a JWKS file, which is the same as for key stores.
 const FILE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The `sasl.oauthbearer.*` settings of one listener.
@@ -50,7 +51,7 @@ pub struct Validator {
 }
 
 impl Validator {
-    /// No token is valid until the refresher runs and has fetched keys.
+    /// Creates a validator and its refresher. No token is valid until the refresher runs and has fetched keys.
     pub fn new(settings: OauthSettings, platform: Platform) -> (Validator, Refresher) {
         let (publish, published) = watch::channel(Published::default());
         let demand = Arc::new(Notify::new());
@@ -163,7 +164,7 @@ impl Refresher {
             document.and_then(|document| KeySet::parse(&document).map_err(|error| error.to_string()));
         let old = self.publish.borrow().keys.clone();
         let (keys, cause) = match fetched {
-            // A provider that withdraws all its keys is believed.
+            // If the provider publishes no usable key, accept that and drop the old keys.
             Ok(keys) if keys.is_empty() => (Arc::new(keys), Some(format!("it has no key for {ALGORITHMS}"))),
             Ok(keys) => (Arc::new(keys), None),
             Err(cause) => (old.clone(), Some(cause)),

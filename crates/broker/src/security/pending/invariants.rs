@@ -1,4 +1,4 @@
-//! What holds for the table of pending logins after each change.
+//! Invariants of the pending logins table, checked after each change.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
@@ -19,15 +19,25 @@ pub(super) fn check_table(table: &Table, connections_max: usize) {
     for (&id, entry) in &table.entries {
         assert!(id < table.next_id, "no two connections get the same id");
         let is_waiting = table.waiting.contains(&(entry.grace_ends, id));
-        assert!(is_waiting || entry.earns_grace, "a connection can be displaced after its last grace");
+        assert!(
+            is_waiting || entry.earns_grace,
+            "a connection must become evictable after its last grace period"
+        );
         waiting += usize::from(is_waiting);
         if entry.large_bytes > 0 {
             large.insert((entry.large_bytes, Reverse(id)));
         }
     }
 
-    assert_eq!(table.waiting.len(), waiting, "each grace is the present one of a connection");
+    assert_eq!(
+        table.waiting.len(),
+        waiting,
+        "each tracked grace period must be the current one of a connection"
+    );
     assert_eq!(table.large, large, "the index of large requests agrees with the connections");
     let bytes: usize = large.iter().map(|(bytes, _)| bytes).sum();
-    assert_eq!(table.large_bytes, bytes, "the bytes of large requests are their sum");
+    assert_eq!(
+        table.large_bytes, bytes,
+        "the byte total of large requests must equal the sum of their sizes"
+    );
 }

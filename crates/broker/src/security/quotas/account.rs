@@ -20,12 +20,12 @@ use super::{
 };
 use crate::controller::{Controller, RequestError};
 
-/// The longest pauses after a request of a share session, whose locks run on meanwhile. A ShareFetch waits for the rest of a debt of
-/// bytes before it acquires records.
+/// The maximum throttle times after a share session's request. They are short because record locks keep running. A ShareFetch
+/// waits out the rest of a byte quota debt before it acquires records.
 const SHARE_BYTES_PAUSE_MAX: Duration = Duration::from_millis(100);
 const SHARE_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Cheap to clone. The handler and its pending response share it.
+/// The quota accounting of one request. The handler and its pending response share it, and clones are cheap.
 #[derive(Clone)]
 pub(crate) struct Account(Arc<Inner>);
 
@@ -40,14 +40,15 @@ struct Inner {
 
 #[derive(Default)]
 struct Dues {
-    /// Time on threads that is not charged yet.
+    /// The thread time that has not been charged yet.
     busy: Duration,
-    /// When all debts of this request are paid.
+    /// The time at which all quotas that this request exceeded are back in balance.
     paid_at: Option<Instant>,
 }
 
 impl Account {
-    /// `None` if no quota applies, or if the request was not [paced](Quotas::pace), as those before a login are not.
+    /// Opens the account. Returns `None` if no quota applies, or if the request was not [paced](Quotas::pace), as is the case
+    /// before a login.
     pub fn open(
         quotas: &Arc<Quotas>,
         throttle: &Arc<Throttle>,
@@ -121,13 +122,14 @@ impl Account {
         done
     }
 
-    /// Awaits `future`, and notes the time of its polls. Its waits are free.
+    /// Awaits `future`, and records the time spent polling it. Time spent waiting is not charged.
     pub async fn measure_polls<F: Future>(&self, future: F) -> F::Output {
         let mut future = pin!(future);
         poll_fn(|cx| self.measure(|| future.as_mut().poll(cx))).await
     }
 
-    /// Charges the time that was noted. As in Kafka the pause is at most a window, so that a client's heartbeats still arrive.
+    /// Charges the recorded time. As in Kafka, the throttle time is at most one quota window, so that a client's heartbeats still
+    /// arrive.
     pub fn charge_time(&self) {
         let busy = std::mem::take(&mut self.dues().busy);
         if let Some(balance) = self.charge(QuotaKind::Request, busy.as_secs_f64()) {
@@ -136,8 +138,9 @@ impl Account {
     }
 
     /// Waits until a Fetch may read, since it may have arrived before the response that paused its connection. Returns how many
-    /// bytes it should read. `None` if it gets no records: a new connection would otherwise be a way around the debt. The next
-    /// Fetch has waited, so it gets records whatever other connections have taken.
+    /// bytes it should read. Returns `None` if the connection's first Fetch finds the quota exceeded and gets no records;
+    /// otherwise a client could evade the quota by reconnecting. Later Fetches have waited, so they get records regardless of
+    /// other connections' usage.
     pub async fn fetch_share(&self) -> Option<u64> {
         self.0.quotas.wait_out_pause(&self.0.throttle).await;
         let Some(balance) = self.charge(QuotaKind::Fetch, 0.0) else { return Some(u64::MAX) };
@@ -153,7 +156,8 @@ impl Account {
         self.charge(QuotaKind::Fetch, 0.0)
     }
 
-    /// Whether the client can be refused with THROTTLING_QUOTA_EXCEEDED. One that creates a topic through Metadata asks again.
+    /// Returns whether the request may be rejected with THROTTLING_QUOTA_EXCEEDED. A client that creates a topic through Metadata
+    /// simply retries.
     fn is_strict(&self) -> bool {
         match self.0.key {
             ApiKey::CreateTopics => self.0.version >= 6,
@@ -182,7 +186,7 @@ pub(crate) async fn mutate(
         response => return Ok(response),
     };
     match account.0.key {
-        // The connection may also carry records for other topics.
+        // Do not pause the connection, because it may also carry records for other topics.
         ApiKey::Metadata => account.0.quotas.metrics.throttled(QuotaKind::Mutation, Duration::ZERO),
         _ => account.pause(QuotaKind::Mutation, Duration::from_millis(delay_ms.into())),
     }

@@ -1,4 +1,4 @@
-//! The buckets of this broker, and the waits of its connections.
+//! This broker's quota token buckets, and the throttling of its connections.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -22,14 +22,15 @@ use super::{
 };
 use crate::{config::Config, metrics::Metrics};
 
-/// How long a Produce waits for the debts of other connections. Its client is not told of this wait, so it stays far below the
-/// timeout of a request.
+/// The maximum time that a Produce waits for the quota debts of other connections. Its client is not told about this wait, so it
+/// stays far below the request timeout.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// A connection that would have to wait this long for the connections before it is closed, as in Kafka.
 const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The bytes of a frame in which its header is looked for. A Produce with a longer one is charged when it has arrived.
+/// The number of leading frame bytes that are searched for the request header. A Produce with a longer header is charged once it
+/// has fully arrived.
 const HEADER_WITHIN: usize = 1024;
 
 /// A connection's [`Turn`]. Dropping it ends the turn.
@@ -47,7 +48,7 @@ pub(crate) struct Quotas {
     images: watch::Receiver<Arc<Image>>,
     stopping: Shutdown,
     buckets: Mutex<Buckets>,
-    /// The buckets' times count from here.
+    /// The origin of the times in the token buckets.
     began: Instant,
     pub(super) window: Duration,
     pub(super) metrics: QuotaMetrics,
@@ -86,8 +87,8 @@ impl Quotas {
         !self.images.borrow().quotas().is_empty()
     }
 
-    /// A Produce is charged here, and waits for the bytes that were charged before it. Otherwise each further connection, and each
-    /// new one, would add a request to the quota.
+    /// Charges a Produce, and waits until the bytes charged before it are paid off. Otherwise each additional or new connection
+    /// could exceed the quota by one request.
     async fn wait_for_turn(
         self: &Arc<Self>,
         throttle: &Throttle,
@@ -187,7 +188,7 @@ impl Quotas {
                 _ = stopping.signaled() => return,
                 changed = task::idle(|| "the end of a quota's pause".into(), changed) => changed,
             };
-            // After this error there will be no new image, and the broker stops.
+            // This error means that no new image will come, because the broker is shutting down.
             if matches!(changed, Ok(Err(_))) {
                 return;
             }

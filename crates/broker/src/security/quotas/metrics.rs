@@ -1,4 +1,4 @@
-//! Counts throttled requests by the kind of quota. Users and client ids are no labels, since clients choose them.
+//! Counts throttled requests by the kind of quota. Users and client ids are not used as labels, since clients choose them.
 
 use std::{sync::atomic::AtomicU64, time::Duration};
 
@@ -24,9 +24,9 @@ impl QuotaMetrics {
         }
         let help = "Requests and new connections that a quota has delayed or rejected";
         registry.register("norn_quota_throttled", help, self.throttled.clone());
-        let help = "Time for which quotas have made clients wait";
+        let help = "Time that clients were throttled by quotas";
         registry.register("norn_quota_throttle_seconds", help, self.seconds.clone());
-        let help = "Users, client ids and addresses whose use of a quota this broker counts";
+        let help = "Users, client ids and addresses whose quota usage this broker tracks";
         registry.register("norn_quota_buckets", help, self.buckets.clone());
     }
 

@@ -1,7 +1,8 @@
 //! Enforces client quotas on this broker. The rules are in `norn_core::quota`.
 //!
-//! As in Kafka (KIP-219), a response leaves at once and names a throttle time. Its connection then handles no request for that
-//! long, whether or not the client knows to wait. It pauses before a request takes its permits, so it holds no memory of others.
+//! As in Kafka (KIP-219), a response is sent immediately with a throttle time. Its connection then handles no request for that
+//! long, whether or not the client honours it. The connection pauses before a request acquires its memory permits, so it holds no
+//! shared memory meanwhile.
 //!
 //! - [`Quotas`] has the buckets of the broker, and paces the connections.
 //! - [`Throttle`] is the state of one connection.

@@ -1,4 +1,4 @@
-//! What one connection knows of its quotas, and how long it is paused.
+//! The per-connection quota state: cached limits, and the current pause.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ impl Limits {
 #[derive(Clone, Copy)]
 pub(super) struct Paced {
     pub len: usize,
-    /// Set if its bytes are charged already: when that debt is paid.
+    /// Set if the request's bytes are already charged: the time at which that quota debt is paid off.
     pub paid_at: Option<Instant>,
 }
 

@@ -1,4 +1,4 @@
-//! Runs the state machine of one connection: makes its checks, delays its failures, and reports its logins.
+//! Drives one connection's SASL state machine: runs its credential checks, delays its failures, and reports its logins.
 
 use std::{future::Future, net::SocketAddr, sync::Arc};
 
@@ -22,7 +22,7 @@ use crate::{
     LoginOutcome,
 };
 
-/// What a connection does with a request. Each answer is a whole frame.
+/// The action that a connection takes for a request. Each answer is a complete frame.
 pub(crate) enum Verdict {
     /// The connection passes the request to its handler.
     Serve,
@@ -33,7 +33,7 @@ pub(crate) enum Verdict {
     Expire,
 }
 
-/// The SASL of one connection, which owns it.
+/// The SASL state of one connection, owned by that connection.
 pub(crate) struct Authenticator {
     login: Login,
     listener: Arc<ListenerLogins>,
@@ -43,7 +43,8 @@ pub(crate) struct Authenticator {
     began: Instant,
     /// When the token of the latest login expires.
     token_ends: Option<Instant>,
-    /// The stored credentials of all logins. With PLAIN, a renewal may use the user's credential for the other SCRAM mechanism.
+    /// The stored credentials used by the connection's logins. With PLAIN, a re-authentication may use the user's credential for
+    /// the other SCRAM mechanism.
     credentials: watch::Sender<Vec<CredentialId>>,
 }
 
@@ -70,12 +71,12 @@ impl Authenticator {
         self.sasl.rules.request_bytes_max
     }
 
-    /// Who has logged in; `None` before that.
+    /// Returns the authenticated principal, or `None` before the login.
     pub fn principal(&self) -> Option<Principal> {
         self.login.session().map(|session| Principal::user(&session.user))
     }
 
-    /// When the present session must have been renewed.
+    /// Returns the deadline by which the client must re-authenticate.
     pub fn session_ends(&self) -> Option<Instant> {
         self.began.checked_add(self.login.session()?.expires_at?)
     }
@@ -85,7 +86,7 @@ impl Authenticator {
         self.token_ends
     }
 
-    /// Ends when a stored credential is deleted with which the connection logs in, also in a later renewal.
+    /// Completes when a stored credential is deleted that the connection has used, including in a later re-authentication.
     pub fn until_deleted(&self) -> impl Future<Output = ()> + Send + 'static {
         let credentials = self.credentials.subscribe();
         let listener = self.listener.clone();
@@ -95,7 +96,7 @@ impl Authenticator {
         }
     }
 
-    /// Decides on the connection's next frame. It has a `slot` until its first login.
+    /// Processes the connection's next frame. The connection has a `slot` until its first login.
     pub async fn take(&mut self, frame: &Bytes, slot: Option<&LoginSlot>) -> Verdict {
         let is_renewal = self.login.session().is_some();
         let mut step = self.login.request(frame, clock::now() - self.began);
@@ -189,7 +190,7 @@ impl Authenticator {
     }
 }
 
-/// Waits for the first end of any item in a list that may grow meanwhile.
+/// Waits until `end_of` completes for any item in a list that may grow meanwhile.
 async fn until_any<T: Clone, F: Future<Output = ()>>(
     mut items: watch::Receiver<Vec<T>>,
     end_of: impl Fn(T) -> F,

@@ -1,4 +1,5 @@
-//! The messages of one login, from the client's first to the outcome. Pure: the caller makes each [`Check`].
+//! The SASL message exchange of one login, from the client's first message to the outcome. It has no I/O: the caller performs
+//! each [`Check`].
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use super::{
 };
 use crate::config::{sasl::Mechanism, Secret};
 
-/// What the broker has to find out.
+/// A lookup or verification that the broker must perform for the exchange.
 #[derive(Debug)]
 pub enum Check {
     /// Whether this is the user's password. The answer is [`Checked::Verified`].
@@ -24,17 +25,17 @@ pub enum Check {
 /// The answer to a [`Check`].
 #[derive(Debug)]
 pub enum Checked {
-    /// The error is the reason for the log.
+    /// The verified identity, or the failure reason for the log.
     Verified(Result<Identity, String>),
-    /// An unknown user has a false credential, and no `id`. `nonce` is random and printable.
+    /// An unknown user gets a fake credential, and no `id`. `nonce` is random and printable.
     Credential { id: Option<CredentialId>, credential: ScramCredential, nonce: String },
 }
 
-/// Who has logged in.
+/// The authenticated identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub user: String,
-    /// The stored credential that has proved it, if any.
+    /// The stored credential that authenticated the user, if any.
     pub credential: Option<CredentialId>,
     /// How much longer its token is valid, if it has one.
     pub valid_for: Option<Duration>,
@@ -52,7 +53,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A failure whose reason the client may know.
+    /// Creates a failure whose reason may be revealed to the client.
     pub(super) fn new(user: Option<String>, reason: String) -> Failure {
         Failure { user, message: format!("Authentication failed: {reason}"), reason }
     }
@@ -62,7 +63,7 @@ impl Failure {
     }
 }
 
-/// What follows a message or a check.
+/// The next step after a message or a check.
 pub(super) enum Outcome {
     Check(Exchange, Check),
     /// The server sends this message, and waits for the client's next.
@@ -74,7 +75,7 @@ pub(super) enum Outcome {
     Refusal(Failure, Vec<u8>),
 }
 
-/// What an exchange waits for.
+/// The state of an exchange, named after the input that it waits for.
 pub(super) enum Exchange {
     FirstMessage(Mechanism),
     PasswordCheck { user: String },
@@ -90,7 +91,7 @@ impl Exchange {
             Exchange::FirstMessage(mechanism) => begin(mechanism, message)
                 .unwrap_or_else(|what| Outcome::Failure(Failure::malformed(None, what))),
             Exchange::Proof(mechanism, challenge, id) => prove(mechanism, &challenge, id, message),
-            _ => unreachable!("a check is answered before the next message is read"),
+            _ => unreachable!("a credential check must complete before the next message is read"),
         }
     }
 
@@ -112,7 +113,7 @@ impl Exchange {
                 let message = challenge.message.clone().into_bytes();
                 Outcome::Challenge(Exchange::Proof(mechanism, challenge, id), message)
             }
-            _ => unreachable!("each check has its own kind of answer"),
+            _ => unreachable!("the result of a credential check must match the kind of check"),
         }
     }
 }

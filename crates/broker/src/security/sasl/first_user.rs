@@ -1,5 +1,5 @@
-//! Creates the user of `sasl.bootstrap.user`, in place of Kafka's format step. The controller does so only in a cluster that has
-//! never had a credential, so every node may ask at every start.
+//! Creates the user of `sasl.bootstrap.user`, which replaces Kafka's format step. The controller does so only in a cluster that
+//! has never had a credential, so every node may request it at every startup.
 
 use norn_core::{
     controller::{Request, Response, UserChange, UserRequest},
@@ -28,7 +28,7 @@ pub(super) async fn ensure(config: &Config, controller: &Controller) -> Option<H
             create(controller, user, password, more).await;
             return None;
         }
-        Err(too_low) => warn!("the first user is created later: {too_low}"),
+        Err(too_low) => warn!("the first user will be created later: {too_low}"),
     }
 
     let controller = controller.clone();
@@ -57,9 +57,11 @@ async fn create(controller: &Controller, user: String, password: Secret, more: s
             info!(?user, "created the cluster's first user");
             create_more(controller, changes).await;
         }
-        Err(error) if controller.image().users().created() > 0 => debug!("another node was first: {error}"),
+        Err(error) if controller.image().users().created() > 0 => {
+            debug!("another node has already created the first user: {error}")
+        }
         Err(error) => {
-            warn!(?user, "could not create the cluster's first user; the next start tries again: {error}")
+            warn!(?user, "could not create the cluster's first user; will retry at the next startup: {error}")
         }
     }
 }

@@ -1,4 +1,5 @@
-//! What the connections of each listener share: its settings, its users, and the bounds before a login.
+//! The login state that the connections of each listener share: its settings, its users, and the limits on unauthenticated
+//! connections.
 
 use std::{collections::BTreeMap, future::Future, path::Path, sync::Arc, time::Duration};
 
@@ -30,13 +31,13 @@ use crate::{
     },
 };
 
-/// The listeners for clients. Dropping it ends its tasks.
+/// The login state of all client listeners. Dropping it cancels its tasks.
 pub(crate) struct Logins {
     listeners: BTreeMap<String, Arc<ListenerLogins>>,
     tasks: Vec<Handle<()>>,
 }
 
-/// One listener.
+/// The login state of one listener.
 pub(crate) struct ListenerLogins {
     pub pending: PendingLogins,
     pub(super) name: String,
@@ -47,7 +48,7 @@ pub(crate) struct ListenerLogins {
     users: watch::Receiver<Users>,
 }
 
-/// The SASL of one listener.
+/// The SASL rules and verifier of one listener.
 pub(super) struct Sasl {
     pub rules: Arc<SaslRules>,
     pub failure_delay: Duration,

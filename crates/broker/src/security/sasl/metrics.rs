@@ -1,4 +1,4 @@
-//! Counts logins, and the connections that are closed for lack of one. The counters have Kafka's names where it has them.
+//! Counts logins, and connections that are closed for lack of a valid login. The counters use Kafka's names where those exist.
 
 use prometheus_client::{
     encoding::EncodeLabelSet,
@@ -61,17 +61,20 @@ impl LoginMetrics {
                 "Connections whose TLS handshake or login has failed",
                 &self.failed_logins,
             ),
-            ("successful_reauthentication", "Sessions of SASL that were renewed", &self.renewals),
-            ("failed_reauthentication", "Failed renewals of sessions of SASL", &self.failed_renewals),
+            ("successful_reauthentication", "SASL sessions that were re-authenticated", &self.renewals),
+            ("failed_reauthentication", "Failed SASL re-authentications", &self.failed_renewals),
             (
                 "expired_connections_killed",
-                "Connections closed for a request that came or still waited after their session's end",
+                "Connections closed because a request arrived or was still pending after their SASL \
+                 session had expired",
                 &self.expired,
             ),
         ] {
             registry.register(format!("kafka_server_socketservermetrics_{name}"), help, family.clone());
         }
-        let help = "Connections closed because their login or first request was late, newer ones needed their place, or their user or certificate became invalid";
+        let help =
+            "Connections closed because their login or first request timed out, newer connections evicted \
+             them, or their user or certificate became invalid";
         registry.register("norn_login_disconnects", help, self.disconnects.clone());
         registry.register(
             "norn_pending_logins",

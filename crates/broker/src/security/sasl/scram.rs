@@ -48,8 +48,8 @@ pub fn credential_of(
     credential_of_salted(mechanism, &salted_password, salt, iterations)
 }
 
-/// A credential for an unknown user, whose login then fails like one with a wrong password. The salt follows from `key` and the
-/// name, since a changing one would reveal that the user is unknown.
+/// Returns a fake credential for an unknown user, whose login then fails like one with a wrong password. The salt is derived from
+/// `key` and the name, since a changing salt would reveal that the user is unknown.
 pub(super) fn false_credential(mechanism: ScramMechanism, key: &[u8], user: &str) -> ScramCredential {
     let mut salt = hash(mechanism).hmac(key, user.as_bytes());
     salt.truncate(SALT_BYTES);
@@ -141,7 +141,7 @@ impl Challenge {
             return Err("it does not repeat the header of the first message");
         }
         let nonce = attribute(attributes.next(), "r=").ok_or("it has no nonce")?;
-        // librdkafka before 2.6.1 puts its own nonce in front once more.
+        // librdkafka before 2.6.1 prepends its own nonce a second time.
         if nonce != self.nonce && nonce.strip_prefix(self.first.nonce.as_str()) != Some(self.nonce.as_str()) {
             return Err("its nonce is not the server's");
         }

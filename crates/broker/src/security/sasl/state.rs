@@ -23,10 +23,10 @@ use norn_protocol::{
 use super::exchange::{Check, Checked, Exchange, Failure, Identity, Outcome};
 use crate::config::sasl::{Mechanism, SaslRules};
 
-/// ApiVersions requests before the login: one in a version that the broker lacks, and its repetition.
+/// The maximum number of ApiVersions requests before the login: one in an unsupported version, and its retry.
 const API_VERSIONS_MAX: u8 = 2;
 
-/// What to do about a request. Each answer is a whole frame, with its size.
+/// The action to take for a request. Each answer is a complete frame, including its size prefix.
 #[derive(Debug)]
 pub enum Step {
     /// The request goes to its handler.
@@ -52,7 +52,7 @@ pub struct Session {
     pub mechanism: Mechanism,
     /// The stored credential of the login, if any.
     pub credential: Option<CredentialId>,
-    /// Counted from the beginning of the connection, like every `now` here.
+    /// The expiry time, measured from the start of the connection like every `now` in this module.
     pub expires_at: Option<Duration>,
 }
 
@@ -143,14 +143,15 @@ impl Login {
     /// If no check is under way, or if the result is that of another kind of check.
     pub fn checked(&mut self, checked: Checked, now: Duration) -> Step {
         let Phase::Exchanging(exchange) = std::mem::replace(&mut self.phase, Phase::Ended) else {
-            panic!("only an exchange asks for checks")
+            panic!("a credential check can only complete during a SASL exchange")
         };
         self.proceed(exchange.checked(checked), now)
     }
 
     fn in_session(&mut self, frame: &Bytes, now: Duration) -> Step {
         let expires_at = self.session.as_ref().and_then(|session| session.expires_at);
-        // The handler rejects the other handshakes: bare frames could not be told from requests.
+        // Other handshakes go to the handler, which rejects them. After a version 0 handshake, bare frames could not be
+        // distinguished from requests.
         if expires_at.is_some() && is(frame, ApiKey::SaslHandshake) && frame.get(2..4) != Some(&[0, 0][..]) {
             return self.handshake(frame);
         }
@@ -172,7 +173,7 @@ impl Login {
         let Some((mechanism, lifetime_max)) = self.rules.enabled(request.mechanism.as_str()) else {
             let wanted: String = request.mechanism.chars().take(40).collect();
             let reason = format!(
-                "the client asks for the mechanism {wanted:?}, and the listener has {}",
+                "the client requested the mechanism {wanted:?}, but the listener offers {}",
                 names.join(", ")
             );
             let answer = asked.answer(&response.with_error_code(ErrorCode::UnsupportedSaslMechanism.code()));
@@ -207,7 +208,7 @@ impl Login {
             ));
         }
 
-        // The decoder's own text might quote a password.
+        // Do not pass on the decoder's own error text, which might quote a password.
         let malformed = |error: RequestError| match error {
             RequestError::Version { .. } => error.to_string(),
             _ => format!("the client's {key:?} request is malformed"),
@@ -273,7 +274,7 @@ impl Login {
         let Some(asked) = self.asked else {
             return [&(message.len() as u32).to_be_bytes()[..], &message[..]].concat().into();
         };
-        // To a client, 0 means a session without an end.
+        // Report at least 1 ms, because clients read 0 as a session that never expires.
         let lifetime = match lifetime {
             Some(lifetime) if asked.version >= 1 => Some(lifetime.as_millis().max(1)),
             _ => None,
@@ -285,7 +286,7 @@ impl Login {
         asked.answer(&response)
     }
 
-    /// The frame that tells of a failed login. Bare frames have none.
+    /// Returns the frame that reports a failed login, or `None` if the exchange uses bare frames.
     fn error(&self, message: String) -> Option<Bytes> {
         let response = SaslAuthenticateResponse::default()
             .with_error_code(ErrorCode::SaslAuthenticationFailed.code())

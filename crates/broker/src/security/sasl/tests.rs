@@ -177,7 +177,10 @@ fn only_two_api_versions_and_the_handshake_precede_a_login() {
     assert_rejected(&connection.send(versions), "instead of SaslHandshake");
     assert_rejected(&Connection::new(None).metadata(), "has sent Metadata");
     assert_rejected(&Connection::new(None).say("\0user\0pencil"), "instead of SaslHandshake");
-    assert_rejected(&Connection::new(None).handshake(1, "GSSAPI"), "the listener has PLAIN, SCRAM-SHA-256");
+    assert_rejected(
+        &Connection::new(None).handshake(1, "GSSAPI"),
+        "the listener offers PLAIN, SCRAM-SHA-256",
+    );
     assert_rejected(
         &Connection::new(None).log_in("PLAIN", &"x".repeat(1000)),
         "sasl.server.max.receive.size",

@@ -1,4 +1,4 @@
-//! Makes the checks of a listener's logins: against its JAAS users, the credentials in the metadata, or the issuer's keys.
+//! Verifies a listener's logins against its JAAS users, the credentials in the metadata, or the token issuer's keys.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -69,12 +69,12 @@ impl Verifier {
         }
 
         let image = self.controller.catch_up().await;
-        // The false credentials of an unknown user take as long as real ones.
+        // An unknown user gets fake credentials, which take as long to check as real ones.
         let candidates = ScramMechanism::ALL.map(|mechanism| (mechanism, look_up(&image, &user, mechanism)));
         let is_known = in_jaas.is_some() || candidates.iter().any(|(_, (id, _))| id.is_some());
         let permit = self.hashing.acquire(1).await;
         let find = move || {
-            // The thread runs on if the connection ends.
+            // Move the permit to the thread, which keeps running even if the connection ends.
             let _permit = permit;
             candidates.into_iter().find_map(|(mechanism, (id, known))| {
                 let given = scram::credential_of(mechanism, password.expose(), &known.salt, known.iterations);
@@ -106,7 +106,8 @@ fn digest(password: &Secret) -> Vec<u8> {
     Hash::Sha256.digest(password.expose().as_bytes())
 }
 
-/// The user's credential with its id, or a false one. All nodes know the cluster's id, and a client before its login does not.
+/// Returns the user's credential with its id, or a fake credential. The fake is keyed by the cluster id, which all nodes know but
+/// an unauthenticated client does not.
 fn look_up(image: &Image, user: &str, mechanism: ScramMechanism) -> (Option<CredentialId>, ScramCredential) {
     let stand_in =
         scram::false_credential(mechanism, image.cluster_id().unwrap_or_default().as_bytes(), user);

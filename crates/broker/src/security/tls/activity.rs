@@ -10,7 +10,7 @@ use norn_env::log_limit::LogLimit;
 use norn_env::sync::Mutex;
 use tracing::{debug, warn};
 
-/// Within this time each cause is logged once, so that a client that retries hides no other one.
+/// Each cause is logged once per interval, so that one retrying client cannot hide the failures of others.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The most causes that are logged within that time.
 const CAUSES_MAX: usize = 16;

@@ -15,7 +15,7 @@ pub enum KeysError {
     #[error("{file}: {cause}")]
     Invalid { file: String, cause: String },
     /// The keys are valid for clients, but other nodes would reject them.
-    #[error("{file}: other nodes with these settings would refuse this one, since {cause}")]
+    #[error("{file}: other nodes with these settings would reject this node, since {cause}")]
     NotForPeers { file: String, cause: String },
 }
 
@@ -153,7 +153,7 @@ fn roots(
     }
 }
 
-/// Names the file or setting that has caused `error`.
+/// Converts `error` into an error that names the file or setting that caused it.
 fn blame(error: &TlsError, settings: &TlsSettings) -> KeysError {
     let file = match (error, &settings.trust_store, &settings.revocation_lists) {
         (TlsError::NoRoots, Some(store), _) => store.to_string(),

@@ -38,7 +38,8 @@ impl TlsMetrics {
     }
 
     fn handshake_failures(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        let help = "Connections that TLS has refused, or whose peer spoke the other transport";
+        let help =
+            "Connections that failed the TLS handshake, or used TLS on a plaintext listener or the reverse";
         let mut family =
             encoder.encode_descriptor("norn_tls_handshake_failures", help, None, MetricType::Counter)?;
         for (activity, _) in self.0.all() {
@@ -67,7 +68,7 @@ impl Collector for TlsMetrics {
         self.open_connections(&mut encoder)?;
         self.handshake_failures(&mut encoder)?;
 
-        let help = "When the listener's certificate expires, since 1970";
+        let help = "Expiry time of the listener's certificate, as a Unix timestamp";
         self.encode_per_port(
             &mut encoder,
             "norn_tls_certificate_expiry_timestamp_seconds",
@@ -76,12 +77,12 @@ impl Collector for TlsMetrics {
             |keys| ConstGauge::new(keys.current().certificate.not_after_ms / 1000),
         )?;
 
-        let help = "Times that the listener has begun to use changed key or trust files";
+        let help = "Reloads of the listener's changed key or trust files";
         self.encode_per_port(&mut encoder, "norn_tls_reloads", help, Counter, |keys| {
             ConstCounter::new(keys.reloads().0)
         })?;
 
-        let help = "1 while the listener's files are invalid, and it keeps its former keys";
+        let help = "1 while the listener's key files are invalid and it keeps using the previous keys";
         self.encode_per_port(&mut encoder, "norn_tls_reload_failing", help, Gauge, |keys| {
             ConstGauge::new(i64::from(keys.reloads().1))
         })

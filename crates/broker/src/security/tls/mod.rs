@@ -1,7 +1,7 @@
 //! TLS on the ports of a node.
 //!
 //! - `keyset` decodes and validates the keys of one listener, and `reloading` keeps the newest valid ones.
-//! - `node` makes the handshakes of clients, and `peers` those between nodes, in both directions.
+//! - `node` performs the handshakes with clients, and `peers` those between nodes, in both directions.
 //! - `activity` counts and logs what happens at a listener, for `metrics`.
 
 mod activity;

@@ -38,7 +38,7 @@ pub(crate) struct Accepted {
     pub stream: Stream,
     /// The name that the mapping rules give to the subject of the client's certificate. `None` without a certificate, or with SASL.
     pub user: Option<String>,
-    /// Ends with the reason when that certificate is no longer valid, also with SASL.
+    /// Completes with the reason when the client's certificate is no longer valid. This also applies with SASL.
     pub refusal: Option<BoxFuture<'static, String>>,
     pub open: OpenConnection,
 }
@@ -67,8 +67,9 @@ impl NodeTls {
         if has_peer_port && peers.is_open() && config::asks_for_security(config.values(), &config.listeners) {
             let name = &peers.activity.listener;
             warn!(
-                "whoever reaches listener {name} can read and change everything, since it admits nodes without TLS. Protect it with \
-                 {name}:SSL in listener.security.protocol.map, and without peer.tls.optional"
+                "anyone who can reach listener {name} can read and change everything, since it accepts \
+                 nodes without TLS. Protect it with {name}:SSL in listener.security.protocol.map, and \
+                 without peer.tls.optional"
             );
         }
 
@@ -134,7 +135,7 @@ impl NodeTls {
         is_tls
     }
 
-    /// What health reports.
+    /// Returns the TLS problems that health checks report.
     pub fn troubles(&self) -> Vec<String> {
         self.all_keys().flat_map(ReloadingTls::troubles).collect()
     }

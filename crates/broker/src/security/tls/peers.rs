@@ -1,7 +1,7 @@
 //! Opens and admits the connections between nodes, whatever they are for.
 //!
-//! With TLS, both ends present a certificate whose subject is that of a node. The accepting end then sends its verdict in one byte:
-//! with TLS 1.3 the dialing end could not tell otherwise that it was refused, nor why.
+//! With TLS, both ends present a certificate whose subject must be a node principal. The accepting end then sends its verdict in
+//! one byte. With TLS 1.3, the connecting end could not otherwise tell that it was rejected, or why.
 
 use std::collections::VecDeque;
 use std::io;
@@ -30,7 +30,7 @@ const REFUSED: u8 = 1;
 pub(crate) struct PeerTransport {
     pub(super) activity: Arc<Activity>,
     secured: Option<Arc<Secured>>,
-    /// The accepted connections that have not said yet what they are for.
+    /// The accepted connections that have not yet declared their purpose.
     pub pending: PendingLogins,
 }
 
@@ -40,8 +40,8 @@ struct Secured {
 }
 
 impl PeerTransport {
-    /// Loads the keys of the listener for other nodes. A node that is alone does without a port that it cannot protect as asked: then
-    /// `config` loses its quorum.
+    /// Loads the keys of the listener for other nodes. If a standalone node cannot secure that listener as configured, it does
+    /// not open it, and the quorum is removed from `config`.
     pub async fn load(config: &mut Config) -> Result<PeerTransport, BrokerError> {
         let name = config.quorum.as_ref().map(|quorum| quorum.listener.name.clone()).unwrap_or_default();
         let secured = match Secured::load(config).await {
@@ -49,7 +49,10 @@ impl PeerTransport {
                 error @ (BrokerError::Settings(_)
                 | BrokerError::Keys { source: KeysError::NotForPeers { .. }, .. }),
             ) if config.is_alone() && !config::expects_peers(config.values()) => {
-                warn!("listener {name} is not opened, so this node is its whole cluster, and no other can join it. {error}");
+                warn!(
+                    "listener {name} is not opened, so this node runs as a single-node cluster that no \
+                     other node can join. {error}"
+                );
                 config.quorum = None;
                 None
             }
@@ -117,12 +120,13 @@ impl PeerTransport {
         let admitted = match &self.secured {
             Some(secured) if is_tls => secured.accept(first, reader, writer).await,
             None if is_tls => Err(io::Error::other(
-                "the peer speaks TLS, but this listener for other nodes is PLAINTEXT. That is expected while a cluster is secured",
+                "the peer speaks TLS, but this listener for other nodes is PLAINTEXT. That is expected \
+                 while a cluster is being migrated to TLS",
             )),
             _ if self.is_open() => Ok(()),
             _ => Err(io::Error::other(
-                "the peer speaks plaintext, but this listener for other nodes needs TLS. While a running cluster is secured, set \
-                 peer.tls.optional=true",
+                "the peer speaks plaintext, but this listener for other nodes needs TLS. While migrating \
+                 a running cluster to TLS, set peer.tls.optional=true",
             )),
         };
         admitted.inspect_err(|error| self.activity.failed(peer, error))?;
@@ -130,7 +134,8 @@ impl PeerTransport {
         Ok(self.activity.opened(is_tls))
     }
 
-    /// Lets a connection fail when the other node's certificate expires or is revoked. Both ends read from every connection.
+    /// Makes a connection fail when the other node's certificate expires or is revoked. Failing the reader is enough, because
+    /// both ends read from every connection.
     fn follow_certificate(&self, reader: &mut ReadHalf, peer: String) {
         let Some(keys) = self.keys() else { return };
         let refused = keys.until_refused(reader.peer_certificates());
@@ -165,7 +170,8 @@ impl Secured {
         match verdict.first() {
             Some(&ADMITTED) => Ok((reader, writer)),
             Some(_) => Err(io::Error::other(format!(
-                "the peer does not admit the subject {:?} of this node: add User: and the subject to its peer.principals",
+                "the peer does not accept the subject {:?} of this node: add User: and the subject to its \
+                 peer.principals",
                 keys.certificate.subject
             ))),
             None => Err(HandshakeError::Abandoned.into()),
@@ -191,7 +197,7 @@ impl Secured {
             return Ok(());
         }
         Err(io::Error::other(format!(
-            "the peer's subject {subject:?} is not that of a node: if it is one, {}",
+            "the peer's subject {subject:?} is not an allowed node principal: if the peer is a node, {}",
             PeerRules::advice(&subject)
         )))
     }

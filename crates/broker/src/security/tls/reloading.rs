@@ -1,7 +1,8 @@
 //! Keeps the newest valid keys of one listener.
 //!
-//! The files are compared by content, since a swapped symbolic link changes no date. A valid set serves all later handshakes, dials too.
-//! An invalid one is reported, and the former one stays. Open connections stay unless [`ReloadingTls::until_refused`] ends.
+//! The files are compared by content, since swapping a symbolic link changes no modification time. A valid key set is used for
+//! all later handshakes, both incoming and outgoing. An invalid set is reported, and the previous one stays in use. Open
+//! connections stay open unless [`ReloadingTls::until_refused`] completes.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -45,7 +46,7 @@ struct State {
     /// Why the files' present content is not in use.
     failure: Option<KeysError>,
     reloads: u64,
-    /// What the log has said about the expiry of `keys`.
+    /// The expiry state of `keys` that was last logged.
     logged: Expiry,
 }
 
@@ -122,12 +123,13 @@ impl ReloadingTls {
         self.state().keys.clone()
     }
 
-    /// What the next accepted connection presents and trusts.
+    /// Returns the TLS configuration for the next accepted connection.
     pub fn server(&self) -> ServerTls {
         self.current().server.clone()
     }
 
-    /// Ends with the reason when the certificates of an open connection have expired or are revoked. Pending for ever without any.
+    /// Completes with the reason when the certificates of an open connection expire or are revoked. Never completes if the chain
+    /// is empty.
     pub fn until_refused(
         &self,
         chain: &[CertificateDer<'static>],
@@ -175,7 +177,10 @@ impl ReloadingTls {
         match changed {
             Ok(None) => {
                 if state.failure.take().is_some() {
-                    info!("the files of listener {listener} are those that it uses again");
+                    info!(
+                        "listener {listener}: key files match the loaded certificate again; reload error \
+                         cleared"
+                    );
                 }
             }
             Ok(Some(keys)) => {
@@ -193,7 +198,8 @@ impl ReloadingTls {
         }
     }
 
-    /// The files' keys, unless they are in use. Invalid ones are tried each time, since a certificate may become valid.
+    /// Returns the keys in the files, or `None` if they are already in use. Invalid keys are retried each time, since a
+    /// certificate may become valid.
     async fn changed(&self) -> Result<Option<KeySet>, KeysError> {
         let contents = Contents::read(self.settings()).await?;
         let current = self.current();
@@ -235,7 +241,7 @@ impl ReloadingTls {
         }
     }
 
-    /// What health reports: an expired certificate, and files that cannot be used.
+    /// Returns the problems that health checks report: an expired certificate, and files that cannot be used.
     pub fn troubles(&self) -> Vec<String> {
         let listener = &self.source.listener;
         let failure = self.state().failure.clone();

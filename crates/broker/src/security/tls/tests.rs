@@ -121,8 +121,8 @@ fn each_end_checks_that_the_other_is_a_node() {
         let two = authority.node("two", nodes).await;
         assert!(dial(&one, &two).await.unwrap());
         let client = authority.node("client", &format!("{nodes};User:CN=client")).await;
-        assert_refused(dial(&client, &one).await, "does not admit the subject \"CN=client\"");
-        assert_refused(dial(&one, &client).await, "\"CN=client\" is not that of a node");
+        assert_refused(dial(&client, &one).await, "does not accept the subject \"CN=client\"");
+        assert_refused(dial(&one, &client).await, "\"CN=client\" is not an allowed node principal");
     });
 }
 
