@@ -175,19 +175,21 @@ impl Acceptor {
                 });
             warn!(
                 listener = &*self.name,
-                "could not accept connections freely, so new ones wait, and displace those that make no progress: {cause}"
+                "could not accept connections immediately, so new ones wait for a slot, and evict those \
+                 that make no progress: {cause}"
             );
         }
         pending.enter(scarcity).await
     }
 
-    /// Closes each new connection while the metadata log hangs. This broker cannot learn who has taken over its partitions, and would
-    /// name itself as their leader. A client asks another broker only when it has lost this one.
+    /// Closes each new connection while a write to the metadata log hangs. This broker cannot learn about new leaders of its
+    /// partitions, and would keep naming itself as their leader. A client tries another broker only after it has lost its
+    /// connection to this one.
     async fn turn_clients_away(&self, ctx: &Context) {
         warn!(
             listener = &*self.name,
-            "a write of the metadata log hangs. This broker closes the connections of clients until it ends; check the disk of the \
-             first data directory"
+            "a write of the metadata log hangs. This broker closes client connections until the write \
+             completes; check the disk of the first data directory"
         );
         ctx.metrics.connections(0);
         loop {
@@ -200,12 +202,15 @@ impl Acceptor {
                 }
             }
         }
-        info!(listener = &*self.name, "the metadata log is written again, and this broker serves clients");
+        info!(
+            listener = &*self.name,
+            "the stalled metadata log write has completed, and this broker serves clients again"
+        );
     }
 }
 
-/// Waits until the metadata log hangs. Its first write to a hung disk may be the resignation of a stalled partition in the same
-/// directory. Then a slow write is evidence enough, and clients do not wait for a second timeout.
+/// Waits until the metadata log hangs. If a partition in the same directory has already stalled, its resignation may be the log's
+/// first write to the hung disk. A slow write is then evidence enough, which saves clients a second timeout.
 async fn until_stalled(ctx: &Context) {
     loop {
         until_quorum(ctx, |status| status.is_slow).await;

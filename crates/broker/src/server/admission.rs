@@ -22,8 +22,8 @@ use crate::api;
 /// records are charged to their log directories.
 const IN_FLIGHT_BYTES_MAX: u64 = 1 << 20;
 
-/// How far a peer may fall behind the rate of [`REQUEST_TIMEOUT`] while others wait for the memory. This allows for some lost
-/// packets, and is short compared with the timeouts of the waiting requests.
+/// How far a peer may lag behind the transfer rate implied by [`REQUEST_TIMEOUT`] while others wait for the memory. This allows
+/// for some lost packets, and is short compared with the timeouts of the waiting requests.
 const LAG_MAX: Duration = Duration::from_secs(5);
 
 /// How long a large request may take to arrive while others wait for the memory, and how long it may wait for memory itself.
@@ -96,8 +96,8 @@ impl Admission {
 }
 
 impl LargeRequest {
-    /// When the peer is too slow, given that it has sent `received` bytes. This only matters while others wait for the
-    /// memory.
+    /// Returns the time at which the peer counts as too slow, given that it has sent `received` bytes. This only matters while
+    /// others wait for the memory.
     pub fn deadline(&self, received: usize) -> Instant {
         let received = received.min(self.len) as u128;
         let len = self.len.max(1) as u128;

@@ -1,7 +1,7 @@
 //! The task of one client connection.
 //!
-//! It owns the socket, the order of the responses, and the idle deadline. It reads a request, waits until the request is in
-//! the queues of its owners, and then reads the next one. So a full queue, or a topic that is being created, delays the
+//! It owns the socket, the order of the responses, and the idle deadline. It reads a request, waits until the request is queued
+//! for the tasks that execute it, and then reads the next one. So a full queue, or a topic that is being created, delays the
 //! following requests. Only the responses are awaited concurrently.
 //!
 //! The connection ends when
@@ -70,7 +70,7 @@ pub(super) async fn serve(
         _ = task::idle(|| "the shutdown signal".into(), shutdown.signaled()) => None,
     };
     if let Some(admitted) = admitted {
-        // The state of all handlers is large, and only allocated for a connection that may use them.
+        // Box the future: the state of all handlers is large, so it is allocated only for an admitted connection.
         Box::pin(serve_requests(admitted, ctx, shutdown)).await;
     }
 }
@@ -148,10 +148,11 @@ pub(super) enum ReadEnd {
     #[error("{0}")]
     Malformed(String),
     #[error(
-        "it has not renewed its session in time (connections.max.reauth.ms, or the expiry of its token)"
+        "it did not re-authenticate before its session expired (connections.max.reauth.ms, or the expiry \
+         of its token)"
     )]
     SessionExpired,
-    #[error("the renewal of its session has failed")]
+    #[error("its re-authentication failed")]
     RenewalFailed,
     #[error("its user's credential was deleted")]
     UserDeleted,
@@ -202,8 +203,8 @@ impl ReadEnd {
     }
 }
 
-/// Reads requests and calls their handlers. `last_sent` is when the last response left. When it returns, the closed queue ends the
-/// sending side as well.
+/// Reads requests and calls their handlers. `last_sent` is the time at which the last response was sent. When this function
+/// returns, the closed queue ends the sending side as well.
 async fn read_requests(
     Incoming { rd, frames, mut sasl, slot }: Incoming,
     queue: mpsc::Sender<QueuedReply>,

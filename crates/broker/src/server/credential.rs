@@ -1,8 +1,9 @@
-//! Ends the waiting requests of a connection together with its credential.
+//! Cancels a connection's waiting requests when its credential expires or is revoked.
 //!
-//! A request is authenticated when it is read, but a long poll or a JoinGroup brings news from long after that, and a client may send
-//! hundreds at once. Other pending replies start to work when their turn comes, which the client can delay by not reading. They need
-//! the credential until then, and are finished afterwards. A Produce acts on arrival, so its response only confirms.
+//! A request is authenticated when it is read. But a long poll or a JoinGroup returns data from much later, and a client may send
+//! hundreds at once. Other pending replies start to run when they reach the head of the queue, which the client can delay by not
+//! reading. They need a valid credential until they start, and are then allowed to finish. A Produce takes effect on arrival, so
+//! its response is only a confirmation.
 
 use std::{future::ready, sync::Arc};
 
@@ -29,7 +30,7 @@ pub(super) struct Credential {
     is_revocable: bool,
 }
 
-/// What a request waits for.
+/// The kind of event that a pending request waits for.
 #[derive(Clone, Copy)]
 pub(super) enum Awaits {
     Records,
@@ -48,8 +49,8 @@ impl Awaits {
         }
     }
 
-    /// When the credential ends for this kind of wait. A client cannot renew its session during a rebalance. So, as in Kafka,
-    /// a rebalance and the requests behind it may outlast `connections.max.reauth.ms`.
+    /// Returns when the credential expires for this kind of wait. A client cannot re-authenticate during a rebalance. So, as in
+    /// Kafka, a rebalance and the requests behind it may outlast `connections.max.reauth.ms`.
     fn ends(self, sasl: &Authenticator) -> Option<Instant> {
         match self {
             Awaits::Records => sasl.session_ends(),
@@ -68,12 +69,13 @@ impl Credential {
         self.revoked.signal();
     }
 
-    /// Ends when a reply that was [bound](Self::bind) is due and has outlived the credential. The connection has to be closed then.
+    /// Completes when a [bound](Self::bind) reply is next to be sent but its credential is no longer valid. The connection must
+    /// then be closed.
     pub async fn until_outlived(&self) {
         self.outlived.notified().await;
     }
 
-    /// Gives a reply up if the credential is revoked or expires while the reply waits.
+    /// Binds a reply to the credential: the reply is dropped if the credential is revoked or expires while it waits.
     pub fn bind(&self, reply: Reply, awaits: Option<Awaits>, sasl: Option<&Authenticator>) -> Reply {
         if !self.is_revocable {
             return reply;
@@ -105,7 +107,7 @@ impl Credential {
                 made = pending => Some(made),
             };
             if let Some(made) = made {
-                // A timer may fire late.
+                // Check the time again, because a timer may fire late.
                 if ends.is_none_or(|at| clock::now() < at) {
                     return made;
                 }

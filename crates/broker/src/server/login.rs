@@ -1,7 +1,8 @@
 //! A connection before its first request: the TLS handshake, and the login with SASL.
 //!
-//! Until then the peer is anybody. It gets one response at a time, and its time and memory are those of its [`LoginSlot`].
-//! A client without a login or a certificate keeps that slot until its first request has arrived, but has no deadline while it is silent.
+//! Until then the peer is unauthenticated. It gets one response at a time, and its [`LoginSlot`] limits its time and memory. A
+//! client without a login or a certificate keeps that slot until its first request has arrived, but has no deadline while it is
+//! silent.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -65,7 +66,7 @@ enum LoginEnd {
     Io(#[from] io::Error),
 }
 
-/// Takes a new connection through what its listener requires.
+/// Runs the TLS handshake and the SASL login of a new connection, if its listener requires them.
 pub(super) async fn admit(
     stream: Stream,
     listener: Arc<str>,
@@ -95,7 +96,7 @@ async fn open(
     let logins = ctx.logins.of(&listener);
     let Accepted { stream, user, refusal, open } = match ctx.tls.accept(&listener, stream).await {
         Ok(accepted) => accepted,
-        // A probe of the port ends without a byte, and is no failed login.
+        // A port probe closes its connection without sending a byte, and does not count as a failed login.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(error.into()),
         Err(_) => {
             logins.count_login(false);

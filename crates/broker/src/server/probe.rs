@@ -1,7 +1,7 @@
 //! Finds out whether the client of a delayed Produce still waits for its response.
 //!
-//! The end of a connection arrives only behind all requests that its client has sent, and those may exceed the socket's buffer. But a
-//! closed socket answers any byte with a reset. So the first byte of the response, which is always 0, is sent ahead.
+//! A client's close arrives only after all the requests that it has sent, and those may exceed the socket's buffer. But a closed
+//! socket answers any byte with a TCP reset. So the first byte of the response, which is always 0, is sent early as a probe.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use norn_env::budget::Permit;
 use super::replies::{QueuedReply, Reply, Response};
 use crate::metrics::RequestTimer;
 
-/// How long the reset may take.
+/// How long to wait for the TCP reset.
 pub(super) const ROUND_TRIP: Duration = Duration::from_millis(200);
 
-/// The first byte of the size of any response below 16 MiB.
+/// Returns the probe: the first byte of the size prefix, which is 0 for any response below 16 MiB.
 pub(super) fn first_byte(in_flight: Permit) -> QueuedReply {
     let reply = Reply::Ready(Response::bytes(Bytes::from_static(&[0])));
     QueuedReply { reply, timer: RequestTimer::none(), _in_flight: in_flight, response: None }

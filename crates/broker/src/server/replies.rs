@@ -24,7 +24,7 @@ use crate::{
     remote::Shortage,
 };
 
-/// A handler's reply to one request, which is already in the queues of its owners.
+/// A handler's reply to one request, which is already queued for the tasks that execute it.
 pub(crate) enum Reply {
     Ready(Response),
     Pending(BoxFuture<'static, Response>),
@@ -82,10 +82,14 @@ pub(super) enum SendEnd {
     #[error("the peer read no response for {0:?} (connections.max.idle.ms)")]
     Stalled(Duration),
     #[error(
-        "the peer did not read a long response, whose memory others wait for (queued.max.request.bytes)"
+        "the peer did not read a long response, and other requests are waiting for its memory \
+         (queued.max.request.bytes)"
     )]
     HoldsMemory,
-    #[error("the peer did not read tiered records, whose memory others wait for (remote.log.cache.bytes)")]
+    #[error(
+        "the peer did not read tiered records, and other requests are waiting for their memory \
+         (remote.log.cache.bytes)"
+    )]
     HoldsCache,
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -128,7 +132,10 @@ pub(super) async fn send_replies(
     let mut sent_memory = vec![];
     let mut next = None;
     loop {
-        debug_assert!(sent_memory.is_empty() && buffer.bytes == 0, "nothing is held between two writes");
+        debug_assert!(
+            sent_memory.is_empty() && buffer.bytes == 0,
+            "no memory or buffered bytes may be held between two writes"
+        );
         let first = match next.take() {
             Some(queued) => queued,
             None => match queue.recv().await {
@@ -203,8 +210,8 @@ async fn close(
     unsent.into()
 }
 
-/// Often many responses become ready together, such as after a group commit, and one write should send them all. The first must be
-/// charged before this, or other connections would find its memory free.
+/// Yields once, so that one write can send the many responses that often become ready together, such as after a group commit. The
+/// first response must be charged to the budget before this, or other connections would consider its memory free.
 async fn let_others_complete() {
     tokio::task::yield_now().await;
 }
@@ -251,7 +258,8 @@ fn add_ready_replies(
     None
 }
 
-/// A response with a reservation is written part by part, which shows whether its peer reads.
+/// Sends the parts of a response. A response with a memory reservation is written part by part, to detect whether its peer is
+/// reading.
 async fn send_parts(
     wr: &mut WriteHalf,
     buffer: &mut WriteBuffer,
@@ -272,7 +280,7 @@ async fn send_parts(
     Ok(())
 }
 
-/// Writes in steps, which tell a slow peer from one that has stopped reading.
+/// Sends a response with tiered records in steps, to distinguish a slow peer from one that has stopped reading.
 async fn send_tiered(
     wr: &mut WriteHalf,
     buffer: &mut WriteBuffer,

@@ -24,14 +24,14 @@ use crate::{
     },
 };
 
-/// Peers that are too slow while others wait are disconnected at random times within this period, since the memory of the
-/// first may be enough.
+/// Slow peers that hold memory which others wait for are disconnected at random times within this period, since closing the first
+/// one may free enough.
 const SLOW_PEER_JITTER_MS: u64 = 2000;
 
 /// A large Produce names its first partition within this many bytes. Otherwise it is charged like other large requests.
 const FIRST_PARTITION_WITHIN: usize = 1024;
 
-/// How often a connection that waits for its quota looks whether its peer has gone.
+/// How often a throttled connection checks whether its peer has disconnected.
 const ABANDONMENT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The receiving side of a connection.
@@ -42,9 +42,9 @@ pub(super) struct Requests<'a> {
     pub slot: Option<LoginSlot>,
     /// When the connection became idle.
     pub used_at: Instant,
-    /// When the last response left.
+    /// The time at which the last response was sent.
     pub last_sent: watch::Receiver<Instant>,
-    /// Whether the last request is a Produce whose client may have given it up during a long pause.
+    /// Whether the last request is a Produce that its client may have abandoned during a long throttle pause.
     pub is_overdue: bool,
     pub shutdown: Shutdown,
     pub admission: &'a Admission,
@@ -66,7 +66,7 @@ impl Requests<'_> {
                     drop(slot);
                     match large_request {
                         None => self.is_overdue = self.pace(&frame, frame.len()).await?,
-                        // The end of the connection may have waited behind these bytes.
+                        // Check again, because the peer's close may have been queued behind these bytes.
                         Some(_) => self.check_abandoned(&frame)?,
                     }
                     return Ok((frame, large_request));
@@ -156,7 +156,7 @@ impl Requests<'_> {
         loop {
             select! {
                 () = &mut paced => return self.check_abandoned(frame_start).map(|()| is_overdue),
-                // In a block, so that a request without a pause sets no timer.
+                // The async block creates the timer lazily, so that an unthrottled request sets none.
                 () = async { clock::idle_for(ABANDONMENT_INTERVAL).await } => self.check_abandoned(frame_start)?,
             }
             is_overdue = is_acknowledged_produce(frame_start);
@@ -186,7 +186,7 @@ async fn guard<F: Future>(
     received.map_err(|_| Evicted::TimedOut(slot.timeout()))
 }
 
-/// Why a frame cannot be read. A client that begins with TLS on a listener without it is named as such.
+/// Returns the reason why a frame cannot be read. It says so explicitly if the client speaks TLS on a plaintext listener.
 fn malformed(error: FrameError, frames: &FrameReader, client: &Client, ctx: &Context) -> ReadEnd {
     if ctx.tls.explain_malformed(&client.listener, client.peer, frames.unread()) {
         ReadEnd::Malformed(format!("the peer seems to speak TLS: {error}"))

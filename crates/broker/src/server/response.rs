@@ -12,7 +12,7 @@ use crate::{budgets::Reservation, remote::Shortage};
 pub(crate) struct Response {
     pub(super) parts: Result<Vec<Part<File>>, Unsent>,
     pub(super) reservation: Option<Box<Reservation>>,
-    /// The shortage of the cache that holds the response's tiered records.
+    /// Signals when the cache that holds the response's tiered records is short of memory.
     pub(super) shortage: Option<Shortage>,
 }
 
@@ -73,7 +73,7 @@ impl Response {
         Response::new(Err(Unsent::Broken(reason)))
     }
 
-    /// A response that the client may not get any more. The connection is closed after the responses before it.
+    /// Creates a response that the client is no longer allowed to receive. The connection is closed after the earlier responses.
     pub fn withheld(reason: &'static str) -> Self {
         Response::new(Err(Unsent::Withheld(reason)))
     }

@@ -21,7 +21,7 @@ impl WriteBuffer {
         debug_assert_eq!(
             self.bytes,
             self.parts.iter().map(Bytes::len).sum::<usize>(),
-            "the length of a write is that of its parts"
+            "the buffer's byte count must equal the total length of its parts"
         );
     }
 }
