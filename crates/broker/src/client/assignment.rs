@@ -66,7 +66,7 @@ fn read_assignment(bytes: &mut &[u8]) -> Option<Vec<Partition>> {
     Some(partitions)
 }
 
-/// The topics have been looked up, so their names are short.
+/// Writes a topic name. Its length fits into an `i16`, because the topic has been looked up.
 fn put_name(out: &mut BytesMut, name: &str) {
     out.put_i16(name.len() as i16);
     out.put_slice(name.as_bytes());

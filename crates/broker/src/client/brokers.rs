@@ -22,11 +22,11 @@ use super::grant::Grant;
 /// The kinds of coordinators in FindCoordinator.
 const KEY_TYPE_GROUP: i8 = 0;
 const KEY_TYPE_TRANSACTION: i8 = 1;
-/// Bounds of what a checking client remembers. Each broker may cost it a connection.
+/// The limits on what a validating client stores about brokers. Each broker may cost it a connection.
 const BROKERS_MAX: usize = 1000;
 const ADDRESS_BYTES_MAX: usize = 300;
 
-/// The connections to a cluster. Its settings may have more than a [`Connector`].
+/// The connections to a cluster. The settings type `S` may hold more than a [`Connector`].
 pub struct Client<S = Connector> {
     settings: Arc<S>,
     connector: Connector,
@@ -58,7 +58,8 @@ impl<S: Borrow<Connector>> Client<S> {
         &self.settings
     }
 
-    /// The connection for requests to any broker. After a failure it goes to another one, if there is one.
+    /// Returns the connection for requests that any broker can answer. After a failure it reconnects, to another broker if
+    /// possible.
     pub async fn any(&mut self) -> Result<&mut Connection<S>, ClientError> {
         if self.first.is_broken() {
             let mut known = self.known();
@@ -68,7 +69,7 @@ impl<S: Borrow<Connector>> Client<S> {
         Ok(&mut self.first)
     }
 
-    /// Sends requests for any broker to this one from now on, if it can be reached. The former connection stays open.
+    /// Makes broker `id` the target of requests that any broker can answer, if it is reachable. The former connection stays open.
     pub(crate) async fn prefer(&mut self, id: i32) {
         let former =
             self.brokers.iter().find(|(_, address)| *address == self.first.address()).map(|(id, _)| *id);
@@ -168,7 +169,8 @@ impl<S: Borrow<Connector>> Client<S> {
                     responses.push((id, response));
                 }
                 Err(error) => {
-                    // Otherwise the request for the new leader would wait for the same broker.
+                    // Drop this connection too, or the metadata request for the new leader would wait for the same unresponsive
+                    // broker.
                     if error.silent_broker() == Some(self.first.address()) {
                         self.first.abandon();
                     }
@@ -237,7 +239,7 @@ impl<S: Borrow<Connector>> Client<S> {
     }
 }
 
-/// The addresses in a list with commas. Like Java's clients, it accepts a listener's name in front of each.
+/// Parses a comma-separated address list. Like the Java client, it accepts a listener name in front of each address.
 pub fn addresses(list: &str) -> Vec<String> {
     let stated = list.split(',').map(str::trim).filter(|address| !address.is_empty());
     stated.map(|address| address.split_once("://").map_or(address, |(_, rest)| rest).to_owned()).collect()

@@ -24,18 +24,20 @@ use super::error::ClientError;
 
 /// How long it may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How much longer a response is awaited after its timeout. A process that was suspended sees its timers before its sockets.
+/// The extra time to wait for a response after its timeout. A process that was suspended sees its timers fire before it polls its
+/// sockets.
 const RESPONSE_GRACE: Duration = Duration::from_millis(250);
 /// The maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
-/// The size limit of responses within a node, except to a Fetch. It holds the metadata of some hundred thousand partitions.
+/// The response size limit for clients inside a node, except for Fetch. It fits the metadata of a few hundred thousand
+/// partitions.
 const CHECKED_RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// The length above which a response is decoded without blocking other tasks.
 const LONG_BYTES: usize = 256 << 10;
 /// The first versions of Fetch that are fenced by a leader epoch, and that name topics by id.
 const FETCH_WITH_EPOCHS: i16 = 9;
 const FETCH_BY_ID: i16 = 13;
-/// APIs whose later versions name topics by id, or belong to another protocol of transactions.
+/// The version caps for APIs whose later versions name topics by id, or use a different transaction protocol.
 const VERSIONS_MAX: [(ApiKey, i16); 6] = [
     (ApiKey::Produce, 11),
     (ApiKey::Fetch, 12),
@@ -52,8 +54,10 @@ const NEEDS_TLS: &str =
 const MAY_NEED_TLS: &str =
     "is it the PLAINTEXT listener of a Kafka broker? For a listener with TLS, pass --command-config with \
                             security.protocol=SSL or SASL_SSL";
-const MAY_LACK_TLS: &str = "if its listener has no TLS, set security.protocol=PLAINTEXT or SASL_PLAINTEXT. If it has, it may \
-                            require a client certificate in ssl.keystore.location, or not trust this one; the broker's log says why";
+const MAY_LACK_TLS: &str =
+    "if its listener has no TLS, set security.protocol=PLAINTEXT or SASL_PLAINTEXT. If it has TLS, it may \
+     require a client certificate in ssl.keystore.location, or not trust this client's certificate; the \
+     broker's log says why";
 
 /// An open stream. The broker's supported versions are known.
 pub(super) struct Channel {
@@ -299,7 +303,8 @@ async fn with_grace<F: Future>(timeout: Duration, response: F) -> Option<F::Outp
     if let Ok(output) = clock::timeout_at(clock::now() + timeout, response.as_mut()).await {
         return Some(output);
     }
-    // The grace belongs to the wait that has just expired, so it is no rescue of its own.
+    // The grace period extends the wait that has just expired, so the simulator must not report it as a separate stall masked by
+    // a timeout.
     clock::wait_until(clock::now() + RESPONSE_GRACE, response).await.ok()
 }
 
@@ -316,7 +321,8 @@ async fn start_tls(stream: Stream, tls: &ClientTls, address: &str) -> Result<Str
     }
 }
 
-/// Whether TLS names a cause. A broker that just closes the connection may be stopping.
+/// Returns whether the error is a TLS failure with a specific cause. A broker that just closes the connection may be shutting
+/// down.
 fn is_of_tls(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::InvalidData
         && !matches!(HandshakeError::of(error), Some(HandshakeError::Abandoned))

@@ -49,7 +49,7 @@ impl<S: Borrow<Connector>> Connection<S> {
         Ok(Self::new(detour::open_any(addresses, settings).await?, None))
     }
 
-    /// The connection to a listed broker: the `former` one if it still serves.
+    /// Returns a connection to a listed broker, reusing `former` if it is still usable.
     pub(super) async fn reuse_or_open(former: Option<Self>, listing: Listing) -> Result<Self, ClientError> {
         let session = match former.filter(|former| !former.is_broken() && former.address() == listing.address)
         {
@@ -91,7 +91,8 @@ impl<S: Borrow<Connector>> Connection<S> {
         while_listed(self.listing.as_deref(), Box::pin(self.session.call(request))).await
     }
 
-    /// As [`Connection::call`], for a request that the broker may hold for this long, if it responds to others meanwhile.
+    /// Like [`Connection::call`], for a request that the broker may hold for up to `timeout`, provided that it answers probes on
+    /// a second connection meanwhile.
     pub async fn call_within<R: Request>(
         &mut self,
         request: &R,
@@ -105,8 +106,8 @@ impl<S: Borrow<Connector>> Connection<S> {
         }
     }
 
-    /// As [`Connection::call`], for a request that any of the `known` brokers can answer, and that does no harm twice. If another
-    /// one responds first, the connection leads there from then on.
+    /// Like [`Connection::call`], for an idempotent request that any of the `known` brokers can answer. If another broker
+    /// responds first, this connection switches to that broker.
     pub(super) async fn call_any<R: Request>(
         &mut self,
         request: &R,
@@ -136,7 +137,7 @@ impl<S: Borrow<Connector>> Connection<S> {
     }
 }
 
-/// Waits for a broker while the others list it.
+/// Waits for a broker's response as long as the other brokers still list that broker in their metadata.
 async fn while_listed<T>(
     listing: Option<&Listing>,
     wait: impl Future<Output = Result<T, ClientError>>,

@@ -1,4 +1,4 @@
-//! How a client connects: with or without TLS, and as whom.
+//! The client's connection settings: TLS and login credentials.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::properties::{read_file, ClientSettingsError, Properties};
 use crate::config::Layer;
 use crate::security::keys::{revocation_lists, KeyStore, Platform, TrustStore};
 
-/// The settings of a client's connections. The default is a command's, with plaintext and no login. Cheap to clone.
+/// The settings of a client's connections. The default, used by CLI commands, is plaintext without a login. Cheap to clone.
 #[derive(Clone)]
 pub struct Connector {
     /// Sent with every request, for the broker's logs, metrics and quotas.
@@ -23,7 +23,7 @@ pub struct Connector {
     pub(super) checks_responses: bool,
 }
 
-/// What a client's properties say.
+/// The result of applying a client's properties.
 #[non_exhaustive]
 pub struct Configured {
     pub connector: Connector,
@@ -40,7 +40,8 @@ impl Default for Connector {
 }
 
 impl Connector {
-    /// A connector for a client within a node. It checks responses, so that none can end the process.
+    /// Creates a connector for a client that runs inside a node. It validates responses before decoding, so that no response can
+    /// crash the process.
     pub(crate) fn checking(client_id: &str) -> Connector {
         Connector { client_id: client_id.into(), checks_responses: true, ..Connector::default() }
     }
@@ -76,7 +77,7 @@ impl Connector {
         Ok(Configured { connector, bootstrap: properties.get("bootstrap.servers"), warning })
     }
 
-    /// TLS with the system's authorities, and without a certificate.
+    /// Returns a TLS configuration that trusts the system's CAs, and has no client certificate.
     pub async fn default_tls(platform: Platform) -> Result<ClientTls, ClientSettingsError> {
         tls(&Properties::default(), platform).await
     }
@@ -97,7 +98,7 @@ async fn tls(properties: &Properties, platform: Platform) -> Result<ClientTls, C
     if properties.get("enable.ssl.certificate.verification").is_some_and(|value| value != "true") {
         return Err(invalid(
             "enable.ssl.certificate.verification",
-            "true; name the broker's authority in ssl.ca.location",
+            "true; name the broker's certificate authority in ssl.ca.location",
         ));
     }
 
@@ -120,7 +121,10 @@ async fn tls(properties: &Properties, platform: Platform) -> Result<ClientTls, C
         None => task::blocking("read the system's certificates", move || platform.system_roots()).await,
     };
     if options.roots.is_empty() {
-        return Err(invalid("ssl.truststore.location", "set, since this machine trusts no authority"));
+        return Err(invalid(
+            "ssl.truststore.location",
+            "set, since this machine trusts no certificate authority",
+        ));
     }
     if let Some(path) = properties.get("ssl.crl.location") {
         options.crls = revocation_lists(&path, &read_file(&path, Path::new(&path)).await?)?;

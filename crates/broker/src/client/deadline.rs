@@ -1,7 +1,7 @@
 //! How long the client waits for a broker's response.
 //!
-//! An attempt may open connections and send several requests. Its deadline belongs to its future, and shortens each of those
-//! waits. Cancelling the attempt instead would lose the responses of healthy brokers, and the name of the silent one.
+//! An attempt may open connections and send several requests. Its deadline is attached to its future, and shortens each of those
+//! waits. Cancelling the attempt instead would lose the responses of healthy brokers, and the identity of the unresponsive one.
 
 use std::future::Future;
 
@@ -9,7 +9,7 @@ use norn_env::clock::{self, Duration, Instant};
 
 /// How long a broker may take to respond. This is longer than the timeouts in the commands' requests.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A healthy broker gets this time, also at the deadline.
+/// The minimum time that a broker gets to respond, even at the deadline.
 const RESPONSE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 tokio::task_local! {

@@ -1,6 +1,8 @@
-//! Turns to other brokers while one does not respond. A frozen node accepts connections, so only its silence reveals it.
+//! Hedges requests: asks other brokers while one does not respond. A frozen node still accepts connections, so only a missing
+//! response reveals it.
 //!
-//! Slowness alone ends no wait: the first broker may still respond. Each endless loop here ends with the request that it races.
+//! Slowness alone does not end a wait, because the first broker may still respond. Each endless loop in this module races a
+//! request, and is dropped when that request completes.
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use kafka_protocol::messages::MetadataRequest;
@@ -20,7 +22,7 @@ pub(super) fn brokers_request() -> MetadataRequest {
     MetadataRequest::default().with_topics(Some(Vec::new()))
 }
 
-/// The first of the addresses that can be opened. A refusal, such as that of a password, ends the search.
+/// Connects to the first address that responds. A rejection, such as for a wrong password, ends the search.
 pub(super) async fn open_any(addresses: &[String], settings: &Connector) -> Result<Session, ClientError> {
     let mut failure = ClientError::Address { address: String::new() };
     let mut untried = addresses.iter();
@@ -46,7 +48,7 @@ pub(super) async fn open_any(addresses: &[String], settings: &Connector) -> Resu
     }
 }
 
-/// A second connection, to any of some brokers. It is opened only once a request is late.
+/// A fallback connection to one of several brokers, for hedged requests and probes. It is opened only once a request is late.
 pub(super) struct Detour {
     addresses: Vec<String>,
     settings: Connector,
@@ -65,7 +67,7 @@ impl Detour {
         Detour { addresses: vec![late.to_owned()], settings: settings.clone(), session: None }
     }
 
-    /// Repeats a request that does no harm twice, until a broker responds. Returns that broker's session too.
+    /// Retries an idempotent request until a broker responds. Returns that broker's session too.
     pub async fn response<R: Request>(&mut self, request: &R) -> (Session, R::Response) {
         loop {
             clock::idle_for(DETOUR_DELAY).await;
@@ -77,7 +79,8 @@ impl Detour {
         }
     }
 
-    /// Returns once a broker lists the others without `id`: the controller has fenced that one, and moved its partitions.
+    /// Returns once a broker's metadata omits broker `id`, which means that the controller has fenced it and moved its
+    /// partitions.
     pub async fn unlisted(mut self, id: i32) {
         loop {
             let (session, metadata) = self.response(&brokers_request()).await;
@@ -88,7 +91,7 @@ impl Detour {
         }
     }
 
-    /// Returns once a request gets no response, in the time that a response may take now.
+    /// Probes the broker repeatedly, and returns once a probe gets no response within the current response timeout.
     pub async fn silence(mut self) -> ClientError {
         let request = brokers_request();
         let timeout = response_timeout();

@@ -25,13 +25,16 @@ pub enum ClientError {
     Lost { address: String, source: io::Error },
     #[error("{address} closed the connection")]
     Closed { address: String },
-    /// The broker ended a connection before it had served a request, which hints at other settings than its listener has.
+    /// The broker closed a connection before it had served a request, which suggests that the client's settings do not match its
+    /// listener.
     #[error("{address} closed the connection; {advice}")]
     NotAdmitted { address: String, advice: &'static str },
     #[error("{path}: {source}")]
     Settings { path: String, source: Box<ClientSettingsError> },
-    #[error("TLS with {address} failed: {source}. In --command-config, ssl.truststore.location names the trusted authorities, and \
-         ssl.keystore.location this client's key")]
+    #[error(
+        "TLS with {address} failed: {source}. In --command-config, ssl.truststore.location names the \
+         trusted certificate authorities, and ssl.keystore.location this client's key"
+    )]
     Tls { address: String, source: io::Error },
     #[error("could not log in at {address}: {source}")]
     Login { address: String, source: Box<LoginError> },
@@ -62,7 +65,7 @@ pub enum ClientError {
     Unhealthy { problems: Vec<String> },
     #[error("the cluster's metadata does not contain broker {0}")]
     UnknownBroker(i32),
-    /// A command for several items failed for some of them. `output` is about the others.
+    /// A command for several items failed for some of them. `output` is the output for the items that succeeded.
     #[error("{}", errors.join("\nerror: "))]
     Partial { output: String, errors: Vec<String> },
 }
@@ -126,7 +129,7 @@ impl ClientError {
         }
     }
 
-    /// Stores this error in `worst`, unless the error there is at least as final.
+    /// Stores this error in `worst` if that is empty, or if it holds a transient error and this one is permanent.
     pub fn keep_in(self, worst: &mut Option<ClientError>) {
         if worst.as_ref().is_none_or(|kept| kept.is_transient() && !self.is_transient()) {
             *worst = Some(self);
@@ -166,7 +169,7 @@ pub fn printable(text: &str) -> String {
     printable
 }
 
-/// An I/O error without the operating system's numbers.
+/// Describes an I/O error, without the operating system's error number for common kinds.
 fn reason(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
@@ -198,12 +201,12 @@ fn explanation(code: ErrorCode, message: &Option<String>) -> String {
         ErrorCode::RecordListTooLarge => "a record is larger than the topic's segment.bytes",
         ErrorCode::CorruptMessage => "its records are corrupt",
         ErrorCode::NonEmptyGroup => "it has members: stop them first",
-        ErrorCode::InvalidTopicException => "the name is invalid, or that of an internal topic",
+        ErrorCode::InvalidTopicException => "the name is invalid, or belongs to an internal topic",
         ErrorCode::PolicyViolation => {
             "the topic is mirrored, its cleanup.policy lacks delete, or another policy forbids it"
         }
         ErrorCode::InconsistentGroupProtocol => {
-            "its members are no consumers, or do not support the assignor range"
+            "its members are not consumers, or do not support the range assignor"
         }
         ErrorCode::ProducerFenced | ErrorCode::InvalidProducerEpoch => {
             "the transaction has timed out, or another producer has taken its id"

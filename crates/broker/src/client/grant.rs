@@ -1,4 +1,4 @@
-//! The permission that a request needs. A broker's denial does not name it, so the command does.
+//! The permission that a request needs. A broker's denial does not name it, so the command's error message does.
 
 use norn_core::acl::{Operation, ResourceType};
 
@@ -29,7 +29,7 @@ impl<'a> Grant<'a> {
         Grant { operation, resource_type: ResourceType::Cluster, name: "" }
     }
 
-    /// This grant, or `other` if `code` is the denial of that one.
+    /// Returns `other` if `code` is the authorization error for its resource type, and otherwise this permission.
     pub fn or(self, other: Grant<'a>, code: i16) -> Grant<'a> {
         if other.resource_type.denial().code() == code {
             other
@@ -38,7 +38,7 @@ impl<'a> Grant<'a> {
         }
     }
 
-    /// As [`ClientError::check`], and names this grant if the code denies it.
+    /// Like [`ClientError::check`], but names this permission if the code is its authorization error.
     pub fn check(
         self,
         what: impl FnOnce() -> String,
@@ -52,7 +52,7 @@ impl<'a> Grant<'a> {
         }
     }
 
-    /// The error that says how to get this grant.
+    /// Returns an error that explains how to grant this permission.
     pub fn denied(self, what: String) -> ClientError {
         let code = self.resource_type.denial();
         let flag = argument_of(self.resource_type.name());
@@ -73,12 +73,12 @@ impl<'a> Grant<'a> {
     }
 }
 
-/// One of Kafka's names as `norn acl` spells it.
+/// Converts one of Kafka's names to the spelling that `norn acl` uses.
 fn argument_of(name: &str) -> String {
     name.to_lowercase().replace('_', "-")
 }
 
-/// A name as one word for a shell.
+/// Quotes a name as a single shell word.
 fn quoted(name: &str) -> String {
     if !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
         name.to_owned()

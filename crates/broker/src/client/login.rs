@@ -55,7 +55,7 @@ pub enum Login {
     OAuthBearer { source: Box<Tokens>, extensions: Vec<(String, String)> },
 }
 
-/// What an exchange waits for.
+/// The state of a SASL exchange, named after the message that it waits for.
 pub enum Exchange<'a> {
     /// The broker's last message, which is empty.
     Done,
@@ -110,7 +110,7 @@ impl Login {
 }
 
 impl Exchange<'_> {
-    /// Has the token of this exchange replaced, if it has sent one.
+    /// Marks the token that this exchange has sent, if any, as rejected, so that it is replaced.
     pub fn note_rejection(&self) {
         if let Exchange::TokenSent(source, token) = self {
             source.rejected(token);

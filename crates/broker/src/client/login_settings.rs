@@ -14,7 +14,7 @@ use crate::security::oauth::Endpoint;
 const CLIENT_ID: &str = "sasl.oauthbearer.client.credentials.client.id";
 const CLIENT_SECRET: &str = "sasl.oauthbearer.client.credentials.client.secret";
 
-/// The settings that name Java classes, and the classes of Kafka whose work this client does.
+/// The settings that name Java classes, each with the Kafka classes whose behaviour this client implements.
 const CLASSES: [(&str, &[&str]); 4] = [
     ("sasl.login.class", &[]),
     ("sasl.client.callback.handler.class", &[]),
@@ -113,7 +113,7 @@ fn oauth(
         ));
     }
 
-    // As in Java, the provider's authority is among the module's options, and the client's trust store is for the brokers.
+    // As in Java, the provider's CA comes from the login module's options. The client's trust store is only for brokers.
     let trust_store = TrustStore::from_settings(|name| {
         match options.get(name) {
             Some(value) => Some(value.expose().to_owned()),

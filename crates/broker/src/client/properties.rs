@@ -17,7 +17,7 @@ use crate::security::oauth::Endpoint;
 
 pub(super) const TOKEN_URL: &str = "sasl.oauthbearer.token.endpoint.url";
 
-/// librdkafka's names, and Java's for the same.
+/// The librdkafka property names, each with its Java equivalent.
 const ALIASES: [(&str, &str); 8] = [
     ("metadata.broker.list", "bootstrap.servers"),
     ("sasl.mechanisms", "sasl.mechanism"),
@@ -28,13 +28,13 @@ const ALIASES: [(&str, &str); 8] = [
     ("ssl.certificate.pem", "ssl.keystore.certificate.chain"),
     ("ssl.key.pem", "ssl.keystore.key"),
 ];
-/// librdkafka's names of files, and Java's for their content.
+/// The librdkafka properties that name a file, each with the Java property that holds the file's content.
 const FILES: [(&str, &str); 2] = [
     ("ssl.certificate.location", "ssl.keystore.certificate.chain"),
     ("ssl.key.location", "ssl.keystore.key"),
 ];
 const SECURITY: [&str; 3] = ["sasl.", "security.", "ssl."];
-/// The beginnings of settings that only tune a client, or choose among the libraries of its platform.
+/// The prefixes of settings that only tune a client, or select among its platform's libraries.
 const TUNING: [&str; 11] = [
     "sasl.kerberos.",
     "sasl.login.connect.",
@@ -73,7 +73,7 @@ impl ClientSettingsError {
     }
 }
 
-/// The values by Java's names. It notes which of them have been asked for.
+/// The property values, keyed by their Java names. Records which of them have been read.
 #[derive(Default)]
 pub(super) struct Properties {
     values: BTreeMap<String, String>,
@@ -95,7 +95,7 @@ impl Properties {
                     let content = read_file(&format!("{} {value}", layer.key), Path::new(value)).await?;
                     values.insert(name, text::decode_lossy(&content))
                 }
-                // With this value, librdkafka searches for the system's authorities.
+                // With this value, librdkafka searches for the system's CA certificates.
                 None if (layer.key.as_str(), value) == ("ssl.ca.location", "probe") => None,
                 None => values.insert(java(&ALIASES).unwrap_or_else(|| layer.key.clone()), value.to_owned()),
             };
@@ -124,7 +124,7 @@ impl Properties {
         items.filter(|item| !item.is_empty()).map(str::to_owned).collect()
     }
 
-    /// The names of the security settings that nobody has asked for.
+    /// Returns the names of the security settings that were set but never read.
     pub fn unused(&self) -> Vec<&str> {
         let starts = |name: &str, starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
         let stated = self.values.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name.as_str());

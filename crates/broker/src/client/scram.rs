@@ -10,7 +10,8 @@ use norn_env::crypto;
 
 use crate::security::sasl::scram::hash as hash_of;
 
-/// The accepted iteration counts. Fewer would let a false broker guess the password cheaply, and more would take the client minutes.
+/// The accepted iteration counts. Fewer would let a fake broker guess the password cheaply, and more would take the client
+/// minutes.
 const ITERATIONS: RangeInclusive<u32> = 4096..=1 << 20;
 /// `n,,` in Base64: no channel binding, and no other identity.
 const HEADER: &str = "biws";
@@ -18,11 +19,11 @@ const HEADER: &str = "biws";
 /// Why a broker's message is not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScramError {
-    #[error("the broker's SCRAM message is malformed, or answers another nonce")]
+    #[error("the broker's SCRAM message is malformed, or has the wrong nonce")]
     Malformed,
     #[error("the broker asks for {0} iterations, and this client accepts 4096 to 1048576")]
     Iterations(u32),
-    #[error("the broker could not prove that it knows this user's credential; is it the right one?")]
+    #[error("the broker could not prove that it knows this user's credential; is it the right broker?")]
     Unproven,
 }
 
@@ -50,7 +51,7 @@ pub struct Proven {
 }
 
 impl Scram {
-    /// Returns the first message too. `nonce` has no comma.
+    /// Starts an exchange, and returns its first message too. `nonce` must not contain a comma.
     pub fn begin(mechanism: ScramMechanism, user: &str, nonce: String) -> (Scram, Vec<u8>) {
         let first = format!("n={},r={nonce}", user.replace('=', "=3D").replace(',', "=2C"));
         let message = format!("n,,{first}").into_bytes();

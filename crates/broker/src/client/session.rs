@@ -1,7 +1,7 @@
 //! A connection to one broker that is logged in, and that respects the broker's throttling.
 //!
-//! Before its session expires, a new connection takes its place. The client keeps no state on a connection, and a new login works
-//! with each broker and mechanism.
+//! Before the SASL session expires, the connection is replaced by a new one. The client keeps no state on a connection, and a new
+//! login works with every broker and mechanism.
 
 use bytes::Bytes;
 use kafka_protocol::messages::{FetchRequest, FetchResponse, SaslAuthenticateRequest, SaslHandshakeRequest};

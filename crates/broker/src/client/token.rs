@@ -36,7 +36,7 @@ impl TokenError {
         !matches!(self, TokenError::Fetch { source, .. } if is_refusal(source))
     }
 
-    /// The same message and status, for a further connection.
+    /// Returns a copy of this error with the same message and status, for another connection.
     fn repeated(&self) -> TokenError {
         let (endpoint, source) = match self {
             TokenError::Missing { endpoint } => return TokenError::Missing { endpoint: endpoint.clone() },
@@ -89,7 +89,7 @@ pub struct ClientCredentials {
 /// The tokens of all connections that have the same settings.
 pub struct Tokens {
     source: TokenSource,
-    /// One connection fetches, within the endpoint's timeout, and the others get its result.
+    /// Lets only one connection fetch a token at a time, within the endpoint's timeout. The others reuse its result.
     fetching: Budget,
     cache: Mutex<TokenCache>,
     last_error: Mutex<Option<TokenError>>,
