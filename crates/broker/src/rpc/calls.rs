@@ -1,4 +1,4 @@
-//! The one way to call a node, which may be this one, and to answer its calls.
+//! The single interface for calling a node, which may be this node, and for serving calls.
 
 use std::{future::Future, sync::Arc};
 
@@ -15,19 +15,19 @@ use uuid::Uuid;
 use super::{client::Clients, Service, Services};
 use crate::peers::PeerContext;
 
-/// The request of a method, and how its calls are made.
+/// An RPC method: its request type, and the properties of its calls.
 pub(crate) trait Method: prost::Message + Clone + Default + 'static {
     const PATH: &str;
     const ADDRESS: Address = Address::Registered;
-    /// Whether a call to a node that starts waits for the handler. Otherwise it fails at once.
+    /// Whether a call to a node that is still starting waits until the handler is registered. Otherwise it fails immediately.
     const AWAITS_SERVICE: bool = false;
-    /// Whether a second call does no harm, so that a call on a broken connection may be repeated.
+    /// Whether the method is idempotent, so that a call on a broken connection may be retried.
     const IS_REPEATABLE: bool = true;
-    /// Whether only brokers call it, so that a caller that names no process may be refused.
+    /// Whether only brokers call this method, so that a caller that does not identify its process may be rejected.
     const IS_OF_BROKERS: bool = false;
     /// Whether the response has records. It may then have any length, and its transfer may outlast the deadline.
     const HAS_RECORDS: bool = false;
-    /// The name and the limit of a budget for the calls to other nodes.
+    /// The name and the limit of a budget for concurrent calls of this method to other nodes.
     const PERMITS: Option<(&str, u64)> = None;
     type Response: prost::Message + Default + 'static;
 
@@ -53,12 +53,12 @@ pub(crate) trait Handler<M: Method>: Send + Sync + 'static {
     fn handle(&self, request: M, deadline: Instant) -> impl Future<Output = Answer<M>> + Send;
 }
 
-/// Clones share connections, permits and handlers.
+/// Makes and serves calls. Clones share connections, permits and handlers.
 #[derive(Clone)]
 pub(crate) struct Calls {
     node: NodeId,
     services: Arc<Services>,
-    /// `None` if this node is its whole cluster.
+    /// The connections to other nodes. `None` in a single-node cluster.
     clients: Option<Clients>,
 }
 
@@ -68,7 +68,7 @@ impl Calls {
         Calls { node, services, clients: peers.map(|peers| Clients::new(node, incarnation, peers)) }
     }
 
-    /// Lets the handler answer the calls of all nodes, until the result is dropped.
+    /// Registers the handler for calls from all nodes, until the returned value is dropped.
     pub fn serve<M: Method>(&self, handler: Arc<impl Handler<M>>) -> Service {
         self.services.slot::<M>().serve(move |(request, deadline)| {
             let handler = handler.clone();
@@ -98,13 +98,21 @@ impl Calls {
         if node == self.node {
             return Ok((self.services.answer(request, deadline).await?, None));
         }
-        let clients = self.clients.as_ref().ok_or_else(|| Status::unavailable("no port for other nodes"))?;
-        let endpoint = clients.endpoint::<M>(node).ok_or_else(|| Status::unavailable("no address"))?;
+        let clients = self
+            .clients
+            .as_ref()
+            .ok_or_else(|| Status::unavailable("this node has no listener for other nodes"))?;
+        let endpoint = clients
+            .endpoint::<M>(node)
+            .ok_or_else(|| Status::unavailable("the node's address is unknown"))?;
         let mut permit = None;
         let permits = if request.takes_permit() { self.services.permits::<M>() } else { None };
         if let Some(permits) = permits {
             let acquired = clock::timeout_at(deadline, permits.acquire(1)).await;
-            permit = Some(acquired.map_err(|_| Status::deadline_exceeded("no permit in time"))?);
+            permit = Some(
+                acquired
+                    .map_err(|_| Status::deadline_exceeded("timed out waiting for a concurrency permit"))?,
+            );
         }
         Ok((clients.call((node, &endpoint), request, deadline).await?, permit))
     }

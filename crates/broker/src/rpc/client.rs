@@ -43,13 +43,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// calls.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// The bytes of an answer that the other node may send before they are read. The window is small, since that node hears only
-/// window updates while it sends a long answer over a slow link.
+/// The HTTP/2 flow control window for a response, in bytes. It is small because window updates are the only sign of life that the
+/// other node receives while it sends a large response over a slow link.
 const ANSWER_WINDOW: u32 = 256 << 10;
-/// How long records may take to arrive over a connection that never falls silent.
+/// The timeout for transferring records over a connection that keeps making progress.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// A connection that is being opened, or the outcome of that. All calls to a node wait for the same one.
+/// The shared future of a connection attempt. All calls to a node wait for the same attempt.
 type Opening = Arc<Shared<BoxFuture<'static, Result<Channel, Status>>>>;
 
 /// The connections to other nodes. Clones share them.
@@ -79,18 +79,18 @@ impl Clients {
         }
     }
 
-    /// Calls a method on another node. An idle connection outlives a node that has lost power, and breaks at the next call.
-    /// That call says nothing about the node's present process, so it is made once more on a new connection, if its method
-    /// allows that.
+    /// Calls a method on another node. After a node loses power, an idle connection to it stays open and breaks only at the next
+    /// call. That failure says nothing about the node's current process, so the call is retried once on a new connection if its
+    /// method is idempotent.
     pub async fn call<M: Method>(&self, to: (NodeId, &Endpoint), request: M, deadline: Instant) -> Answer<M> {
         let (node, _) = to;
         let earlier = if M::IS_REPEATABLE { self.channels().get(&node).cloned() } else { None };
         let earlier = earlier.filter(|opening| is_open(opening) == Some(true));
         match self.attempt(to, request.clone(), deadline).await {
-            // An error that the other node has sent has no source.
+            // An error that the other node has sent has no `source`, so this matches only transport errors.
             Err(status) if earlier.is_some() && status.source().is_some() => {
                 norn_env::sometimes!("rare: call repeated on a new connection");
-                debug!(%node, "a call is repeated on a new connection: {status}");
+                debug!(%node, "retrying a call on a new connection: {status}");
                 if let Some(broken) = &earlier {
                     self.forget(node, broken);
                 }
@@ -110,14 +110,14 @@ impl Clients {
         let connect =
             Channel::connect(self.peers.transport.clone(), endpoint.clone(), clock::now() + CONNECT_TIMEOUT);
         let connect = task::spawn(format!("connect for calls to node {node}"), connect);
-        let connect =
-            connect.map(|ended| ended.unwrap_or_else(|_| Err(Status::unavailable("the broker stops"))));
+        let connect = connect
+            .map(|ended| ended.unwrap_or_else(|_| Err(Status::unavailable("the broker is shutting down"))));
         let opening = Arc::new(connect.boxed().shared());
         channels.insert(node, opening.clone());
         opening
     }
 
-    /// Lets the next call open another connection, unless another call has done so.
+    /// Discards a connection so that the next call opens a new one, unless another call has already replaced it.
     fn forget(&self, node: NodeId, useless: &Opening) {
         self.channels().retain(|other, opening| *other != node || !Arc::ptr_eq(opening, useless));
     }
@@ -135,7 +135,8 @@ impl Clients {
             task::wait(|| format!("a connection to node {node}"), connecting).on_nodes(|| vec![node.0]).await;
         let opened = opened.map_err(|elapsed| Status::unavailable(elapsed.to_string()))?;
         let channel = opened?;
-        // Settings allow batches of any length. The other node keeps the deadline itself.
+        // Settings allow batches of any size, so records have no size limit and get extra time. The other node enforces the
+        // deadline itself.
         let (bytes_max, answered_by) = if M::HAS_RECORDS {
             (usize::MAX, deadline + TRANSFER_TIMEOUT)
         } else {
@@ -171,7 +172,7 @@ impl Clients {
                 Err(status)
             }
             Ok(answer) => answer.map(tonic::Response::into_inner),
-            Err(_) => Err(Status::deadline_exceeded("no answer in time")),
+            Err(_) => Err(Status::deadline_exceeded("timed out waiting for the response")),
         }
     }
 }
@@ -209,7 +210,7 @@ impl Channel {
             Err(elapsed) => return Err(unavailable(&elapsed)),
         };
         let connection = task::spawn(name, async move {
-            // Its calls get the error.
+            // Ignore the connection's error, because its calls receive it.
             let _ = task::idle(|| "a call".into(), connection).await;
         });
         Ok(Channel { send, _connection: Arc::new(connection) })

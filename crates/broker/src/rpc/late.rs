@@ -1,7 +1,7 @@
-//! Lets a simulation deliver a call again, after later ones.
+//! Fault injection for the simulator: delivers a duplicate of a call late, after later calls.
 //!
-//! A caller repeats a call when its connection breaks, while the first attempt may still be in the network. That attempt reaches only the
-//! process that has accepted the connection. Its timeout counts from its arrival, and nobody reads its answer.
+//! A caller retries a call when its connection breaks, while the first attempt may still be in the network. That attempt reaches
+//! only the process that accepted the connection. Its timeout counts from its arrival, and its response is discarded.
 
 use std::sync::{Arc, OnceLock};
 
@@ -16,9 +16,9 @@ use tokio::sync::{mpsc, Notify};
 
 use super::{Method, Services};
 
-/// Well below the silence after which a node closes the connection of a caller.
+/// The maximum delay, well below the idle timeout after which a node closes a caller's connection.
 const DELAY_MS_MAX: u64 = 3_000;
-/// The late calls of one connection that are under way at once.
+/// The maximum number of late calls in flight per connection.
 const CALLS_MAX: usize = 32;
 
 type Call = BoxFuture<'static, ()>;
@@ -67,7 +67,7 @@ impl LateCalls {
             return;
         }
 
-        // Short delays meet the caller's next step, and long ones a later epoch.
+        // Vary the magnitude: short delays race with the caller's next step, and long ones arrive in a later epoch.
         let delay = Duration::from_millis(rand::below(DELAY_MS_MAX) >> rand::below(5));
         let arrives_at = clock::now() + delay;
         let call = async move {

@@ -4,8 +4,8 @@
 //! - `methods` has the protocol. The module that owns a method serves it, and makes its calls, through [`Calls`].
 //! - `services` keeps the handlers of this node. `client` and `server` carry the calls of other nodes to them.
 //!
-//! Each call names the node and the cluster that it is meant for, since a name may resolve to the address of another node. It also names
-//! the process that calls, since a copy of a node has its ids.
+//! Each call names its target node and cluster, since a host name may resolve to the address of another node. It also identifies
+//! the calling process, since a clone of a node has the same ids.
 
 mod calls;
 mod client;
@@ -22,12 +22,12 @@ pub(crate) use methods::*;
 pub(crate) use server::serve;
 pub(crate) use services::{Service, Services, Slot};
 
-/// The headers with the addressee of a call. The cluster is missing until the caller knows its id.
+/// The headers that name the target of a call. The cluster header is missing until the caller knows the cluster id.
 const TO_NODE: &str = "norn-node-id";
 const TO_CLUSTER: &str = "norn-cluster-id";
 /// The header with the caller's node id and incarnation, separated by a slash. Nodes before version 0.4 send none.
 const FROM: &str = "norn-caller";
-/// The status of a call that has reached another node than its addressee, and was not executed.
+/// The status of a call that reached a node other than its target, and was not executed.
 const MISDIRECTED: tonic::Code = tonic::Code::FailedPrecondition;
 /// The longest message without records. A request for thousands of topics is far below it.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;

@@ -1,4 +1,4 @@
-//! What `hyper` asks of a runtime: tasks and time, from `norn_env`.
+//! The runtime that `hyper` needs, tasks and timers, implemented on `norn_env`.
 
 use std::{
     future::Future,
@@ -14,14 +14,15 @@ use norn_env::{
     task::{self, Handle},
 };
 
-/// The finished tasks that are kept at most, before they are removed.
+/// The maximum number of finished tasks that are kept before they are removed.
 const FINISHED_MAX: usize = 16;
 
 /// Runs the tasks of one connection. They end when the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct ConnectionTasks {
     name: Arc<str>,
-    /// Whether the tasks only carry calls, whose callers are in the wait-for report themselves.
+    /// Whether this is the calling side. Its tasks only transport calls, and the callers themselves appear in the wait-for
+    /// report.
     is_caller: bool,
     // Locked only to add a task, never across an await.
     running: Arc<Mutex<Vec<Handle<()>>>>,

@@ -33,13 +33,13 @@ use crate::{
     security::pending::{Evicted, LoginSlot},
 };
 
-/// The longest that a call may take, whatever its caller says.
+/// The maximum duration of a call, regardless of the timeout that its caller specifies.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Calls of one connection at once.
+/// The maximum number of concurrent calls per connection.
 const CALLS_MAX: u32 = 1024;
-/// Bytes that a caller may send before they are read: of one call, and of all calls of a connection. The second is larger, so
-/// that a call that is not read stops no other. The first is small, since its updates are all that a caller hears while it sends
-/// a long request over a slow link.
+/// The HTTP/2 flow control windows, in bytes: per call, and per connection. The connection window is larger, so that one unread
+/// call does not block the others. The call window is small, because its updates are the only sign of life that a caller receives
+/// while it sends a large request over a slow link.
 const CALL_WINDOW: u32 = 64 << 10;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 const PING_INTERVAL: Duration = Duration::from_secs(5);
@@ -81,7 +81,7 @@ pub(crate) async fn serve(
             let admitted = slot.guard(called.notified()).await;
             debug_assert!(
                 !(matches!(admitted, Err(Evicted::TimedOut(_))) && has_served.load(Relaxed)),
-                "only a connection without calls times out"
+                "only a connection that has served no calls may time out"
             );
             admitted.map_err(io::Error::other)?;
         }
@@ -149,7 +149,7 @@ impl<M: Method> UnaryService<M> for Unary {
     }
 }
 
-/// Whether a call names no other node and no other cluster than these.
+/// Returns whether a call's target headers, where present, match this node and cluster.
 pub(super) fn is_addressed_to(headers: &http::HeaderMap, node: u64, cluster: Option<&str>) -> bool {
     let agrees = |header, own: &str| headers.get(header).is_none_or(|named| named == own);
     agrees(TO_NODE, &node.to_string()) && cluster.is_none_or(|own| agrees(TO_CLUSTER, own))

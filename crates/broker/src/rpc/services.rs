@@ -1,5 +1,5 @@
-//! The handlers that the modules above register. Only their owners keep them alive, so none keeps a data directory open
-//! after the shutdown.
+//! The RPC handlers that higher layers register. Only their owners hold strong references, so no handler keeps a data directory
+//! open after shutdown.
 
 use std::{
     any::Any,
@@ -19,10 +19,10 @@ use super::{methods, server, Answer, Method};
 
 type Function<A, R> = dyn Fn(A) -> BoxFuture<'static, R> + Send + Sync;
 
-/// The place for one handler, with its arguments and its result.
+/// The registration slot for one handler, with argument type `A` and result type `R`.
 pub(crate) struct Slot<A, R>(watch::Sender<Option<Weak<Function<A, R>>>>);
 
-/// Keeps a handler in its slot. Calls that have begun go on after it is dropped.
+/// Keeps a handler registered. Calls in progress continue after it is dropped.
 #[must_use]
 pub(crate) struct Service {
     _handler: Arc<dyn Send + Sync>,
@@ -46,7 +46,7 @@ impl<A: 'static, R: 'static> Slot<A, R> {
             task::wait(|| format!("the start of {name}"), self.0.subscribe().wait_for(Option::is_some)).await;
     }
 
-    /// Calls the handler. `None` while the broker starts or stops.
+    /// Calls the handler. Returns `None` while the broker is starting up or shutting down.
     pub async fn call(&self, arguments: A) -> Option<R> {
         let handler = self.0.borrow().as_ref()?.upgrade()?;
         let result = handler(arguments);
@@ -108,6 +108,6 @@ impl Services {
             let _ = clock::timeout_at(deadline, slot.started(M::PATH)).await;
         }
         let answer = slot.call((request, deadline)).await;
-        answer.unwrap_or_else(|| Err(Status::unavailable("the broker starts or stops")))
+        answer.unwrap_or_else(|| Err(Status::unavailable("the broker is starting up or shutting down")))
     }
 }

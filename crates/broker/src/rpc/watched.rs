@@ -1,7 +1,7 @@
-//! Ends a connection on which nothing arrives any more.
+//! Closes a connection on which no bytes have arrived for too long.
 //!
-//! `hyper` times the answer to each ping. On a slow link that answer waits behind a long message, although bytes arrive all the time. So
-//! pings only keep an idle connection audible, and any byte counts as a sign of life.
+//! `hyper` has a timeout for the response to each ping. On a slow link that response is queued behind a large message, although
+//! bytes keep arriving. So pings only generate traffic on an idle connection, and any received byte counts as a sign of life.
 
 use std::{
     io::{self, IoSlice},
@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// `hyper`'s own limit for the answer to a ping. It ends a connection that `hyper` does not read because it cannot write.
 pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A connection whose reads fail after too long a silence.
+/// A connection whose reads fail if no byte arrives for too long.
 pub(super) struct Watched {
     io: Io,
     silence_max: Duration,

@@ -1,5 +1,5 @@
-//! Ends once a broker leads the new partitions that are its own, so that the client that has created them can use them at once.
-//! Without topics it ends once the broker knows the metadata up to an index, for which a shutdown waits.
+//! A call that returns once a broker leads the new partitions assigned to it, so that the client that created them can use them
+//! immediately. Without topics, it returns once the broker has applied the metadata up to an index; a shutdown waits for that.
 
 use crate::rpc::Method;
 
@@ -13,7 +13,7 @@ impl Method for AwaitLeadersRequest {
 pub(crate) struct AwaitLeadersRequest {
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub topics: Vec<Vec<u8>>,
-    /// The index of the metadata log that gives them their leaders.
+    /// The metadata log index at which the partitions got their leaders.
     #[prost(uint64, tag = "2")]
     pub applied: u64,
 }

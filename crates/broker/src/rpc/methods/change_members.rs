@@ -1,4 +1,4 @@
-//! Hands an operator's change of the members to the leader of the quorum.
+//! Forwards an operator's membership change to the leader of the quorum.
 
 use norn_core::controller::Failure;
 use norn_protocol::ErrorCode;

@@ -1,4 +1,4 @@
-//! Asks another replica how far it knows partitions to be committed. Only builds with feature level 8 are asked.
+//! Asks another replica for the high watermarks that it knows. Only builds that support feature level 8 are asked.
 
 use super::PartitionValue;
 use crate::rpc::{Address, Method};

@@ -18,7 +18,7 @@ pub(crate) struct FlushTiersRequest {
 /// Omits the partitions that the node does not lead.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct FlushTiersResponse {
-    /// Each partition with the first offset that the store lacks.
+    /// Each partition, with the first offset that is not in the object store yet.
     #[prost(message, repeated, tag = "1")]
     pub partitions: Vec<PartitionValue>,
     /// The log end offset of each of those partitions.

@@ -1,5 +1,5 @@
-//! Hands a request for the controller to the node that leads the quorum. A call that fails may have been executed, so its sender
-//! repeats it under the same id.
+//! Forwards a controller request to the node that leads the quorum. A failed call may still have been executed, so its sender
+//! retries it with the same request id.
 
 use bytes::Bytes;
 
@@ -25,7 +25,7 @@ pub(crate) struct ForwardResponse {
     /// The encoded response; missing if the node is not the controller.
     #[prost(bytes = "bytes", optional, tag = "1")]
     pub response: Option<Bytes>,
-    /// The index of the metadata log up to which the response takes effect.
+    /// The metadata log index that must be applied for the response to take effect.
     #[prost(uint64, tag = "2")]
     pub applied: u64,
 }

@@ -8,7 +8,7 @@ impl Method for HighWatermarks {
     type Response = HighWatermarks;
 }
 
-/// The request, without offsets, and the response. That omits the partitions which the node does not lead.
+/// Used as both the request, without offsets, and the response. The response omits the partitions that the node does not lead.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct HighWatermarks {
     #[prost(message, repeated, tag = "1")]

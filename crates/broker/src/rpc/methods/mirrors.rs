@@ -1,5 +1,5 @@
-//! The calls between the supervisor of mirrors, the brokers that copy, and the one that has the operator's command. From feature
-//! level 6 on.
+//! The calls between the mirror supervisor, the brokers that copy records, and the broker that received the operator's command.
+//! Available from feature level 6 on.
 
 use crate::rpc::Method;
 

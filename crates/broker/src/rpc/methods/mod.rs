@@ -57,7 +57,7 @@ pub(crate) fn topic_id(bytes: &[u8]) -> Option<TopicId> {
     Uuid::from_slice(bytes).ok().map(TopicId)
 }
 
-/// A partition and a number, whose meaning the message states.
+/// A partition and a number, whose meaning depends on the enclosing message.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct PartitionValue {
     #[prost(bytes = "vec", tag = "1")]

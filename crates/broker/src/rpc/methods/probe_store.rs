@@ -10,10 +10,10 @@ impl Method for ProbeStoreRequest {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ProbeStoreRequest {
-    /// The id whose marker the broker reads. Without one, it conducts the whole probe.
+    /// The store id whose marker the broker reads. If it is empty, the broker coordinates the whole probe.
     #[prost(bytes = "vec", tag = "1")]
     pub store: Vec<u8>,
-    /// Whether the broker also lists, puts and deletes.
+    /// Whether the broker also tests list, put and delete operations.
     #[prost(bool, tag = "2")]
     pub tries_all: bool,
     /// With the id of a topic, the broker only checks that the store has no objects of that topic.

@@ -1,4 +1,4 @@
-//! Gives an empty replica of a tiered partition the states of the producers before its first record.
+//! Fetches, for an empty replica of a tiered partition, the producer state that precedes its first record.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! Gives a replica the records that its own disk has corrupted.
+//! Fetches records from another replica, to repair a replica whose own copy is corrupt.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ impl Method for ReadRecordsRequest {
     const AWAITS_SERVICE: bool = true;
     const IS_OF_BROKERS: bool = true;
     const HAS_RECORDS: bool = true;
-    /// Bounds the memory after a disk has corrupted many logs.
+    /// Bounds the memory for repairs when a disk has corrupted many logs.
     const PERMITS: Option<(&str, u64)> = Some(("records of other replicas", 8));
     type Response = ReadRecordsResponse;
 }
@@ -23,7 +23,7 @@ pub(crate) struct ReadRecordsRequest {
     pub partition: i32,
     #[prost(int64, tag = "3")]
     pub offset: i64,
-    /// The replica must have cleaned its log this far, or deleted keys could return with its batches.
+    /// The offset up to which the replica must have compacted its log. Otherwise its batches could bring back deleted keys.
     #[prost(int64, tag = "4")]
     pub cleaned: i64,
 }
@@ -33,13 +33,13 @@ pub(crate) struct ReadRecordsResponse {
     /// The batches as they are in the log. Empty if the replica lacks them too.
     #[prost(bytes = "bytes", tag = "1")]
     pub batches: Bytes,
-    /// There are no batches yet, since the replica first cleans its log as far as asked.
+    /// Whether the response has no batches yet, because the replica must first compact its log up to the requested offset.
     #[prost(bool, tag = "2")]
     pub is_cleaning: bool,
     /// See [`norn_core::replica::Cleaned::sparse_end`].
     #[prost(int64, tag = "3")]
     pub sparse_end: i64,
-    /// The batches are less cleaned than asked, since the topic is no longer compacted.
+    /// Whether the batches are less compacted than requested, because the topic is no longer compacted.
     #[prost(bool, tag = "4")]
     pub is_less_cleaned: bool,
 }

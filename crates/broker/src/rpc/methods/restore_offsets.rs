@@ -1,4 +1,4 @@
-//! Takes the offsets that a group had in a restored topic to its coordinator. From feature level 7 on.
+//! Sends the offsets that a group had in a restored topic to the group's coordinator. Available from feature level 7 on.
 
 use crate::rpc::Method;
 
@@ -33,10 +33,10 @@ pub(crate) struct RestoredOffset {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct RestoreOffsetsResponse {
-    /// The number of offsets that the group has got.
+    /// The number of offsets that were set for the group.
     #[prost(uint32, tag = "1")]
     pub set: u32,
-    /// Kafka's error code for one that it has not.
+    /// Kafka's error code for an offset that could not be set.
     #[prost(int32, tag = "2")]
     pub code: i32,
 }

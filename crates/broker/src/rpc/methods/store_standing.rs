@@ -1,4 +1,4 @@
-//! Lets a broker that has just started learn from a running one that their cluster is no clone. Needs feature level 7.
+//! Lets a newly started broker learn from a running one that their cluster is not a clone. Needs feature level 7.
 
 use crate::rpc::Method;
 

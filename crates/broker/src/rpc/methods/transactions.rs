@@ -14,7 +14,7 @@ impl Method for TxnCall {
     const PATH: &str = "/norn.Broker/Transactions";
     const ADDRESS: Address = Address::OfPeers;
     const IS_OF_BROKERS: bool = true;
-    /// Half of the calls of one connection.
+    /// Verifications may use half of the concurrent calls that one connection allows.
     const PERMITS: Option<(&str, u64)> = Some(("verifications at other nodes", 512));
     type Response = TxnAnswer;
 
@@ -166,7 +166,7 @@ pub(crate) struct FindOpen {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct TxnAnswer {
-    /// Kafka's error codes: one for each target of markers, else one.
+    /// Kafka's error codes: one per target for a marker write, and otherwise a single one.
     #[prost(sint32, repeated, tag = "1")]
     errors: Vec<i32>,
     /// The coordinator's epoch, in the answer to a verification.
@@ -175,7 +175,8 @@ pub(crate) struct TxnAnswer {
     /// Whether the transaction is open, in the answer to a search.
     #[prost(bool, tag = "3")]
     is_open: bool,
-    /// The rest of a search's [`Testimony`]. Nodes before version 0.4 neither send nor read it.
+    /// The remaining fields of a search's [`Testimony`], the coordinator's state for the producer. Nodes before version 0.4
+    /// neither send nor read them.
     #[prost(int32, optional, tag = "4")]
     producer_epoch: Option<i32>,
     #[prost(bool, tag = "5")]

@@ -1,4 +1,4 @@
-//! Asks a node for the sizes of its logs and the space on its disks, for plans of moves.
+//! Asks a node for the sizes of its logs and the space on its disks, to plan replica moves.
 
 use norn_core::nodes::{Space, UsageReport};
 
