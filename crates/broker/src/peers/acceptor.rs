@@ -24,9 +24,10 @@ use crate::{
     security::{pending::LoginSlot, tls::OpenConnection},
 };
 
-/// Connections at once. Each node has a few to each other, and one for each lane of its replication.
+/// The maximum number of concurrent connections. Each node has a few to every other node, plus one per parallel replication
+/// connection.
 const CONNECTIONS_MAX: usize = 4096;
-/// How long a new connection waits until this node can serve what it is for.
+/// How long a new connection waits until this node's service for its purpose has started.
 const PURPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept, such as for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -87,7 +88,7 @@ impl PeerAcceptor {
     }
 }
 
-/// Admits a new connection, and returns the bytes that say what it is for.
+/// Admits a new connection, and returns the first bytes, which declare its purpose.
 async fn admit(
     reader: &mut ReadHalf,
     writer: &mut WriteHalf,
@@ -116,8 +117,7 @@ async fn serve(stream: Stream, slot: LoginSlot, context: &Arc<PeerContext>) -> i
     } else {
         Some(slot)
     };
-    let purpose =
-        Purpose::of(&first).ok_or_else(|| io::Error::other("it is of no node of a Norn cluster"))?;
+    let purpose = Purpose::of(&first).ok_or_else(|| io::Error::other("the peer is not a Norn node"))?;
     if purpose == Purpose::Rpc {
         let calls = rpc::serve(Io::new(first.freeze(), reader, writer), peer, slot, context.clone());
         return calls.await;
@@ -130,7 +130,8 @@ async fn serve(stream: Stream, slot: LoginSlot, context: &Arc<PeerContext>) -> i
     }
     match purpose {
         Purpose::Snapshot => snapshot::receive(source, sink, context).await,
-        // A start may wait for other nodes for hours. Leaders dial again meanwhile, and their connections must not add up.
+        // A startup may wait for other nodes for hours. Leaders keep reconnecting meanwhile, so time out to keep their
+        // connections from accumulating.
         Purpose::Replication => {
             let started = context.replication.started("replication");
             clock::timeout_at(clock::now() + PURPOSE_TIMEOUT, started).await?;

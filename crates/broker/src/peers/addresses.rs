@@ -1,8 +1,9 @@
-//! Decides at which address another node is dialed. Pure.
+//! Chooses the address at which to connect to another node. It has no I/O. In order of preference:
 //!
 //! 1. Its address in `controller.quorum.voters`, which may be a route for this node alone, unless the node has moved since.
-//! 2. The address in its last greeting, or at which it has last answered.
-//! 3. The address in the newest members. If that fails, the stated one in turn: all nodes may have moved at once.
+//! 2. The address in its last handshake (*greeting*), or at which it last responded.
+//! 3. The address in the newest quorum membership. If that fails, it alternates with the configured address, because all nodes
+//!    may have moved at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,16 +21,16 @@ pub(super) struct Addresses {
     stated: BTreeMap<u64, Endpoint>,
     /// `controller.quorum.bootstrap.servers`
     servers: Vec<Endpoint>,
-    /// The addresses of nodes that have seen another process run with this node's data directory. They forget that when they
-    /// restart.
+    /// The addresses of nodes that have seen another process run with this node's data directory, and so reject this one as a
+    /// clone. They forget that when they restart.
     refused_as_copy: Vec<Endpoint>,
-    /// The newest members in this node's log or in a Hello.
+    /// The newest quorum membership seen in this node's log or in a Hello.
     members: Members,
-    /// The addresses from greetings. They are kept by data directory, so that a second process with a member's node id does not
-    /// take its place.
+    /// The addresses from handshakes. They are keyed by data directory, so that a second process with a member's node id cannot
+    /// overwrite the member's address.
     pub greeted: BTreeMap<Member, Endpoint>,
     pub reached: BTreeMap<u64, Endpoint>,
-    /// Nodes whose last failure was at another address than the stated one.
+    /// The nodes whose last connection failure was not at their configured address, so that address is tried next.
     stated_is_next: BTreeSet<u64>,
 }
 
@@ -50,20 +51,20 @@ impl Addresses {
         self.stated.keys().copied().collect()
     }
 
-    /// Whether this node's voters contradict `listed`, the voters in a member's settings. They do if `listed` lacks this node, and
-    /// this node expects the member at another address than the one in `claims`.
+    /// Returns whether this node's configured voters contradict `listed`, the voters in a member's settings. They do if `listed`
+    /// lacks this node, and this node expects the member at an address other than `claims`, the one that the member advertises.
     pub fn contradicts(&self, own: u64, member: &Member, claims: &Endpoint, listed: &BTreeSet<u64>) -> bool {
         let is_left_out = self.stated.contains_key(&own) && !listed.is_empty() && !listed.contains(&own);
         let is_elsewhere = self.stated(member.node).is_some_and(|stated| stated != claims);
         is_left_out && is_elsewhere && stored(&self.members, member).as_ref() != Some(claims)
     }
 
-    /// Whether the members have another address for this member than the one that it claims.
+    /// Returns whether the membership stores an address for this member that differs from the one that it advertises.
     pub fn is_displaced(&self, member: &Member, claims: &Endpoint) -> bool {
         stored(&self.members, member).is_some_and(|stored| stored != *claims)
     }
 
-    /// Notes that the node at this address has refused this process as a copy.
+    /// Records that the node at this address has rejected this process as a clone.
     pub fn note_refused_as_copy(&mut self, at: &Endpoint) {
         if !self.is_refused_as_copy(at) {
             self.refused_as_copy.push(at.clone());
@@ -79,8 +80,8 @@ impl Addresses {
         self.stated.values().chain(&self.servers).any(|stated| stated == endpoint)
     }
 
-    /// The stated addresses that other members have never had, if the `own` member is not at its first address either. The settings are then
-    /// those of a cluster that was moved or copied.
+    /// Returns the configured addresses that other members have never had, provided that the `own` member is not at its original
+    /// address either. The settings then belong to a cluster that was moved or cloned.
     pub fn stated_elsewhere(&self, own: &Member) -> BTreeMap<u64, Endpoint> {
         let members = &self.members;
         let is_displaced = stored(members, own).is_some_and(|stored| self.greeted.get(own) != Some(&stored));
@@ -98,7 +99,8 @@ impl Addresses {
         members.raft_ids().filter_map(|raft_id| elsewhere(members.get(raft_id)?)).collect()
     }
 
-    /// Whether another node has the member at an address that this one does not know, by its settings (`expected`) or by its members.
+    /// Returns whether another node places the member at an address that this node does not know, either in its settings
+    /// (`expected`) or in its membership (`theirs`).
     pub fn is_disputed(
         &self,
         member: &Member,
@@ -124,7 +126,8 @@ impl Addresses {
         &self.members
     }
 
-    /// Keeps these members if they are newer. Those of another cluster reach only a node without a log, and replace the former.
+    /// Adopts this membership if it is newer. Another cluster's membership reaches only a node without a log, and then replaces
+    /// the previous one.
     pub fn learn(&mut self, members: &Members) {
         if members.last_raft_id() > self.members.last_raft_id()
             || members.founders() != self.members.founders()
@@ -145,7 +148,7 @@ impl Addresses {
         previous != Some(endpoint)
     }
 
-    /// Records the outcome of a question to `node`. `own` is this node's Hello.
+    /// Records the outcome of a handshake attempt with `node`. `own` is this node's Hello.
     pub fn note_answer(&mut self, node: u64, endpoint: Endpoint, own: &Hello, answer: Option<&Hello>) {
         match answer.filter(|answer| answer.from.node == node && own.accept(answer).is_ok()) {
             Some(answer) => {
@@ -201,14 +204,14 @@ impl Addresses {
         certain.cloned().or(stored).or_else(|| stated.cloned())
     }
 
-    /// The addresses that nodes have stated for themselves, for the members to store.
+    /// Returns the addresses that nodes have advertised for themselves, to be stored in the membership.
     pub fn to_store(&self) -> BTreeMap<Member, Address> {
         let valid = self.greeted.iter().filter(|(_, at)| (1..=HOST_LEN_MAX).contains(&at.host.len()));
         valid.map(|(member, at)| (member.clone(), Address { host: at.host.clone(), port: at.port })).collect()
     }
 }
 
-/// The address that these members have for one of them.
+/// Returns the address that this membership stores for `member`.
 fn stored(members: &Members, member: &Member) -> Option<Endpoint> {
     let raft_id = members.raft_id(member.node, member.directory)?;
     let Address { host, port } = members.address(raft_id)?;

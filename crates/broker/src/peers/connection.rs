@@ -1,4 +1,4 @@
-//! A connection between two nodes: frames with a length in front, as in Kafka's protocol.
+//! A connection between two nodes, carrying length-prefixed frames as in Kafka's protocol.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,7 +13,7 @@ use norn_protocol::frame::FrameReader;
 
 use crate::security::{pending::LoginSlot, tls::PeerTransport};
 
-/// The largest frame without records: a message of Raft with one of the longest commands is far below it.
+/// The size limit of a frame without records. Even a Raft message with one of the largest commands is far below it.
 pub(super) const FRAME_BYTES_MAX: usize = 128 << 20;
 /// How long the peer may take to accept more bytes, in addition to the time for bytes already sent. Then the connection is
 /// closed.
@@ -22,10 +22,10 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const RATE_MIN: u64 = 16 << 10;
 /// The most bytes that the kernels and proxies between two nodes are assumed to hold.
 const BUFFERED_BYTES_MAX: u64 = 8 << 20;
-/// Up to this length, a copy of bytes costs less than a buffer of their own in a write.
+/// Parts up to this length are copied, which is cheaper than giving them their own buffer in a vectored write.
 const GATHERED_BYTES_MAX: usize = 512;
 
-/// What a connection is for, which its first bytes say.
+/// The purpose of a connection, which its first bytes declare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Raft,
@@ -67,7 +67,7 @@ pub(crate) struct FrameSource {
 pub(crate) struct FrameSink {
     half: WriteHalf,
     queue: VecDeque<Bytes>,
-    /// The short parts of frames that follow the queue.
+    /// The small frame parts that were copied together. They are sent after `queue`.
     gathered: BytesMut,
     /// The bytes of all frames so far.
     pushed: u64,
@@ -95,7 +95,7 @@ pub(super) fn frames(reader: ReadHalf, writer: WriteHalf) -> (FrameSource, Frame
     (source, FrameSink { half: writer, queue: VecDeque::new(), gathered: BytesMut::new(), pushed: 0 })
 }
 
-/// Opens a connection for this purpose.
+/// Opens a connection, and declares its purpose.
 pub(crate) async fn open(
     transport: &PeerTransport,
     host: &str,
@@ -138,7 +138,7 @@ impl FrameSource {
         }
     }
 
-    /// The next frame. Dropping the future loses nothing.
+    /// Returns the next frame. Cancellation safe.
     pub async fn next(&mut self) -> io::Result<Bytes> {
         loop {
             if let Some(frame) = self.received()? {
@@ -148,7 +148,7 @@ impl FrameSource {
         }
     }
 
-    /// The next frame, however long it takes, unless no byte arrives for `silence_max`. Dropping the future loses nothing.
+    /// Returns the next frame, however long it takes. Fails if no byte arrives for `silence_max`. Cancellation safe.
     pub async fn next_unless_silent(&mut self, silence_max: Duration) -> io::Result<Bytes> {
         loop {
             if let Some(frame) = self.received()? {
@@ -243,13 +243,13 @@ impl FrameSink {
         self.queue.is_empty() && self.gathered.is_empty()
     }
 
-    /// How long bytes that are sent may still be on their way over the slowest link. The sender does not see their progress: even the
-    /// kernel takes more only when a large part of its buffer is free.
+    /// Returns how long sent bytes may still be in transit over the slowest supported link. The sender cannot see their progress:
+    /// even the kernel accepts more only when a large part of its buffer is free.
     pub fn drain_time(&self) -> Duration {
         Duration::from_secs(self.pushed.min(BUFFERED_BYTES_MAX) / RATE_MIN)
     }
 
-    /// Sends all frames, however long it takes. An error if the peer accepts nothing for too long. Dropping the future loses nothing.
+    /// Sends all frames, however long it takes. Fails if the peer accepts nothing for too long. Cancellation safe.
     pub async fn flush(&mut self) -> io::Result<()> {
         self.queue_gathered();
         let unsent = |queue: &VecDeque<Bytes>| (queue.len(), queue.front().map(Bytes::len));

@@ -1,4 +1,4 @@
-//! What the tasks of all connections between nodes share.
+//! The state that all inter-node connection tasks share.
 
 use std::{
     collections::BTreeMap,
@@ -33,16 +33,16 @@ use crate::{
     security::tls::PeerTransport,
 };
 
-/// The most greetings that wait for an answer.
+/// The maximum number of handshakes that wait for a response.
 const GREETINGS_MAX: usize = 64;
-/// The most messages that wait for the quorum. At this limit their connections are not read.
+/// The maximum number of messages queued for the quorum. At this limit their connections are not read.
 const INCOMING_MAX: usize = 256;
 /// The length of the queue for reports to the controller. A full queue already contains recent reports.
 pub(crate) const REPORTS_MAX: usize = 256;
 /// How long a node may take to answer a greeting.
 pub(super) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the connections to other nodes say about their processes, for the controller.
+/// A liveness report about another node's process, sent by the connections to the controller.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum PeerReport {
     /// The process has sent a message of Raft.
@@ -53,13 +53,13 @@ pub(crate) enum PeerReport {
     Ended { node: u64, incarnation: Uuid },
 }
 
-/// A greeting that waits for an answer.
+/// A received handshake that waits for its response.
 pub(super) struct Greeted {
     pub greeting: Greeting,
     pub reply: oneshot::Sender<Answer>,
 }
 
-/// The queues that connections send to.
+/// The shared state of the connections between nodes, and the queues that they send to.
 pub(crate) struct PeerContext {
     /// Where other nodes connect to this one.
     pub endpoint: Endpoint,
@@ -69,10 +69,10 @@ pub(crate) struct PeerContext {
     /// The process of each member. A caller that also borrows `addresses` borrows that first.
     pub(super) processes: watch::Sender<Processes>,
     pub image: watch::Receiver<Arc<Image>>,
-    /// What this node says of itself now.
+    /// This node's current Hello, with which it identifies itself.
     hello: Mutex<Hello>,
     greetings: mpsc::Sender<Greeted>,
-    /// The nodes that have greeted this process, by Raft id.
+    /// The nodes that have completed a handshake with this process, by Raft id.
     greeted: watch::Sender<BTreeMap<u64, Member>>,
     pub(super) incoming: mpsc::Sender<Incoming>,
     pub(super) files: SnapshotFiles,
@@ -85,13 +85,13 @@ pub(crate) struct PeerContext {
     pub strangers: Strangers,
     pub named: NamedBrokers,
     pub services: Arc<Services>,
-    /// The receiver of connections with records.
+    /// The handler for incoming replication connections.
     pub replication: Slot<(FrameSource, FrameSink, Arc<PeerContext>), io::Result<()>>,
     /// `controller.quorum.request.timeout.ms`.
     pub(super) request_timeout: Duration,
 }
 
-/// What connections have received.
+/// The receiving ends of the queues that connections send to.
 pub(super) struct Received {
     pub greetings: mpsc::Receiver<Greeted>,
     pub incoming: mpsc::Receiver<Incoming>,
@@ -163,7 +163,7 @@ impl PeerContext {
         *self.hello.lock() = hello;
     }
 
-    /// Whether this node knows that the Raft id was taken away.
+    /// Returns whether this node knows that the Raft id was removed from the quorum.
     pub(super) fn has_removed(&self, raft_id: u64) -> bool {
         self.addresses.borrow().members().has_removed(raft_id)
     }
@@ -206,7 +206,7 @@ impl PeerContext {
         });
     }
 
-    /// Remembers where a node accepts connections now, by its own greeting.
+    /// Records the address that a node has advertised in its handshake.
     pub(super) fn set_endpoint(&self, member: Member, endpoint: Endpoint) {
         self.addresses.send_if_modified(|addresses| addresses.greeted(member, endpoint));
     }
@@ -225,7 +225,7 @@ impl PeerContext {
         }
     }
 
-    /// Has this node's quorum make the change, which it does only while it leads.
+    /// Asks this node's quorum to change the membership, which succeeds only on the leader.
     pub async fn change_members(&self, change: Change, deadline: Instant) -> Result<(), ProposeError> {
         let (reply, answer) = oneshot::channel();
         let answered = async {
@@ -255,7 +255,7 @@ impl PeerContext {
         let _ = self.reports.try_send(report);
     }
 
-    /// The greeting of this node for the one at this address.
+    /// Builds this node's handshake message for the node at this address.
     pub(super) fn greeting(&self, to: &Endpoint) -> Greeting {
         let hello = self.hello();
         let reached = self.processes.borrow().all_reached();
@@ -263,7 +263,8 @@ impl PeerContext {
         let broker_epochs =
             Some(image.registrations().map(|broker| (broker.node.0, broker.epoch.0)).collect());
         let addresses = self.addresses.borrow();
-        // Settings that name the other node were written for its cluster, whatever routes they have to the rest.
+        // If the settings name the other node's address, they were written for its cluster, whatever addresses they use for the
+        // remaining nodes.
         let expected = if addresses.is_stated(to) {
             BTreeMap::new()
         } else {
@@ -275,14 +276,14 @@ impl PeerContext {
         Greeting { company, ..Greeting::new(hello, self.endpoint.clone()) }
     }
 
-    /// Remembers an error of a greeting, if the node at this address has taken this process for a copy.
+    /// Records a handshake error if it says that the node at this address considers this process a clone.
     pub(super) fn note_refusal(&self, at: &Endpoint, error: &io::Error) {
         if Refusal::of(error).is_some_and(|refusal| refusal.is_copy) {
             self.with_addresses(|addresses| addresses.note_refused_as_copy(at));
         }
     }
 
-    /// Has another node's greeting answered.
+    /// Queues another node's handshake for a decision, and returns the response.
     pub(super) async fn answer(&self, greeting: Greeting) -> io::Result<Answer> {
         let (reply, answer) = oneshot::channel();
         let answered = async {
@@ -294,8 +295,8 @@ impl PeerContext {
         answer.ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
     }
 
-    /// Asks which process accepts connections at a node's endpoint. The answer of another node is an error: it says
-    /// nothing about this one.
+    /// Asks which process accepts connections at a node's endpoint. A response from a different node is an error, because it says
+    /// nothing about the requested node.
     pub async fn identify(&self, node: NodeId, endpoint: &Endpoint, deadline: Instant) -> io::Result<Uuid> {
         let (answer, ..) =
             self.greeting(endpoint).send(&self.transport, endpoint, Purpose::Raft, deadline).await?;
@@ -305,7 +306,7 @@ impl PeerContext {
         if from.node == node.0 as u64 && !is_foreign {
             Ok(from.incarnation)
         } else {
-            Err(io::Error::other(format!("the address of node {node} leads to another node")))
+            Err(io::Error::other(format!("a different node responded at the address of node {node}")))
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The first frames of a connection of the quorum. They identify both nodes, and state the endpoint of the connecting one.
+//! The handshake (*greeting*) of a quorum connection: its first frames, which identify both nodes and advertise the endpoint of
+//! the connecting one.
 
 use std::{collections::BTreeMap, io};
 
@@ -15,18 +16,18 @@ use super::{
 };
 use crate::security::tls::PeerTransport;
 
-/// What the connecting node says.
+/// The handshake message of the connecting node.
 #[derive(Clone, Debug)]
 pub(super) struct Greeting {
     pub hello: Hello,
     /// Where the connecting node accepts connections itself.
     pub endpoint: Endpoint,
     pub company: Company,
-    /// The node only asks who answers, which changes nothing there.
+    /// Whether this is only a probe for the other node's identity, which changes no state there.
     pub is_question: bool,
 }
 
-/// Why the accepting node takes the connecting process for a stranger.
+/// The reason why the accepting node rejects the connecting process as an unknown peer.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{reason}")]
 pub(super) struct Refusal {
@@ -35,7 +36,7 @@ pub(super) struct Refusal {
     pub is_copy: bool,
 }
 
-/// What the accepting node answers.
+/// The handshake response of the accepting node.
 #[derive(Clone, Debug)]
 pub(super) struct Answer {
     pub hello: Hello,
@@ -171,11 +172,11 @@ impl Greeting {
                 is_question: fields.is_question,
             })
         });
-        decoded.ok_or_else(|| invalid("the first frame is no greeting of another node"))
+        decoded.ok_or_else(|| invalid("the first frame is not a valid handshake from a Norn node"))
     }
 
-    /// Connects to a node for this purpose, and waits for its answer. A [`Refusal`] is an error, so that a copy learns nothing from
-    /// the nodes of its original.
+    /// Connects to a node for this purpose, and waits for its response. A [`Refusal`] is returned as an error, so that a clone
+    /// learns nothing from the nodes of the original cluster.
     pub async fn send(
         &self,
         transport: &PeerTransport,
@@ -198,7 +199,7 @@ impl Refusal {
         error.get_ref()?.downcast_ref()
     }
 
-    /// The answer of the node that says `hello`.
+    /// Encodes this refusal as the handshake response of the node that `hello` identifies.
     pub fn encode(self, hello: &Hello) -> Bytes {
         let Refusal { reason, is_copy } = self;
         AnswerFields { hello: hello.encode(), is_accepted: false, refusal: Some(reason), is_copy }
@@ -215,7 +216,7 @@ impl Answer {
     }
 
     fn decode(frame: &[u8]) -> io::Result<Answer> {
-        let no_answer = || invalid("the first frame is no answer to a greeting");
+        let no_answer = || invalid("the first frame is not a valid handshake response");
         let AnswerFields { hello, is_accepted, refusal, is_copy } =
             AnswerFields::decode(frame).map_err(|_| no_answer())?;
         match refusal {

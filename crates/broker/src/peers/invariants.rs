@@ -1,4 +1,4 @@
-//! What holds between the tables that a node keeps of other nodes.
+//! Invariants between the tables in which a node tracks other nodes.
 //!
 //! Several tasks write the tables of a [`PeerContext`]. Only a simulation checks those, since its tasks never run in parallel.
 
@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::{addresses::Addresses, context::PeerContext, greeting::Greeting};
 
-/// Checks the senders of the node with this Raft id, once they have followed the `known` members.
+/// Checks the Raft senders of the node with this Raft id, once they have been updated for the `known` members.
 pub(super) fn check_senders(
     context: &PeerContext,
     raft_id: u64,
@@ -23,13 +23,17 @@ pub(super) fn check_senders(
     for id in known.raft_ids().chain(greeted.keys().copied()).chain(senders.keys().copied()) {
         let member = if id > known.last_raft_id() { greeted.get(&id) } else { known.get(id) };
         let is_peer = id != raft_id && member.is_some_and(|member| member.node != own);
-        assert_eq!(senders.contains_key(&id), is_peer, "exactly the members at other nodes have senders");
+        assert_eq!(
+            senders.contains_key(&id),
+            is_peer,
+            "a sender must exist for exactly the members on other nodes"
+        );
     }
 
     let answers = context.liveness.answers.borrow();
     assert!(
         answers.keys().all(|id| senders.contains_key(id)),
-        "no client waits for the answer of a removed member"
+        "a removed member must have no entry in the liveness answers"
     );
 }
 
@@ -42,12 +46,15 @@ pub(super) fn check_accepted(context: &PeerContext, hello: &Hello) {
     let sender = hello.member();
     assert!(
         processes.is_admitted(&sender, hello.from.incarnation),
-        "an accepted process stands for its member"
+        "a process whose handshake was accepted must be admitted for its member"
     );
-    assert!(addresses.greeted.contains_key(&sender), "an accepted process has an address");
+    assert!(
+        addresses.greeted.contains_key(&sender),
+        "a process whose handshake was accepted must have a known address"
+    );
     assert!(
         hello.raft_id.is_none_or(|id| greeted.get(&id) == Some(&sender)),
-        "an accepted member can be answered"
+        "the Raft id of an accepted handshake must map to its sender"
     );
     if let Some(members) = hello.members() {
         check_learned(&addresses, members);
@@ -56,12 +63,15 @@ pub(super) fn check_accepted(context: &PeerContext, hello: &Hello) {
     let directories_of = |node: u64| addresses.greeted.keys().filter(|member| member.node == node).count();
     assert!(directories_of(context.hello().from.node) > 0, "a node knows its own address");
     for member in greeted.values() {
-        assert!(directories_of(member.node) > 0, "a greeting takes no address from another node");
+        assert!(directories_of(member.node) > 0, "a handshake must not remove the address of another node");
 
         let is_only_directory = directories_of(member.node) == 1 && addresses.greeted.contains_key(member);
         if is_only_directory && addresses.members().raft_id(member.node, member.directory).is_some() {
             // No process has the nil incarnation, so any process replaces it.
-            assert!(processes.is_replaced(member, Uuid::nil()), "a member that has greeted keeps a process");
+            assert!(
+                processes.is_replaced(member, Uuid::nil()),
+                "a member that has completed a handshake must keep a known process"
+            );
         }
     }
 }
@@ -69,11 +79,11 @@ pub(super) fn check_accepted(context: &PeerContext, hello: &Hello) {
 pub(super) fn check_learned(addresses: &Addresses, seen: &Members) {
     assert!(
         addresses.members().last_raft_id() >= seen.last_raft_id(),
-        "addresses come from the newest members"
+        "addresses must come from the newest known membership"
     );
 }
 
-/// Checks where a node that has not greeted is dialed after an attempt at the `failed` address.
+/// Checks which address is tried next for a node without a completed handshake, after an attempt at the `failed` address.
 pub(super) fn check_next_address(addresses: &Addresses, node: u64, failed: &Endpoint) {
     let stated = addresses.stated(node);
     let next = addresses.choose(node, None, Some(failed.clone()));
@@ -93,5 +103,5 @@ pub(super) fn check_round_trip(greeting: &Greeting) {
             && decoded.company == greeting.company
             && decoded.is_question == greeting.is_question
     });
-    assert!(is_same, "a greeting decodes to what was encoded");
+    assert!(is_same, "a handshake message must decode to the value that was encoded");
 }

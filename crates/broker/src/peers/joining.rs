@@ -1,4 +1,5 @@
-//! Joins the quorum: exchanges Hellos with the voters and the bootstrap servers, and executes the decisions of [`Founding`].
+//! Joins the quorum: exchanges Hellos with the voters and the bootstrap servers, and executes the decisions of the bootstrap
+//! state machine, [`Founding`].
 
 use std::{collections::BTreeSet, io, sync::Arc};
 
@@ -22,12 +23,12 @@ use super::{
     greeting::{Answer, Greeting, Refusal},
 };
 
-/// Pause between two questions to the same voter.
+/// The pause between two handshake attempts with the same voter.
 const ASK_PAUSE: Duration = Duration::from_millis(50);
-/// Pause between two log messages about what the start waits for, or about refused nodes.
+/// The minimum time between two log messages about what the startup waits for, or about rejected nodes.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Whom a question is for.
+/// The target of a handshake attempt.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Target {
     Voter(u64),
@@ -35,7 +36,7 @@ enum Target {
     Server(usize),
 }
 
-/// A question to an endpoint, with its answer.
+/// A handshake attempt in flight, which yields its target, its endpoint and the response.
 type Asked = BoxFuture<'static, (Target, Endpoint, io::Result<Hello>)>;
 
 /// Asks other nodes, and decides how this node takes part in the quorum.
@@ -46,21 +47,21 @@ pub(crate) struct Joining {
     /// `controller.quorum.bootstrap.servers`
     servers: Vec<Endpoint>,
     asked: FuturesUnordered<Asked>,
-    /// The targets in `asked`. Each is asked one question at a time, so that its answers come in their order.
+    /// The targets in `asked`. Each has at most one attempt in flight, so that its responses arrive in order.
     unanswered: BTreeSet<Target>,
     /// Voters that had to be asked, and have no known address.
     without_address: BTreeSet<u64>,
-    /// A bootstrap server at which this node has answered itself.
+    /// A bootstrap server that turned out to be this node itself.
     own_server: Option<Endpoint>,
-    /// The last reason for which a node has taken this process for a stranger.
+    /// The last reason for which a node has rejected this process as an unknown peer.
     refusal: Option<String>,
     /// Limits the warnings about refusals. A refused node asks again after each [`ASK_PAUSE`].
     refusal_warnings: LogLimit,
 }
 
-/// How the node takes part.
+/// The outcome of joining the quorum.
 pub(crate) enum Joined {
-    /// The node is a member with these founders, under this Raft id.
+    /// The node is a member of the cluster with these initial voters, under this Raft id.
     Member { founders: Founders, raft_id: u64 },
     /// The node's metadata log is missing, and with it its votes: the data directory needs a new id.
     LogMissing,
@@ -92,7 +93,7 @@ impl Joining {
         }
     }
 
-    /// Waits until it is decided how this node takes part, without a time limit.
+    /// Waits, without a timeout, until it is decided how this node joins the quorum.
     pub async fn join(&mut self) -> Joined {
         let mut obstacle_lines = LogLimit::delayed(LOG_INTERVAL, clock::now());
         loop {
@@ -134,7 +135,8 @@ impl Joining {
         }
     }
 
-    /// Notes an error, if the node at `endpoint` takes this process for a stranger. Returns the end of the start, if that follows.
+    /// Records an error if it says that the node at `endpoint` rejects this process as an unknown peer. Returns the final outcome
+    /// if the rejection must end the startup.
     fn refused(&mut self, endpoint: &Endpoint, error: &io::Error) -> Option<Joined> {
         let Refusal { reason, is_copy } = Refusal::of(error)?;
         if *is_copy && self.context.addresses.borrow().is_stated(endpoint) {
@@ -146,15 +148,16 @@ impl Joining {
         None
     }
 
-    /// Notes what the outcome of a question says about addresses. Returns the answer, unless there is none of another process.
+    /// Updates the known addresses from the outcome of a handshake attempt. Returns the response as an event, or `None` if no
+    /// other process has responded.
     fn answered(&mut self, target: Target, endpoint: Endpoint, hello: Option<Hello>) -> Option<Event> {
         self.unanswered.remove(&target);
         let own = self.founding.hello();
         let asked = match target {
             Target::Voter(node) => node,
             Target::Server(_) if hello.as_ref()?.from.incarnation == own.from.incarnation => {
-                // This node founds no cluster just because it has answered itself: the name may also lead to other nodes, as
-                // that of a load balancer does.
+                // Reaching itself is no reason for this node to bootstrap a cluster: the name may also lead to other nodes, as a
+                // load balancer's does.
                 self.own_server = Some(endpoint);
                 return None;
             }
@@ -187,8 +190,9 @@ impl Joining {
         if let Some(Endpoint { host, port }) = &self.own_server {
             let node = self.founding.hello().from.node;
             texts.push(format!(
-                "the bootstrap server {host}:{port} is this node. If it is to begin a new cluster, set \
-                 controller.quorum.voters={node}@{host}:{port}, or add CONTROLLER://{host}:{port} to advertised.listeners"
+                "the bootstrap server {host}:{port} is this node. To bootstrap a new cluster with it, set \
+                 controller.quorum.voters={node}@{host}:{port}, or add CONTROLLER://{host}:{port} to \
+                 advertised.listeners"
             ));
         }
         warn!("this node is not in the metadata quorum yet: {}", texts.join("; "));
@@ -261,7 +265,7 @@ impl Joining {
                 }
                 Action::Admit(from) => {
                     let member = Member { node: from.node, directory: from.directory };
-                    // The newcomer asks again.
+                    // If the queue is full, the new node retries.
                     let _ = self.context.incoming.try_send(Incoming::Admit(member));
                 }
                 _ => {}
@@ -285,7 +289,7 @@ impl Joining {
 
     /// Answers greetings for as long as the quorum runs.
     pub async fn answer_greetings(mut self, mut members: watch::Receiver<Members>) {
-        // Nothing polls the open questions from here on, so they would keep their sockets for ever.
+        // Drop the handshake attempts in flight. Nothing polls them from here on, so they would keep their sockets forever.
         self.asked.clear();
         loop {
             let known = members.borrow_and_update().clone();

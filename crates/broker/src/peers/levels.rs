@@ -1,4 +1,4 @@
-//! The feature level between nodes: whom this node accepts, and at which level a new cluster begins.
+//! Feature level negotiation between nodes: which nodes this one accepts, and at which level a new cluster starts.
 //!
 //! A new cluster begins at the highest level that all initial voters support. It begins at level 1 in one
 //! rare case: one voter stays silent during the bootstrap, and all the others restart.
@@ -16,7 +16,8 @@ use norn_quorum::{
 };
 use tokio::sync::watch;
 
-/// How long a node that has not heard all founders leaves the new cluster's first request to one that has.
+/// How long a node that has not heard from all initial voters waits, so that a node that has can send the new cluster's first
+/// request.
 const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Compares the feature levels of other nodes with those of this node and its cluster.
@@ -33,7 +34,8 @@ impl Levels {
         Levels { own: own.protocol, image, heard }
     }
 
-    /// The versions that this node speaks now. A build without the cluster's level has none of them, and so gets no vote.
+    /// Returns the protocol versions that this node speaks now. A build that does not support the cluster's level shares none of
+    /// them, and so cannot become a voter.
     pub(super) fn protocol(&self) -> ProtocolVersions {
         ProtocolVersions { min: self.own.min.max(self.image.borrow().feature_level().0), ..self.own }
     }
@@ -47,8 +49,8 @@ impl Levels {
         }
     }
 
-    /// The highest level that all founders support, for a cluster that is not formed yet. Each founder has heard all others, unless
-    /// it was restarted since. One that stays silent may have any build.
+    /// Returns the highest level that all initial voters support, for a cluster that is not formed yet. Each initial voter has
+    /// heard from all others, unless it has restarted since. A voter that stays silent may run any build.
     pub async fn of_founders(&self, quorum: &Quorum) -> FeatureLevel {
         let founders: Vec<u64> = quorum.members().borrow().founders().keys().copied().collect();
         let common = || {

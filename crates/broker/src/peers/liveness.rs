@@ -23,25 +23,25 @@ use uuid::Uuid;
 
 use crate::status::Reachability;
 
-/// How long a process may take to answer that it runs. One that hangs is not waited for any longer.
+/// How long to wait for a process to answer a liveness ping. A hung process delays a request no longer than this.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(50);
-/// Clients cause one ping in this time on average, however many ask and however large the cluster is.
+/// The average spacing of client-triggered pings, regardless of the number of clients and the size of the cluster.
 const PING_SPACING: Duration = Duration::from_millis(25);
-/// How many questions may follow each other at once after a quiet time, as when a node has ended.
+/// The number of ping rounds that may follow each other immediately after a quiet period, such as when a node has died.
 const BURST: u32 = 16;
 
-/// The last question whether the other processes run.
+/// The latest round of liveness pings to the other processes.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Question {
     pub number: u64,
     /// The deadline for the answers.
     open_until: Option<Instant>,
-    /// When all questions so far would have been asked at the average rate.
+    /// The rate limiter's state: the time by which all rounds so far would have been sent at the average rate.
     paced_until: Option<Instant>,
 }
 
 impl Question {
-    /// Becomes the next question to this number of processes, unless that would exceed the rate.
+    /// Starts the next round of pings to this number of processes, unless that would exceed the rate limit.
     fn ask(&mut self, processes: usize, now: Instant) -> bool {
         let cost = PING_SPACING * u32::try_from(processes).unwrap_or(u32::MAX / BURST);
         let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + cost;
@@ -54,7 +54,7 @@ impl Question {
     }
 }
 
-/// Since when each of these processes cannot be reached, by node id and incarnation.
+/// The time since which each process has been unreachable, by node id and incarnation.
 pub(crate) type LostProcesses = BTreeMap<(u64, Uuid), Instant>;
 
 /// The tasks of the connections update this state. The controller's handle reads it for Metadata and FindCoordinator.
@@ -63,15 +63,15 @@ pub(crate) struct Liveness {
     /// Processes whose connections have ended or were refused, and that this node has not reached since.
     lost: watch::Sender<LostProcesses>,
     question: watch::Sender<Question>,
-    /// The last question that each member of the quorum has answered, by Raft id, until an attempt to connect to it fails. A node has
-    /// several if its disk was replaced.
+    /// The last ping round that each quorum member has answered, by Raft id. An entry is removed when a connection attempt fails.
+    /// A node has several entries if its disk was replaced.
     pub(super) answers: watch::Sender<BTreeMap<u64, u64>>,
-    /// Which connections are open, of Raft and of replication.
+    /// Tracks which Raft and replication connections are open.
     pub reachability: Reachability,
 }
 
 impl Liveness {
-    /// The processes that may have ended, and all changes of them.
+    /// Subscribes to the set of processes that may have died.
     pub fn lost_processes(&self) -> watch::Receiver<LostProcesses> {
         self.lost.subscribe()
     }
@@ -79,7 +79,7 @@ impl Liveness {
     /// Pings all connected processes. Returns once each has answered or become unreachable, or after a timeout. The connections
     /// of a dying process close one by one, so a client may notice its end before this node does.
     ///
-    /// Above a fixed rate nobody is pinged, and the caller shares the last question.
+    /// Above a fixed rate no pings are sent, and the caller waits for the latest round instead.
     pub async fn ask_all(&self) {
         let processes = self.answers.borrow().len();
         let now = clock::now();
@@ -93,12 +93,12 @@ impl Liveness {
         let _ = wait(|| "other nodes to answer that they run".into(), all).await;
     }
 
-    /// Questions for the other processes.
+    /// Subscribes to new ping rounds.
     pub(super) fn questions(&self) -> watch::Receiver<Question> {
         self.question.subscribe()
     }
 
-    /// The process of this member, at this node, has accepted a connection after this question.
+    /// Records that this member's process has accepted a connection, which also answers the ping round `question`.
     pub(super) fn connected(&self, raft_id: u64, node: u64, question: u64) {
         self.lost.send_if_modified(|lost| {
             let before = lost.len();
@@ -114,15 +114,15 @@ impl Liveness {
         });
     }
 
-    /// The connection to the process has ended. The node may have another process by now: the next attempt to connect finds
-    /// out.
+    /// Records that the connection to the process has ended. The node may have a new process by now, which the next connection
+    /// attempt reveals.
     pub(super) fn disconnected(&self, node: u64, incarnation: Uuid) {
         self.lost.send_modify(|lost| {
             lost.insert((node, incarnation), clock::now());
         });
     }
 
-    /// Nobody accepts connections at the node's address, so this process, the last one that is known there, has ended.
+    /// Records that connections to the node's address are refused, so the last process known there has died.
     pub(super) fn refused(&self, node: u64, incarnation: Uuid) {
         self.lost.send_if_modified(|lost| {
             let before = lost.len();
@@ -131,7 +131,7 @@ impl Liveness {
         });
     }
 
-    /// The member is not asked any more.
+    /// Stops pinging this member.
     pub(super) fn removed(&self, raft_id: u64) {
         self.answers.send_modify(|answers| {
             answers.remove(&raft_id);

@@ -14,7 +14,7 @@ use super::{context::PeerContext, raft_sender};
 /// Messages in the queue of one member. When it is full, Raft's further messages are dropped, and Raft sends them again.
 const QUEUE_LEN: usize = 256;
 
-/// Runs until the quorum ends. `raft_id` is that of this node.
+/// Starts and stops senders as the membership changes, until the quorum ends. `raft_id` is this node's Raft id.
 pub(crate) async fn follow_members(
     raft_id: u64,
     queues: PeerQueues,
@@ -29,7 +29,7 @@ pub(crate) async fn follow_members(
         let newer = greeted.borrow_and_update().clone().split_off(&(known.last_raft_id() + 1));
         let mut peers: BTreeMap<u64, Member> =
             known.raft_ids().filter_map(|id| Some((id, known.get(id)?.clone()))).chain(newer).collect();
-        // The node's former data directories are members until a change of voters.
+        // Skip this node's own former data directories, which remain members until the voters change.
         peers.retain(|id, member| *id != raft_id && member.node != own);
         for gone in senders.keys().copied().filter(|id| !peers.contains_key(id)).collect::<Vec<_>>() {
             queues.remove(gone);
@@ -44,10 +44,10 @@ pub(crate) async fn follow_members(
             let (queue, messages) = mpsc::channel(QUEUE_LEN);
             queues.insert(id, queue);
             let name = format!("raft messages to node {}", member.node);
-            // Its pings show that this process runs, and must not wait for the node's work.
+            // Spawn with priority: the sender's pings show that this process is alive, and must not queue behind other work.
             let sender = task::spawn_urgent(name, raft_sender::run(id, member, messages, context.clone()));
             let replaced = senders.insert(id, sender);
-            debug_assert!(replaced.is_none(), "a member keeps its connection when others change");
+            debug_assert!(replaced.is_none(), "a member must keep its connection when other members change");
         }
 
         norn_env::rescue::inspect(|| super::invariants::check_senders(&context, raft_id, &known, &senders));

@@ -1,12 +1,12 @@
 //! Connections between the nodes of a cluster.
 //!
-//! Each node has one port for all others (`acceptor`). The first four bytes of a connection say what it is for: Raft's
-//! messages, a snapshot of the metadata, the records of partitions, or gRPC. A connection carries data in one direction, from
-//! the node that has opened it, and answers in the other. With TLS, the handshake of `security::tls` comes before all that.
+//! Each node has one port for all other nodes (`acceptor`). The first four bytes of a connection declare its purpose: Raft
+//! messages, a metadata snapshot, partition replication, or gRPC. Data flows from the node that opened the connection, and
+//! responses flow back. With TLS, the handshake of `security::tls` comes first.
 //!
-//! - `joining` decides with the other voters how this node comes into the quorum, and then answers their greetings.
+//! - `joining` decides with the other voters how this node joins the quorum, and then answers their handshakes (*greetings*).
 //! - `addresses` decides where a node is dialed.
-//! - `vetting` tells a member's process from one with a copy of its data, and `processes` remembers the outcome.
+//! - `vetting` distinguishes a member's process from a clone with a copy of its data, and `processes` remembers the outcome.
 //! - Each member of the quorum has a `raft_sender` task with a queue of its own, so that a peer that is slow, silent or down
 //!   delays no other.
 

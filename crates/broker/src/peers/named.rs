@@ -1,7 +1,7 @@
-//! The registered brokers that are known to name their incarnation.
+//! Tracks the registered brokers that are known to send their incarnation id.
 //!
-//! A node before version 0.4 names none, and has to be believed while it is part of the cluster. Once a node's registered
-//! process has named itself, one that does not is a copy of that node with an older build.
+//! A node before version 0.4 sends none, and must be trusted while it is part of the cluster. Once a node's registered process
+//! has sent its incarnation, a process that does not is a clone of that node with an older build.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,7 +9,7 @@ use norn_core::metadata::Image;
 use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::{BrokerEpoch, NodeId};
 
-/// The last registration of each node whose process has named itself. Clones share them.
+/// The last broker epoch of each node whose process has sent its incarnation. Clones share the map.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NamedBrokers(Arc<Mutex<BTreeMap<NodeId, BrokerEpoch>>>);
 
@@ -27,7 +27,7 @@ impl NamedBrokers {
         self.epochs().get(&node) == Some(&epoch)
     }
 
-    /// Whether each broker but the `own` one names itself, so that none of them makes a call without a name.
+    /// Returns whether every broker except `own` is known to send its incarnation, so that none of them makes anonymous calls.
     pub fn are_all(&self, image: &Image, own: NodeId) -> bool {
         image.brokers().all(|broker| broker.node == own || self.contains(broker.node, broker.epoch))
     }

@@ -1,6 +1,7 @@
-//! Which process stands for each member of the quorum. Pure.
+//! Tracks which process currently represents each member of the quorum. It has no I/O.
 //!
-//! A copy of a data directory has all ids of its original. Only the incarnation, which each process draws anew, tells the two apart.
+//! A copy of a data directory has all the ids of its original. Only the incarnation, a random id that each process generates,
+//! distinguishes the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,26 +16,27 @@ pub(super) struct Processes(BTreeMap<Member, Process>);
 #[derive(Debug)]
 struct Process {
     incarnation: Uuid,
-    /// Where the process has answered, until a connection to it ends or fails.
+    /// The address at which the process has responded. Cleared when a connection to it ends or fails.
     reached_at: Option<Endpoint>,
 }
 
-/// What a greeting says of the other nodes. It shows whether its sender belongs to a copy of the cluster.
+/// The sender's view of the other nodes, as included in a handshake. It reveals whether the sender belongs to a clone of the
+/// cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Company {
     /// The incarnations that the sender reaches.
     pub reached: BTreeMap<Member, Uuid>,
-    /// Where the sender's settings expect nodes that it does not reach, and that its metadata know at other addresses.
+    /// The addresses that the sender's settings have for nodes that it cannot reach, where its metadata has different addresses.
     pub expected: BTreeMap<u64, Endpoint>,
     /// The node ids in the sender's `controller.quorum.voters`.
     pub listed: BTreeSet<u64>,
-    /// Whether a node at the greeted address has already seen the sender's original run beside it.
+    /// Whether the node at the target address has already seen the sender and its original run at the same time.
     pub is_known_copy: bool,
     /// The epoch of each registration in the sender's metadata, by node id. Older builds send none.
     pub broker_epochs: Option<BTreeMap<i32, i64>>,
 }
 
-/// What a question at a member's address has shown, compared with the process that a greeting names.
+/// The result of probing a member's address, compared with the process that a handshake names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Found {
     Same,
@@ -46,7 +48,8 @@ pub(super) enum Found {
 }
 
 impl Processes {
-    /// Lets this process stand for the member. Of a node's data directories that are no members, only the latest is kept.
+    /// Admits this process as the member's current one. Of a node's data directories that are not members, only the latest is
+    /// kept.
     pub fn admit(&mut self, member: &Member, incarnation: Uuid, members: &Members) {
         if !self.is_admitted(member, incarnation) {
             let is_member = |other: &Member| members.raft_id(other.node, other.directory).is_some();
@@ -74,12 +77,12 @@ impl Processes {
         self.0.get(member).is_some_and(|process| process.incarnation == incarnation)
     }
 
-    /// Whether another process than this one stands for the member.
+    /// Returns whether a process other than this one represents the member.
     pub fn is_replaced(&self, member: &Member, incarnation: Uuid) -> bool {
         self.0.get(member).is_some_and(|process| process.incarnation != incarnation)
     }
 
-    /// The member that an admitted process of the node stands for.
+    /// Returns the member that an admitted process of the node represents.
     pub fn member_of(&self, node: u64, incarnation: Uuid) -> Option<&Member> {
         let found =
             self.0.iter().find(|(member, process)| member.node == node && process.incarnation == incarnation);
@@ -114,12 +117,12 @@ impl Processes {
     }
 }
 
-/// Why a question got no answer.
+/// The reason why a probe got no response.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Silence {
     /// No process listens at the address.
     Refused,
-    /// The process may be busy, frozen or gone with its machine.
+    /// The process may be busy or frozen, or its machine may be down.
     Open,
 }
 

@@ -15,14 +15,14 @@ use super::{
     greeting::{Answer, Greeting},
 };
 
-/// After this silence the connection counts as lost. A sender pings far more often.
+/// The connection counts as lost if no byte arrives for this long. A sender pings far more often.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// While a long frame arrives, the last confirmation is repeated this often, so that the sender sees the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a stranger waits for its refusal at least. Each attempt costs questions to other nodes.
+/// The minimum delay before an unknown peer gets its rejection, because each attempt triggers probes to other nodes.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(500);
 
-/// Reads the greeting and answers it. `None` if this node refuses the other.
+/// Reads the handshake and responds to it. Returns `None` if this node rejects the other.
 pub(super) async fn greeted(
     source: &mut FrameSource,
     sink: &mut FrameSink,
@@ -69,12 +69,12 @@ pub(super) async fn run(
         }
         if from.protocol.max < context.levels.protocol().min {
             return Err(io::Error::other(
-                "the cluster's feature level has risen above that of the node's build",
+                "the cluster's feature level is now higher than the node's build supports",
             ));
         }
         if raft_id.is_some_and(|raft_id| context.has_removed(raft_id)) {
-            // The node learns of it from the answer to its next greeting.
-            return Err(io::Error::other("the node's data directory is no member any more"));
+            // The node learns of its removal from the response to its next handshake.
+            return Err(io::Error::other("the node's data directory is no longer a member of the quorum"));
         }
         context.check_present(&member, from.incarnation)?;
         confirmed_at = clock::now();
@@ -98,7 +98,7 @@ pub(super) async fn run(
             }
         }
 
-        // A node that does not hear the leader asks for votes, and has old metadata.
+        // Report only followers: a node that does not hear from the leader requests votes, and has stale metadata.
         if follows {
             context.report(PeerReport::Heard { node: from.node, incarnation: from.incarnation });
         }

@@ -26,11 +26,12 @@ use super::{
 };
 use crate::backoff::Backoff;
 
-/// The least time that the peer may take to confirm, whatever the settings say. It confirms parts of a long frame more often.
+/// The minimum acknowledgement timeout, regardless of the settings. The peer acknowledges progress on a large frame more often
+/// than this.
 const CONFIRM_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// An idle connection sends a ping after this time. So both ends notice when it is broken, and a controller sees that this process runs.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// From this length on, a frame is not sent again while it is on its way.
+/// A frame of at least this length is not sent again while an identical one is in flight.
 const LONG_FRAME_BYTES: usize = 16 << 10;
 /// The messages that are written together.
 const MESSAGES_PER_WRITE: usize = 64;
@@ -59,14 +60,14 @@ pub(super) async fn run(
         };
         if has_ended {
             connected = None;
-            // The quorum takes it in soon, or is busy with other messages of its members.
+            // If the queue is full, the quorum is busy with other messages from its members, and the notice is dropped.
             let _ = context.incoming.try_send(Incoming::Ended { raft_id });
         }
 
         let error = match attempt {
             Ok((incarnation, source, sink)) => {
                 norn_env::sometimes!("connected for Raft");
-                debug!(node, "connected for Raft's messages");
+                debug!(node, "opened the Raft connection");
                 shown.show(|| []);
                 connected = Some(incarnation);
                 backoff = Backoff::default();
@@ -96,12 +97,12 @@ pub(super) async fn run(
         reach.failed(&error);
         norn_env::rescue::inspect(|| invariants::check_disconnected(&context, raft_id, &member, &error));
         shown.show(|| [("connections to open", 1)]);
-        debug!(node, "no connection for Raft's messages: {error}");
+        debug!(node, "Raft connection failed: {error}");
         backoff.pause("connect", Awaited::Peer(node as i32)).await;
     }
 }
 
-/// Connects to the member. Another data directory than the member's has another Raft id.
+/// Connects to the member. The peer must have the member's data directory, since any other directory has a different Raft id.
 async fn connect(member: &Member, context: &PeerContext) -> io::Result<(Uuid, FrameSource, FrameSink)> {
     let endpoint = context.endpoint_of_member(member).ok_or(io::ErrorKind::NotFound)?;
     let connected = greet(member, &endpoint, context).await;
@@ -124,7 +125,7 @@ async fn greet(
     let greeting = context.greeting(endpoint);
     let deadline = clock::now() + GREETING_TIMEOUT;
     let (answer, source, sink) = greeting.send(&context.transport, endpoint, Purpose::Raft, deadline).await?;
-    // The other node's reason, which counts only if it is of the same cluster.
+    // Work out why the other node rejected this one. The reason counts only if that node belongs to the same cluster.
     let removal = match answer.hello.accept(&greeting.hello) {
         Err(HelloError::Ended { .. }) => Some(Incoming::MembershipEnded),
         Err(HelloError::RaftId { raft_id, .. }) if answer.hello.has_removed(raft_id) => {
@@ -140,13 +141,15 @@ async fn greet(
 
     let from = &answer.hello.from;
     if !answer.is_accepted || from.node != member.node || from.directory != member.directory {
-        return Err(io::Error::other("another node or data directory answers, or it refuses this one"));
+        return Err(io::Error::other(
+            "a different node or data directory responded, or the peer refuses this one",
+        ));
     }
     context.admit(&answer.hello, Some(endpoint.clone()));
     Ok((from.incarnation, source, sink))
 }
 
-/// What the process on the other end has confirmed. It counts the frames that it has received.
+/// The transport acknowledgements of one connection. The peer acknowledges with the number of frames that it has received.
 #[derive(Default)]
 struct Confirmations {
     /// How long the peer may take to confirm a frame or a part of it. After that its process or the network counts as hanging, and
@@ -154,9 +157,9 @@ struct Confirmations {
     timeout: Duration,
     sent: u64,
     confirmed: u64,
-    /// When the connection counts as ended, unless the process confirms more before.
+    /// The deadline for the next acknowledgement, after which the connection counts as lost.
     deadline: Option<Instant>,
-    /// A question whether the process runs, and the frame that asks it.
+    /// The unanswered liveness ping, as its round number and its frame number.
     question: Option<(u64, u64)>,
     /// The last long frame and its number, until it is confirmed.
     long_frame: Option<(Bytes, u64)>,
@@ -166,7 +169,8 @@ impl Confirmations {
     /// Adds a frame to those that are sent, and awaits its confirmation.
     fn send(&mut self, frame: Bytes, sink: &mut FrameSink) {
         if frame.len() >= LONG_FRAME_BYTES {
-            // Raft repeats entries at each answer to a heartbeat. Behind a long frame on a slow link, hundreds of those come at once.
+            // Skip duplicates. Raft resends entries on every heartbeat response, and behind a large frame on a slow link hundreds
+            // of those arrive at once.
             if self.long_frame.as_ref().is_some_and(|(on_its_way, _)| *on_its_way == frame) {
                 return;
             }
@@ -177,7 +181,7 @@ impl Confirmations {
         self.deadline.get_or_insert_with(|| clock::now() + self.timeout);
     }
 
-    /// Handles a confirmation. Returns the number of the question that it answers, if any.
+    /// Handles an acknowledgement. Returns the number of the ping round that it answers, if any.
     fn received(&mut self, confirmation: &[u8]) -> io::Result<Option<u64>> {
         let count = confirmation.try_into().map_err(|_| io::ErrorKind::InvalidData)?;
         self.confirmed = u64::from_be_bytes(count);
@@ -216,7 +220,8 @@ async fn carry(
                 if let Some(question) = confirmations.received(&confirmation?)? {
                     context.liveness.answered(raft_id, question);
                 }
-                // While a long frame crosses a slow link, the process's own pings may be stuck behind their confirmations.
+                // Acknowledgements also count as a sign of life: while a large frame crosses a slow link, the peer's own pings
+                // may be stuck waiting for theirs.
                 if next_report <= clock::now() {
                     next_report = clock::now() + SESSION_TICK;
                     context.check_present(member, incarnation)?;
@@ -226,7 +231,7 @@ async fn carry(
             // Confirmations are read meanwhile: they tell whether a write that takes long makes progress.
             flushed = sink.flush(), if !is_flushed => flushed?,
             Ok(()) = questions.changed(), if confirmations.question.is_none() => {
-                // A later question needs a later answer.
+                // Send a new ping, because an earlier acknowledgement must not answer a later round.
                 let question = questions.borrow_and_update().number;
                 confirmations.send(Bytes::new(), &mut sink);
                 confirmations.question = Some((question, confirmations.sent));

@@ -1,4 +1,4 @@
-//! What the answers of other nodes say about a recovery from a lost majority.
+//! Uses other nodes' handshake responses to detect a disaster recovery from a lost majority.
 
 use futures::future::join_all;
 use norn_core::metadata::Endpoint;
@@ -23,7 +23,7 @@ impl PeerContext {
     }
 }
 
-/// Asks each of `others` once who it is, in the name of the node at `own`. Returns the answers.
+/// Sends one identity probe to each of `others`, on behalf of the node at `own`. Returns the responses.
 pub(crate) async fn greet_once(
     transport: &PeerTransport,
     hello: Hello,

@@ -24,7 +24,7 @@ use tracing::{error, warn};
 use super::{addresses::Addresses, connection::Purpose, context::GREETING_TIMEOUT, greeting::Greeting};
 use crate::{config, error::BrokerError, security::tls::PeerTransport};
 
-/// Pause between two rounds of questions to the voters.
+/// The pause between two rounds of probes to the voters.
 const ASK_PAUSE: Duration = Duration::from_millis(200);
 /// Pause between two warnings while there is no majority.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -44,7 +44,7 @@ pub(crate) async fn renew_log(
     let mut warnings = LogLimit::new(LOG_INTERVAL);
     let mut addresses = Addresses::new(settings);
     loop {
-        // A new one for each round, so that only voters count that run at the same time.
+        // Use a new state machine for each round, so that only voters that run at the same time are counted.
         let stated = settings.voters.keys().map(|node| *node as u64).collect();
         let mut founding = Founding::new(own.clone(), stated, LogAtStart::Missing);
         let decided = ask_voters(&mut founding, settings, transport, &mut addresses).await;
@@ -78,7 +78,8 @@ pub(crate) async fn renew_log(
         format!(" The former files are in {root}/{name}; remove them when they are no longer needed.")
     });
     warn!(
-        "this node copies a new metadata log from the quorum, and joins it under a new Raft id. The logs of its partitions stay.{}",
+        "this node copies a new metadata log from the quorum, and joins it under a new Raft id. Its \
+         partition logs are kept.{}",
         kept.unwrap_or_default()
     );
     Ok(())

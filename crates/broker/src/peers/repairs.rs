@@ -34,10 +34,15 @@ impl MetadataRepairs {
 impl Collector for MetadataRepairs {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let counters = [
-            ("norn_metadata_log_repairs", "Corrupt or missing metadata logs that were copied anew from the quorum", &self.logs),
+            (
+                "norn_metadata_log_repairs",
+                "Corrupt or missing metadata logs that were restored from the quorum",
+                &self.logs,
+            ),
             (
                 "norn_metadata_snapshot_repairs",
-                "Times that a metadata snapshot was unreadable when another node needed it, and was written anew",
+                "Metadata snapshots that were rewritten because they were unreadable when another node \
+                 needed them",
                 &self.snapshots,
             ),
         ];

@@ -1,5 +1,5 @@
-//! Copies a snapshot of the metadata to a member that lags: the message that names it, its file, and an empty frame. The
-//! receiver confirms once the file is verified and durable, and its quorum has the message.
+//! Sends a metadata snapshot to a lagging member: first the Raft message that names it, then its file, then an empty frame. The
+//! receiver acknowledges once the file is verified and durable, and its quorum has the message.
 
 use std::{
     io,
@@ -23,7 +23,7 @@ use super::{
 const CHUNK_BYTES: u64 = 256 << 10;
 /// How long the receiver may take from the last byte to its confirmation, and the sender from one byte to the next.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// The delay before a sender learns that its snapshot was not stored, since it sends the snapshot again at once.
+/// The delay before a sender learns that its snapshot was not stored. It slows down the sender, which retries immediately.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) async fn send(
@@ -47,12 +47,15 @@ pub(super) async fn send(
     }
 }
 
-/// Has the quorum write a new snapshot from its memory, if the file is the reason.
+/// Handles a snapshot that could not be opened. If the file is unreadable, asks the quorum to write a new snapshot from memory.
 async fn not_opened(error: &QuorumError, message: RaftMessage, context: &PeerContext) {
     if !error.is_unreadable_snapshot() {
         return debug!("a snapshot of the metadata was not sent: {error}");
     }
-    warn!("this node writes a new snapshot of the metadata, check its disk: {}", error.without_remedy());
+    warn!(
+        "the metadata snapshot is unreadable, so this node writes a new one; check its disk: {}",
+        error.without_remedy()
+    );
     context.repairs.count_unreadable_snapshot();
     // If the quorum is busy, the next attempt to send the snapshot reports it again.
     if context.incoming.try_send(Incoming::SnapshotUnreadable(message)).is_err() {
@@ -72,7 +75,7 @@ async fn try_send(
     let (answer, mut source, mut sink) =
         context.greeting(&endpoint).send(&context.transport, &endpoint, Purpose::Snapshot, deadline).await?;
     if !answer.is_accepted || answer.hello.from.directory != member.directory {
-        return Err(io::Error::other("another data directory answers"));
+        return Err(io::Error::other("the peer has a different data directory than expected"));
     }
     sink.push(message.encode());
 
@@ -104,7 +107,10 @@ pub(super) async fn receive(
     if let Err(error) = stored {
         let reason = error.downcast_ref().map_or_else(|| error.to_string(), QuorumError::without_remedy);
         let node = greeting.hello.from.node;
-        warn!("a snapshot of the metadata could not be received from node {node}, and replaces nothing: {reason}");
+        warn!(
+            "a snapshot of the metadata could not be received from node {node}, so the local metadata is \
+             unchanged: {reason}"
+        );
         clock::sleep(FAILURE_PAUSE).await;
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! Starts the connections to other nodes in three steps: opens this node's port, joins or founds the quorum, and starts the
+//! Starts the connections to other nodes in three steps: opens this node's port, joins or bootstraps the quorum, and starts the
 //! quorum.
 
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(crate) struct PeerSetup<'a> {
     pub image: watch::Receiver<Arc<Image>>,
 }
 
-/// A node that takes part in the quorum, which does not run yet.
+/// A node that has joined the quorum, but has not started Raft yet.
 pub(crate) struct JoinedPeers {
     context: Arc<PeerContext>,
     joining: Joining,
@@ -101,8 +101,8 @@ pub(crate) async fn join<S: StateMachine>(
     }
 }
 
-/// The port that the members have for this node, if the settings allow any and that one is free. If all nodes took new ports at a
-/// restart, none would find another.
+/// Returns the port that the membership stores for this node, if the settings allow any port and that one is free. If all nodes
+/// took new ports at a restart, none would find the others.
 fn former_port(settings: &config::Quorum, own: &Hello) -> Option<(Port, config::Listener)> {
     if !settings.takes_any_port {
         return None;

@@ -1,4 +1,4 @@
-//! Logs and counts the refusals of processes that have this cluster's ids, but are not its present nodes.
+//! Logs and counts rejected unknown peers (*strangers*): processes that have this cluster's ids, but are not its current nodes.
 
 use std::{
     fmt::{self, Display},
@@ -40,7 +40,7 @@ impl Strangers {
         self.0.lock()
     }
 
-    /// Notes that a process was refused which claims to be this node.
+    /// Records the rejection of a process that claims to be `node`.
     pub fn refused(&self, node: impl Display, reason: impl Display) {
         let mut refusals = self.refusals();
         refusals.count += 1;
@@ -52,7 +52,9 @@ impl Strangers {
 
 impl Collector for Strangers {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
-        let help = "Refused connections and calls of processes that have a node's ids but are not that node, such as copies";
+        let help =
+            "Connections and calls refused because the process has a node's ids but is not that node, \
+             such as a clone";
         let counter = encoder.encode_descriptor("norn_peer_strangers", help, None, MetricType::Counter)?;
         ConstCounter::new(self.refusals().count).encode(counter)
     }

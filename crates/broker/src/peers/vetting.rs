@@ -58,11 +58,11 @@ use super::{
     processes::{Company, Found, Silence},
 };
 
-/// How long each of the two rounds of questions may take. Both fit into the time for a greeting.
+/// The timeout for each of the two rounds of probes. Both rounds fit into the handshake timeout.
 const QUESTION_TIMEOUT: Duration = Duration::from_millis(750);
 
 impl PeerContext {
-    /// The reason to refuse the sender of a greeting, if it is a stranger.
+    /// Returns the reason to reject the sender of a handshake, or `None` if it is not a clone or an unknown peer.
     ///
     /// # Errors
     /// If that cannot be decided yet. The sender tries again.
@@ -71,7 +71,8 @@ impl PeerContext {
         let hello = &greeting.hello;
         let member = hello.member();
         let incarnation = hello.from.incarnation;
-        // A copy must not be told of the original's removal. All other errors reject the sender as another cluster's.
+        // A clone must not learn of the original's removal, so it is vetted despite such errors. All other errors reject the
+        // sender as a node of another cluster.
         let is_ours =
             matches!(own.accept(hello), Ok(()) | Err(HelloError::Ended { .. } | HelloError::RaftId { .. }));
         let is_founding = own.members().is_none() && hello.members().is_none();
@@ -108,8 +109,9 @@ impl PeerContext {
         }
     }
 
-    /// The refusal of a process whose original is down, if its own greeting shows that it has not just moved. `has_other_peers`: it also
-    /// knows another member that does not run at the address that this node knows.
+    /// Returns the refusal for a process whose original is down, if its own handshake shows that it is a clone and has not merely
+    /// moved. `has_other_peers` says that the sender also knows another member that is not running at the address that this node
+    /// knows.
     fn evident_copy(&self, greeting: &Greeting, has_other_peers: bool) -> Option<Refusal> {
         let own = self.hello().from.node;
         let member = greeting.hello.member();
@@ -119,8 +121,8 @@ impl PeerContext {
             self.addresses.borrow().contradicts(own, &member, &greeting.endpoint, &company.listed);
         let reason = if company.is_known_copy {
             format!(
-                "the process at {host}:{port} has run beside node {} with a copy of its data directory: stop it, or restart it if it is \
-                 to replace that node for good",
+                "the process at {host}:{port} has run at the same time as node {} with a copy of its data \
+                 directory: stop it, or restart it if it is to replace that node permanently",
                 member.node
             )
         } else if has_other_peers && is_contradicted {
@@ -147,7 +149,8 @@ impl PeerContext {
         is_majority && !voters.contains(&own) && addresses.is_displaced(&member, &greeting.endpoint)
     }
 
-    /// The refusal of a process whose metadata lack this node's registration. A voter that only lags is admitted once it has caught up.
+    /// Returns the refusal for a process whose metadata lacks this node's registration. A voter that merely lags is admitted once
+    /// it has caught up.
     ///
     /// # Errors
     /// If the sender has not loaded its metadata yet.
@@ -171,8 +174,8 @@ impl PeerContext {
         Ok(Some(Refusal { reason, is_copy: false }))
     }
 
-    /// Where the member runs as far as this node knows. The settings decide for a process that claims their address, since
-    /// the stored one is that of the original if this node is a copy too.
+    /// Returns the address at which this node believes the member runs. If the process advertises the configured address, that
+    /// one is used: if this node is a clone too, the stored address belongs to the original.
     fn place_of(&self, member: &Member, claims: Option<&Endpoint>) -> Option<Endpoint> {
         let reached = self.processes.borrow().reached_at(member).cloned();
         let stated = claims.filter(|claimed| self.addresses.borrow().stated(member.node) == Some(*claimed));
@@ -247,7 +250,7 @@ impl PeerContext {
     /// Fails if another process has taken the place of this one, whose connections then have to end.
     pub(super) fn check_present(&self, member: &Member, incarnation: Uuid) -> io::Result<()> {
         if self.processes.borrow().is_replaced(member, incarnation) {
-            Err(io::Error::other("another process has taken the node's place"))
+            Err(io::Error::other("another process has replaced this one as that node"))
         } else {
             Ok(())
         }
@@ -267,13 +270,14 @@ impl PeerContext {
         member.is_some_and(|member| !self.addresses.borrow().members().has_ended(&member))
     }
 
-    /// Whether a call that only brokers make may be served, although it names no process.
+    /// Returns whether a broker-only call may be served although it does not identify its process.
     pub fn admits_unnamed_broker(&self) -> bool {
         let own = NodeId(self.hello().from.node as i32);
         let image = self.image.borrow().clone();
         let is_stranger = self.named.are_all(&image, own);
         if is_stranger {
-            self.strangers.refused("(unnamed)", "it has sent a call with an older build than any broker has");
+            self.strangers
+                .refused("(unnamed)", "it sent a call from a build that is older than that of every broker");
         }
         !is_stranger
     }
@@ -299,13 +303,17 @@ impl PeerContext {
         let known = clock::timeout_at(deadline.min(greeted_by), known);
         let is_known = wait(|| format!("the greeting of node {node}"), known).await.is_ok();
         if !is_known && greeted_by <= deadline {
-            self.strangers.refused(node, "it has sent a call, but is neither registered nor admitted here");
+            self.strangers.refused(
+                node,
+                "it sent a call, but is not a registered broker and has not completed a handshake with \
+                 this node",
+            );
         }
         is_known
     }
 }
 
-/// The refusal of a greeting, since `node` runs at this endpoint.
+/// Builds the refusal of a handshake, with the reason that `node` is already running at this endpoint.
 fn refusal(greeting: &Greeting, node: u64, endpoint: &Endpoint) -> Refusal {
     let Endpoint { host, port } = endpoint;
     let sender = greeting.hello.from.node;
@@ -319,8 +327,8 @@ fn refusal(greeting: &Greeting, node: u64, endpoint: &Endpoint) -> Refusal {
         )
     } else {
         format!(
-            "node {node} runs at {host}:{port}, but the process at {from} knows another node {node}, so it belongs to a copy of the \
-             cluster: stop it, or correct its controller.quorum.voters"
+            "node {node} runs at {host}:{port}, but the process at {from} knows a different node {node}, \
+             so it belongs to a copy of the cluster: stop it, or correct its controller.quorum.voters"
         )
     };
     Refusal { reason, is_copy }

@@ -1,4 +1,4 @@
-//! What holds between a connection for Raft's messages and all that the node believes of its peer.
+//! Invariants between a Raft connection and this node's state about the peer.
 //!
 //! Only a simulation checks this: its tasks never run in parallel, and its peers confirm no more than they have received.
 
@@ -18,19 +18,19 @@ pub(super) fn check_connected(context: &PeerContext, peer: &ConnectedPeer<'_>) {
     assert_eq!(
         processes.all_reached().get(peer.member),
         Some(&peer.incarnation),
-        "a connected process counts as reached"
+        "a connected process must be recorded as reached"
     );
     assert_eq!(
         addresses.reached.get(&node),
         processes.reached_at(peer.member),
-        "a node is known at the address where it has answered"
+        "a node's recorded address must be the one at which it responded"
     );
 
-    assert!(!is_lost(context, node), "clients are not kept from a connected node");
+    assert!(!is_lost(context, node), "a connected node must not be marked as lost");
     let unreachable = context.liveness.reachability.unreachable();
     assert!(
         !unreachable.contains_key(&(NodeId(node as i32), Link::Raft)),
-        "health reports no connected node"
+        "a connected node must not be reported as unreachable"
     );
 }
 
@@ -38,17 +38,20 @@ pub(super) fn check_connected(context: &PeerContext, peer: &ConnectedPeer<'_>) {
 pub(super) fn check_disconnected(context: &PeerContext, raft_id: u64, member: &Member, error: &io::Error) {
     assert!(
         context.processes.borrow().reached_at(member).is_none(),
-        "only a connected process counts as reached"
+        "a disconnected process must not be recorded as reached"
     );
 
     let is_lost = is_lost(context, member.node);
     let is_asked = context.liveness.answers.borrow().contains_key(&raft_id);
-    assert!(is_lost || !is_asked, "a process whose connection has ended may have ended too");
+    assert!(
+        is_lost || !is_asked,
+        "a disconnected process that is still probed for liveness must be marked as lost"
+    );
     if error.kind() == io::ErrorKind::ConnectionRefused {
-        assert!(!is_asked, "no client waits for the answer of a process that has ended");
+        assert!(!is_asked, "a process that refuses connections must not be probed for liveness");
         assert!(
             is_lost || context.incarnation_of(member.node).is_none(),
-            "clients are kept from a broker that has ended"
+            "a registered broker that refuses connections must be marked as lost"
         );
     }
 }
@@ -62,21 +65,29 @@ pub(super) fn check_confirmations(
 ) {
     let Confirmations { sent, confirmed, deadline, question, long_frame, .. } = confirmations;
     assert!(confirmed <= sent, "a peer confirms only frames that were sent");
-    assert_eq!(deadline.is_some(), confirmed < sent, "exactly the unconfirmed frames have a deadline");
+    assert_eq!(
+        deadline.is_some(),
+        confirmed < sent,
+        "a deadline must be set if and only if frames are unconfirmed"
+    );
 
     let unconfirmed = confirmed + 1..=*sent;
     if let Some((frame, number)) = long_frame {
         assert!(
             frame.len() >= LONG_FRAME_BYTES && unconfirmed.contains(number),
-            "only a long frame on its way suppresses its repetition"
+            "only a large frame that is still in flight may suppress its duplicates"
         );
     }
 
     if let Some((_, frame)) = question {
-        assert!(unconfirmed.contains(frame), "an open question has a frame on its way");
+        assert!(unconfirmed.contains(frame), "the frame of an unanswered liveness probe must be in flight");
     } else if matches!(questions.has_changed(), Ok(false)) {
         let answered = context.liveness.answers.borrow().get(&raft_id).copied();
-        assert_eq!(answered, Some(questions.borrow().number), "each question is on its way or answered");
+        assert_eq!(
+            answered,
+            Some(questions.borrow().number),
+            "each liveness probe must be in flight or answered"
+        );
     }
 }
 
