@@ -1,6 +1,8 @@
-//! The memory that all connections share for long descriptions. A short request may ask for 64 MiB, and its client need not read them.
+//! The memory that all connections share for large describe and list responses. A small request may ask for 64 MiB, and its
+//! client need not read the response.
 //!
-//! One such response grows at a time. So whoever waits for memory waits only for complete responses, which leave by themselves.
+//! Only one such response grows at a time. So a response that waits for memory waits only for complete responses, which are sent
+//! without needing more.
 
 use norn_env::{
     budget::{Budget, Permit},
@@ -83,7 +85,7 @@ impl Reservation {
         Some(Reservation { turn: None, ..self })
     }
 
-    /// Ends when a write that begins now has taken too long, and another response waits for memory.
+    /// Completes when a write that starts now has taken too long, and another response is waiting for memory.
     pub async fn stalled(&self) {
         clock::idle_for(STALL_MAX).await;
         self.shared.memory.contended().await;

@@ -25,7 +25,7 @@ const REQUEST_BYTES: u64 = 64 << 20;
 /// commits.
 const DATA_BYTES_MIN: u64 = 16 << 20;
 
-/// The patterns of requests that are matched at once. Each keeps a core busy.
+/// The number of request patterns that are matched concurrently. Each keeps a core busy.
 const MATCHING_THREADS: u64 = 1;
 
 /// The memory and thread budgets of a broker's requests. Cheap to clone.
@@ -89,41 +89,43 @@ impl Budgets {
         }))
     }
 
-    /// Small requests until their handlers return. They are only counted and never wait, since a connection has one at a
-    /// time, which bounds their number.
+    /// Returns the budget for small requests, held until their handlers return. They are only counted and never wait, since a
+    /// connection has one at a time, which bounds their number.
     pub fn requests(&self) -> &Budget {
         &self.0.requests
     }
 
-    /// Large requests other than Produce, from when their size is known until their handlers return. Also a Produce whose
-    /// log directory is unknown.
+    /// Returns the budget for large requests other than Produce, held from when their size is known until their handlers return.
+    /// It also covers a Produce whose log directory is unknown.
     pub fn large(&self) -> &Budget {
         &self.0.large
     }
 
-    /// Large Produce requests for the log directory `dir`, from when their size is known, and the records of small ones.
+    /// Returns the budget for Produce data of the log directory `dir`: large requests from when their size is known, and the
+    /// records of small ones.
     pub fn data(&self, dir: usize) -> Option<&Budget> {
         self.0.data.get(dir).map(|(_, budget)| budget)
     }
 
-    /// Batches that were made of message sets, until they are written to the log directory `dir`. Their requests may hold all of
-    /// [`data`](Self::data), so waiting for that budget could deadlock.
+    /// Returns the budget for batches converted from message sets, held until they are written to the log directory `dir`. Their
+    /// requests may hold all of [`data`](Self::data), so waiting for that budget could deadlock.
     pub fn produce_conversion(&self, dir: usize) -> Option<&Budget> {
         self.0.conversions.get(dir).map(|conversions| &conversions.produce)
     }
 
-    /// Batches that were read from the log directory `dir`, until they are converted into messages, or scanned for a share group.
+    /// Returns the budget for batches read from the log directory `dir`, held until they are converted into messages, or scanned
+    /// for a share group.
     pub fn fetch_conversion(&self, dir: usize) -> Option<&Budget> {
         self.0.conversions.get(dir).map(|conversions| &conversions.fetch)
     }
 
-    /// Responses until they are in the socket.
+    /// Returns the budget for responses, held until they are written to the socket.
     pub fn responses(&self) -> &Budget {
         &self.0.responses
     }
 
-    /// Batches that were copied from compacted segments, until they are in the socket. They count as [responses](Self::responses) too,
-    /// and may take half of that memory.
+    /// Returns the budget for batches copied from compacted segments, held until they are written to the socket. They count as
+    /// [responses](Self::responses) too, and may take half of that memory.
     pub fn copies(&self) -> &Budget {
         &self.0.copies
     }
@@ -133,7 +135,8 @@ impl Budgets {
         self.0.long_responses.memory().limit() as usize
     }
 
-    /// The entries of descriptions while they are built and sent. All together have as much as the longest one.
+    /// Returns the budget for large describe and list responses while they are built and sent. It equals the size limit of one
+    /// such response.
     pub fn long_responses(&self) -> &LongResponses {
         &self.0.long_responses
     }
