@@ -1,4 +1,4 @@
-//! What the group coordinators of a broker share, and how their jobs take turns.
+//! The state that a broker's group coordinators share, and the scheduling of their CPU-heavy jobs.
 
 use std::sync::Arc;
 
@@ -11,15 +11,17 @@ use norn_env::{
 
 use crate::{controller::Controller, metrics::Metrics};
 
-/// Assignors that run at once on a broker: a large group does not stop the others, and many groups take few threads.
+/// The maximum number of assignors that run concurrently on a broker. One large group does not block the others, and many groups
+/// still use few threads.
 const ASSIGNORS_MAX: u64 = 4;
 /// The slices of pattern matching that run at once. First slices and later slices each have this limit, so slow patterns use
 /// few cores.
 const SLICES_MAX: u64 = 1;
-/// A slice ends with the first name after this time. Permits are fair, and a group has one job at a time, so groups take turns.
+/// The time slice for pattern matching. It ends with the first topic name after this time. Permits are fair, and a group has one
+/// job at a time, so groups take turns.
 const SLICE: Duration = Duration::from_millis(20);
 
-/// What all group coordinators of a broker share.
+/// The state that all group coordinators of a broker share.
 pub(crate) struct GroupContext {
     pub config: GroupConfig,
     pub controller: Controller,

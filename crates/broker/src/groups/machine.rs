@@ -31,7 +31,7 @@ use crate::{
 /// The internal topic that holds offsets and group metadata.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// A step for a request with this number of names takes about a millisecond.
+/// The number of names in a request that the core processes in about a millisecond.
 const NAMES_AT_ONCE: usize = 2048;
 
 /// The names in a request that cannot be split into several steps.
@@ -48,7 +48,7 @@ fn names_in(event: &Event) -> usize {
     }
 }
 
-/// Shows a fact about a group in the log, in metrics, and to the simulator.
+/// Reports a group event to the log, the metrics and the simulator.
 fn report(context: &GroupContext, seat: &Seat, group: Arc<str>, note: Note) {
     context.metrics.groups.count(&note);
     match note {
@@ -57,7 +57,7 @@ fn report(context: &GroupContext, seat: &Seat, group: Arc<str>, note: Note) {
             Coordinator::observe(seat, GroupObservation::Committed { append, group, state });
         }
         Note::RolledBack { cause } => {
-            warn!(?group, "changes of a consumer group were not written, its members try again: {cause}");
+            warn!(?group, "changes of a consumer group were not written, its members will retry: {cause}");
         }
         Note::Assigned { epoch } => {
             norn_env::sometimes!("target assignment of a consumer group computed");
@@ -79,8 +79,9 @@ fn report(context: &GroupContext, seat: &Seat, group: Arc<str>, note: Note) {
             warn!(
                 ?group,
                 left_out,
-                "some topics of a consumer group's pattern are not assigned, since its record cannot list them: narrow the \
-                 pattern, or raise max.message.bytes of __consumer_offsets"
+                "some topics of a consumer group's pattern are not assigned, since they do not fit into \
+                 the group's metadata record: narrow the pattern, or raise max.message.bytes of \
+                 __consumer_offsets"
             );
         }
         Note::ShareAssigned => debug!(?group, "computed a target assignment"),
@@ -241,7 +242,7 @@ fn batch_in_transaction(write: TransactionWrite, records: &[Record]) -> Result<B
             let options = BatchOptions {
                 producer_id: transaction.producer_id,
                 producer_epoch: transaction.producer_epoch,
-                // As in Kafka. The partition checks no sequence of a coordinator.
+                // The sequence is 0, as in Kafka. The partition does not check a coordinator's sequence numbers.
                 base_sequence: Sequence(0),
                 transactional: true,
                 ..BatchOptions::default()
@@ -251,7 +252,7 @@ fn batch_in_transaction(write: TransactionWrite, records: &[Record]) -> Result<B
     }
 }
 
-/// What the simulator needs of an append to load groups again.
+/// Returns the records of an append that the simulator needs to reload the groups.
 fn writes(token: AppendToken, records: &[Record]) -> GroupObservation {
     let of_groups = records
         .iter()
@@ -259,7 +260,7 @@ fn writes(token: AppendToken, records: &[Record]) -> GroupObservation {
     GroupObservation::Writes { append: token.0, records: of_groups.cloned().collect() }
 }
 
-/// Tells the simulator of the situations of a group that a response shows.
+/// Fires the simulator's coverage probes for the group situations that a response shows.
 fn probe(response: &Response) {
     match response {
         Response::Join(joined) if joined.members.len() > 1 => {

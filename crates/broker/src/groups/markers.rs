@@ -1,5 +1,5 @@
-//! Writes transaction markers to `__consumer_offsets`. They go through the partition's group coordinator, whose pending
-//! offsets they end.
+//! Writes transaction markers to `__consumer_offsets`. They go through the partition's group coordinator, because they commit or
+//! abort its pending offsets.
 
 use norn_core::{
     group::{Coordinator, Event, Response},

@@ -36,8 +36,9 @@ pub(super) fn effect(action: ShareAction, context: &Arc<GroupContext>, seat: &Se
         ShareAction::ReportOverflow { group } => {
             warn!(
                 ?group,
-                "some partitions of a share group are not assigned, since it has more than its record can list: \
-                 split the group, or delete its offsets of topics that it no longer reads"
+                "some partitions of a share group are not assigned, since the group has more partitions \
+                 than fit into its metadata record: split the group, or delete its offsets of topics that \
+                 it no longer reads"
             );
             Effect::Done
         }
@@ -68,7 +69,7 @@ async fn change_states(
              __share_group_state have a leader and enough replicas in sync"
         );
     }
-    // A fenced call comes from a deposed coordinator, so clients should look for the present one in each case.
+    // A fenced call means that this coordinator is deposed, so every failure tells clients to look up the current coordinator.
     let failed = changes.iter().zip(outcomes).filter(|(_, outcome)| outcome.is_err());
     failed.map(|((key, _), _)| (*key, ErrorCode::CoordinatorNotAvailable)).collect()
 }
