@@ -40,12 +40,13 @@ use crate::{
     partition::{awaits_partition, ReadySet, View},
 };
 
-/// How long a former leader tries to store the acknowledgements that it has taken. Otherwise their records are delivered again.
+/// How long a former leader tries to store the acknowledgements that it has accepted. If it fails, their records are delivered
+/// again.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 
 enum State {
     Loading,
-    /// The load has failed. The first request for records from `until` on begins the next, so idle sessions cost nothing.
+    /// The load has failed. The first request for records after `until` starts the next load, so idle sessions cost nothing.
     Refused {
         error: ErrorCode,
         until: Instant,
@@ -57,7 +58,8 @@ enum State {
     },
 }
 
-/// What members could get, if anything: the readable end, and the offsets that are available again.
+/// A summary of the records that members could acquire, if any: the readable end offset, and the number of offsets available for
+/// redelivery.
 type Supply = Option<(Offset, usize)>;
 
 pub(super) struct Actor {
@@ -134,7 +136,8 @@ impl Actor {
         self.finish().await;
     }
 
-    /// Follows the log and the clock, and begins what can begin. Returns false if the leader epoch is over.
+    /// Updates the state from the log's view and the clock, and starts any work that is ready. Returns false if the leader epoch
+    /// is over.
     fn advance(&mut self, view: Arc<View>, now: Instant) -> bool {
         if view.epoch != self.led.epoch || view.unavailable.is_some() {
             return false;
@@ -291,7 +294,7 @@ impl Actor {
         }
     }
 
-    /// Acquires what a read has found.
+    /// Locks the records that a read has found for the member, and returns the reply.
     fn offer(&mut self, request: &Acquire, found: &Found) -> Offer {
         let Acquire { holder, want, .. } = request;
         let State::Loaded { records, .. } = &mut self.state else {
@@ -384,7 +387,7 @@ impl Actor {
         self.members.wake_all();
     }
 
-    /// Sends the members away. Their acknowledgements can still be stored, until the next leader has taken the state over.
+    /// Shuts down and wakes all members. Their acknowledgements can still be stored until the next leader takes over the state.
     async fn finish(mut self) {
         // The locks are void from now on, although the state stays for the last writes.
         self.led.observe(ShareObservation::Unloaded);

@@ -1,4 +1,4 @@
-//! The acknowledgements that are applied, and wait for their write.
+//! The acknowledgements that are applied in memory, and whose replies wait for the state to be written.
 
 use std::collections::VecDeque;
 
@@ -38,7 +38,7 @@ impl Confirmations {
         }
     }
 
-    /// Drops all replies. Their outcome is unknown: a write may have succeeded before its repetition was rejected.
+    /// Drops all replies. Their outcome is unknown: a write may have succeeded before its retry was rejected.
     pub fn abandon(&mut self) {
         self.0.clear();
     }

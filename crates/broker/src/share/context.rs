@@ -1,4 +1,4 @@
-//! What the tasks of share-partitions need of the broker.
+//! The broker services that share-partition tasks use.
 
 use std::sync::Arc;
 
@@ -25,7 +25,8 @@ pub(super) struct ShareContext {
     pub metrics: Arc<Metrics>,
 }
 
-/// One share-partition in one leader epoch. Its task shares this with the reads and writes that it has begun.
+/// One share-partition that this broker leads, in one leader epoch. Its task shares this with the reads and writes that it
+/// starts.
 pub(super) struct Led {
     pub context: Arc<ShareContext>,
     pub key: ShareKey,
@@ -44,7 +45,8 @@ impl Led {
         RemoteLog { cache: &self.context.remote, partition: &self.partition, view }
     }
 
-    /// Tells the running tasks apart in observations. One may still finish while the next has begun, even in the same epoch.
+    /// Returns an id that distinguishes tasks in simulator observations. One task may still be finishing after the next has
+    /// started, even in the same epoch.
     pub fn task(&self) -> usize {
         std::ptr::from_ref(self) as usize
     }

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::message::{Acknowledged, Acquire, Join, Message, Offer, Waker, Want};
 use crate::queue::{self, SendError};
 
-/// Holds the session's locks. Dropping it releases them.
+/// A session's connection to one share-partition task. It holds the session's locks, and dropping it releases them.
 pub(crate) struct Link {
     holder: Holder,
     queue: mpsc::Sender<Message>,
@@ -32,7 +32,7 @@ impl Link {
         (Link { holder, queue, _present }, Message::Join(Join { holder, waker, present }))
     }
 
-    /// Asks for records. Only a disk can keep the task from answering by the deadline.
+    /// Requests records. Only a slow disk can keep the task from answering by the deadline.
     pub async fn acquire(&self, want: Want, deadline: Instant) -> Result<Offer, LinkError> {
         let (reply, mut offer) = oneshot::channel();
         self.send(Message::Acquire(Acquire { holder: self.holder, want, reply }), deadline).await?;
@@ -64,7 +64,7 @@ impl Link {
         let name = || "the full queue of a share-partition".to_owned();
         queue::send(&self.queue, message, deadline, name).await.map_err(|error| match error {
             SendError::Closed => LinkError::Closed,
-            // Share consumers throw an exception upon REQUEST_TIMED_OUT for a partition.
+            // Do not use REQUEST_TIMED_OUT, because share consumers throw an exception if a partition has that error.
             SendError::TimedOut => LinkError::Failed(ErrorCode::KafkaStorageError),
         })
     }

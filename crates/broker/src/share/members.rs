@@ -12,9 +12,9 @@ use super::message::{Join, Waker};
 
 struct Member {
     waker: Waker,
-    /// The member gets records after this write, which fails if the state was reset.
+    /// The write that must succeed before the member gets records. That write fails if the stored state was reset.
     admission: WriteNumber,
-    /// Since when the member's requests wait for a write.
+    /// The time since which the member's requests have been waiting for a write.
     postponed_at: Option<Instant>,
 }
 
@@ -58,7 +58,8 @@ impl Members {
         self.members.contains_key(&holder)
     }
 
-    /// The write that admits a member, and since when its request, which has arrived at `received`, asks for records.
+    /// Returns the write that admits a member, and the time since which its request, which arrived at `received`, has been asking
+    /// for records.
     pub fn asked(&self, holder: Holder, received: Instant, now: Instant) -> Option<(WriteNumber, Instant)> {
         let member = self.members.get(&holder)?;
         Some((member.admission, member.postponed_at.map_or(now, |at| at.max(received))))

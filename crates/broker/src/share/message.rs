@@ -1,4 +1,4 @@
-//! What share sessions send to the task of a share-partition, and its replies.
+//! The messages that share sessions send to a share-partition's task, and its replies.
 
 use std::sync::Arc;
 
@@ -52,13 +52,13 @@ pub(super) struct Acquire {
     pub reply: oneshot::Sender<Result<Offer, ErrorCode>>,
 }
 
-/// What a ShareFetch still has space for.
+/// The remaining limits of a ShareFetch.
 #[derive(Clone, Copy)]
 pub(crate) struct Want {
-    /// Exceeded by the rest of the last batch, unless `is_record_limit` is set.
+    /// The maximum number of records. The rest of the last batch may exceed it, unless `is_record_limit` is set.
     pub records_max: usize,
     pub is_record_limit: bool,
-    /// The client's wish for the length of acquired ranges.
+    /// The client's preferred length of acquired ranges.
     pub batch_size: usize,
     pub bytes_max: u64,
     /// No records are acquired if the partition has fewer bytes than this.
@@ -72,13 +72,13 @@ pub(crate) struct Want {
     pub received: Instant,
 }
 
-/// The reply to a request for records. Unless it has some, the task wakes the session when that may have changed.
+/// The reply to a request for records. If it contains no records, the task wakes the session when some may be available.
 pub(crate) enum Offer {
     Records(Delivery),
     Nothing,
     /// The state is being read or written, and there may be records after that.
     Postponed,
-    /// The partition has only this number of bytes, or with 0, none that the member can get now.
+    /// The partition has only this many bytes, less than the minimum. 0 means that the member can get no records now.
     Short(u64),
     /// The next records are tiered, and not in the cache. The session is woken for them only if it has permitted their load.
     Uncached,

@@ -1,8 +1,9 @@
 //! Finds the batches for a member of a share group.
 //!
-//! Unlike a Fetch, this reads them: the leader must know their offsets, and which of them have no records for consumers. It also
-//! verifies each, since a Java consumer rejects the records of a corrupt batch, which would archive them for the whole group. The
-//! response still names ranges of files, so that a slow client holds no memory. Tiered records are parts of their cached chunks.
+//! Unlike a Fetch, this reads the batches: the leader must know their offsets, and which of them have no records for consumers.
+//! It also verifies each batch, since a Java consumer rejects the records of a corrupt batch, which would archive them for the
+//! whole group. The response still refers to file ranges, so that a slow client holds no memory. Tiered records are slices of
+//! their cached chunks.
 
 use std::sync::Arc;
 
@@ -31,10 +32,10 @@ use crate::{
 /// The bounds of one read. A longer batch is read as a whole.
 const READ_BYTES_MIN: u64 = 16 << 10;
 const READ_BYTES_MAX: u64 = 1 << 20;
-/// The bytes that one request reads of one partition, also if none are for its member.
+/// The maximum number of bytes that one request scans in one partition, even if it finds nothing for its member.
 const SCANNED_BYTES_MAX: u64 = 16 << 20;
 
-/// Where the batches of one read are.
+/// The source of the batches of one read: a file or a cached chunk.
 enum Home {
     File(File),
     Tier(Arc<Records>),
@@ -49,7 +50,7 @@ struct ByteRange {
     len: u64,
 }
 
-/// The batches within a plan.
+/// The batches that were found within the planned offset ranges.
 #[derive(Default)]
 pub(super) struct Found {
     pub spans: Vec<Span>,
@@ -100,7 +101,8 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Finds the batches of the plan. After some batches, an error only ends the search. The next request meets it.
+    /// Finds the batches of the plan. If some batches were already found, an error only ends the search, and the next request
+    /// gets that error.
     pub async fn find(self) -> Result<Found, ErrorCode> {
         let mut found = Found::default();
         let mut scanned = 0;
@@ -170,7 +172,8 @@ impl Reader {
         }
     }
 
-    /// As [`Self::read`], below the local start. A chunk that is not loaded ends the search, so that the member's other partitions answer.
+    /// Like [`Self::read`], but below the local log start offset. A chunk that is not cached ends the search, so that the
+    /// member's other partitions can still respond.
     fn read_tiered(
         &self,
         offset: Offset,
@@ -204,8 +207,8 @@ impl Reader {
         Ok(next)
     }
 
-    /// Adds those batches within `readable` that the plan names. `bytes` are at `pos` in the last of the homes. Returns the offset after
-    /// them, unless the search is over.
+    /// Adds the batches within `readable` that the plan covers. `bytes` start at `pos` in the last entry of `Found::homes`.
+    /// Returns the offset after them, unless the search is over.
     fn take(
         &self,
         readable: Offsets,
@@ -258,7 +261,8 @@ impl Reader {
         Some(next)
     }
 
-    /// Says of each of these batches whether it is to be skipped as aborted. The first contains `from`.
+    /// Returns a predicate that says whether one of these batches is aborted and must be skipped. The first batch contains
+    /// `from`.
     fn aborted(&self, all: &Aborted, from: Offset, batches: &[u8]) -> impl Fn(&BatchHeader) -> bool {
         let mut transactions: Vec<(ProducerId, Offset, Offset)> = vec![];
         if self.want.settings.share_read_committed && !all.is_empty() {

@@ -20,7 +20,7 @@ use crate::partition::View;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The guess before the first read.
+/// The estimated record size before the first read.
 const BYTES_PER_RECORD: u64 = 128;
 
 type Read = BoxFuture<'static, Result<Found, ErrorCode>>;
@@ -64,14 +64,14 @@ impl Reads {
         self.current = Some((request, read.boxed()));
     }
 
-    /// Ends the read. Its request is the next one.
+    /// Cancels the current read, and puts its request back at the front of the queue.
     pub fn cancel(&mut self) {
         if let Some((request, _)) = self.current.take() {
             self.queued.push_front(request);
         }
     }
 
-    /// Waits for the end of the read. Dropping the future loses nothing.
+    /// Waits for the current read to complete. Cancellation safe.
     pub async fn next(&mut self) -> (Acquire, Result<Found, ErrorCode>) {
         let Some((_, read)) = &mut self.current else { return std::future::pending().await };
         let found = task::unless_named(|| "a read for a share group".into(), read).await;

@@ -59,7 +59,7 @@ pub(crate) struct Shares {
 #[derive(Default)]
 struct Tasks {
     by_key: BTreeMap<ShareKey, (mpsc::Sender<Message>, Handle<()>)>,
-    /// Tasks that have ended are removed when the map has this length, which doubles.
+    /// The map length at which finished tasks are pruned next. The threshold doubles as the map grows.
     prune_at: usize,
     holders: u64,
     has_warned: bool,
@@ -103,7 +103,7 @@ impl Shares {
         self.context.defaults.of(image, group)
     }
 
-    /// Makes a session known to the task of the partition, which this broker leads in `epoch`.
+    /// Links a session to the task of the partition, which this broker leads in `epoch`.
     pub async fn link(
         &self,
         group: &Arc<str>,
@@ -137,7 +137,10 @@ impl Shares {
         let Some(slot) = self.task_slots.try_acquire(1) else {
             if !tasks.has_warned {
                 tasks.has_warned = true;
-                warn!("share groups use {SHARE_PARTITIONS_MAX} partitions here, and get no records of more: add brokers");
+                warn!(
+                    "share groups have reached this broker's limit of {SHARE_PARTITIONS_MAX} \
+                     share-partitions, and get no records from further ones: add brokers"
+                );
             }
             return Err(LinkError::Failed(ErrorCode::UnknownServerError));
         };
@@ -148,7 +151,7 @@ impl Shares {
 
         let (queue, messages) = mpsc::channel(QUEUE_LEN);
         let (link, join) = Link::new(holder, waker, queue.clone());
-        // A task without members ends at once.
+        // Queue the join before the task starts, because a task without members ends immediately.
         assert!(queue.try_send(join).is_ok(), "a new queue has space");
         let key = led.key.clone();
         let name = format!("share-partition {}", led.name());

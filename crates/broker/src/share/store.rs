@@ -22,14 +22,14 @@ use tracing::{error, info, warn};
 use super::{context::Led, state::ShareStates};
 use crate::{observation::ShareStep, partition::View};
 
-/// A call that takes longer is repeated, and health reports the share-partition until it succeeds.
+/// The timeout of one attempt. After it the call is retried, and health checks report the share-partition until a call succeeds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between a call that has failed and the next one.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The timeout for the search of a start offset by time.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The end of a call.
+/// The outcome of a call to the share coordinator.
 pub(super) enum Stored {
     Loaded {
         records: Box<SharePartition>,
@@ -49,7 +49,7 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// Begins to read.
+    /// Creates the store, and starts loading the state.
     pub fn new(led: Arc<Led>) -> Self {
         Store { call: Some(load(led.clone()).boxed()), led }
     }
@@ -58,7 +58,7 @@ impl Store {
         self.call = Some(load(self.led.clone()).boxed());
     }
 
-    /// Reads after a pause.
+    /// Loads the state again after a pause.
     pub fn load_again(&mut self) {
         let led = self.led.clone();
         self.call = Some(clock::sleep(RETRY_PAUSE).then(move |()| load(led)).boxed());
@@ -73,7 +73,7 @@ impl Store {
         self.call.is_some()
     }
 
-    /// Waits for the end of the call. Dropping the future loses nothing.
+    /// Waits for the current call to complete. Cancellation safe.
     pub async fn next(&mut self) -> Stored {
         let Some(call) = &mut self.call else { return std::future::pending().await };
         let stored = task::unless_named(|| "the share coordinator".into(), call).await;
@@ -109,8 +109,8 @@ async fn load(led: Arc<Led>) -> Stored {
     };
     if progress.batches.last().map_or(start, |last| last.last.plus(1)) > unchanged_below.max(view.log_start) {
         warn!(
-            "share-partition {} has a state for offsets from {unchanged_below} on, which this log lacks or has replaced: it \
-             delivers all records from there on",
+            "share-partition {} has a state for offsets from {unchanged_below} on, which this log lacks \
+             or has replaced: all records from that offset on will be delivered",
             led.name()
         );
     }
@@ -123,7 +123,8 @@ async fn load(led: Arc<Led>) -> Stored {
     }
 }
 
-/// The offset up to which this log is that of the leader in the epoch `writer`. Only an unclean election leaves a state above it.
+/// Returns the offset up to which this log matches that of the leader in epoch `writer`. Only an unclean election can leave
+/// stored state above it.
 async fn unchanged_below(led: &Led, view: &View, writer: LeaderEpoch) -> Result<Offset, ErrorCode> {
     if writer == LeaderEpoch::NONE || writer == view.epoch {
         return Ok(view.log_end);
@@ -136,7 +137,7 @@ async fn unchanged_below(led: &Led, view: &View, writer: LeaderEpoch) -> Result<
 
 /// Applies `share.auto.offset.reset`.
 async fn choose_start(led: &Led) -> Result<Offset, ErrorCode> {
-    // With an old image, the default would skip the records that a new setting asks for.
+    // Wait for current metadata. With a stale image, the default policy would skip records that a newly changed setting asks for.
     let image = led.context.controller.catch_up().await;
     let reset = led.context.defaults.of(&image, &led.key.group).share_auto_offset_reset;
     if !matches!(reset, OffsetReset::Earliest) {
@@ -212,7 +213,7 @@ async fn until_answered<T, F: Future<Output = Result<T, StateError>>>(
     }
 }
 
-/// Keeps a share-partition in the node's troubles.
+/// Reports a share-partition as a health issue of the node until this guard is dropped.
 struct Stalled<'a>(&'a Led);
 
 impl<'a> Stalled<'a> {

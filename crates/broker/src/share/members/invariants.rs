@@ -1,4 +1,4 @@
-//! What holds for the members of a share-partition. Only debug builds use this.
+//! Invariants of the members of a share-partition. Only debug builds check them.
 
 use norn_core::share::Holder;
 
@@ -9,10 +9,21 @@ const CHECKED_MAX: usize = 16;
 
 impl Members {
     pub fn check_invariants(&self) {
-        assert_eq!(self.members.len(), self.departures.len(), "a member lasts as long as its link");
-        assert_eq!(self.waiting.len(), self.is_waiting.len(), "each waiting member has one turn");
+        assert_eq!(
+            self.members.len(),
+            self.departures.len(),
+            "each member must have exactly one departure signal"
+        );
+        assert_eq!(
+            self.waiting.len(),
+            self.is_waiting.len(),
+            "each waiting member must be queued exactly once"
+        );
         for holder in self.postponed.iter().chain(&self.waiting).take(CHECKED_MAX) {
-            assert!(self.members.contains_key(holder), "a member that has left waits for nothing");
+            assert!(
+                self.members.contains_key(holder),
+                "a member that has left must not be in the wait queue"
+            );
         }
     }
 

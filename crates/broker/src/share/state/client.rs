@@ -62,7 +62,8 @@ impl ShareStates {
         self.ask_one(key, request, deadline).await.map(|_| replaces.next())
     }
 
-    /// One outcome for each request, in their order. No `Write` has batches, and the caller limits the number of `Read`s.
+    /// Returns one outcome per request, in order. No `Write` request may contain batches, and the caller limits the number of
+    /// `Read` requests.
     pub async fn ask_all(&self, requests: ShareRequests, deadline: Instant) -> Vec<Outcome> {
         let id_bytes = requests.iter().map(|(key, _)| key.group.len()).max().unwrap_or(0);
         let at_once = (ID_BYTES_MAX / id_bytes.max(1)).clamp(1, REQUESTS_MAX);
@@ -89,7 +90,7 @@ impl ShareStates {
             if open == 0 {
                 break;
             } else if open < before {
-                // A coordinator takes only as many changes as one append holds.
+                // Retry without a pause: a coordinator accepts only as many changes at once as fit into one append.
                 continue;
             }
             let pause = retries.pause_until(deadline.min(clock::now() + backoff.next_pause()));
@@ -151,7 +152,7 @@ impl ShareStates {
         let moved = async {
             let has_moved =
                 |image: &Arc<Image>| coordinators.iter().any(|index| leader_of(image, *index) != Some(node));
-            // An error means that the broker stops.
+            // An error means that the broker is shutting down.
             let _ = images.wait_for(has_moved).await;
         };
         let call = self.controller.calls().ask(node, ShareCall::new(requests), deadline);

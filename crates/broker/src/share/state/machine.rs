@@ -79,9 +79,9 @@ impl Machine for ShareMachine {
             code = "share-state-lost",
             topic = SHARE_STATE_TOPIC,
             partition = loader.index.0,
-            "skipped corrupt records of {SHARE_STATE_TOPIC} that no replica has: {cause}. Share groups continue from an older \
-             state or from the start of their logs, so accepted records may return. Check their offsets with `norn group \
-             describe`, and repeat recent resets"
+            "skipped corrupt records of {SHARE_STATE_TOPIC} that no replica has: {cause}. Share groups \
+             continue from an older state or from the start of their logs, so accepted records may be \
+             delivered again. Check their offsets with `norn group describe`, and repeat recent resets"
         );
         loader.skip_lost_records();
     }

@@ -1,4 +1,4 @@
-//! The way to this broker's share coordinators, for the calls of all brokers.
+//! Routes calls from all brokers to this broker's share coordinators.
 
 use std::collections::BTreeMap;
 
