@@ -1,8 +1,8 @@
 //! Ends transactions that no coordinator will end.
 //!
-//! Verification prevents them, but an unclean election or `flush.mode=async` can still lose a marker. So a leader asks the
-//! coordinators about each transaction that stays open for longer than any may, and at once about those whose producers it holds
-//! back ([`norn_core::producer::Suspects`]). Batches name no transactional id, so it asks all.
+//! Verification prevents hanging transactions, but an unclean election or `flush.mode=async` can still lose a marker. So a leader
+//! asks the coordinators about each transaction that stays open beyond the maximum timeout, and immediately about those whose
+//! producers it is blocking ([`norn_core::producer::Suspects`]). Batches carry no transactional id, so it asks all coordinators.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -32,7 +32,7 @@ use crate::{
 /// Bounds of the time between two scans of the partitions.
 const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(200);
 const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(5);
-/// The time for the questions and aborts of one partition.
+/// The timeout for all coordinator queries and aborts of one partition.
 const PARTITION_TIMEOUT: Duration = Duration::from_secs(10);
 /// A transaction is late once it has been open this much longer than `transaction.max.timeout.ms`, as in Kafka.
 const LATE_AFTER: Duration = Duration::from_secs(300);
@@ -45,7 +45,7 @@ pub(crate) async fn end_locally(
     deadline: Instant,
 ) -> Result<(), ErrorCode> {
     if &**partition.topic() == OFFSETS_TOPIC {
-        // A group coordinator must know each record of its log.
+        // Go through the group coordinator, which must know every record of its log.
         groups.end_transaction(PartitionIndex(partition.index()), ending, deadline).await
     } else {
         partition.end_transaction(ending, deadline).await
@@ -70,7 +70,7 @@ pub(crate) struct HangingTransactions {
     pub metrics: Arc<Metrics>,
     /// `transaction.max.timeout.ms`.
     pub max_timeout: Duration,
-    /// Notified when a leader begins to hold a producer back.
+    /// Notified when a leader starts blocking a producer because of a suspect transaction.
     pub suspected: Arc<Notify>,
 }
 
@@ -90,7 +90,7 @@ impl HangingTransactions {
             let has_suspects = overdue.iter().any(|(partition, _)| partition.view().has_suspects);
             pause = if has_suspects { SCAN_INTERVAL_MIN } else { interval };
 
-            // A partition that takes long must not always be ahead of the same others.
+            // Rotate the order randomly, so that a slow partition does not always delay the same others.
             if overdue.len() > 1 {
                 let first = norn_env::rand::below(overdue.len() as u64) as usize;
                 overdue.rotate_left(first);
@@ -106,8 +106,9 @@ impl HangingTransactions {
         }
     }
 
-    /// Updates sightings and gauges. Returns the led partitions with suspects, each with the offset below which overdue
-    /// transactions begin. Followers keep sightings too, so that a change of the leader does not restart the wait.
+    /// Updates the sightings and gauges. Returns the partitions that this broker leads and that have suspect transactions, each
+    /// with the offset below which overdue transactions begin. Followers keep sightings too, so that a leader change does not
+    /// restart the wait.
     fn scan(&self, sightings: &mut BTreeMap<PartitionId, Sighting>) -> Vec<(Arc<Partition>, Offset)> {
         let table = self.partitions.borrow().clone();
         let now = clock::now();
@@ -164,7 +165,7 @@ impl HangingTransactions {
         let question = |reply| LeaderQuestion::Suspects { overdue_below, reply };
         let mut resolved = Ok(());
         for suspect in partition.ask_leader(epoch, question, deadline).await? {
-            // The coordinator of the next producer may be available.
+            // Continue after an error, because the next producer's coordinator may be available.
             let outcome = self.resolve(partition, epoch, suspect, deadline).await;
             if resolved.is_ok() {
                 resolved = outcome;
@@ -208,7 +209,7 @@ impl HangingTransactions {
                 return partition.ask_leader(epoch, question, deadline).await;
             }
             Fate::Doubtful => match self.fate(partition, suspect, Some(producer_epoch), deadline).await? {
-                // The commit is decided already, and its marker would show the doubtful records.
+                // Abort: the commit is already decided, and its marker would make the doubtful records visible.
                 Fate::Doubtful => false,
                 // The coordinator's marker is on its way. If it is late, the next scan asks again.
                 _ => return Ok(()),
@@ -217,13 +218,13 @@ impl HangingTransactions {
             Fate::Aborted => false,
         };
 
-        // The partition gives the marker the coordinator's epoch of the producer's last one.
+        // The partition fills in the coordinator epoch of the producer's last marker.
         let marker =
             EndMarker { producer_id, producer_epoch, is_commit, coordinator_epoch: LeaderEpoch::NONE };
         let ending = Ending { marker, cause: Cause::Hanging { last: open.last } };
         match end_locally(partition, &self.groups, ending, deadline).await {
             Ok(()) => {}
-            // Its marker, or another batch, has arrived since the question.
+            // The transaction's marker, or another batch, has arrived since the coordinators were queried.
             Err(ErrorCode::InvalidTxnState) => return Ok(()),
             Err(error) => return Err(error),
         }
@@ -242,8 +243,9 @@ impl HangingTransactions {
         error!(
             code = "hanging-transaction-aborted",
             %topic, partition = index, producer_id, first,
-            "aborted a hanging transaction, which no coordinator vouches for. Its marker may have been lost, by an unclean election or \
-             with flush.mode=async; other partitions may have committed it"
+            "aborted a hanging transaction, which no coordinator knows as open. Its marker may have been \
+             lost, by an unclean election or with flush.mode=async; other partitions may have committed \
+             it"
         );
         Ok(())
     }

@@ -74,7 +74,7 @@ impl Machine for TxnMachine {
         Ok(())
     }
 
-    /// A lost PrepareCommit would become an abort, of a transaction that some partitions have committed.
+    /// Never skips a record: a lost PrepareCommit would abort a transaction that some partitions have already committed.
     fn may_skip(loader: &mut TxnLoader, cause: &dyn std::fmt::Display) -> bool {
         if loader.blocked.is_none() {
             error!(

@@ -28,13 +28,14 @@ use crate::{
     rpc::{Question, Target, WriteMarkers},
 };
 
-/// How long one call may take. The marker may still be committed later, and its repetition is answered then.
+/// How long one call may take. After a timeout the marker may still be committed, and the retry then succeeds.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pauses between attempts. A new leader ends a pause.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
-/// After this time, which is enough for several elections, the operator is told.
+/// A marker that is still unwritten after this time, which is enough for several elections, is reported to the operator.
 const OVERDUE_AFTER: Duration = Duration::from_secs(30);
-/// Errors after which a partition may lack its marker. Simulations inject them, since faults rarely strike at that moment.
+/// The errors after which a partition may lack its marker. Simulations inject them directly, since other faults rarely hit that
+/// moment.
 const UNCOMMITTED: [ErrorCode; 6] = [
     ErrorCode::NotEnoughReplicas,
     ErrorCode::NotEnoughReplicasAfterAppend,
@@ -115,7 +116,7 @@ impl Delivery<'_> {
     fn answered(&mut self, partition: &TopicPartition, outcome: Result<(), ErrorCode>) {
         match outcome {
             Ok(()) if norn_env::buggify!("the answer to a marker is lost") => {}
-            // With a later epoch there, the transaction cannot be open any more.
+            // If the partition has a later producer epoch, the transaction can no longer be open there.
             Ok(()) | Err(ErrorCode::InvalidProducerEpoch) => {
                 norn_env::sometimes!("marker committed, before the transaction is complete");
                 self.left.remove(partition);
@@ -127,7 +128,8 @@ impl Delivery<'_> {
         }
     }
 
-    /// Forgets the partitions of deleted topics. Only a linearizable read tells them from those that this node does not know yet.
+    /// Drops the partitions of deleted topics. Only a linearizable read can distinguish them from topics that this node has not
+    /// seen yet.
     async fn drop_deleted(&mut self) {
         let image = self.controller.image();
         if self.left.iter().all(|partition| exists(&image, partition)) {

@@ -1,5 +1,5 @@
-//! The transaction coordinator (`machine`), and its calls: `markers` and `search` find their addressees in the metadata image, and
-//! `service` answers them, on this broker or on another.
+//! The transaction coordinator (`machine`), and its calls: `markers` and `search` find their target brokers in the metadata
+//! image, and `service` answers the calls, on this broker or on another.
 
 mod hanging;
 mod machine;

@@ -21,7 +21,7 @@ use crate::{controller::Controller, queue};
 
 /// The ids in a block, as in Kafka: one metadata change for every thousand producers.
 const BLOCK_LEN: i32 = 1000;
-/// The next block is requested when one in this many ids is left, as in Kafka.
+/// The next block is requested when a tenth of the current one is left, as in Kafka.
 const LEFT_ONE_IN: i64 = 10;
 /// How long the controller may take to allocate a block, and the pause before the next attempt.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,7 +54,8 @@ impl ProducerIds {
     pub async fn next(&self, deadline: Instant) -> Result<ProducerId, ErrorCode> {
         loop {
             let id = self.take(deadline).await?;
-            // The first mirror has moved the ids beyond those of its source, so the rest of an older block is skipped.
+            // Creating the first mirror moves the producer ids beyond those of its source, so the rest of an older block is
+            // skipped.
             if id.0 >= PRODUCER_ID_STEP || self.controller.image().next_producer_id().0 < PRODUCER_ID_STEP {
                 return Ok(id);
             }
@@ -69,7 +70,10 @@ impl ProducerIds {
             task::wait(what, clock::timeout_at(deadline, id)).await.ok()?.ok()
         };
         assigned.await.ok_or_else(|| {
-            warn!("a producer has to wait for its id, because the controller has allocated no new ones");
+            warn!(
+                "a producer has to wait for its id, because the controller has not allocated a new block \
+                 of ids"
+            );
             ErrorCode::CoordinatorLoadInProgress
         })
     }

@@ -37,7 +37,7 @@ pub(super) async fn testimony(
         }
     }
 
-    // A coordinator that has lost records may have forgotten an abort.
+    // After an unclean election, a coordinator may have lost records and forgotten an abort.
     let is_complete = states.partitions().all(|(_, state)| state.last_unclean_epoch == LeaderEpoch::NONE);
     let mut calls = FuturesUnordered::new();
     for (node, coordinators) in by_leader {

@@ -1,5 +1,5 @@
-//! The way to this broker's transaction coordinators, for request handlers and for the calls of other brokers. Also passes the
-//! markers of any coordinator to the partitions that this broker leads.
+//! Routes request handlers and other brokers' calls to this broker's transaction coordinators. Also passes the markers of any
+//! coordinator to the partitions that this broker leads.
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ impl Submitted {
 }
 
 impl TxnCoordinators {
-    /// The coordinator of a transactional id. Waits a moment for one that starts, which spares the client a backoff.
+    /// Returns the coordinator of a transactional id. Waits briefly for one that is starting, which saves the client a backoff.
     pub async fn of(&self, id: &str, deadline: Instant) -> Result<CoordinatorHandle<TxnMachine>, ErrorCode> {
         let supported = require_transactions(&self.controller, deadline).await?;
         supported.map_err(|_| ErrorCode::UnsupportedVersion)?;
@@ -73,7 +73,8 @@ impl TxnCoordinators {
 
     async fn verify(&self, asked: Verify, deadline: Instant) -> Result<LeaderEpoch, ErrorCode> {
         let asked = asked.verification().ok_or(ErrorCode::InvalidRequest)?;
-        // Markers go to the topic that has the name in this node's image, which must not be an earlier one.
+        // Markers are routed by topic name in this node's image, so the image must have this topic id and not an earlier topic of
+        // the same name.
         if self.controller.image().topic(asked.topic_id).is_none() {
             return Err(ErrorCode::UnknownTopicId);
         }
@@ -90,8 +91,8 @@ impl TxnCoordinators {
         submitted.owner().await.map(|_| coordinator_epoch)
     }
 
-    /// The testimony of the coordinator that has the producer. The producer counts as unknown only if all coordinators have
-    /// answered.
+    /// Returns the producer's state from the coordinator that has it. The producer counts as unknown only if all coordinators
+    /// have answered.
     async fn find_open(&self, asked: FindOpen, deadline: Instant) -> Result<Testimony, ErrorCode> {
         let producer_id = ProducerId(asked.producer_id);
         let partition: TopicPartition = (asked.topic.into(), PartitionIndex(asked.partition));
@@ -130,7 +131,7 @@ impl TxnCoordinators {
         if let Some(epoch) = abort_epoch {
             abort_ongoing(&coordinator, Producer { id: producer_id, epoch }, &partition, deadline).await?;
         }
-        // A search for a producer that nobody has makes the coordinator commit a record, which proves that it still leads.
+        // A search for a nonexistent producer makes the coordinator commit a record, which proves that it is still the leader.
         let searched = partition.clone();
         let proof = move |slot| Event::FindOpen { slot, producer_id: ProducerId::NONE, partition: searched };
         let response = coordinator.submit(deadline, proof).await?;
@@ -192,8 +193,8 @@ async fn abort_ongoing(
     };
     warn!(
         transactional_id = %id, %topic, partition = index.0,
-        "aborting a transaction: the partition may have lost a marker, by an unclean election or with flush.mode=async, and cannot \
-         tell it from an earlier one that was aborted"
+        "aborting a transaction: the partition may have lost a marker, by an unclean election or with \
+         flush.mode=async, and cannot distinguish this transaction from an earlier one that was aborted"
     );
     let abort = move |slot| Event::Request { slot, id, request: Request::Abort { producer } };
     let response = coordinator.submit(deadline, abort).await?;
@@ -202,7 +203,7 @@ async fn abort_ongoing(
 
 impl Handler<TxnCall> for TxnCoordinators {
     async fn handle(&self, call: TxnCall, deadline: Instant) -> rpc::Answer<TxnCall> {
-        Ok(match call.question.ok_or_else(|| Status::unimplemented("an unknown question"))? {
+        Ok(match call.question.ok_or_else(|| Status::unimplemented("an unknown request"))? {
             Question::Verify(asked) => {
                 let verified = self.verify(asked, deadline).await;
                 let mut answer = TxnAnswer::of([verified.err()]);
