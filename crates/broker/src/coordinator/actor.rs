@@ -84,7 +84,7 @@ struct Actor<M: Machine> {
     appends: FuturesUnordered<BoxFuture<'static, AppendOutcome>>,
     calls: FuturesUnordered<BoxFuture<'static, M::Event>>,
     deadline_order: DeadlineOrder,
-    /// The topics as the state has last been told of them.
+    /// The topics and partition counts that were last reported to the state machine.
     shapes: TopicShapes,
     shown: PendingWork,
     size_warnings: LogLimit,
@@ -111,7 +111,7 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
         if view.epoch != epoch || view.unavailable.is_some() {
             break CoordinatorEnd::EpochOver(epoch);
         }
-        // During the wait, the view would keep the files open that the cleaner removes.
+        // Drop the view before waiting, or it would keep files open that the cleaner has removed.
         drop(view);
         actor.show_if_idle();
 

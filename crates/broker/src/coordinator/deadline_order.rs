@@ -1,7 +1,7 @@
 //! Decides whether a coordinator handles its due deadline or the next request first. Pure.
 //!
-//! A deadline waits for the requests that were in the queue when it became due: a member whose heartbeat is among them is
-//! not late. Later requests wait for the deadline. Thus neither delays the other without bound.
+//! A due deadline waits for the requests that were already queued, so a member whose heartbeat is among them is not expired.
+//! Later requests wait for the deadline. Thus neither can starve the other.
 
 #[derive(Debug, Default)]
 pub(super) struct DeadlineOrder {

@@ -80,7 +80,7 @@ impl<M: Machine> Coordinators<M> {
         if let Some(running) = self.table.borrow().get(&index.0) {
             return Ok(running.clone());
         }
-        // An isolated broker must not seem to load its groups: their heartbeats would succeed for ever.
+        // An isolated broker must not report that it is loading its groups, or their heartbeats would succeed forever.
         let image = self.board.for_clients(self.controller.image());
         let topic = image.topic_by_name(M::TOPIC).ok_or(ErrorCode::CoordinatorNotAvailable)?;
         let led_here = topic.partition(index).map(|p| p.leader) == Some(Some(self.controller.node()));

@@ -50,7 +50,8 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The shortest time after which a read counts as stalled. It exceeds the pauses of a read that meets corrupt records.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
-/// Hands the partition over if a read of the load hangs. The partition cannot notice that, since nothing is written during a load.
+/// Resigns the partition's leadership if a read of the load hangs. The partition cannot detect that itself, since nothing is
+/// written during a load.
 pub(super) struct StallGuard {
     pub controller: Controller,
     /// `log.dir.stall.timeout.ms`.
@@ -58,7 +59,8 @@ pub(super) struct StallGuard {
 }
 
 impl StallGuard {
-    /// Runs beside one read, and resigns after each timeout. Without another eligible replica, this broker remains the leader.
+    /// Runs concurrently with one read, and resigns after each timeout. Without another eligible replica, this broker remains the
+    /// leader.
     async fn watch(&self, partition: &Partition, epoch: LeaderEpoch) -> Infallible {
         let timeout = self.timeout.max(STALL_TIMEOUT_MIN);
         clock::idle_for(timeout).await;

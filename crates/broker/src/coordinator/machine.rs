@@ -1,4 +1,4 @@
-//! What a coordinator's task needs of the pure core that it runs.
+//! The interface between a coordinator's task and the pure state machine that it runs.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -22,7 +22,7 @@ pub(crate) trait Machine: Sized + Send + 'static {
     /// What is coordinated, for logs: "group" or "transaction".
     const KIND: &'static str;
 
-    /// What all coordinators of this kind share, such as their settings.
+    /// The context that all coordinators of this kind share, such as their settings.
     type Context: Clone + Send + Sync + 'static;
     type Loader: Send;
     type Event: Send + 'static;
@@ -32,7 +32,7 @@ pub(crate) trait Machine: Sized + Send + 'static {
     fn loader(context: &Self::Context, seat: &Seat) -> Self::Loader;
     /// Applies the next record of the log. The error says why it cannot be decoded.
     fn apply(loader: &mut Self::Loader, header: &BatchHeader, record: &Record) -> Result<(), String>;
-    /// The load passes corrupt records that no replica has. Logs what that costs.
+    /// Called when the load skips corrupt records that no replica has. Logs the consequences.
     fn skip_lost_records(_loader: &mut Self::Loader, _cause: &dyn std::fmt::Display) {}
     /// Whether the load continues without a record that cannot be decoded, or that no replica has. Otherwise it waits.
     fn may_skip(_loader: &mut Self::Loader, _cause: &dyn std::fmt::Display) -> bool {
@@ -40,10 +40,11 @@ pub(crate) trait Machine: Sized + Send + 'static {
     }
     fn finish_loading(loader: Self::Loader) -> Self;
 
-    /// Tells the size of the largest batch that the partition accepts, before each event.
+    /// Sets the size of the largest batch that the partition accepts. Called before each event.
     fn set_batch_limit(&mut self, _bytes_max: usize) {}
-    /// Whether the action appends what a client asks to store. Only such a batch is limited by `max.message.bytes`, since its client
-    /// gets the error. Nobody could shorten the records that follow from admitted state, so these are written at any size.
+    /// Returns whether the action appends data that a client has asked to store. Only such a batch is limited by
+    /// `max.message.bytes`, since its client can get the error. Records derived from already accepted state cannot be shortened
+    /// by anyone, so they are written at any size.
     fn admits_state(_action: &Self::Action) -> bool {
         false
     }
@@ -69,11 +70,11 @@ pub(crate) trait Machine: Sized + Send + 'static {
 
     fn effect(action: Self::Action, context: &Self::Context, seat: &Seat) -> Effect<Self>;
 
-    /// Tells the simulator of a step. Each kind of coordinator has its own probes.
+    /// Fires the simulator's probe for a milestone. Each kind of coordinator has its own probes.
     fn probe(milestone: Milestone);
-    /// Shows the core itself to the simulator, which compares it with its log.
+    /// Exposes the state machine to the simulator, which compares it with its log.
     fn observe_core(&self);
-    /// Shows something to the simulator's checks.
+    /// Reports an observation to the simulator's checks.
     fn observe(_seat: &Seat, _observation: GroupObservation) {}
     /// The append that the action orders, if the simulator's checks follow it.
     fn observed_append(_action: &Self::Action) -> Option<AppendToken> {
@@ -87,11 +88,11 @@ pub(crate) struct Seat {
     pub topic_id: TopicId,
     pub index: PartitionIndex,
     pub epoch: LeaderEpoch,
-    /// Where the latest append that this coordinator has committed begins.
+    /// The base offset of the latest append that this coordinator has committed.
     pub last_commit: Offset,
 }
 
-/// What the task does for an action of its core.
+/// The work that the task performs for an action of its state machine.
 pub(crate) enum Effect<M: Machine> {
     Reply {
         slot: Slot,
@@ -110,7 +111,7 @@ pub(crate) enum Effect<M: Machine> {
         write: TransactionWrite,
         batch: Result<Batch, ErrorCode>,
     },
-    /// Runs beside the requests, until it yields an event or the coordinator ends.
+    /// A future that runs concurrently with requests, until it yields an event or the coordinator ends.
     Call(BoxFuture<'static, M::Event>),
     /// Nothing is left to do.
     Done,

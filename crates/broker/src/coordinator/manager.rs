@@ -26,7 +26,7 @@ use crate::{
     status::Board,
 };
 
-/// Messages in the queue of one coordinator.
+/// The capacity of one coordinator's queue.
 const QUEUE_LEN: usize = 1024;
 
 /// The delay before a new coordinator replaces one that has ended.
@@ -46,7 +46,7 @@ pub(crate) struct CoordinatorManager<M: Machine> {
     /// When the coordinator of a partition may be restarted.
     not_before: BTreeMap<i32, Instant>,
     tasks: Tasks<(i32, CoordinatorEnd)>,
-    /// Coordinators started so far. Each gets this number as its incarnation.
+    /// The number of coordinators started so far. Each gets this number as its incarnation.
     started: u64,
     /// The last image that was compared for changed topics.
     image: Arc<Image>,
@@ -106,7 +106,7 @@ impl<M: Machine> CoordinatorManager<M> {
                     Ok((index, end)) => self.ended(index, &end),
                     Err(_) => error!(
                         code = "coordinator-aborted",
-                        "{name} was aborted, its {}s have no coordinator until the next start", M::KIND
+                        "{name} was aborted, its {}s have no coordinator until the broker restarts", M::KIND
                     ),
                 },
                 _ = clock::sleep_until(retry.unwrap_or_else(clock::now)), if retry.is_some() => {
@@ -135,9 +135,12 @@ impl<M: Machine> CoordinatorManager<M> {
             return;
         }
 
-        assert!(self.table.borrow().keys().eq(self.running.keys()), "handlers see the running coordinators");
+        assert!(
+            self.table.borrow().keys().eq(self.running.keys()),
+            "the published table must list exactly the running coordinators"
+        );
         let is_early = self.not_before.keys().any(|index| self.running.contains_key(index));
-        assert!(!is_early, "no coordinator runs during the pause of its partition");
+        assert!(!is_early, "a coordinator must not run during its partition's restart backoff");
     }
 
     /// Whether an open partition of the topic has no coordinator. A change of that partition may allow one.
