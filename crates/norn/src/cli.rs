@@ -38,12 +38,12 @@ const EXAMPLES: &str = "\
 Examples:
   norn serve                               127.0.0.1:9092, data in ./norn-data
   norn serve --config server.properties    with Kafka's configuration file
-  norn dev --nodes 3 -- pytest             a cluster for the time of a command
+  norn dev --nodes 3 -- pytest             test against a temporary cluster
   norn topic create orders --partitions 6
   echo hello | norn topic produce orders   a record for each line
   norn topic consume orders -e             print the records, and then exit
   norn group describe billing              members, offsets and lag
-  norn cluster health                      what is wrong, if anything
+  norn cluster health                      check the cluster for problems
 
 `norn COMMAND --help` explains a command.";
 
@@ -79,7 +79,7 @@ Examples:
   NORN_LOG_DIRS=/var/lib/norn NORN_HTTP_PORT=0 norn serve --config norn.toml";
 
 const METADATA_HELP: &str = "\
-`log` and `image` read the disk of the node, change nothing there, and print
+`log` and `image` read the node's disk without modifying it, and print
 one JSON object per line.
 
 Example: all changes of partition 0 of a topic
@@ -106,7 +106,7 @@ enum Command {
     /// Run a broker
     #[command(after_help = SERVE_HELP)]
     Serve(ServeArgs),
-    /// Run a throwaway cluster, and test an application against its faults
+    /// Run a temporary cluster, and test an application with fault injection
     #[command(after_help = dev::HELP)]
     Dev(Box<DevArgs>),
     /// Manage topics, and produce and consume their records
@@ -118,13 +118,13 @@ enum Command {
     /// List and describe transactions
     #[command(subcommand)]
     Transaction(TransactionCommand),
-    /// Show the brokers of a cluster and what is wrong with it, and change its settings
+    /// Show a cluster's brokers and health, and change its settings
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// List, add and remove the nodes of a cluster
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Copy topics from Kafka or another Norn with the same offsets, and take them over
+    /// Replicate topics from Kafka or another Norn cluster with the same offsets, and promote them
     #[command(subcommand)]
     Mirror(MirrorCommand),
     /// Show and verify the object store of tiered topics, and restore topics from it
@@ -133,10 +133,10 @@ enum Command {
     /// Create, list and delete the users that log in with a password
     #[command(subcommand)]
     User(UserCommand),
-    /// Allow and deny operations, and find out why one is denied
+    /// Manage ACLs, and check why an operation is allowed or denied
     #[command(subcommand)]
     Acl(AclCommand),
-    /// Limit the rates of users, client ids and addresses
+    /// Manage the quotas of users, client ids and IP addresses
     #[command(subcommand)]
     Quota(QuotaCommand),
     /// Print and verify the records on the disk of a stopped node
@@ -145,10 +145,10 @@ enum Command {
     /// Show the metadata log of a node, or recover it after most voters are lost
     #[command(subcommand, after_help = METADATA_HELP)]
     Metadata(MetadataCommand),
-    /// Look inside a running node
+    /// Inspect a running node
     #[command(subcommand)]
     Debug(DebugCommand),
-    /// List the settings of a broker: name, default, meaning
+    /// List the broker settings with their defaults and descriptions
     Settings {
         /// Only list settings whose names contain this text
         filter: Option<String>,
@@ -160,7 +160,10 @@ enum Command {
     },
     /// Print the completions for a shell
     #[command(after_help = COMPLETIONS_HELP)]
-    Completions { shell: Shell },
+    Completions {
+        /// The shell to generate completions for
+        shell: Shell,
+    },
     /// Print version and commit
     Version,
 }
@@ -173,7 +176,7 @@ pub struct ServeArgs {
     /// Id of this node: node.id
     #[arg(long, value_name = "ID")]
     pub node_id: Option<u32>,
-    /// All voters of a cluster, the same on each node: controller.quorum.voters
+    /// The initial voters of the cluster, the same on every node: controller.quorum.voters
     #[arg(long, value_name = "ID@HOST:PORT,...")]
     pub cluster: Option<String>,
     /// Change a setting; overrides the file and the environment
@@ -193,34 +196,34 @@ enum ClusterCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Exit with status 0 if all brokers serve and all replicas are in sync; otherwise say what is wrong
+    /// Exit with status 0 if all brokers are serving and all replicas are in sync; otherwise list the problems
     Health {
         #[command(flatten)]
         format: Format,
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Show or change the settings that apply without a restart, for all brokers or for one
+    /// Show or change dynamic settings, for all brokers or for one broker
     #[command(
         after_help = "Example:\n  norn cluster config log.retention.ms=86400000 --unset message.max.bytes"
     )]
     Config {
         #[command(flatten)]
         asked: ConfigArgs,
-        /// The settings of this broker, which override those of the cluster
+        /// Show or change this broker's settings, which override the cluster-wide settings
         #[arg(long, value_name = "ID", value_parser = clap::value_parser!(i32).range(0..))]
         broker: Option<i32>,
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Raise the feature level once all nodes run the new build; no node can return to an older one then
+    /// Raise the feature level once all nodes run the new build; afterwards no node can be downgraded
     Upgrade {
         #[command(flatten)]
         asked: UpgradeArgs,
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Move replicas and leaders until the brokers carry equal shares, such as after a node has joined
+    /// Spread replicas and leaders evenly across the brokers, for example after adding a node
     Balance(BalanceArgs),
 }
 
@@ -232,7 +235,7 @@ enum MetadataCommand {
         #[arg(default_value = DATA_DIR)]
         dir: PathBuf,
     },
-    /// Print the cluster's metadata: the records that make them, without what they have replaced
+    /// Print the cluster's metadata as a snapshot, without superseded records
     Image {
         /// First directory of the node's log.dirs
         #[arg(default_value = DATA_DIR)]
@@ -241,19 +244,19 @@ enum MetadataCommand {
         #[arg(long, value_name = "INDEX")]
         at: Option<u64>,
     },
-    /// Make a stopped survivor the only voter, after a majority of the voters is lost for good
+    /// Make a stopped surviving node the only voter, after a majority of the voters is permanently lost
     #[command(after_help = recover::HELP)]
     Recover(Recover),
 }
 
 #[derive(Debug, Subcommand)]
 enum DebugCommand {
-    /// Show what the node's tasks wait for, and for how long; the likeliest cause comes first
+    /// Show what the node's tasks are waiting for and for how long, most likely cause first
     Waits {
-        /// Address of the node's HTTP server, with its http.port; with TLS, https://HOST:PORT
+        /// Address of the node's HTTP server (see http.port); with TLS, use https://HOST:PORT
         #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
         address: String,
-        /// Include tasks that only wait for work
+        /// Include idle tasks, which are only waiting for work
         #[arg(long)]
         idle: bool,
         #[command(flatten)]
@@ -261,7 +264,8 @@ enum DebugCommand {
     },
 }
 
-/// Hides an unexpected argument if the command line has a secret setting, since it may be that setting's value without its quotes.
+/// Hides an unexpected argument if the command line contains a secret setting, because the argument may be part of an unquoted
+/// secret.
 fn without_secret(mut error: clap::Error) -> clap::Error {
     let names_secret = |argument: std::ffi::OsString| {
         let argument = argument.to_string_lossy();
@@ -312,7 +316,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// The version, and the commit if `NORN_COMMIT` was set during the build.
+/// Returns the version, and the commit if `NORN_COMMIT` was set during the build.
 fn version() -> String {
     let commit = option_env!("NORN_COMMIT")
         .filter(|commit| !commit.is_empty())

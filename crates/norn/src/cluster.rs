@@ -1,4 +1,4 @@
-//! `norn cluster`: the brokers of a cluster, and what is wrong with it.
+//! `norn cluster`: describes a cluster's brokers, and checks the cluster's health.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,10 +22,10 @@ use crate::troubles;
 
 /// Kafka's name for the metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";
-/// The most partitions that `health` names for each problem.
+/// The maximum number of partitions that `health` lists per problem.
 const NAMED_MAX: usize = 5;
 
-/// What the commands show.
+/// The cluster state that `describe` and `health` report on.
 struct Cluster {
     brokers: DescribeClusterResponse,
     /// The leader of the metadata quorum and its term; `None` while there is none.
@@ -75,8 +75,8 @@ impl Cluster {
         let quorum = described.topics.into_iter().flat_map(|topic| topic.partitions).next();
         let quorum = quorum.filter(|quorum| quorum.error_code == 0 && quorum.leader_id.0 >= 0);
         let request = MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false);
-        // Reassignments are read before and after the metadata, since a move may end or begin in between.
-        // Without a quorum each answer would take a second.
+        // Read the reassignments both before and after the metadata, because a reassignment may start or finish in between. Skip
+        // this without a quorum, because each response would then take a second.
         let mut adding = if quorum.is_some() { read_adding(client).await? } else { Adding::new() };
         let topics = client.metadata(&request).await?.topics;
         if quorum.is_some() {
@@ -97,13 +97,13 @@ impl Cluster {
         })
     }
 
-    /// The dedicated controllers: id, address for other nodes, and whether it is fenced.
+    /// Returns the dedicated controllers, each with its id, its peer address, and whether it is fenced.
     fn controllers(&self) -> Vec<(i32, Endpoint, bool)> {
         let field = self.brokers.unknown_tagged_fields.get(&CONTROLLERS_TAG);
         field.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
     }
 
-    /// The node's part in the quorum.
+    /// Returns the node's role in the quorum, or an empty string if it has none.
     fn role(&self, node: i32) -> &'static str {
         let is_voter = self.voters.iter().any(|voter| voter.replica_id.0 == node);
         match (self.follows_without_vote(node), is_voter) {
@@ -113,7 +113,7 @@ impl Cluster {
         }
     }
 
-    /// The partitions for which `is_affected` is true, as a problem.
+    /// Returns a problem line that lists the partitions for which `is_affected` is true, or `None` if there are none.
     fn affected(
         &self,
         what: &str,
@@ -131,25 +131,27 @@ impl Cluster {
         Some(format!("{what}: {named}{more}"))
     }
 
-    /// Whether the node is an observer now. After a change of disks a node may be listed as both voter and
-    /// observer, with different directories. Only the directory in use has a log end offset.
+    /// Returns whether the node is an observer now. After a change of disks a node may be listed as both voter and observer, with
+    /// different directories. Only the directory in use has a log end offset.
     fn follows_without_vote(&self, node: i32) -> bool {
         let is_listed = |members: &[ReplicaState]| members.iter().any(|member| member.replica_id.0 == node);
         let votes = self.voters.iter().any(|voter| voter.replica_id.0 == node && voter.log_end_offset >= 0);
         is_listed(&self.observers) && !votes
     }
 
-    /// What is wrong, with advice.
+    /// Returns the cluster's problems, each with advice.
     fn problems(&self) -> Vec<String> {
         let mut problems = vec![];
         if self.controller.is_none() {
             problems.push(
-                "the metadata quorum has no leader: start more of the voters, a majority must run".to_owned(),
+                "the metadata quorum has no leader: start more of the voters, because a majority must be \
+                 running"
+                    .to_owned(),
             );
         }
         for broker in self.brokers.brokers.iter().filter(|broker| broker.is_fenced) {
             problems.push(format!(
-                "broker {} is fenced: it has ended, cannot reach the controller, or is still starting",
+                "broker {} is fenced: it has stopped, cannot reach the controller, or is still starting",
                 broker.broker_id.0
             ));
         }
@@ -158,7 +160,7 @@ impl Cluster {
         let controllers = self.controllers();
         for (node, ..) in controllers.iter().filter(|(_, _, is_fenced)| *is_fenced) {
             problems.push(format!(
-                "controller {node} is fenced: it has ended, cannot reach the quorum, or is still starting"
+                "controller {node} is fenced: it has stopped, cannot reach the quorum, or is still starting"
             ));
         }
 
@@ -167,12 +169,12 @@ impl Cluster {
                 || controllers.iter().any(|(controller, ..)| *controller == node)
         };
         for node in voters.iter().filter(|node| !is_registered(**node)) {
-            problems.push(format!("node {node} votes, and has not registered as a broker yet: wait for its start, or read its log"));
+            problems.push(format!("node {node} is a voter, but has not registered as a broker yet: wait for its startup to finish, or check its log"));
         }
         for node in voters.into_iter().filter(|node| self.follows_without_vote(*node)) {
             problems.push(format!(
-                "node {node} has lost its metadata log, and does not vote before the controller has let it: that takes a few \
-                 seconds. Until then the quorum has one voter less"
+                "node {node} has lost its metadata log, and cannot vote until the controller restores its \
+                 vote, which takes a few seconds. Until then the quorum has one voter fewer"
             ));
         }
         problems
@@ -245,7 +247,7 @@ pub(crate) async fn describe_as(client: &mut Client, format: Format) -> Result<S
     Ok(format.either(json, || format!("cluster {id}: {controller}\n{brokers}{below}")))
 }
 
-/// Says what is wrong with the cluster. An error if there is anything, so that scripts can wait for a healthy cluster.
+/// Checks the cluster's health. Returns an error if there is any problem, so that scripts can wait for a healthy cluster.
 pub async fn health(client: &mut Client) -> Result<String, ClientError> {
     match health_report(client, Format::TEXT).await? {
         (report, problems) if problems.is_empty() => Ok(report),
@@ -253,7 +255,7 @@ pub async fn health(client: &mut Client) -> Result<String, ClientError> {
     }
 }
 
-/// As [`health`], for the command. It prints JSON also for a cluster with problems.
+/// Like [`health`], but supports JSON output, which is also printed for an unhealthy cluster.
 pub(crate) async fn health_as(client: &mut Client, format: Format) -> Result<String, Failed> {
     match health_report(client, format).await? {
         (report, problems) if problems.is_empty() => Ok(report),
@@ -261,7 +263,7 @@ pub(crate) async fn health_as(client: &mut Client, format: Format) -> Result<Str
     }
 }
 
-/// What is printed to standard output, and the problems.
+/// Returns the text for standard output, and the list of problems.
 async fn health_report(client: &mut Client, format: Format) -> Result<(String, Vec<String>), ClientError> {
     let cluster = Cluster::read(client).await?;
     let brokers = cluster.brokers.brokers.len();
@@ -273,8 +275,10 @@ async fn health_report(client: &mut Client, format: Format) -> Result<(String, V
     let text = || {
         let brokers = count(brokers, "broker");
         let partitions = count(partitions, "partition");
-        let silent: String =
-            silent.iter().map(|node| format!("node {node} could not be asked from here\n")).collect();
+        let silent: String = silent
+            .iter()
+            .map(|node| format!("node {node} could not be reached from this machine\n"))
+            .collect();
         format!("healthy: {brokers}, {partitions}, all replicas in sync\n{silent}")
     };
     let report = format.either(json, || if is_healthy { text() } else { String::new() });
@@ -304,7 +308,7 @@ mod tests {
         };
         assert_eq!(problems(&[1, 2, 3]), [""; 0]);
         assert!(
-            matches!(&problems(&[1, 2])[..], [only] if only.starts_with("node 3 votes, and has not registered"))
+            matches!(&problems(&[1, 2])[..], [only] if only.starts_with("node 3 is a voter, but has not registered"))
         );
     }
 }

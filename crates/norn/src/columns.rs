@@ -1,14 +1,15 @@
-//! Output for people and for `awk`: tables with aligned columns, two blanks between them, and no empty cells. For programs, the
-//! same rows as JSON.
+//! Formats tables for people and for `awk`: aligned columns, two spaces between columns, and no empty cells. The same rows can be
+//! printed as JSON.
 
 use serde_json::Value;
 
 use crate::output::printable;
 
-/// A longer cell does not widen its column. Clients choose ids of up to 32,767 bytes, and one of them must not pad all rows.
+/// The maximum column width. A longer cell does not widen its column, because a single client-chosen id of up to 32,767 bytes
+/// would pad all rows.
 const WIDTH_MAX: usize = 256;
 
-/// A number with its noun: "1 partition", "2 partitions".
+/// Formats a number with its noun: "1 partition", "2 partitions".
 pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
@@ -23,12 +24,12 @@ pub struct Format {
 impl Format {
     pub const TEXT: Format = Format { json: false };
 
-    /// The table, or its rows as an array.
+    /// Formats the table as text, or its rows as a JSON array.
     pub fn table(self, columns: &Columns) -> String {
         self.either(|| columns.to_json(), || columns.to_string())
     }
 
-    /// One line of JSON, or the text.
+    /// Returns one line of JSON if `--json` was given, and otherwise the text.
     pub fn either(self, json: impl FnOnce() -> Value, text: impl FnOnce() -> String) -> String {
         if self.json {
             format!("{}\n", json())
@@ -63,7 +64,8 @@ impl Columns {
         });
     }
 
-    /// An object for each row. The column IN-SYNC is the field `inSync`.
+    /// Returns a JSON array with one object per row. Headings become camel case, so the column IN-SYNC becomes the field
+    /// `inSync`.
     pub fn to_json(&self) -> Value {
         let field = |heading: &String| {
             let mut words = heading.split('-');

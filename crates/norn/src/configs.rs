@@ -23,13 +23,13 @@ const DELETE: i8 = 1;
 
 #[derive(Debug, Args)]
 pub struct ConfigArgs {
-    /// Settings to change [default: list those that are set]
+    /// Settings to change [default: list the settings that are set]
     #[arg(value_name = "KEY=VALUE", value_parser = key_value)]
     set: Vec<(String, String)>,
-    /// Return a setting to its default; may be repeated
+    /// Reset a setting to its default; may be repeated
     #[arg(long, value_name = "KEY")]
     unset: Vec<String>,
-    /// Let the broker check the changes, but make none
+    /// Validate the changes on the broker without applying them
     #[arg(long)]
     dry_run: bool,
     /// Also list inherited and default values
@@ -57,7 +57,7 @@ pub struct Setting {
     pub value: Option<String>,
     /// Where the value comes from.
     source: &'static str,
-    /// Whether it is set on this very resource.
+    /// Whether the setting is set on this resource itself, and not inherited.
     pub is_own: bool,
 }
 
@@ -104,7 +104,7 @@ impl ConfigArgs {
     async fn list(&self, client: &mut Client, resource: Resource<'_>) -> Result<String, ClientError> {
         if self.all && resource == Resource::Cluster {
             let problem =
-                "--all needs --broker ID, since each broker has its own file of settings".to_owned();
+                "--all needs --broker ID, since each broker has its own configuration file".to_owned();
             return Err(ClientError::Unhealthy { problems: vec![problem] });
         }
         let mut settings = resource.settings(client).await?;
@@ -118,7 +118,7 @@ impl ConfigArgs {
 }
 
 impl<'a> Resource<'a> {
-    /// Warns of those settings that the broker accepts, and that have no effect.
+    /// Warns about settings that the broker accepts but that have no effect.
     pub fn warn_without_effect(self, set: &[(String, String)]) {
         let definition = |name: &str| match self {
             Resource::Topic(_) => TOPIC_CONFIGS.get(name).ok(),
@@ -130,7 +130,7 @@ impl<'a> Resource<'a> {
         }
     }
 
-    /// All settings of the resource.
+    /// Returns all settings of the resource.
     pub async fn settings(self, client: &mut Client) -> Result<Vec<Setting>, ClientError> {
         let (kind, name) = self.in_request();
         let asked = DescribeConfigsResource::default()
@@ -173,7 +173,7 @@ impl<'a> Resource<'a> {
         }
     }
 
-    /// The connection for this resource's requests. A broker answers only for its own settings.
+    /// Returns the connection for this resource's requests. A broker answers only for its own settings.
     async fn connection(self, client: &mut Client) -> Result<&mut Connection, ClientError> {
         let Resource::Broker(id) = self else { return client.any().await };
         client.brokers().await?;

@@ -1,4 +1,4 @@
-//! `norn debug waits`: what the tasks of a running node wait for.
+//! `norn debug waits`: shows what the tasks of a running node are waiting for.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,22 +12,22 @@ use crate::target::CommandConfig;
 
 /// How long the node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest response that is read. The report has one line for each place in the source at which tasks wait.
+/// The maximum response size. The report has one line per source location at which tasks wait.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Why there is no report.
+/// An error while fetching the wait-for report.
 #[derive(Debug, thiserror::Error)]
 pub enum WaitsError {
-    #[error("{0} is no address: use HOST:PORT, with the node's http.port")]
+    #[error("{0} is not a valid address: use HOST:PORT, with the node's http.port")]
     Address(String),
-    #[error("could not ask {address}: {source}; is this the http.port of a running node? For one with TLS, write https://HOST:PORT")]
+    #[error("could not reach {address}: {source}; is this the http.port of a running node? If the port uses TLS, write https://HOST:PORT")]
     Io { address: String, source: io::Error },
     #[error(
         "{0} does not answer within {TIMEOUT:?}. If a task blocks the node's executor, the node's log has its stack: look for \"has \
          not yielded\""
     )]
     Silent(String),
-    #[error("{0} has no wait-for report; is this the http.port of a Norn node? For one with TLS, write https://HOST:PORT")]
+    #[error("{0} has no wait-for report; is this the http.port of a Norn node? If the port uses TLS, write https://HOST:PORT")]
     NoReport(String),
     #[error("{0} shows its report only to a client with a certificate: set ssl.keystore.location in --command-config")]
     Forbidden(String),
@@ -39,7 +39,7 @@ pub enum WaitsError {
     Roots(#[from] ClientSettingsError),
 }
 
-/// The report of the node with this HTTP address. Idle tasks are listed only `with_idle`.
+/// Fetches the wait-for report from the node at this HTTP address. Idle tasks are included only if `with_idle` is set.
 pub async fn waits(address: &str, with_idle: bool, config: &CommandConfig) -> Result<String, WaitsError> {
     let (scheme, authority) = address.split_once("://").unwrap_or(("http", address));
     let parsed = authority
@@ -81,7 +81,7 @@ pub async fn waits(address: &str, with_idle: bool, config: &CommandConfig) -> Re
     Ok(if shown.is_empty() { "all tasks are idle; --idle lists them\n".to_owned() } else { shown })
 }
 
-/// Requests the report with HTTP/1.0, whose response has no chunks and ends with its connection.
+/// Requests the report with HTTP/1.0, so that the response is not chunked and ends when the connection closes.
 async fn get(stream: Stream) -> io::Result<String> {
     let (mut reader, mut writer) = stream.split();
     writer.write_all(&mut VecDeque::from([Bytes::from_static(b"GET /debug/waits HTTP/1.0\r\n\r\n")])).await?;

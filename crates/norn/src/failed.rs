@@ -1,8 +1,8 @@
-//! The outcome of a command that failed, whatever its kind of error.
+//! The common error type of all commands.
 
 use crate::client::ClientError;
 
-/// What is printed of a command that failed.
+/// The output and error message of a failed command.
 pub(crate) struct Failed {
     /// The command's output before the failure; may be empty.
     pub output: String,
@@ -11,7 +11,7 @@ pub(crate) struct Failed {
 }
 
 impl Failed {
-    /// A failure without output.
+    /// Returns a failure without output.
     pub fn because(error: impl ToString) -> Failed {
         Failed { output: String::new(), error: error.to_string() }
     }

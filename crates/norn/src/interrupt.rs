@@ -1,4 +1,4 @@
-//! Ctrl-C and SIGTERM for commands that have something to finish: a commit of offsets, or the abort of a transaction.
+//! Handles Ctrl-C and SIGTERM for commands that must clean up, by committing offsets or aborting a transaction.
 
 use norn_env::clock::{self, Duration};
 use norn_env::task::{self, Handle, Shutdown};
@@ -8,12 +8,14 @@ use crate::failed::Failed;
 
 /// How long a command may take to finish after a signal.
 const GRACE: Duration = Duration::from_secs(20);
-/// A terminal and a supervisor may both send a signal for one request, so only a later one ends the process at once.
+/// The period in which a repeated signal is ignored. A terminal and a supervisor may both send a signal for the same stop
+/// request.
 const REPEAT_PERIOD: Duration = Duration::from_secs(1);
-/// The status that shells give a process that Ctrl-C has ended.
+/// The exit status that shells report for a process killed by Ctrl-C.
 const INTERRUPTED: i32 = 130;
 
-/// Catches both signals while the handle exists. The first one is passed on, and the next ends the process.
+/// Catches both signals while the returned handle exists. The first signal triggers the returned `Shutdown`, and a later one
+/// exits the process.
 pub fn catch() -> Result<(Handle<()>, Shutdown), Failed> {
     let listen =
         |kind| signal(kind).map_err(|error| Failed::because(format!("could not catch signals: {error}")));

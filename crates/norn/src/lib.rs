@@ -1,5 +1,5 @@
-//! The program `norn`: runs a broker, and has the commands for a cluster's daily work. As a library it offers its
-//! client, the basic commands for topics, groups and clusters, and its parsers.
+//! The `norn` program, which runs a broker and provides the admin commands. As a library, it exposes its client, its parsers, and
+//! the basic commands for topics, groups and clusters.
 //!
 //! Items that are marked `#[doc(hidden)]`, and modules that are named `internal`, exist only for Norn's other crates. They are
 //! not part of the public API, and any version may change or remove them. See docs/embedding.md for the supported API.

@@ -1,13 +1,13 @@
 //! The entry point of `norn`.
 
-/// With requests of one record, the C library's allocator takes a sixth of the broker's CPU time. mimalloc
-/// takes a third as much.
+/// The global allocator. With single-record requests, the C library's allocator uses a sixth of the broker's CPU time, and
+/// mimalloc a third of that.
 #[cfg(not(madsim))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Lets the allocator keep free memory for ten seconds instead of one. Under load, the kernel would otherwise take back and clear the
-/// buffers of records again and again, for a twelfth of the CPU time. `MIMALLOC_PURGE_DELAY` may state another time.
+/// Makes the allocator keep free memory for ten seconds instead of one. Otherwise, under load, the kernel repeatedly reclaims and
+/// zeroes record buffers, which costs a twelfth of the CPU time. `MIMALLOC_PURGE_DELAY` overrides the delay.
 #[cfg(not(madsim))]
 fn keep_free_memory() {
     use std::ffi::{c_int, c_long};
@@ -18,7 +18,8 @@ fn keep_free_memory() {
         fn mi_option_get(option: c_int) -> c_long;
         fn mi_option_set_default(option: c_int, value: c_long);
     }
-    // SAFETY: calls without pointers, before any other thread starts. The comparison leaves another version's option alone.
+    // SAFETY: these calls take no pointers, and run before any other thread starts. The comparison with the known default avoids
+    // changing a different option in another mimalloc version.
     unsafe {
         if mi_option_get(PURGE_DELAY.0) == PURGE_DELAY.1 {
             mi_option_set_default(PURGE_DELAY.0, 10_000);

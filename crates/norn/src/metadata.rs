@@ -1,5 +1,5 @@
-//! `norn metadata`: the metadata log of a node and the metadata that result from it, as JSON. Both are read from the node's disk,
-//! so that they can be looked at when the node does not start.
+//! `norn metadata`: prints a node's metadata log, or the resulting metadata image, as JSON. Both are read from disk, so they can
+//! be inspected even if the node does not start.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ struct LogLine {
     term: u64,
     /// Whether this node knows that the entry is committed.
     committed: bool,
-    /// Empty for an entry of Raft itself.
+    /// The entry's records. Empty for an entry that Raft writes for its own use.
     records: Vec<TypedRecord>,
 }
 
@@ -47,7 +47,7 @@ struct TypedRecord {
     data: Value,
 }
 
-/// All entries of the log, one JSON object per line.
+/// Returns all entries of the log, one JSON object per line.
 pub async fn log(dir: &Path) -> Result<String, MetadataError> {
     let stored = read(dir).await?;
     let lines = stored.batches().map(|batch| {
@@ -58,7 +58,7 @@ pub async fn log(dir: &Path) -> Result<String, MetadataError> {
     lines.collect()
 }
 
-/// The metadata after entry `at`, by default the last one: the records that make them, one JSON object per line.
+/// Returns the metadata image after entry `at` (by default the last entry) as records, one JSON object per line.
 pub async fn image(dir: &Path, at: Option<u64>) -> Result<String, MetadataError> {
     let stored = read(dir).await?;
     let state = stored.state(at.unwrap_or(stored.last()))?;

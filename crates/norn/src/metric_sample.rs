@@ -28,13 +28,13 @@ impl Sample<'_> {
         Some(Sample { name, labels, value })
     }
 
-    /// The text of a label. As in Prometheus, a missing label equals an empty one.
+    /// Returns the text of a label. As in Prometheus, a missing label equals an empty one.
     pub fn label(&self, name: &str) -> String {
         self.labels.iter().find(|(label, _)| *label == name).map(|(_, text)| text.clone()).unwrap_or_default()
     }
 }
 
-/// The text between the quotes at the start of `quoted`, and what follows them.
+/// Returns the text between the quotes at the start of `quoted`, and what follows them.
 fn unquote(quoted: &str) -> Option<(String, &str)> {
     let mut chars = quoted.strip_prefix('"')?.chars();
     let mut text = String::new();

@@ -1,13 +1,14 @@
-//! What the commands print beside their results: warnings, errors and progress. A closed output never ends the work.
+//! Prints the commands' results, warnings, errors and progress. Write errors are ignored, so a closed output never stops a
+//! command.
 
 use std::io::{IsTerminal, Write};
 
 pub use norn_broker::client::printable;
 use norn_env::clock::{self, Duration, Instant};
 
-/// Work that ends sooner shows no progress.
+/// The delay before the first progress report, so that short operations print none.
 const FIRST_PROGRESS: Duration = Duration::from_secs(2);
-/// The pause between two reports on a terminal, where each replaces the last, and in a file.
+/// The interval between progress reports on a terminal, where each report replaces the previous one, and in a file.
 const PAUSE_ON_TERMINAL: Duration = Duration::from_millis(250);
 const PAUSE_IN_FILE: Duration = Duration::from_secs(10);
 /// Erases the line on a terminal.
@@ -33,7 +34,7 @@ pub fn note(text: &str) {
     let _ = std::io::stderr().write_all(format!("{text}\n").as_bytes());
 }
 
-/// Bytes in a decimal unit, as one word.
+/// Formats a byte count with a decimal unit and no space, such as `1.5MB`.
 pub fn size(bytes: u64) -> String {
     let units = [("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("kB", 1e3)];
     match units.into_iter().find(|(_, unit)| bytes as f64 >= *unit) {
@@ -42,10 +43,10 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-/// Shows on standard error how far long work has come.
+/// Prints the progress of a long operation to standard error.
 pub struct Meter {
     next_at: Instant,
-    /// The terminal's last line is a report.
+    /// Whether the terminal's last line is a progress report.
     is_shown: bool,
 }
 

@@ -1,4 +1,4 @@
-//! A place in a partition as people name it: an offset, a distance from the end, or a time. Pure.
+//! Parses a position in a partition: an offset, a distance from the end, or a time.
 
 use time::format_description::well_known::Rfc3339;
 use time::OffsetDateTime;
@@ -55,7 +55,7 @@ impl Position {
     /// Parses an argument of the command line.
     pub fn of_argument(text: &str) -> Result<Position, String> {
         Position::parse(text, norn_env::clock::wall_ms())
-            .ok_or_else(|| format!("this is no position. {FORMS}"))
+            .ok_or_else(|| format!("not a valid position. {FORMS}"))
     }
 }
 

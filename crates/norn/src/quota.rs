@@ -1,4 +1,4 @@
-//! `norn quota`: the rates that each broker allows a user, a client id or an address.
+//! `norn quota`: manages the rate limits that each broker applies to a user, a client id or an IP address.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,13 @@ use crate::failed::Failed;
 use crate::output::printable;
 use crate::target::Bootstrap;
 
-/// The types of a filter's component.
+/// The match types of a filter component in DescribeClientQuotas.
 const MATCH_EXACT: i8 = 0;
 const MATCH_DEFAULT: i8 = 1;
 const DEFAULT: &str = "<default>";
 
 const SET_HELP: &str = "\
-Each broker applies a quota by itself:
+Each broker enforces a quota independently:
   producer_byte_rate          bytes per second
   consumer_byte_rate          bytes per second
   request_percentage          percent of one core
@@ -35,9 +35,10 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
-    /// Set quotas; others of the same user, client id or address stay
+    /// Set quotas; other quotas of the same user, client id or address are kept
     #[command(after_help = SET_HELP)]
     Set {
+        /// Quotas to set, such as producer_byte_rate=1048576
         #[arg(value_name = "QUOTA=RATE", required = true, value_parser = rate)]
         rates: Vec<(String, f64)>,
         #[command(flatten)]
@@ -74,24 +75,24 @@ pub(crate) struct Whose {
     /// A user's name, without "User:"
     #[arg(long, value_name = "NAME", conflicts_with = "default_user")]
     user: Option<String>,
-    /// Each user without a quota of its own
+    /// The default for users without their own quota
     #[arg(long)]
     default_user: bool,
-    /// The client.id of clients; with a user, only of that user's
+    /// A client.id; combined with a user, it applies only to that user's clients
     #[arg(long, value_name = "ID", conflicts_with = "default_client_id")]
     client_id: Option<String>,
-    /// Each client id without a quota of its own
+    /// The default for client ids without their own quota
     #[arg(long)]
     default_client_id: bool,
     /// The IP address of clients
     #[arg(long, value_name = "ADDRESS", conflicts_with = "default_ip")]
     ip: Option<String>,
-    /// Each address without a quota of its own
+    /// The default for addresses without their own quota
     #[arg(long)]
     default_ip: bool,
 }
 
-/// The name of each type that an entity has; `None` for the default.
+/// A quota entity, as a map from entity type to name. `None` is the default entity of that type.
 pub(crate) type Entity = BTreeMap<String, Option<String>>;
 
 impl Whose {
@@ -106,7 +107,7 @@ impl Whose {
     }
 
     fn required(&self) -> Result<Entity, Failed> {
-        let missing = "say whose quota it is: --user, --client-id, --ip, or one of their defaults";
+        let missing = "specify whose quota it is: --user, --client-id, --ip, or one of the --default flags";
         Some(self.entity()).filter(|entity| !entity.is_empty()).ok_or_else(|| Failed::because(missing))
     }
 }
@@ -167,7 +168,7 @@ pub(crate) async fn alter(client: &mut Client, entity: &Entity, ops: Vec<OpData>
     Ok(())
 }
 
-/// The quotas of all entities that have the parts of `filter`.
+/// Returns the quotas of all entities that match every component of `filter`.
 pub(crate) async fn read(
     client: &mut Client,
     filter: &Entity,

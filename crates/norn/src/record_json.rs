@@ -1,5 +1,5 @@
-//! A record as one line of JSON, which `consume` and `log dump` write and `produce` reads. Bytes that are not UTF-8 are in Base64,
-//! under a name of their own, so that each record reads back as it was. Pure.
+//! The JSON line format of a record, which `consume` and `log dump` write and `produce` reads. Bytes that are not UTF-8 go into a
+//! separate Base64 field, so that every record round-trips unchanged.
 
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
@@ -34,7 +34,7 @@ struct HeaderField {
     value_base64: Option<String>,
 }
 
-/// Why a line is no record.
+/// The reason why a line is not a valid record.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordJsonError {
     #[error("{0}; a record looks like {{\"key\":\"k\",\"value\":\"v\",\"headers\":[{{\"key\":\"h\",\"value\":\"x\"}}]}}")]
@@ -64,11 +64,12 @@ pub fn write(out: &mut Vec<u8>, topic: &str, partition: i32, record: &Record) {
         value_base64,
         headers: record.headers.iter().map(header).collect(),
     };
-    serde_json::to_writer(&mut *out, &line).expect("a line has text keys, and memory takes all bytes");
+    serde_json::to_writer(&mut *out, &line).expect("serializing a record into memory cannot fail");
     out.push(b'\n');
 }
 
-/// The record of a line, and its partition if it names one. Without a timestamp it gets `now_ms`. Topic and offset are ignored.
+/// Parses a line into a record, and its partition if the line has one. A record without a timestamp gets `now_ms`. The topic and
+/// offset are ignored.
 pub fn parse(line: &[u8], now_ms: i64) -> Result<(Option<i32>, Record), RecordJsonError> {
     let line: Line = serde_json::from_slice(line)?;
     let mut headers = Vec::with_capacity(line.headers.len());
@@ -86,7 +87,7 @@ pub fn parse(line: &[u8], now_ms: i64) -> Result<(Option<i32>, Record), RecordJs
     Ok((line.partition, record))
 }
 
-/// The bytes as text, or else in Base64.
+/// Returns the bytes as text if they are UTF-8, and otherwise as Base64.
 fn encode(bytes: &Option<Bytes>) -> (Option<String>, Option<String>) {
     match bytes.as_deref().map(|bytes| std::str::from_utf8(bytes).map_err(|_| bytes)) {
         None => (None, None),

@@ -1,4 +1,4 @@
-//! `norn metadata recover`: one stopped node's part in the recovery from a lost majority.
+//! `norn metadata recover`: recovers one stopped node after a majority of the voters is lost.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,35 +14,37 @@ use crate::columns::Columns;
 use crate::serve;
 
 pub const HELP: &str = "\
-Only for a majority that never returns: what the lost nodes alone had is gone.
+Use this only if a majority of the voters is permanently lost. Data that only
+the lost nodes had cannot be recovered.
 Stop all nodes first, and pass the same settings as to `norn serve`.
 The command prints its plan, carries it out, and can be repeated.
 
-One survivor:
+With one surviving node:
   norn metadata recover --config server.properties
 
-Several, on each of them:
+With several surviving nodes, run on each of them:
   norn metadata recover --config server.properties --report > node-1.report
-and then, with the reports of all:
+and then, with all reports:
   norn metadata recover --config server.properties \\
         --survivor node-1.report --survivor node-4.report
 
 On a former node that returns later, the command lets it join
 the recovered cluster.";
 
-/// What the operator asks for.
+/// The arguments of `norn metadata recover`.
 #[derive(Debug, clap::Args)]
 pub struct Recover {
-    /// Print what this node has on its disks, for the other survivors
+    /// Print a report of this node's data, as input for the other surviving nodes
     #[arg(long, conflicts_with_all = ["survivor", "dry_run", "force"])]
     report: bool,
-    /// The report of a survivor; may be repeated
+    /// The report file of a surviving node; may be repeated
     #[arg(long, value_name = "FILE", num_args = 1..)]
     survivor: Vec<PathBuf>,
     /// Print the plan, but do not carry it out
     #[arg(long)]
     dry_run: bool,
-    /// Begin a new quorum even if the survivors seem to be a majority, or have heard of a recovery whose nodes are lost too
+    /// Bootstrap a new quorum even if the survivors seem to be a majority, or know of an earlier recovery whose nodes are lost
+    /// too
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -128,12 +130,12 @@ fn describe(plan: &Plan) -> String {
         None => vec!["The cluster has been recovered.".to_owned()],
     };
     for node in &plan.joiners {
-        lines.push(format!("Node {node} gives up its metadata log, and joins as a learner."));
+        lines.push(format!("Node {node} discards its metadata log, and joins as a learner."));
     }
     for (node, strays) in plan.strays.iter().filter(|(_, strays)| !strays.is_empty()) {
         let names: Vec<_> = strays.iter().map(|log| format!("{}-{}", log.topic, log.partition)).collect();
         lines.push(format!(
-            "Node {node} renames logs that the metadata lack to *-stray: {}.",
+            "Node {node} renames logs that are not in the metadata to *-stray: {}.",
             names.join(", ")
         ));
     }
@@ -191,7 +193,7 @@ fn next_steps(plan: &Plan, node: NodeId, done: &CarriedOut) -> String {
     } else {
         format!("Run the same command on the other survivors ({}), and start all.", list(&plan.joiners))
     });
-    lines.push("Then start new nodes, give them votes with `norn node add`, and drop the lost ones with `norn node remove`.".to_owned());
+    lines.push("Then start new nodes, make them voters with `norn node add`, and remove the lost nodes with `norn node remove`.".to_owned());
     lines.push(
         "Until a partition has min.insync.replicas in sync again, it commits no records and no offsets."
             .to_owned(),

@@ -8,7 +8,7 @@ use pkcs8::der::asn1::{Any, AnyRef, ObjectIdentifier};
 use pkcs8::der::{self, Decode, Encode, Tag, TagNumber};
 use rustls::pki_types::pem::PemObject;
 
-/// What this program adds to a broker or a client.
+/// The platform-specific decoders that this program passes to a broker or a client.
 pub const PLATFORM: Platform = Platform::new(&DECODERS);
 
 static DECODERS: Decoders = Decoders { pkcs12, encrypted_key, system_roots };
@@ -39,7 +39,8 @@ fn pkcs12(content: &[u8], password: &str, key_password: &str) -> Result<Entries,
     let mut entries = Entries { keys: keys.iter().map(private_key).collect(), ..Entries::default() };
     for bag in certs {
         let certificate = CertificateDer::from(bag.cert.as_der().to_vec());
-        // Only `keytool` marks certificates as trusted. A store without keys has no other purpose.
+        // Only `keytool` marks certificates as trusted. A store without keys can only be a trust store, so all its certificates
+        // are trusted.
         if bag.trusted || bag.local_key_id.is_some() || keys.is_empty() {
             entries.trusted.push(certificate.clone());
         }
@@ -63,8 +64,8 @@ fn encrypted_key(info: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, 
     }
 }
 
-/// Decodes each part of a store, whose MAC has been checked, with either password. Java's `KeyStore` can give a key its
-/// own password, and Kafka reads such stores.
+/// Decodes each part of a store with either of the two passwords. The store's MAC has already been checked. Java's `KeyStore` can
+/// give a key its own password, and Kafka reads such stores.
 fn by_parts(content: &[u8], password: &str, key_password: &str) -> Result<Pkcs12Archive, Error> {
     let pfx = AnyRef::from_der(content)?;
     let auth_safe = second_field(pfx)?;
@@ -85,12 +86,12 @@ fn second_field(sequence: AnyRef<'_>) -> Result<AnyRef<'_>, Error> {
     sequence.decode_as::<Vec<AnyRef<'_>>>()?.get(1).copied().ok_or(Error::InvalidData)
 }
 
-/// A PKCS12 store (RFC 7292) without a MAC, and with one part.
+/// Builds a PKCS12 store (RFC 7292) with one part and no MAC.
 fn store_of(part: Vec<u8>) -> der::Result<Vec<u8>> {
     wrap(Tag::Sequence, [PKCS12_VERSION.to_der()?, list_as_data(part)?].concat())
 }
 
-/// A `ContentInfo` without encryption, which has a list of one element.
+/// Builds an unencrypted `ContentInfo` that contains a one-element list.
 fn list_as_data(only: Vec<u8>) -> der::Result<Vec<u8>> {
     let list = wrap(Tag::Sequence, only)?;
     typed(DATA, wrap(Tag::OctetString, list)?)

@@ -1,4 +1,4 @@
-//! The flags by which a command finds its cluster and logs in.
+//! The flags that specify a command's bootstrap servers and credentials.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,13 +21,13 @@ pub(crate) struct Bootstrap {
 
 #[derive(Debug, Args)]
 pub(crate) struct CommandConfig {
-    /// The properties of a Kafka client, for TLS and logins
+    /// A Kafka client properties file, for TLS and SASL settings
     #[arg(long, value_name = "FILE", env = "NORN_COMMAND_CONFIG")]
     command_config: Option<PathBuf>,
 }
 
 impl Bootstrap {
-    /// The addresses to connect to, and the settings of each connection.
+    /// Returns the addresses to connect to, and the settings of each connection.
     pub async fn resolve(&self) -> Result<(String, Arc<ClientSettings>), ClientError> {
         let settings = self.config.load().await?;
         let stated = self.bootstrap_server.as_deref().or(settings.bootstrap.as_deref());
@@ -39,7 +39,7 @@ impl Bootstrap {
         Client::connect(&addresses, settings).await
     }
 
-    /// Connects for a command with a `timeout`, which is how long it waits for silent brokers.
+    /// Connects to the cluster, and retries for up to `timeout` while the brokers do not respond.
     pub async fn connect_within(&self, timeout: Duration) -> Result<Client, ClientError> {
         let (addresses, settings) = self.resolve().await?;
         while_silent(timeout, async || Client::connect(&addresses, settings.clone()).await).await

@@ -1,4 +1,4 @@
-//! What the standard library lacks for terminals and pipes.
+//! Terminal and pipe operations that the standard library lacks.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -7,7 +7,8 @@ use std::os::fd::AsRawFd;
 /// The longest line that a terminal passes on.
 const LINE_BYTES_MAX: usize = 4096;
 
-/// Whether the reader of standard output has ended. A write would tell too, but there may be nothing to write for hours.
+/// Returns whether the reader has closed standard output. A failed write would also show this, but there may be nothing to write
+/// for hours.
 pub fn is_output_closed() -> bool {
     let mut polled = libc::pollfd { fd: libc::STDOUT_FILENO, events: 0, revents: 0 };
     // SAFETY: `polled` is one valid entry, and the call does not wait.
@@ -26,7 +27,7 @@ pub fn ask_secret(prompt: &str) -> io::Result<Vec<u8>> {
         return Err(io::Error::last_os_error());
     }
 
-    // Ctrl-C ends the line instead of the process, which would leave the terminal without echo.
+    // Make Ctrl-C end the line instead of killing the process, which would leave the terminal's echo disabled.
     let mut hidden = usual;
     hidden.c_lflag = (usual.c_lflag | libc::ICANON | libc::ECHONL) & !(libc::ECHO | libc::ISIG);
     hidden.c_cc[libc::VEOL] = usual.c_cc[libc::VINTR];

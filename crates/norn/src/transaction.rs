@@ -20,7 +20,7 @@ const OPEN_STATES: [&str; 4] = ["Ongoing", "PrepareCommit", "PrepareAbort", "Pre
 pub(crate) enum TransactionCommand {
     /// List transactional ids with their states
     List {
-        /// Only those with an open transaction
+        /// List only ids with an open transaction
         #[arg(long)]
         open: bool,
         #[command(flatten)]
@@ -30,6 +30,7 @@ pub(crate) enum TransactionCommand {
     },
     /// Show producer, timeout, and the age and partitions of an open transaction
     Describe {
+        /// Transactional ids to describe
         #[arg(required = true)]
         transactional_ids: Vec<String>,
         #[command(flatten)]
@@ -102,7 +103,7 @@ async fn describe(client: &mut Client, ids: &[String], format: Format) -> Result
     ClientError::partial(format.either(json, text), errors)
 }
 
-/// The coordinator of an id, and its answer.
+/// Returns the coordinator of an id, and its answer.
 async fn state_of(client: &mut Client, id: &str) -> Result<(i32, TransactionState), ClientError> {
     let coordinator = client.transaction_coordinator(id, Operation::Describe).await?;
     let ids = vec![TransactionalId(str_bytes(id))];
@@ -146,7 +147,7 @@ fn as_json(state: &TransactionState, coordinator: i32, now_ms: i64) -> Value {
     })
 }
 
-/// The age and the partitions of an open transaction.
+/// Returns the age and the partitions of an open transaction.
 fn open_part(state: &TransactionState, now_ms: i64) -> Option<(i64, Columns)> {
     if !OPEN_STATES.contains(&&*state.transaction_state) || state.transaction_start_time_ms < 0 {
         return None;

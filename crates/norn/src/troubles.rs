@@ -1,4 +1,5 @@
-//! Asks each node of a cluster for the troubles that only it can know: those of its disks, partitions, keys and links.
+//! Asks each node for the health issues that only that node can detect: problems with its disks, partitions, keys and
+//! connections.
 
 use std::sync::Arc;
 
@@ -10,10 +11,10 @@ use norn_env::clock::{self, Duration};
 
 use crate::client::{host_port, ClientSettings, Connection};
 
-/// How long a node may take to answer. The others report one that hangs.
+/// The timeout for a node's response. A node that hangs is reported by the other nodes.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The request for all brokers of the cluster, and for the troubles of the one that answers.
+/// Builds a DescribeCluster request for all brokers, and for the health issues of the responding node.
 pub fn request() -> DescribeClusterRequest {
     DescribeClusterRequest::default()
         .with_endpoint_type(1)
@@ -21,16 +22,18 @@ pub fn request() -> DescribeClusterRequest {
         .with_unknown_tagged_field(TROUBLES_TAG, Bytes::new())
 }
 
-/// What the nodes say.
+/// The health issues that the nodes report.
 #[derive(Default)]
 pub struct Troubles {
     /// A line for each problem, with the node that reports it.
     pub lines: Vec<String>,
-    /// Nodes that did not answer. That alone is no trouble of the cluster: this machine may reach only some of them.
+    /// The nodes that did not respond. This alone is not a cluster problem, because this machine may be unable to reach some
+    /// nodes.
     pub silent: Vec<i32>,
 }
 
-/// The troubles in the `first` response, and those of all other brokers that it lists. None for brokers that lack the tagged field.
+/// Collects the health issues from the `first` response and from all other brokers that it lists. Returns none if the brokers do
+/// not support the tagged field.
 pub async fn of_all(first: &DescribeClusterResponse, settings: &Arc<ClientSettings>) -> Troubles {
     let mut troubles = Troubles::default();
     if !first.unknown_tagged_fields.contains_key(&TROUBLES_TAG) {
@@ -38,7 +41,7 @@ pub async fn of_all(first: &DescribeClusterResponse, settings: &Arc<ClientSettin
     }
     troubles.lines.extend(lines(first));
 
-    // Each node names itself as the controller.
+    // Each node reports its own id as `controller_id`, so this skips the node that has already responded.
     let others = first.brokers.iter().filter(|broker| broker.broker_id != first.controller_id);
     let answers =
         join_all(others.clone().map(|broker| ask(host_port(&broker.host, broker.port), settings))).await;
@@ -52,7 +55,7 @@ pub async fn of_all(first: &DescribeClusterResponse, settings: &Arc<ClientSettin
 }
 
 async fn ask(address: String, settings: &Arc<ClientSettings>) -> Option<DescribeClusterResponse> {
-    // The first node has named the troubles that all nodes know.
+    // Request only node-local issues, because the first node has already reported the cluster-wide ones.
     let request = request().with_unknown_tagged_field(TROUBLES_TAG, Bytes::from_static(b"node"));
     let asked = async { Connection::open(&address, settings).await?.call(&request).await };
     clock::timeout_at(clock::now() + ANSWER_TIMEOUT, asked).await.ok()?.ok()

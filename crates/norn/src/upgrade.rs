@@ -11,16 +11,16 @@ use crate::client::{str_bytes, Client, ClientError, Grant};
 /// The request's timeout, which is below the time that the client waits for a response.
 const TIMEOUT_MS: i32 = 20_000;
 
-/// What the operator asks for.
+/// The arguments of `norn cluster upgrade`.
 #[derive(Debug, clap::Args)]
 pub struct UpgradeArgs {
     /// The level to reach [default: the highest that the broker supports]
     #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(i16).range(1..))]
     pub to: Option<i16>,
-    /// A dead node whose old build does not count; it can return only with a newer one. May be repeated
+    /// Ignore this dead node's old build; the node can then rejoin only with a newer build. May be repeated
     #[arg(long, value_name = "ID", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
     pub exempt: Vec<i32>,
-    /// Show the level and check the nodes, but change nothing
+    /// Show the level and check the nodes without changing anything
     #[arg(long)]
     pub dry_run: bool,
 }
@@ -38,12 +38,12 @@ pub async fn upgrade(client: &mut Client, asked: &UpgradeArgs) -> Result<String,
         .with_validate_only(asked.dry_run)
         .with_unknown_tagged_field(EXEMPT_TAG, exempt.into());
     if level < current {
-        let problem = format!("the cluster is at feature level {current}, and a level never falls");
+        let problem = format!("the cluster is at feature level {current}, and the level cannot be lowered");
         return Err(ClientError::Unhealthy { problems: vec![problem] });
     }
 
     let response = client.call(&request).await?;
-    // The first clause of Kafka's message is for requests with several features.
+    // Strip the first clause of Kafka's message, which is only useful for requests with several features.
     let message = response.error_message.as_deref();
     let message = message.map(|text| text.split_once("had an error: ").map_or(text, |(_, reason)| reason));
     let what = || format!("could not raise the feature level from {current} to {level}");
@@ -57,7 +57,7 @@ pub async fn upgrade(client: &mut Client, asked: &UpgradeArgs) -> Result<String,
     })
 }
 
-/// The cluster's level, and the highest of the broker that answers.
+/// Returns the cluster's feature level, and the highest level that the responding broker supports.
 async fn levels(client: &mut Client) -> Result<(i16, i16), ClientError> {
     let request = ApiVersionsRequest::default()
         .with_client_software_name(str_bytes("norn"))

@@ -1,4 +1,5 @@
-//! `norn user`: the SCRAM credentials in the cluster's metadata. A password is never an argument, which other users could see.
+//! `norn user`: manages the SCRAM credentials in the cluster's metadata. Passwords are never passed as arguments, because other
+//! users could see them.
 
 use std::io::{self, Read};
 use std::num::NonZeroU32;
@@ -48,10 +49,11 @@ pub(crate) enum UserCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Delete a user's credentials, and close its connections; its ACLs and quotas stay
+    /// Delete a user's credentials and close its connections; its ACLs and quotas are kept
     Delete {
+        /// The user name
         name: String,
-        /// Only the credential of this mechanism
+        /// Delete only the credential for this mechanism
         #[arg(long, value_parser = mechanism)]
         mechanism: Option<ScramMechanism>,
         /// Succeed if the user does not exist
@@ -64,11 +66,12 @@ pub(crate) enum UserCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct SetArgs {
+    /// The user name
     name: String,
     /// SCRAM-SHA-256 or SCRAM-SHA-512 [default: both]
     #[arg(long, value_parser = mechanism)]
     mechanism: Option<ScramMechanism>,
-    /// Rounds of the password's hash, from 4096 to 16384
+    /// SCRAM iteration count, from 4096 to 16384
     #[arg(long, value_name = "N", default_value_t = 4096, value_parser = clap::value_parser!(u32).range(4096..=16384))]
     iterations: u32,
     /// Read the password from standard input
@@ -153,7 +156,8 @@ async fn delete(
     Ok(format!("deleted user {} ({})\n", printable(name), listed(&mechanisms)))
 }
 
-/// Sends all changes in one request. Kafka rejects several changes of one user, so it then gets a request for each.
+/// Sends all changes in one request. Kafka rejects several changes to one user in a request, so this falls back to one request
+/// per change.
 async fn alter<T: Clone>(
     client: &mut Client,
     name: &str,
@@ -183,7 +187,8 @@ async fn send(
     Ok(())
 }
 
-/// The credentials of one user or of all, sorted. A denial names `operation`, which is what the caller is about to do.
+/// Returns the sorted credentials of one user or of all users. An authorization error names `operation`, the operation that the
+/// caller is about to perform.
 async fn credentials(
     client: &mut Client,
     user: Option<&str>,

@@ -151,7 +151,7 @@ def test_one_survivor_goes_on_and_former_voters_return_only_as_learners(new_node
     two.launch()
     two.ends_as_outdated()
 
-    assert "Node 2 gives up its metadata log" in two.recovered()
+    assert "Node 2 discards its metadata log" in two.recovered()
     shutil.rmtree(three.data)
     start(*nodes)
     # The survivor never learned of this move, and node 2 has the only copy.

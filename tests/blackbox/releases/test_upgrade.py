@@ -120,7 +120,7 @@ def test_a_single_node_keeps_the_level_of_its_data_until_it_is_raised(tmp_path, 
             admin.update_features({"norn.version": 1})
         admin.close()
         assert upgrade(node) == (0, "raised the feature level from 2 to 8\n")
-        assert_fails(upgrade(node, "--to", "1"), "never falls")
+        assert_fails(upgrade(node, "--to", "1"), "cannot be lowered")
         assert_fails(upgrade(node, "--to", "99"), "only supports versions 1-")
     install(node, old)
     assert node.launch().wait(60) == 1

@@ -1,4 +1,4 @@
-//! `norn acl check`. The broker decides, since only it knows its super users and its defaults.
+//! `norn acl check`. The broker evaluates the ACLs, because only the broker knows its super users and defaults.
 
 use std::net::IpAddr;
 
@@ -18,13 +18,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// Who acts: alice, or User:alice
+    /// The principal to check, such as alice or User:alice
     #[arg(value_parser = principal)]
     principal: String,
-    /// What it does, such as read or write
+    /// The operation to check, such as read or write
     #[arg(long, short, value_parser = operation)]
     operation: Operation,
-    /// The IP address from which it connects; with the default, only the ACLs for all hosts count
+    /// The client's IP address; with the default, only ACLs for all hosts apply
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
     host: IpAddr,
     #[command(flatten)]
@@ -46,13 +46,14 @@ pub(super) async fn run(asked: &CheckArgs) -> Result<String, Failed> {
         resource_type,
         name,
     };
-    let request = serde_json::to_vec(&Command::CheckAcl(question)).expect("a command has a form in JSON");
+    let request = serde_json::to_vec(&Command::CheckAcl(question)).expect("a command serializes to JSON");
     let mut client = asked.at.connect().await?;
     let connection = client.any().await?;
     let address = connection.address().to_owned();
     let unknown = || {
         Failed::because(format!(
-            "{address} does not know this command: is it a broker of Norn, and of a build with ACLs?"
+            "{address} does not know this command: check that it is a Norn broker whose version supports \
+             ACLs"
         ))
     };
     let response =

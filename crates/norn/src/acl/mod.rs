@@ -1,4 +1,4 @@
-//! `norn acl`: adds, removes and lists access control lists, and asks a broker which of them decides.
+//! `norn acl`: adds, removes and lists ACLs, and asks a broker which ACL allows or denies an operation.
 
 mod check;
 mod requests;
@@ -15,7 +15,7 @@ use check::CheckArgs;
 use selection::{principal, Resources, Selection};
 
 const ADD_HELP: &str = "\
-A denial overrides each grant. READ, WRITE, DELETE and ALTER
+Deny takes precedence over allow. READ, WRITE, DELETE and ALTER
 also allow DESCRIBE.
 
 Examples:
@@ -26,8 +26,8 @@ Examples:
   norn acl add --deny 'User:*' --host 10.0.0.7 --operation write --topic '*'";
 
 const REMOVE_HELP: &str = "\
-The arguments of an `add` remove what it has added. Without hosts, operations
-or resources, all of them match.
+To undo an `add`, pass the same arguments. If hosts, operations or resources
+are omitted, any value matches.
 
 Example: all grants of a user
   norn acl remove --allow alice";
@@ -39,7 +39,7 @@ pub(crate) enum AclCommand {
     Add {
         #[command(flatten)]
         selection: Selection,
-        /// Show the ACLs, and add none
+        /// Show the ACLs without adding them
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
@@ -50,18 +50,18 @@ pub(crate) enum AclCommand {
     Remove {
         #[command(flatten)]
         selection: Selection,
-        /// Show the ACLs, and remove none
+        /// Show the matching ACLs without removing them
         #[arg(long)]
         dry_run: bool,
-        /// Succeed if none matches
+        /// Succeed even if no ACL matches
         #[arg(long)]
         if_exists: bool,
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// List all ACLs, or those that apply to a resource, also by a prefix or by *
+    /// List all ACLs, or the ACLs that apply to a resource, including prefixed and wildcard ACLs
     List {
-        /// Only those that name this principal
+        /// List only the ACLs for this principal
         #[arg(long, value_parser = principal)]
         principal: Option<String>,
         #[command(flatten)]
@@ -71,7 +71,7 @@ pub(crate) enum AclCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Say whether an operation is allowed, and which ACL decides; exit with status 1 if it is denied
+    /// Check whether an operation is allowed, and show the deciding ACL; exit with status 1 if it is denied
     #[command(after_help = "Example:\n  norn acl check alice --operation write --topic orders")]
     Check(CheckArgs),
 }
@@ -96,7 +96,7 @@ pub(crate) async fn run(command: AclCommand) -> Result<String, Failed> {
             match (acls.is_empty(), if_exists) {
                 (true, true) => Ok("no ACL matches\n".to_owned()),
                 (true, false) => Err(Failed::because(
-                    "no ACL matches; `norn acl list` shows all, and a prefix needs --prefixed",
+                    "no ACL matches; `norn acl list` shows all ACLs, and a prefixed ACL needs --prefixed",
                 )),
                 (false, _) => Ok(report(if dry_run { "would remove" } else { "removed" }, &acls)),
             }

@@ -1,4 +1,4 @@
-//! Kafka's three requests for ACLs.
+//! Sends the CreateAcls, DescribeAcls and DeleteAcls requests.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +43,7 @@ pub(super) async fn create(client: &mut Client, acls: &[Acl]) -> Result<(), Clie
     Ok(())
 }
 
-/// The ACLs that match any of the filters, sorted.
+/// Returns the ACLs that match any of the filters, sorted.
 pub(super) async fn describe(client: &mut Client, filters: &[Filter]) -> Result<Vec<Acl>, ClientError> {
     let mut acls = BTreeSet::new();
     for filter in filters.iter().map(encode) {

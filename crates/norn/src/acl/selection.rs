@@ -1,4 +1,4 @@
-//! Turns the flags of `norn acl` into ACLs and into filters. Pure.
+//! Converts the flags of `norn acl` into ACLs and ACL filters. This module does no I/O.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,21 +14,22 @@ pub(crate) struct Selection {
     /// The principal to deny; may be repeated
     #[arg(long, value_name = "PRINCIPAL", value_parser = principal)]
     deny: Vec<String>,
-    /// The IP address from which it connects; may be repeated [default: all]
+    /// The client's IP address; may be repeated [default: all]
     #[arg(long, value_name = "ADDRESS", value_parser = host)]
     host: Vec<String>,
-    /// read, write, create, delete, alter, describe, describe-configs, alter-configs, cluster-action, idempotent-write or all
+    /// The operations: read, write, create, delete, alter, describe, describe-configs, alter-configs, cluster-action,
+    /// idempotent-write or all
     #[arg(long, short, value_delimiter = ',', value_parser = operation, conflicts_with_all = ["producer", "consumer"])]
     operation: Vec<Operation>,
-    /// What a producer needs: WRITE, DESCRIBE and CREATE on the topics; WRITE and DESCRIBE on the transactional ids
+    /// Producer permissions: WRITE, DESCRIBE and CREATE on the topics; WRITE and DESCRIBE on the transactional ids
     #[arg(long, requires = "topic")]
     producer: bool,
-    /// What a consumer needs: READ and DESCRIBE on the topics; READ on the groups
+    /// Consumer permissions: READ and DESCRIBE on the topics; READ on the groups
     #[arg(long, requires_all = ["topic", "group"])]
     consumer: bool,
     #[command(flatten)]
     resources: Resources,
-    /// The names are prefixes
+    /// Treat the resource names as prefixes
     #[arg(long)]
     prefixed: bool,
 }
@@ -49,14 +50,15 @@ pub(crate) struct Resources {
     cluster: bool,
 }
 
-/// Selects ACLs. A field without a value matches all.
+/// A filter that selects ACLs. A field that is `None` matches any value.
 #[derive(Clone, Default)]
 pub(super) struct Filter {
     pub principal: Option<String>,
     pub permission: Option<Permission>,
     pub host: Option<String>,
     pub operation: Option<Operation>,
-    /// The type, name and pattern of the resource. Without a pattern, all ACLs match that apply to a resource of this name.
+    /// The type, name and pattern of the resource. Without a pattern, the filter matches every ACL that applies to a resource
+    /// with this name.
     pub resource: Option<(ResourceType, String, Option<PatternType>)>,
 }
 
@@ -72,7 +74,7 @@ impl Resources {
         named.chain(self.cluster.then(|| (ResourceType::Cluster, CLUSTER_NAME.to_owned()))).collect()
     }
 
-    /// The filters for the ACLs that apply to these resources.
+    /// Returns the filters for the ACLs that apply to these resources.
     pub(super) fn applying(&self, principal: Option<String>) -> Vec<Filter> {
         let resources = each_or_any(self.named().into_iter().map(|(kind, name)| (kind, name, None)));
         resources
@@ -83,7 +85,7 @@ impl Resources {
 }
 
 impl Selection {
-    /// The ACLs to add, sorted.
+    /// Returns the ACLs to add, sorted.
     pub(super) fn acls(&self) -> Result<Vec<Acl>, String> {
         let mut acls = BTreeSet::new();
         for filter in self.filters()? {
@@ -101,9 +103,11 @@ impl Selection {
                 return Err("name a resource: --topic, --group, --transactional-id or --cluster".to_owned());
             };
             let operation =
-                operation.ok_or("name what the ACL is about: --operation, --producer or --consumer")?;
+                operation.ok_or("specify the operations: --operation, --producer or --consumer")?;
             if pattern == PatternType::Prefixed && name.contains(WILDCARD) {
-                return Err(format!("the prefix {name} would match only names with a *: leave that out"));
+                return Err(format!(
+                    "the prefix {name} would match only names that contain a literal *: remove the *"
+                ));
             } else if resource_type == ResourceType::Topic && name != WILDCARD && name.contains(WILDCARD) {
                 return Err(format!(
                     "no topic can have the name {name}: for a prefix, leave out the * and add --prefixed"
@@ -112,7 +116,7 @@ impl Selection {
                 let valid: Vec<_> =
                     resource_type.operations().iter().map(|operation| operation.name()).collect();
                 return Err(format!(
-                    "{operation} does not apply to the type {resource_type}, which has {}",
+                    "{operation} does not apply to the type {resource_type}, which supports {}",
                     valid.join(", ")
                 ));
             }
@@ -122,7 +126,7 @@ impl Selection {
         Ok(acls.into_iter().collect())
     }
 
-    /// A filter for each combination of principal, host, resource and operation.
+    /// Returns a filter for each combination of principal, host, resource and operation.
     pub(super) fn filters(&self) -> Result<Vec<Filter>, String> {
         let mut subjects: Vec<_> =
             self.allow.iter().map(|principal| (principal, Permission::Allow)).collect();
@@ -149,7 +153,7 @@ impl Selection {
         Ok(filters)
     }
 
-    /// The operations that are meant for a resource of this type.
+    /// Returns the operations that the flags select for a resource of this type.
     fn operations(&self, kind: Option<ResourceType>) -> Result<Vec<Option<Operation>>, String> {
         use Operation::{Create, Describe, Read, Write};
         if self.prefixed && kind.is_none() {
@@ -172,7 +176,8 @@ impl Selection {
             applying.flat_map(|(_, _, operations)| operations.iter().copied()).collect();
         if operations.is_empty() {
             Err(format!(
-                "the shortcut grants nothing on the type {kind}: use --operation in a command of its own"
+                "--producer or --consumer grants nothing on the type {kind}: use --operation in a \
+                 separate command"
             ))
         } else {
             Ok(each_or_any(operations))
@@ -180,7 +185,7 @@ impl Selection {
     }
 }
 
-/// Each of the values, or `None` alone if there is none.
+/// Returns each value wrapped in `Some`, or a single `None` if there are no values.
 fn each_or_any<T>(values: impl IntoIterator<Item = T>) -> Vec<Option<T>> {
     let each: Vec<_> = values.into_iter().map(Some).collect();
     if each.is_empty() {
@@ -190,8 +195,8 @@ fn each_or_any<T>(values: impl IntoIterator<Item = T>) -> Vec<Option<T>> {
     }
 }
 
-/// Parses a principal. A name without a type is a user's. Brokers compare principals exactly, so `user:alice`
-/// would match nobody.
+/// Parses a principal. A name without a type gets the type `User`. Brokers compare principals exactly, so `user:alice` is
+/// rejected.
 pub(super) fn principal(text: &str) -> Result<String, String> {
     match text.split_once(':') {
         _ if text.is_empty() => Err("use a name, such as alice or User:alice".to_owned()),
@@ -212,6 +217,6 @@ fn host(text: &str) -> Result<String, String> {
     if text == WILDCARD || text.parse::<IpAddr>().is_ok() {
         Ok(text.to_owned())
     } else {
-        Err("use an IP address or *; brokers match neither names nor ranges".to_owned())
+        Err("use an IP address or *; host names and address ranges are not supported".to_owned())
     }
 }

@@ -10,7 +10,8 @@ use norn_core::acl::Operation;
 use super::offsets::Offsets;
 use super::{by_topic, str_bytes, Client, ClientError, Grant};
 
-/// The identity of a commit: a member in one generation of its group, or no member. Only an empty group accepts the latter.
+/// The sender of an offset commit: a member in one generation of the group, or a non-member. Only an empty group accepts commits
+/// from a non-member.
 #[derive(Clone, Debug)]
 pub struct Committer {
     pub group: String,
@@ -54,7 +55,7 @@ impl Committer {
     }
 }
 
-/// All committed offsets of a group.
+/// Returns all committed offsets of a group.
 pub async fn committed(client: &mut Client, name: &str) -> Result<Offsets, ClientError> {
     let coordinator = client.coordinator(name, Operation::Describe).await?;
     let connection = client.broker(coordinator).await?;

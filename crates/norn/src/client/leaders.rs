@@ -1,4 +1,4 @@
-//! The partitions of some topics with their leaders, by which requests are split.
+//! Looks up partition leaders, and splits requests by leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,8 @@ use super::{by_topic, ByTopic, Client, ClientError, Grant, Partition};
 pub struct Leaders(BTreeMap<Partition, i32>);
 
 impl Leaders {
-    /// Reads the leaders of all these topics. A denial names `operation`, which is what the caller is about to do.
+    /// Reads the leaders of these topics. An authorization error names `operation`, the operation that the caller is about to
+    /// perform.
     pub async fn read<'a>(
         client: &mut Client,
         topics: impl IntoIterator<Item = &'a str>,
@@ -29,7 +30,7 @@ impl Leaders {
         }
     }
 
-    /// As [`Leaders::read`], without the topics that are deleted or hidden.
+    /// Like [`Leaders::read`], but skips topics that are deleted or that the client may not describe.
     pub async fn of_existing<'a>(
         client: &mut Client,
         topics: impl IntoIterator<Item = &'a str>,
@@ -38,7 +39,7 @@ impl Leaders {
         Ok(Leaders::request(client, topics, Operation::Describe, creates).await?.0)
     }
 
-    /// Lets the broker create the topic, if its settings allow that.
+    /// Reads the topic's leaders, and asks the broker to create the topic if auto-creation is enabled.
     pub async fn create(client: &mut Client, topic: &str) -> Result<Leaders, ClientError> {
         let creates = true;
         let (leaders, error) = Leaders::request(client, [topic], Operation::Create, creates).await?;
@@ -77,23 +78,23 @@ impl Leaders {
         Ok((leaders, worst))
     }
 
-    /// All partitions.
+    /// Returns all partitions.
     pub fn partitions(&self) -> BTreeSet<Partition> {
         self.0.keys().cloned().collect()
     }
 
-    /// The number of all partitions.
+    /// Returns the total number of partitions.
     pub fn total(&self) -> usize {
         self.0.len()
     }
 
-    /// The number of a topic's partitions.
+    /// Returns the number of a topic's partitions.
     pub fn count(&self, topic: &str) -> i32 {
         let last = self.0.range(..=(topic.to_owned(), i32::MAX)).next_back();
         last.filter(|((name, _), _)| name == topic).map_or(0, |((_, index), _)| index + 1)
     }
 
-    /// These partitions of a topic, or all of them if `indexes` is empty.
+    /// Returns the topic's partitions with these indexes, or all its partitions if `indexes` is empty.
     pub fn select(&self, topic: &str, indexes: &[i32]) -> Result<BTreeSet<Partition>, ClientError> {
         let count = self.count(topic);
         if let Some(index) = indexes.iter().find(|index| !(0..count).contains(*index)) {
@@ -105,7 +106,7 @@ impl Leaders {
         Ok(selected.map(|index| (topic.to_owned(), index)).collect())
     }
 
-    /// Sorts the items of partitions by leader and topic. A partition without a leader leaves an error in `worst`.
+    /// Groups per-partition items by leader and topic. For a partition without a leader, records an error in `worst`.
     pub fn split<'a, T>(
         &self,
         items: impl IntoIterator<Item = (&'a Partition, T)>,

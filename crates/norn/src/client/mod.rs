@@ -1,5 +1,5 @@
-//! The commands' side of [`norn_broker::client`]: their settings, leaders and offsets, and retries while a broker starts or a leader
-//! changes. It works with any Kafka broker.
+//! Helpers that the commands use on top of [`norn_broker::client`]: client settings, leader and offset lookups, and retries
+//! during a broker's startup or a leader change. They work with any Kafka broker.
 
 mod commits;
 mod leaders;

@@ -1,4 +1,4 @@
-//! Asks leaders for the offsets at which partitions start and end, and at which a position lies.
+//! Asks leaders for the start and end offsets of partitions, and resolves a position to an offset.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,13 +27,13 @@ pub struct Located {
 }
 
 impl Located {
-    /// The offset from the start to the end that is nearest to `offset`.
+    /// Returns `offset`, clamped to the partition's start and end offsets.
     pub fn nearest(&self, offset: i64) -> i64 {
         offset.min(self.end).max(self.start)
     }
 }
 
-/// Finds a position in each of the partitions. With `read_committed` they end before their first open transaction.
+/// Resolves a position in each partition. With `read_committed`, a partition's end is its last stable offset.
 pub async fn locate(
     client: &mut Client,
     partitions: &BTreeSet<Partition>,
@@ -52,7 +52,7 @@ pub async fn locate(
     };
     let starts = all(EARLIEST).await?;
 
-    // Before the time: a record that arrives between the two requests must not be skipped.
+    // Read the end offsets before the timestamp lookup, so that a record that arrives between the two requests is not skipped.
     let ends = all(LATEST).await?;
     let timed = match position {
         Position::Time(time) => all(time).await?,
@@ -73,7 +73,7 @@ pub async fn locate(
     Ok(starts.into_iter().filter_map(located).collect())
 }
 
-/// The offsets that ListOffsets gives for this timestamp, and the error of a partition that is missing from them.
+/// Returns the offsets that ListOffsets reports for this timestamp. If a partition's lookup fails, also returns an error.
 pub async fn list(
     client: &mut Client,
     leaders: &Leaders,

@@ -1,4 +1,4 @@
-//! Repeats requests: briefly while a broker starts, and for longer through a failover.
+//! Retries requests: briefly while a broker starts, and for longer during a failover.
 
 use std::future::Future;
 
@@ -10,16 +10,16 @@ use crate::output::note;
 
 /// How long a broker or a coordinator may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a short command waits for a leader. A silent node is replaced within this time.
+/// How long a short-running command waits for a leader. The cluster replaces an unresponsive leader within this time.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a command that has timed out tries to abort, to commit, or to leave its group.
+/// The timeout for cleanup after a command has timed out: aborting, committing offsets, or leaving the group.
 pub const PARTING_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long attempts fail before the first report, and the interval of further reports.
+/// How long attempts must fail before the first report is printed, and the interval between later reports.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Repeats `attempt` after temporary errors, for at most `READY_TIMEOUT`.
+/// Retries `attempt` after temporary errors, for at most `READY_TIMEOUT`.
 pub async fn until_ready<T>(
     mut attempt: impl AsyncFnMut() -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
@@ -32,7 +32,7 @@ pub async fn until_ready<T>(
     }
 }
 
-/// Repeats `attempt` after transient errors, for `FAILOVER_TIMEOUT`. An attempt that makes progress may take longer.
+/// Retries `attempt` after transient errors, for `FAILOVER_TIMEOUT`. An attempt that makes progress may take longer.
 pub async fn through_failover<T>(
     mut attempt: impl AsyncFnMut() -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
@@ -45,8 +45,8 @@ pub async fn through_failover<T>(
     }
 }
 
-/// Repeats the first `attempt` of a command while brokers are silent, for at most `timeout`. Other errors, such as a refused
-/// connection, end it at once.
+/// Retries a command's first `attempt` while brokers do not respond, for at most `timeout`. Other errors, such as a refused
+/// connection, are returned immediately.
 pub async fn while_silent<T>(
     timeout: Duration,
     attempt: impl AsyncFnMut() -> Result<T, ClientError>,
@@ -54,7 +54,7 @@ pub async fn while_silent<T>(
     retrying_after(|error| error.silent_broker().is_some(), timeout, attempt).await
 }
 
-/// Repeats `attempt` after transient errors, for at most `timeout`.
+/// Retries `attempt` after transient errors, for at most `timeout`.
 pub async fn retrying<T>(
     timeout: Duration,
     attempt: impl AsyncFnMut() -> Result<T, ClientError>,
@@ -77,13 +77,13 @@ async fn retrying_after<T>(
     }
 }
 
-/// Tracks how long attempts have been failing, and says on standard error what they wait for.
+/// Tracks how long attempts have been failing, and periodically prints the latest error to standard error.
 #[derive(Clone, Copy)]
 pub struct Retry {
     timeout: Duration,
     /// When the failures since the last success began, and the time of the next report.
     trouble: Option<(Instant, Instant)>,
-    /// When the last attempt began, if its whole time counts.
+    /// The start time of the last attempt, if the attempt's whole duration counts towards the timeout.
     began: Option<Instant>,
 }
 
@@ -92,8 +92,8 @@ impl Retry {
         Retry { timeout, trouble: None, began: None }
     }
 
-    /// Runs an attempt that waits for no response beyond the timeout. If the attempt fails, its whole time
-    /// counts as failing.
+    /// Runs an attempt, and limits its wait for responses to the timeout. If the attempt fails, its whole duration counts towards
+    /// the timeout.
     pub async fn attempt<T>(&mut self, attempt: impl Future<Output = T>) -> T {
         let began = clock::now();
         let outcome = self.limit(attempt).await;
@@ -101,8 +101,8 @@ impl Retry {
         outcome
     }
 
-    /// Applies the timeout to a request that a broker may hold. Only the time in which the broker is silent
-    /// counts as failing.
+    /// Applies the timeout to a request that a broker may delay on purpose. Only time in which the broker is unresponsive counts
+    /// towards the timeout.
     pub fn limit<F: Future>(&self, attempt: F) -> impl Future<Output = F::Output> + use<F> {
         let since = self.trouble.map_or_else(clock::now, |(since, _)| since);
         until(since + self.timeout, attempt)
@@ -113,7 +113,7 @@ impl Retry {
         self.began = None;
     }
 
-    /// Returns the error if it is final, or if attempts have failed for too long.
+    /// Records a failed attempt. Returns an error if the failure is not retriable, or if the timeout has expired.
     pub fn failed(&mut self, error: ClientError) -> Result<(), ClientError> {
         if !error.is_transient() {
             return Err(error);
@@ -138,7 +138,7 @@ impl Retry {
         Ok(())
     }
 
-    /// As [`Retry::failed`], and then waits a moment.
+    /// Like [`Retry::failed`], and then pauses briefly before the next attempt.
     pub async fn pause_after(&mut self, error: ClientError) -> Result<(), ClientError> {
         self.failed(error)?;
         clock::sleep(RETRY_PAUSE).await;

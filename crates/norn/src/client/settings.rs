@@ -1,4 +1,4 @@
-//! The file of `--command-config`.
+//! Loads the client properties file that `--command-config` names.
 
 use std::borrow::Borrow;
 use std::ops::Deref;
@@ -21,7 +21,8 @@ pub struct ClientSettings {
 }
 
 impl ClientSettings {
-    /// Reads a client's properties and the stores that they name. Warns of security settings that have no effect.
+    /// Reads a client properties file, and the key and trust stores that it names. Warns about security settings that have no
+    /// effect.
     pub async fn load(path: &Path) -> Result<ClientSettings, ClientSettingsError> {
         let unreadable = |source| ClientSettingsError::Read { what: "this file".to_owned(), source };
         let content = files::read(path).await.map_err(unreadable)?;
@@ -34,7 +35,7 @@ impl ClientSettings {
         Ok(ClientSettings { bootstrap: configured.bootstrap, connector: configured.connector })
     }
 
-    /// TLS with the system's authorities, and without a certificate.
+    /// Returns a TLS configuration that trusts the system's CAs and has no client certificate.
     pub async fn default_tls() -> Result<ClientTls, ClientSettingsError> {
         Connector::default_tls(PLATFORM).await
     }

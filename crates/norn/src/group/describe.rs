@@ -15,7 +15,7 @@ use crate::output::printable;
 
 /// Lists the groups of all brokers, with their states and types.
 pub async fn list(client: &mut Client, format: Format) -> Result<String, ClientError> {
-    // The groups of a broker that fails meanwhile move to others, which may have been asked already.
+    // Retry the whole listing on failure: a failed broker's groups move to other brokers, which may already have been queried.
     let groups = until_ready(async || {
         let mut groups = BTreeMap::new();
         for id in client.brokers().await? {
@@ -60,7 +60,7 @@ pub async fn describe(client: &mut Client, names: &[String], format: Format) -> 
     Ok(format.either(|| described.iter().map(|(_, json)| json.clone()).collect(), text))
 }
 
-/// The description as text and as JSON.
+/// Returns the description as text and as JSON.
 async fn describe_one(
     client: &mut Client,
     name: &str,
@@ -70,7 +70,7 @@ async fn describe_one(
     let Described { kind, state, assignor, members } = described;
     let assigned = members.iter().flat_map(|member| &member.partitions);
     let partitions: BTreeSet<Partition> = committed.keys().chain(assigned).cloned().collect();
-    // Partitions without a leader, and those of deleted topics, have no end.
+    // Partitions without a leader, and those of deleted topics, have no end offset.
     let leaders = Leaders::of_existing(client, partitions.iter().map(|(topic, _)| topic.as_str())).await?;
     let read_committed = false;
     let (ends, _) = offsets::list(client, &leaders, &partitions, LATEST, read_committed).await;
@@ -110,7 +110,7 @@ async fn describe_one(
     Ok((text, json))
 }
 
-/// A row for each partition and each of its members, of which only a share group has several.
+/// Builds a table with one row per partition and assigned member. Only a share group assigns a partition to several members.
 fn table(group: &Described, committed: &Offsets, ends: &Offsets) -> Columns {
     let mut columns = Columns::new(match group.kind {
         GroupType::Share => &["TOPIC", "PARTITION", "START", "END", "LAG", "MEMBER", "HOST", "CLIENT"],

@@ -32,6 +32,7 @@ pub(crate) enum GroupCommand {
     },
     /// Show members, committed offsets and lag
     Describe {
+        /// Groups to describe
         #[arg(required = true)]
         names: Vec<String>,
         #[command(flatten)]
@@ -39,23 +40,25 @@ pub(crate) enum GroupCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Set the offsets from which a group without members reads next
+    /// Reset the offsets of a group that has no active members
     #[command(after_help = format!("{FORMS}\n\n{RESET_EXAMPLES}"))]
     ResetOffsets(ResetArgs),
-    /// Show or change the settings of a consumer group or share group, also before it exists
+    /// Show or change the settings of a consumer group or share group, even before the group exists
     #[command(after_help = "Example:\n  norn group config workers share.auto.offset.reset=earliest")]
     Config {
+        /// The group
         name: String,
         #[command(flatten)]
         asked: ConfigArgs,
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Delete groups without members, and their committed offsets
+    /// Delete empty groups and their committed offsets
     Delete {
+        /// Groups to delete
         #[arg(required = true)]
         names: Vec<String>,
-        /// Show what would be deleted, and delete nothing
+        /// Show what would be deleted without deleting it
         #[arg(long)]
         dry_run: bool,
         /// Succeed if a group does not exist

@@ -1,4 +1,5 @@
-//! Reads a group of any type from its coordinator. Each type has its own APIs, which deny that the others' groups exist.
+//! Reads a group of any type from its coordinator. Each group type has its own describe API, which reports groups of other types
+//! as not found.
 
 use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, ShareGroupDescribeRequest, TopicName,
@@ -14,7 +15,7 @@ use crate::client::{committed, str_bytes, until_ready, Client, ClientError, Conn
 /// The state of a group that does not exist.
 const DEAD: &str = "Dead";
 
-/// What a group's coordinator knows.
+/// A group's state, as reported by its coordinator.
 pub(super) struct Group {
     pub coordinator: i32,
     pub described: Described,
@@ -38,7 +39,8 @@ pub(super) struct Member {
 }
 
 impl Group {
-    /// Reads the group from its coordinator. A denial names `operation`, which is what the caller is about to do.
+    /// Reads the group from its coordinator. An authorization error names `operation`, the operation that the caller is about to
+    /// perform.
     pub async fn read(client: &mut Client, name: &str, operation: Operation) -> Result<Group, ClientError> {
         until_ready(async || {
             let coordinator = client.coordinator(name, operation).await?;
@@ -70,7 +72,7 @@ async fn describe(coordinator: &mut Connection, name: &str) -> Result<Described,
     Ok(found.unwrap_or(Described { kind, state, assignor: String::new(), members: vec![] }))
 }
 
-/// Whether the error code of a description means that the group has the type in question.
+/// Returns whether a describe response found the group, which means that the group has the type of that API.
 fn is_found(name: &str, code: i16, message: &Option<StrBytes>) -> Result<bool, ClientError> {
     let what = || format!("group {name}");
     match ErrorCode::try_from_code(code) {
@@ -78,7 +80,7 @@ fn is_found(name: &str, code: i16, message: &Option<StrBytes>) -> Result<bool, C
         Some(code @ ErrorCode::TopicAuthorizationFailed) => Err(ClientError::Denied {
             what: what(),
             code,
-            grant: "each of its topics needs describe".to_owned(),
+            grant: "DESCRIBE permission is required on each of the group's topics".to_owned(),
         }),
         _ => Grant::group(Operation::Describe, name).check(what, code, message.as_deref()).map(|()| true),
     }
@@ -101,7 +103,8 @@ async fn classic(coordinator: &mut Connection, name: &str) -> Result<Option<Desc
     Ok(exists.then(|| Described { kind: GroupType::Classic, state, assignor, members: members.collect() }))
 }
 
-/// Consumer groups and share groups are described by different types with the same fields.
+/// Generates the describe functions for consumer groups and share groups, whose messages are different types with the same
+/// fields.
 macro_rules! describe_with {
     ($function:ident, $request:ident, $kind:expr) => {
         async fn $function(

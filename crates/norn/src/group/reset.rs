@@ -18,21 +18,22 @@ use crate::target::Bootstrap;
 
 #[derive(Debug, Args)]
 pub(crate) struct ResetArgs {
+    /// The group
     group: String,
-    /// Where to read next
+    /// The position from which the group reads next
     #[arg(long, value_name = "POSITION", value_parser = Position::of_argument, allow_hyphen_values = true)]
     #[arg(required_unless_present = "shift_by", conflicts_with = "shift_by")]
     to: Option<Position>,
-    /// Move each committed offset by this number; back if it is negative
+    /// Add this number to each committed offset; a negative number moves back
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     shift_by: Option<i64>,
     /// A topic, or some of its partitions; may be repeated [default: all partitions with a committed offset]
     #[arg(long, short, value_name = "NAME[:0,1]", value_parser = topic_with_partitions)]
     topic: Vec<(String, Vec<i32>)>,
-    /// If the group does not exist, make it a share group
+    /// If the group does not exist, create it as a share group
     #[arg(long)]
     share: bool,
-    /// Show the new offsets, and commit none
+    /// Show the new offsets without committing them
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -80,7 +81,7 @@ pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
         let new = at.nearest(wanted);
         if new != wanted {
             warn(&format!(
-                "{topic}-{index} has the offsets {} to {}, so {new} takes the place of {wanted}",
+                "{topic}-{index} has the offsets {} to {}, so {new} is used instead of {wanted}",
                 at.start, at.end
             ));
         }

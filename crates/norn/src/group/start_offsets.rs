@@ -1,4 +1,4 @@
-//! Reads and sets the start offsets of a share group. All records before them are done with.
+//! Reads and sets the start offsets of a share group. The group has finished processing all records before a start offset.
 
 use kafka_protocol::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,

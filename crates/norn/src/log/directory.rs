@@ -50,7 +50,8 @@ impl Directory {
                 }
                 (true, false) => {
                     let advice =
-                        "stop it, use `norn topic consume`, or add --force to read what may be changing";
+                        "stop it, use `norn topic consume`, or add --force to read the files while they \
+                         may be changing";
                     return Err(Failed::because(format!("a running node uses {}: {advice}", root.display())));
                 }
                 (false, _) => {}
@@ -64,13 +65,14 @@ impl Directory {
     }
 }
 
-/// Whether a node holds the directory's lock. The probe releases it at once, so that a forgotten pager keeps no node from starting.
+/// Returns whether a running node holds the directory's lock. The lock is released immediately, so that a command left open in a
+/// pager cannot block a node's startup.
 fn is_in_use(root: &Path) -> bool {
     File::open(root.join(LOCK))
         .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
-/// Says which records are lost, and where.
+/// Describes which offsets are missing or corrupt, and their position in the file.
 pub fn describe_loss(range: &CorruptRange) -> String {
     let CorruptRange { file, position, end, first, next } = range;
     let offsets = format!("offsets {first} to {}", next.0 - 1);
@@ -81,7 +83,7 @@ pub fn describe_loss(range: &CorruptRange) -> String {
     }
 }
 
-/// Describes bytes after a log's end.
+/// Describes unflushed bytes after the end of a log.
 pub fn describe_unfinished(file: &str, position: u64, bytes: u64) -> String {
-    format!("{file}: {bytes} bytes from position {position} on were never flushed, and the next start truncates them")
+    format!("{file}: {bytes} bytes from position {position} on were never flushed, and the next startup truncates them")
 }

@@ -27,7 +27,7 @@ pub(crate) struct DumpArgs {
     /// Stop before this offset
     #[arg(long, value_name = "OFFSET")]
     until: Option<i64>,
-    /// Print the records as `norn topic consume --json` does, also those of aborted transactions
+    /// Print the records in the format of `norn topic consume --json`, including records of aborted transactions
     #[arg(long)]
     records: bool,
     /// Print each batch as a line of JSON
@@ -121,7 +121,7 @@ fn write_records(
     Ok(())
 }
 
-/// One line about a batch.
+/// Describes a batch in one line.
 fn describe(file: &str, position: u64, batch: &Batch, as_json: bool) -> String {
     let Batch { header, bytes } = batch;
     let kind = match EndMarker::of_batch(header, bytes) {

@@ -1,4 +1,5 @@
-//! `norn log`: reads the partitions' logs from the disk of a stopped node, with what its journal would restore. Changes nothing.
+//! `norn log`: reads partition logs from the disk of a stopped node, including the writes that journal replay would restore. The
+//! commands are read-only.
 
 mod directory;
 mod dump;

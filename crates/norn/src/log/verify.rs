@@ -16,7 +16,7 @@ use crate::columns::{count, Columns, Format};
 use crate::failed::Failed;
 use crate::output::{size, Meter};
 
-/// The most problems that are named for one log. A disk that has failed may have millions.
+/// The maximum number of problems listed per log. A failed disk may have millions.
 const PROBLEMS_MAX: usize = 20;
 
 #[derive(Debug, Args)]
@@ -34,7 +34,7 @@ pub(crate) struct VerifyArgs {
 struct Report {
     logs: Columns,
     problems: Vec<String>,
-    /// The findings that the next startup repairs without a loss.
+    /// The findings that the next startup repairs without data loss.
     notes: Vec<String>,
     meter: Meter,
     verified: usize,
@@ -84,7 +84,7 @@ impl Report {
         let root = disk.root().display();
         if !stored.is_clean {
             self.notes.push(format!(
-                "{root} was not shut down cleanly: its logs are shown with what the journal restores"
+                "{root} was not shut down cleanly: its logs are shown as they would be after journal replay"
             ));
         }
         let corrupt = stored.corrupt_journal.iter();
@@ -95,11 +95,13 @@ impl Report {
         );
     }
 
-    /// Checks what belongs to no single log.
+    /// Checks the directory as a whole: missing logs, and the metadata log.
     async fn check_directory(&mut self, disk: &Disk, stored: &StoredDir) {
         let root = disk.root().display();
         for (name, end) in stored.missing_logs() {
-            self.problems.push(format!("{root}/{name} is missing, and has had records up to offset {end}; was it moved to another disk?"));
+            self.problems.push(format!(
+                "{root}/{name} is missing, but had records up to offset {end}; was it moved to another disk?"
+            ));
         }
         match has_metadata(disk).await {
             Ok(false) if stored.meta.had_metadata_log => {
@@ -150,7 +152,7 @@ impl Report {
     }
 }
 
-/// Whether the directory has a metadata log. Fails unless all its entries decode and apply.
+/// Returns whether the directory has a metadata log. Fails unless all its entries decode and apply.
 async fn has_metadata(disk: &Disk) -> Result<bool, StoredMetadataError> {
     let Some(stored) = StoredMetadata::read(disk).await? else { return Ok(false) };
     stored.state(stored.last())?;

@@ -1,4 +1,4 @@
-//! `norn mirror create --wait`: follows the status until the mirror has caught up, or cannot.
+//! `norn mirror create --wait`: polls the mirror's status until the mirror has caught up or has failed.
 
 use std::collections::BTreeSet;
 
@@ -13,13 +13,14 @@ use crate::columns::Format;
 use crate::failed::Failed;
 use crate::output::{printable, warn, Meter};
 
-/// How long the mirror may have errors without any progress. It outlasts the restart of a broker.
+/// How long the mirror may report errors without making progress. This is longer than a broker restart takes.
 const STALL_MAX: Duration = Duration::from_secs(120);
-/// How long the command waits for the offsets of groups once the records are copied: several rounds by default.
+/// How long the command waits for group offsets after the records are copied. This covers several sync rounds at the default
+/// interval.
 const OFFSETS_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Waits until the mirror has passed the source's end offsets as first measured. The end offsets of a busy source keep moving.
-/// `probed` is the answer to the command that was sent at `asked_at`.
+/// `probed` is the response to the create command, which was sent at `asked_at`.
 pub(super) async fn wait(
     session: &mut Session,
     probed: &CheckedStatus,
@@ -46,9 +47,9 @@ pub(super) async fn wait(
             return Err(report::failure(&checked, format, &format!("topic {topic} has halted: {reason}")));
         }
 
-        // The report of an existing mirror may be older than the command, and than what the operator has mended.
+        // An existing mirror's status may predate this command, and so may not reflect the operator's latest fixes.
         let is_newer = status.last_contact_ms.is_some_and(|ms| Duration::from_millis(ms) <= waited);
-        // A round with errors may have missed a difference that the command has found.
+        // A sync round with errors may have missed an incompatibility that the create command found.
         let replaces_probe = is_newer && status.errors.is_empty();
         let agrees_with_probe = checked.unaccepted() == probed_open && has_all_topics(&checked, probed);
         let mut left = None;
@@ -69,7 +70,7 @@ pub(super) async fn wait(
                 if healthy_at + STALL_MAX <= clock::now() {
                     let seconds = STALL_MAX.as_secs();
                     let error =
-                        format!("mirror {name} goes on trying, but has failed for {seconds} s: {error}");
+                        format!("mirror {name} is still retrying, but has failed for {seconds} s: {error}");
                     return Err(report::failure(&checked, format, &error));
                 }
             }
@@ -81,7 +82,8 @@ pub(super) async fn wait(
     }
 }
 
-/// Offsets are held back, with a warning, until a round finds their records copied. Waits for that round.
+/// Waits for the sync round that copies the group offsets. The mirror withholds offsets, with a warning, until a round finds that
+/// their records are copied.
 async fn wait_for_offsets(
     session: &mut Session,
     mut checked: CheckedStatus,
@@ -100,7 +102,7 @@ async fn wait_for_offsets(
     Ok(checked)
 }
 
-/// The status without the topics and partitions that this cluster rejects. They would never catch up.
+/// Returns the status without the topics and partitions that this cluster rejects. They would never catch up.
 fn awaited(checked: &CheckedStatus) -> MirrorStatus {
     let rejections = checked
         .differences
@@ -121,7 +123,8 @@ fn has_all_topics(checked: &CheckedStatus, probed: &CheckedStatus) -> bool {
     probed.status.topics.iter().all(|topic| known.contains(&topic.name))
 }
 
-/// What the command waits for. If the copy stalls without an error, a warning may have the reason, such as an open transaction.
+/// Returns the progress line. If copying stalls without an error, the line points to the warnings, which may name a cause such as
+/// an open transaction.
 fn progress(status: &MirrorStatus, left: Option<u64>, is_stalled: bool) -> String {
     match (status.errors.first(), left) {
         (Some(error), _) => format!("waiting: {error}"),

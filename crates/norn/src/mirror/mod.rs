@@ -1,4 +1,5 @@
-//! `norn mirror`. The cluster does the work and decides when a promotion is safe; a command asks, and reports.
+//! `norn mirror`. The cluster does the copying and decides when a promotion is safe. The commands only send requests and print
+//! the results.
 
 mod catch_up;
 mod report;
@@ -18,11 +19,11 @@ use crate::target::Bootstrap;
 use session::Session;
 
 const POLL_PAUSE: Duration = Duration::from_millis(250);
-/// What a promotion waits for is printed at most this often, since a lag changes all the time.
+/// The minimum interval between reports of what a promotion is waiting for. The lag in these reports changes constantly.
 const WAITS_PAUSE: Duration = Duration::from_secs(1);
-/// How long a dry run waits by default. It covers the time for which the source must not change.
+/// The default timeout of a dry run. It covers the period in which a promotion requires the source to stay unchanged.
 const DRY_RUN_SECONDS: u32 = 15;
-/// How often the check before a move is repeated while it has errors. An election at the source causes some for a moment.
+/// The number of retries of the pre-migration check while it reports errors. A leader election at the source causes brief errors.
 const CHECK_REPEATS: usize = 5;
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 const PROMOTED: &str = "the topics are promoted and writable here; only the check for late records is left";
@@ -32,31 +33,31 @@ For TLS or SASL, leave out --from. Each broker then reads NAME.properties
 in its mirror.config.dir, with bootstrap.servers and the other properties
 of a Kafka client.
 
-The command lists each difference: what a move would leave behind, change or
-make less safe. --dry-run and --wait fail while one is not accepted.
+The command lists the differences: things that the migration would omit,
+change or make less safe. --dry-run and --wait fail until all are accepted.
 
 Example:
   norn mirror create old --from kafka-1:9092 --topics 'orders.*' --wait";
 
 const PROMOTE_HELP: &str = "\
 Stop the producers and consumers at the source first. The command waits until
-nothing would be lost or repeated, and says what it waits for. If it is
+nothing would be lost or duplicated, and shows what it waits for. If it is
 interrupted, either all of the topics are promoted or none. It fails if a
 difference of these topics is not accepted.";
 
 const ACCEPT_HELP: &str = "\
-`norn mirror status` lists the differences with their names. An accepted one
-no longer prevents a promotion, and health no longer reports it.
+`norn mirror status` lists the differences with their names. Once accepted,
+a difference no longer blocks a promotion or shows in health checks.
 
 Example:
   norn mirror accept old taken:orders 'replicas:*'";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MirrorCommand {
-    /// Begin to copy topics from Kafka or another Norn, with the same offsets
+    /// Start copying topics from Kafka or another Norn cluster, with the same offsets
     #[command(after_help = CREATE_HELP)]
     Create(Box<CreateArgs>),
-    /// Show the topics of a mirror with their lag, and what fails or is skipped
+    /// Show a mirror's topics with their lag, errors and skipped items
     Status {
         /// The mirror [default: all]
         name: Option<String>,
@@ -65,12 +66,12 @@ pub(crate) enum MirrorCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Accept that a move leaves something behind, changes it or makes it less safe
+    /// Accept differences: things that the migration would omit, change or make less safe
     #[command(after_help = ACCEPT_HELP)]
     Accept {
         /// The mirror
         name: String,
-        /// Names of differences, or 'KIND:*' for all that a kind has now
+        /// Names of differences, or 'KIND:*' for all current differences of a kind
         #[arg(value_name = "DIFFERENCE", required = true)]
         differences: Vec<String>,
         #[command(flatten)]
@@ -78,10 +79,10 @@ pub(crate) enum MirrorCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Stop copying, and let clients write to the topics here
+    /// Stop copying, and make the topics writable on this cluster
     #[command(after_help = PROMOTE_HELP)]
     Promote(PromoteArgs),
-    /// Copy topics again that were promoted and then deleted here
+    /// Resume copying topics that were promoted and then deleted on this cluster
     Recopy {
         /// The mirror
         name: String,
@@ -93,7 +94,7 @@ pub(crate) enum MirrorCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Forget a mirror whose topics are promoted; topics, offsets and ACLs stay
+    /// Delete a mirror whose topics are promoted; its topics, offsets and ACLs are kept
     Delete {
         /// The mirror
         name: String,
@@ -111,37 +112,37 @@ pub(crate) enum MirrorCommand {
 pub(crate) struct CreateArgs {
     /// A name for the mirror
     name: String,
-    /// Brokers of a source without TLS and SASL, as HOST:PORT, separated by commas
+    /// Bootstrap servers of a source without TLS or SASL, as comma-separated HOST:PORT
     #[arg(long, value_name = "ADDRESSES")]
     from: Option<String>,
-    /// Copy the topics whose whole names match, also later ones
+    /// Copy the topics whose whole name matches, including topics created later
     #[arg(long, value_name = "REGEX")]
     topics: String,
-    /// Copy the offsets of the groups whose whole names match; '' for none
+    /// Copy the offsets of groups whose whole name matches; '' for none
     #[arg(long, value_name = "REGEX", default_value = ".*")]
     groups: String,
-    /// Leave out the topics whose whole names match; '' for none [default: '__.*', or the existing mirror's]
+    /// Exclude topics whose whole name matches; '' for none [default: '__.*', or the existing mirror's]
     #[arg(long, value_name = "REGEX")]
     exclude_topics: Option<String>,
-    /// Leave out the groups whose whole names match [default: none, or the existing mirror's]
+    /// Exclude groups whose whole name matches [default: none, or the existing mirror's]
     #[arg(long, value_name = "REGEX")]
     exclude_groups: Option<String>,
-    /// Accept the difference of this name, or with 'KIND:*' all that a kind has now; may be repeated
+    /// Accept the named difference, or all current differences of a kind with 'KIND:*'; may be repeated
     #[arg(long, value_name = "DIFFERENCE")]
     accept: Vec<String>,
     /// Copy all ACLs too
     #[arg(long)]
     acls: bool,
-    /// Fetch at most this many bytes per second, on all brokers together
+    /// Maximum bytes per second to fetch, summed over all brokers
     #[arg(long, value_name = "BYTES")]
     rate: Option<u64>,
-    /// Give these options to an existing mirror; its topics stay
+    /// Replace the options of an existing mirror; its topics are kept
     #[arg(long)]
     replace: bool,
-    /// Check the source and show what would be copied, and change nothing
+    /// Check the source and show what would be copied, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Show progress until the records that the source has now are copied
+    /// Wait and show progress until the source's current records are copied
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
     #[command(flatten)]
@@ -154,16 +155,16 @@ pub(crate) struct CreateArgs {
 pub(crate) struct PromoteArgs {
     /// The mirror
     name: String,
-    /// Only these topics [default: all]
+    /// Promote only these topics [default: all]
     #[arg(value_name = "TOPIC")]
     topics: Vec<String>,
-    /// Do not wait for the source, and lose what is not copied yet
+    /// Do not wait for the source; records that are not copied yet are lost
     #[arg(long)]
     force: bool,
-    /// Accept the difference of this name, or with 'KIND:*' all that a kind has now; may be repeated
+    /// Accept the named difference, or all current differences of a kind with 'KIND:*'; may be repeated
     #[arg(long, value_name = "DIFFERENCE", conflicts_with = "force")]
     accept: Vec<String>,
-    /// Show what the promotion would wait for or lose, and change nothing
+    /// Show what the promotion would wait for or lose, without changing anything
     #[arg(long)]
     dry_run: bool,
     /// Give up after this time [default: never, or 15 for a dry run]
@@ -206,7 +207,7 @@ pub(crate) async fn run(command: MirrorCommand) -> Result<String, Failed> {
             session.ask(&Command::Recopy { name: name.clone(), topics: topics.clone() }).await?;
             let text = || {
                 format!(
-                    "mirror {name} copies {} again, as far as its patterns match\n",
+                    "mirror {name} copies {} again, if the mirror's patterns match\n",
                     count(topics.len(), "topic")
                 )
             };
@@ -267,9 +268,10 @@ async fn create(args: CreateArgs) -> Result<String, Failed> {
     }
 
     if let Some(open) = checked.unaccepted() {
-        let state = if dry_run { "This dry run has changed nothing" } else { "The mirror goes on copying" };
+        let state = if dry_run { "This dry run has changed nothing" } else { "The mirror continues copying" };
         let error = format!(
-            "{open}. {state}. Remove each cause, or repeat the command with each name, as in --accept {}",
+            "{open}. {state}. Fix each cause, or repeat the command and accept each difference by name, \
+             as in --accept {}",
             open.example()
         );
         return Err(report::failure(&checked, format, &error));
@@ -277,12 +279,12 @@ async fn create(args: CreateArgs) -> Result<String, Failed> {
     let last = if dry_run {
         "each broker can use the source; this dry run has changed nothing\n".to_owned()
     } else {
-        format!("mirror {name} has caught up, and goes on copying\n")
+        format!("mirror {name} has caught up, and continues copying\n")
     };
     Ok(report::output(&checked, format, &last))
 }
 
-/// Sends the dry run of a creation. A lasting error fails it, since a part of the source was not compared.
+/// Sends a dry run of the create command. A persistent error fails the dry run, because part of the source was then not checked.
 async fn check(session: &mut Session, command: &Command, format: Format) -> Result<CheckedStatus, Failed> {
     let mut repeats = 0;
     loop {
@@ -321,7 +323,7 @@ async fn promote(args: PromoteArgs) -> Result<String, Failed> {
             && topics.iter().all(|topic| matches!(topic.state, TopicState::Promoted | TopicState::Forced));
         let waits = if is_promoted { format!("{PROMOTED}\n{waits}") } else { waits };
         if deadline.is_some_and(|deadline| deadline <= clock::now()) {
-            return Err(Failed::because(format!("timed out; repeat the command to go on\n{waits}")));
+            return Err(Failed::because(format!("timed out; repeat the command to continue\n{waits}")));
         }
         if waits != shown && show_at <= clock::now() {
             note(&waits);

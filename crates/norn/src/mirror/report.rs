@@ -1,4 +1,4 @@
-//! What `norn mirror` prints. Pure.
+//! Formats the output of `norn mirror`. This module does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +11,15 @@ use crate::columns::{count, Columns, Format};
 use crate::failed::Failed;
 use crate::output::{printable, size};
 
-/// The differences of one kind that are printed as text.
+/// The maximum number of differences (incompatibilities with the source) of each kind in the text output.
 const SHOWN_OF_KIND: usize = 10;
 
-/// The status as JSON, or as text that ends with `last`.
+/// Returns the status as JSON, or as text that ends with `last`.
 pub(super) fn output(checked: &CheckedStatus, format: Format, last: &str) -> String {
     format.either(|| json!(checked), || status(checked) + last)
 }
 
-/// A failure that prints the status first.
+/// Returns a failure that prints the status first.
 pub(super) fn failure(checked: &CheckedStatus, format: Format, error: &str) -> Failed {
     Failed { output: output(checked, format, ""), error: printable(error) }
 }
@@ -64,26 +64,27 @@ pub(super) fn status(checked: &CheckedStatus) -> String {
     format!("{}{columns}{}{}", lines(head), lines(notes), left_behind(checked))
 }
 
-/// The lines about what the source has and this cluster may lack.
+/// Returns the lines about data and settings that exist at the source but may be missing on this cluster.
 fn left_behind(checked: &CheckedStatus) -> String {
     let MirrorStatus { topics, warnings, .. } = &checked.status;
     let promoted =
         topics.iter().filter(|topic| matches!(topic.state, TopicState::Promoted | TopicState::Forced));
-    // One warning sums up the differences for older commands, which cannot list them.
+    // The broker adds a warning that summarizes the differences, for older CLI versions that cannot list them. Skip that warning.
     let summary = checked.unaccepted().map(|open| open.to_string());
     let others = warnings.iter().filter(|warning| Some(*warning) != summary.as_ref());
     let warnings = others.map(|warning| format!("warning: {warning}"));
     lines(promoted.flat_map(missing).chain(unaccepted(checked)).chain(warnings))
 }
 
-/// The outcome of `norn mirror delete`. Nothing reports the mirror's last errors afterwards, such as a topic that it could not read.
+/// Formats the result of `norn mirror delete`. It includes the mirror's last errors, such as an unreadable topic, because nothing
+/// reports them afterwards.
 pub(super) fn deletion(name: &str, mut last: CheckedStatus, format: Format) -> String {
     last.status.warnings.append(&mut last.status.errors);
     let json = || json!({ "name": name, "differences": last.differences, "warnings": last.status.warnings });
     format.either(json, || format!("{}deleted mirror {name}\n", left_behind(&last)))
 }
 
-/// The outcome of `norn mirror accept`.
+/// Formats the result of `norn mirror accept`.
 pub(super) fn acceptance(checked: &CheckedStatus) -> String {
     let last = match checked.unaccepted() {
         Some(open) => open.to_string(),
@@ -92,7 +93,7 @@ pub(super) fn acceptance(checked: &CheckedStatus) -> String {
     lines(accepted(checked).into_iter().chain(unaccepted(checked)).chain([last]))
 }
 
-/// The first few differences of each kind, so that a thousand of one kind hide none of another.
+/// Lists the first few unaccepted differences of each kind, so that a kind with many differences does not hide the other kinds.
 fn unaccepted(checked: &CheckedStatus) -> Vec<String> {
     let mut by_kind = BTreeMap::<&str, Vec<&ListedDifference>>::new();
     for listed in checked.differences.iter().filter(|listed| !listed.accepted) {
@@ -145,13 +146,13 @@ fn missing(topic: &TopicStatus) -> impl Iterator<Item = String> + '_ {
     })
 }
 
-/// Whether all topics exist, and their lag is known.
+/// Returns whether all topics exist, and their lag is known.
 pub(super) fn is_measured(status: &MirrorStatus) -> bool {
     let is_due = |topic: &&TopicStatus| matches!(topic.state, TopicState::New | TopicState::Copying);
     status.last_contact_ms.is_some() && status.topics.iter().filter(is_due).all(|topic| topic.lag.is_some())
 }
 
-/// How many of the offsets that were not copied at `first` are still not copied.
+/// Returns how many of the offsets that were missing in the status `first` are still not copied.
 pub(super) fn left(first: &MirrorStatus, now: &MirrorStatus) -> u64 {
     fn behind(status: &MirrorStatus) -> BTreeMap<(&str, usize), &Behind> {
         let copying = status.topics.iter().filter(|topic| topic.state == TopicState::Copying);
@@ -169,7 +170,7 @@ pub(super) fn left(first: &MirrorStatus, now: &MirrorStatus) -> u64 {
     total
 }
 
-/// The outcome of a promotion that waits for nothing more. A planned one fails if the source has late records.
+/// Formats the result of a finished promotion. A promotion without `force` fails if the source received late records.
 pub(super) fn promotion(
     checked: &CheckedStatus,
     force: bool,
@@ -188,15 +189,15 @@ pub(super) fn promotion(
             unknown.map(|topic| format!("warning: it is unknown how much of topic {} is lost", topic.name)),
         );
         return Ok(output(format!(
-            "{unknown}{verb} {topics} by force, without up to {lost} known offsets and whatever the source has got since the last contact\n"
+            "{unknown}{verb} {topics} by force, without up to {lost} known offsets and whatever the source has received since the last contact\n"
         )));
     }
     if after.topics.iter().any(|topic| topic.state == TopicState::Promoted && !topic.behind.is_empty()) {
-        let error = "the topics are promoted, but the source has got late records: stop its producers, and send those that are missing here again";
+        let error = "the topics are promoted, but the source has received late records: stop its producers, and resend the missing records to this cluster";
         return Err(failure(checked, format, error));
     }
     if after.topics.is_empty() && checked.differences.is_empty() && checked.deleted_topics.is_empty() {
-        let error = "the mirror has no topic to promote: check its --topics and --exclude-topics, and what its user may see at the source";
+        let error = "the mirror has no topic to promote: check its --topics and --exclude-topics, and its user's permissions at the source";
         return Err(failure(checked, format, error));
     }
     let advice = if dry_run { "" } else { ": start their clients on this cluster" };

@@ -1,4 +1,4 @@
-//! Sends the commands for mirrors to whichever broker answers, so that a promotion outlives a failover.
+//! Sends mirror commands to any broker that responds, so that a promotion survives a failover.
 
 use norn_core::acl::Operation;
 use norn_core::mirror::checked::{CheckedAnswer as Answer, CheckedCommand as Command};
@@ -12,13 +12,13 @@ use crate::failed::Failed;
 use crate::output::printable;
 use crate::target::Bootstrap;
 
-/// How long a broker may take to answer. It gives up earlier by itself.
+/// The timeout for a broker's response. The broker's own timeout is shorter.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a command goes on while no broker answers it.
+/// How long a command keeps retrying while no broker responds.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const OTHER_BROKER: &str =
-    "is it a broker of Norn 0.4 or later? --bootstrap-server names the cluster that gets the copies";
-/// How an older broker begins its error about a newer command or flag.
+    "is it a broker of Norn 0.4 or later? --bootstrap-server must name the mirror's target cluster";
+/// The prefix of the error that an older broker returns for a command or flag that it does not support.
 const NOT_UNDERSTOOD: &str = "this broker does not understand";
 
 pub(super) struct Session {
@@ -30,14 +30,14 @@ pub(super) struct Session {
 impl Session {
     pub async fn open(at: &Bootstrap, format: Format) -> Result<Session, Failed> {
         let mut client = at.connect().await?;
-        // The client learns the other brokers, so that it can turn to them when its broker fails.
+        // Fetch the broker list now, so that the client can switch to another broker if this one fails.
         client.brokers().await?;
         Ok(Session { client, format, has_answered: false })
     }
 
-    /// Repeats the command until the cluster has executed or rejected it.
+    /// Retries the command until the cluster has executed or rejected it.
     pub async fn ask(&mut self, command: &Command) -> Result<Answer, Failed> {
-        let request = serde_json::to_vec(command).expect("a command has a form in JSON");
+        let request = serde_json::to_vec(command).expect("a command serializes to JSON");
         let mut retry = Retry::new(SILENCE_MAX);
         let mut is_repeated = false;
         loop {
@@ -76,7 +76,7 @@ impl Session {
         }
     }
 
-    /// The failure of a rejected command. Its output lists the differences, if they are the reason.
+    /// Converts a rejection into a failure. The output lists the differences if they caused the rejection.
     fn rejected(&self, answer: &Answer) -> Failed {
         let mut error = printable(&answer.error);
         if error.starts_with(NOT_UNDERSTOOD) {
@@ -98,7 +98,7 @@ impl Session {
     }
 }
 
-/// The answer of an older broker must not pass for a comparison that has found no differences.
+/// Adds a warning if the broker is too old to check for differences, so that its answer is not mistaken for a clean check.
 fn warn_if_unchecked(mut answer: Answer) -> Answer {
     if !answer.is_checked {
         for mirror in &mut answer.mirrors {

@@ -1,4 +1,5 @@
-//! `norn node` and `norn cluster balance`. The cluster does the work; a command begins it, and reports until it is done.
+//! `norn node` and `norn cluster balance`. The cluster does the work. A command starts the operation, and reports progress until
+//! it finishes.
 
 mod report;
 mod session;
@@ -17,22 +18,22 @@ use session::Session;
 
 /// How long `add` waits for a node that was started a moment ago.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between two polls grows from the minimum to the maximum, so that short work ends soon and long
-/// work costs little.
+/// The bounds of the polling interval. The interval grows, so that a short operation returns quickly and a long one causes little
+/// load.
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(50);
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
-    /// Show the nodes with their votes and replicas, and the moves under way
+    /// List the nodes with their quorum roles and replica counts, and the reassignments in progress
     List {
         #[command(flatten)]
         format: Format,
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Make a node a voter, which has joined through controller.quorum.bootstrap.servers
-    #[command(after_help = "The node gets replicas of existing topics from `norn cluster balance`.")]
+    /// Promote a node to voter, after it has joined through controller.quorum.bootstrap.servers
+    #[command(after_help = "To move replicas of existing topics to the node, run `norn cluster balance`.")]
     Add {
         /// The node's node.id
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]
@@ -40,15 +41,16 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Move the replicas off a living or dead node, then end its vote and its registration
-    #[command(after_help = "A node that still runs shuts down by itself at the end. If this command is\n\
-                      interrupted, the removal goes on: repeat the command to wait for it,\n\
-                      or cancel it.")]
+    /// Move all replicas off a live or dead node, then remove it from the quorum and unregister it
+    #[command(
+        after_help = "A node that still runs shuts down by itself at the end. If this command is\ninterrupted, the \
+         removal continues: repeat the command to wait for it,\nor cancel it."
+    )]
     Remove {
         /// The node's node.id
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]
         id: i32,
-        /// Keep the node, and take back the moves that are under way
+        /// Cancel the removal, and revert the reassignments in progress
         #[arg(long)]
         cancel: bool,
         #[command(flatten)]
@@ -58,10 +60,10 @@ pub(crate) enum NodeCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct BalanceArgs {
-    /// Show the moves, and make none
+    /// Show the planned moves without making them
     #[arg(long)]
     dry_run: bool,
-    /// End a balance that is running, and take back the moves that are under way
+    /// Cancel a running balance, and revert the reassignments in progress
     #[arg(long, conflicts_with = "dry_run")]
     cancel: bool,
     /// Print the moves of a dry run as JSON
@@ -77,7 +79,8 @@ pub(crate) enum NodeError {
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error(
-        "{address} does not know this command: is it a broker of Norn, and of a build that can change nodes?"
+        "{address} does not know this command: check that it is a Norn broker whose version supports \
+         adding and removing nodes"
     )]
     Unknown { address: String },
     #[error("{address} sent a malformed answer: {source}")]
@@ -86,11 +89,12 @@ pub(crate) enum NodeError {
     OtherCluster { address: String },
     #[error("{message}")]
     Refused { code: ErrorCode, message: String },
-    #[error("gave up after {seconds} s: {last}\nThe cluster goes on with what it has begun: repeat the command to see its end.")]
+    #[error("gave up after {seconds} s: {last}\nThe cluster continues the operation: repeat the command to wait for it.")]
     Unanswered { seconds: u64, last: Box<NodeError> },
     #[error(
-        "{address} reaches no controller, so nodes cannot be listed or changed: a majority of the voters must run, and `norn cluster \
-         health` names those that do not. If they are lost for good, see `norn metadata recover`"
+        "{address} reaches no controller, so nodes cannot be listed or changed: a majority of the voters \
+         must be running, and `norn cluster health` lists the voters that are down. If they are \
+         permanently lost, see `norn metadata recover`"
     )]
     NoController { address: String },
     #[error("{0} was cancelled")]
@@ -155,7 +159,7 @@ async fn cancel_removal(at: &Bootstrap, node: NodeId) -> Result<String, NodeErro
     let (mut session, _) = Session::open(at).await?;
     let answer = session.ask(Command::CancelRemoval { node }, &mut Progress::default()).await?;
     Ok(format!(
-        "node {node} stays; {}\nReplicas that have left it return with `norn cluster balance`.\n",
+        "node {node} stays; {}\nRun `norn cluster balance` to move replicas back to it.\n",
         report::voters(&answer)
     ))
 }

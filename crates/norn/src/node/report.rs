@@ -1,4 +1,4 @@
-//! What the commands for nodes print.
+//! Formats the output of `norn node` and `norn cluster balance`.
 
 use std::io::Write;
 
@@ -17,7 +17,8 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Prints the text, unless it is the same as the last. A closed output does not end the work.
+    /// Prints the text, unless it equals the previous text. Write errors are ignored, so a closed output does not stop the
+    /// command.
     pub fn show(&mut self, text: String) {
         if text != self.last {
             let _ = writeln!(std::io::stdout(), "{text}");
@@ -33,7 +34,7 @@ pub(super) fn warn(answer: &Answer) {
     }
 }
 
-/// The table of the nodes, and what is under way.
+/// Formats the table of nodes, followed by the operations in progress.
 pub(super) fn nodes(answer: &Answer) -> String {
     let mut columns =
         Columns::new(&["NODE", "ADDRESS", "RACK", "STATE", "QUORUM", "LEADERS", "REPLICAS", "SIZE"]);
@@ -122,11 +123,11 @@ pub(super) fn voters(answer: &Answer) -> String {
     format!("voters: {}", listed(answer.nodes.iter().filter(|node| node.voter).map(|node| node.id)))
 }
 
-/// The progress of a node's removal.
+/// Returns the progress of a node's removal.
 pub(super) fn removal(node: &NodeStatus, answer: &Answer) -> String {
     let stage = match (node.departure, node.replicas) {
-        (Some(Departure::Draining), 0) if node.voter => "its vote ends".to_owned(),
-        (_, 0) => "it stops, and its registration ends".to_owned(),
+        (Some(Departure::Draining), 0) if node.voter => "removing it from the quorum".to_owned(),
+        (_, 0) => "stopping and unregistering it".to_owned(),
         (_, replicas) => {
             let bytes = node.bytes.map(|bytes| format!(" of {}", size(bytes))).unwrap_or_default();
             format!("{}{bytes} left; {}", count(replicas, "replica"), under_way(answer))
@@ -135,7 +136,7 @@ pub(super) fn removal(node: &NodeStatus, answer: &Answer) -> String {
     format!("node {}: {stage}{}", node.id, waits(answer))
 }
 
-/// The progress of a balance.
+/// Returns the progress of a balance.
 pub(super) fn balance(answer: &Answer) -> String {
     let counts: Vec<String> =
         answer.nodes.iter().map(|node| format!("{}:{}", node.id, node.replicas)).collect();
@@ -159,7 +160,7 @@ fn bytes_left(moves: &[MoveStatus]) -> String {
     }
 }
 
-/// Text from the cluster, without characters that would steer a terminal.
+/// Replaces control characters in text from the cluster, so that the text cannot control the terminal.
 fn plain(text: &str) -> String {
     text.replace(char::is_control, " ")
 }

@@ -1,4 +1,5 @@
-//! Sends commands to whichever broker answers, so that a command outlives the controller, and the node that it removes.
+//! Sends commands to any broker that responds, so that a command survives a controller failover and the removal of the node that
+//! it is connected to.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,9 +15,9 @@ use super::{report::Progress, NodeError};
 use crate::client::{self, ClientError, ClientSettings, Connection, Grant};
 use crate::target::Bootstrap;
 
-/// How long a broker may take to answer. It gives up earlier by itself.
+/// The timeout for a broker's response. The broker's own timeout is shorter.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a command goes on while no broker answers it.
+/// How long a command keeps retrying while no broker responds.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -51,7 +52,7 @@ impl Session {
         Err(failure)
     }
 
-    /// Repeats the command, with one broker after the other, until the cluster has carried it out or refused it.
+    /// Retries the command on each broker in turn, until the cluster executes or rejects it.
     pub async fn ask(&mut self, command: Command, progress: &mut Progress) -> Result<Answer, NodeError> {
         let deadline = clock::now() + SILENCE_MAX;
         loop {
@@ -133,13 +134,13 @@ impl Session {
     }
 }
 
-/// Whether each other broker would refuse this client too.
+/// Returns whether the error is a permanent authentication or authorization failure, which every other broker would return too.
 fn is_refusal(error: &NodeError) -> bool {
     matches!(error, NodeError::Client(error @ (ClientError::Denied { .. } | ClientError::Login { .. })) if !error.is_transient())
 }
 
 async fn call(connection: &mut Connection, address: &str, command: Command) -> Result<Answer, NodeError> {
-    let request = serde_json::to_vec(&command).expect("a command has a form in JSON");
+    let request = serde_json::to_vec(&command).expect("a command serializes to JSON");
     let response = connection.call_private(&request).await.map_err(|error| match error {
         ClientError::Closed { address } => NodeError::Unknown { address },
         other => other.into(),

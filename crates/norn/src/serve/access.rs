@@ -1,4 +1,5 @@
-//! Explains why this process may not write to a data directory. In a container, neither its owner nor the node's user is obvious.
+//! Explains why this process cannot write to a data directory. In a container, neither the directory's owner nor the node's user
+//! is obvious.
 
 use std::ffi::CString;
 use std::io;
@@ -6,11 +7,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{self, Path};
 
-/// The entries of a data directory that each start opens, with the access that it needs.
+/// The entries of a data directory that every startup opens, each with the required access mode.
 const ENTRIES: [(&str, libc::c_int); 3] =
     [(".lock", libc::W_OK), ("meta.properties", libc::R_OK), ("__cluster_metadata", libc::W_OK)];
 
-/// Names the owner, this process's user and the remedy, if permissions keep the node from using `dir`.
+/// Returns a message with the owner, this process's user and a fix, if file permissions prevent the node from using `dir`.
 pub(super) fn advice(dir: &Path) -> Option<String> {
     let dir = path::absolute(dir).ok()?;
     let nearest = dir.ancestors().find(|path| path.metadata().is_ok())?;
@@ -36,8 +37,8 @@ pub(super) fn advice(dir: &Path) -> Option<String> {
         owner => format!("; or run the node as that owner, in a Compose file with `user: \"{owner}\"`"),
     };
     Some(format!(
-        "{} belongs to user {} and has mode {:o}, and this node runs as user {user}: run `{remedy}` as root, for a container with the \
-         host's path{alternative}",
+        "{} belongs to user {} and has mode {:o}, and this node runs as user {user}: run `{remedy}` as \
+         root, using the host's path if the node is in a container{alternative}",
         denied.display(),
         found.uid(),
         found.mode() & 0o777

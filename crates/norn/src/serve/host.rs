@@ -1,5 +1,4 @@
-//! Host names, for which the configuration needs the operating system: this machine's own name, and the names in
-//! `listeners`.
+//! Looks up this machine's host name, and resolves the host names in `listeners`.
 
 use std::io;
 use std::net::SocketAddr;

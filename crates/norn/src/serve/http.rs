@@ -1,6 +1,6 @@
-//! The HTTP server: `/metrics` for Prometheus, `/healthz`, `/readyz` and `/stoppablez` for a supervisor, the status page and
-//! `/debug/waits` for an operator. It starts before the broker, so that a port in use is detected before data is changed, and a slow
-//! start can be observed.
+//! The HTTP server. It serves `/metrics` for Prometheus; `/healthz`, `/readyz` and `/stoppablez` for a supervisor; and the status
+//! page and `/debug/waits` for an operator. It starts before the broker, so that a port conflict is detected before any data
+//! changes, and a slow startup can be observed.
 
 use std::future::Future;
 use std::io;
@@ -27,28 +27,28 @@ use super::status_page::{self, Selection, StatusPage};
 
 /// Reads the state of a running broker.
 pub trait Monitor: Send + Sync + 'static {
-    /// All metrics in Prometheus' text format.
+    /// Returns all metrics in Prometheus' text format.
     fn metrics(&self) -> String;
 
-    /// Brings those metrics up to date that need other nodes.
+    /// Refreshes the metrics that require requests to other nodes.
     fn measure(&self) -> Measurement<'_> {
         Box::pin(std::future::ready(()))
     }
 
-    /// `Ok` if everything works, or else the problems for the operator.
+    /// Returns `Ok` if the node is healthy, and otherwise its problems.
     fn health(&self) -> Result<(), String>;
 
-    /// The node's health problems, one in each entry.
+    /// Returns the node's health problems, one in each entry.
     fn problems(&self) -> Vec<String> {
         self.health().err().into_iter().collect::<Vec<_>>()
     }
 
-    /// `Ok` unless clients should use another node, or else the reason.
+    /// Returns `Ok` if the node is ready, and otherwise the reason why clients should use another node.
     fn readiness(&self) -> Result<(), String> {
         Ok(())
     }
 
-    /// Why the node should not be stopped now; empty if it can be.
+    /// Returns why the node should not be stopped now; empty if it can be.
     fn obstacles_to_stopping(&self) -> Obstacles<'_> {
         Box::pin(std::future::ready(vec![]))
     }
@@ -90,7 +90,7 @@ impl HttpServer {
         Ok(HttpServer { listener: listener.with_share(Share::Probes) })
     }
 
-    /// The bound address. It contains the actual port if the requested one was 0.
+    /// Returns the bound address. It contains the actual port if the requested one was 0.
     pub fn address(&self) -> SocketAddr {
         self.listener.local_addr()
     }
@@ -153,7 +153,7 @@ async fn metrics(stage: CurrentStage) -> Response {
     }
 }
 
-/// The wait-for report, in every stage: a start or a shutdown that does not end needs it most.
+/// Returns the wait-for report. It is available in every stage, because it is most useful when a startup or shutdown hangs.
 async fn waits() -> String {
     let waits = wait_report::snapshot().await;
     task::blocking("the wait-for report", || wait_report::summarise(waits).join("\n") + "\n").await
@@ -176,8 +176,8 @@ async fn healthz(stage: CurrentStage) -> Response {
     }
 }
 
-/// Reports whether clients should connect. A broker with problems still serves the partitions that work, and one whose replicas
-/// are catching up serves the others: a rolling restart asks `/stoppablez`.
+/// Reports whether clients should connect. A broker stays ready while it has problems or replicas that are catching up, because
+/// it still serves its other partitions. A rolling restart should use `/stoppablez` instead.
 async fn readyz(stage: CurrentStage) -> Response {
     let stage = stage.borrow().clone();
     let ready: Result<(), String> = match &stage {
@@ -217,7 +217,7 @@ async fn stoppablez(stage: CurrentStage, uri: Uri) -> Response {
         } else if ignores_permanent {
             None
         } else {
-            Some(format!("{text} (permanent: ask with ?ignore=permanent to accept this)\n"))
+            Some(format!("{text} (permanent: add ?ignore=permanent to accept this)\n"))
         }
     };
     match obstacles.into_iter().filter_map(line).collect::<String>() {

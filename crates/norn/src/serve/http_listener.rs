@@ -1,7 +1,7 @@
 //! Accepts the connections of the HTTP port, and owns their tasks.
 //!
-//! Anybody may ask for health, so a connection keeps its [`LoginSlot`] for all its life. Only its first request is protected from newer
-//! connections: a client that keeps its connection is prepared to open another.
+//! Health checks need no authentication, so a connection holds its [`LoginSlot`] for its whole lifetime. After its first request,
+//! a newer connection may evict it: a client that uses keep-alive is prepared to reconnect.
 
 use std::convert::Infallible;
 use std::io;
@@ -26,13 +26,14 @@ use norn_env::task::{self, Tasks};
 use tokio::sync::Notify;
 use tower_service::Service;
 
-/// The time from one request to the next. Longer than the interval at which Prometheus asks by default.
+/// The maximum time between two requests on a connection. It is longer than Prometheus's default scrape interval.
 const KEEP_ALIVE: Duration = Duration::from_secs(90);
 
-/// The memory for the head of a request.
+/// The maximum size of a request line and its headers.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// A response counts with at most this size towards the memory of the port, so that a few of any size can be on their way.
+/// The maximum size with which one response counts against the port's memory budget, so that a few responses of any size can be
+/// in flight.
 const COUNTED_BYTES_MAX: usize = 4 << 20;
 
 /// Pause after a failed accept.
@@ -41,21 +42,21 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The least time between two log messages about failed accepts, or about failed handshakes.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The keys of the port, and what it asks of clients.
+/// The HTTP port's TLS keys, and whether clients need a certificate.
 #[derive(Clone)]
 pub struct Https {
     pub keys: ReloadingTls,
     pub needs_certificate: bool,
 }
 
-/// What the client of a connection may read. It is an extension of each request.
+/// The endpoints that a connection's client may read. The value is attached to each request as an extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     HealthOnly,
     All,
 }
 
-/// What all connections share.
+/// The state that all connections share.
 struct Port {
     router: Router,
     https: Option<Https>,
@@ -104,7 +105,7 @@ impl Port {
         }
     }
 
-    /// Makes the handshake, if the port has TLS.
+    /// Performs the TLS handshake, if the port uses TLS.
     async fn open(&self, stream: Stream) -> Option<(Io, Access)> {
         let Some(https) = &self.https else { return Some((stream.into_io(), Access::All)) };
         let peer = stream.peer_addr();
@@ -116,7 +117,7 @@ impl Port {
                 let access = if is_restricted { Access::HealthOnly } else { Access::All };
                 return Some((Io::new(bytes::Bytes::new(), reader, writer), access));
             }
-            // A probe of the port closes its connection without a byte.
+            // A TCP health probe closes its connection without sending any data.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             Err(error) => {
                 if self.handshake_warnings.lock().admit(clock::now()) {
@@ -159,7 +160,8 @@ impl Connection {
         *self.memory.lock() = memory;
     }
 
-    /// Ends when a request is late, or another connection needs the slot. Single bytes do not count, in either direction.
+    /// Completes when the next request is overdue, or when another connection needs the slot. Partial reads and writes do not
+    /// extend the timeout.
     async fn until_evicted(&self) {
         if self.slot.guard(self.active.notified()).await.is_ok() {
             let keeping_alive = async {

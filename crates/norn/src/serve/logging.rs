@@ -1,4 +1,5 @@
-//! The log on standard error, as text or JSON. `NORN_LOG` filters it, until a client changes the levels.
+//! Writes the log to standard error, as text or JSON. `NORN_LOG` sets the initial filter, and clients can change the levels at
+//! runtime.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -55,7 +56,7 @@ pub fn start(format: LogFormat) -> Result<Loggers, LogError> {
     }))
 }
 
-/// The levels of a filter by target, without its directives for spans and fields.
+/// Returns the levels of a filter by target, without its directives for spans and fields.
 fn levels(filter: &str) -> Vec<(String, LevelFilter)> {
     let plain =
         filter.split(',').filter(|directive| !directive.is_empty() && !directive.contains(['[', ']']));

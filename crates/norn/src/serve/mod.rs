@@ -44,7 +44,7 @@ pub fn run(args: &ServeArgs) -> ExitCode {
     in_process(args, serve)
 }
 
-/// Reads a node's settings, and runs a command with them in a process that logs, and may open all segments.
+/// Reads a node's settings, sets up logging, raises the open-file limit, and then runs `command` with the settings.
 pub fn with_settings(args: &ServeArgs, command: impl FnOnce(Config) -> ExitCode) -> ExitCode {
     in_process(args, |config, _| command(config))
 }
@@ -90,8 +90,8 @@ fn serve(config: Config, loggers: Loggers) -> ExitCode {
     let threads = config.threads().workers;
     if threads < task::threads() {
         tracing::warn!(
-            "num.network.threads={threads} limits all requests and replication to so many of {} cores: without the setting this node \
-             runs {} threads",
+            "num.network.threads={threads} limits request handling and replication to that many of the {} \
+             cores; without the setting, this node would use {} threads",
             task::cores(),
             task::threads()
         );
@@ -99,7 +99,7 @@ fn serve(config: Config, loggers: Loggers) -> ExitCode {
 
     let dirs = &config.storage.log_dirs;
     let denied: Vec<String> = dirs.iter().filter_map(|dir| access::advice(dir)).collect();
-    // With other directories, the node may start without these.
+    // If some directories are accessible, the node may start without the others, so warn about them now.
     if denied.len() < dirs.len() {
         for advice in &denied {
             tracing::warn!("{advice}");
@@ -124,7 +124,7 @@ fn serve(config: Config, loggers: Loggers) -> ExitCode {
     }
 }
 
-/// Logs the stack of a task that blocks its thread. `/debug/waits` may not be answered then.
+/// Starts a watchdog that logs the stack of any task that blocks its thread. `/debug/waits` may not respond in that situation.
 fn start_watchdog() {
     let started = norn_env::watchdog::start(|age, stack| {
         tracing::warn!(
@@ -139,7 +139,7 @@ fn start_watchdog() {
     }
 }
 
-/// Raises the limit of open files to the maximum, so that connections and the cache of segment files get many.
+/// Raises the open-file limit to the maximum, to leave enough file descriptors for connections and the segment file cache.
 fn raise_descriptor_limit() {
     match descriptors::raise_limit() {
         Ok(Raised { from, to }) => tracing::info!("up to {to} open files (the limit was {from})"),
@@ -149,7 +149,7 @@ fn raise_descriptor_limit() {
     }
 }
 
-/// The configuration with its warnings, or all errors.
+/// Loads the configuration. Returns it with its warnings, or returns all errors.
 fn load(args: &ServeArgs) -> Result<(Config, Vec<String>), Vec<String>> {
     let variables = settings::own_variables(std::env::vars_os());
     let layers = layers(args).map_err(|error| vec![error.to_string()])?;

@@ -83,7 +83,7 @@ pub async fn run(mut config: Config, loggers: Loggers) -> Result<(), NodeError> 
     if let Some(https) = &https {
         monitor.report_http_keys(https.keys.clone());
     }
-    // Before the addresses are printed: a script that waits for them asks for metrics at once.
+    // Switch the stage before printing the addresses, because a script that waits for them may request metrics immediately.
     stages.send_replace(Stage::Serving(monitor.clone()));
     print_addresses(&broker, http_address, if https.is_some() { "https" } else { "http" });
     let _stages = task::spawn("stages", publish_stop(stages, monitor, shutdown));
@@ -116,7 +116,7 @@ impl Monitor for norn_broker::Monitor {
     }
 }
 
-/// The address for HTTP, on the host of the first listener: if clients can only connect locally, so can HTTP clients.
+/// Returns the address for HTTP, on the host of the first listener: if clients can only connect locally, so can HTTP clients.
 fn http_address(config: &Config) -> Option<SocketAddr> {
     let first = config.listeners.first().or(config.quorum.as_ref().map(|quorum| &quorum.listener));
     let first = first.and_then(|listener| listener.bind.socket_addr());
@@ -124,7 +124,8 @@ fn http_address(config: &Config) -> Option<SocketAddr> {
     config.http_port.map(|port| SocketAddr::new(host, port))
 }
 
-/// The keys of the HTTP port, if it is open and has TLS. Their label in metrics is in lower case, unlike the name of any listener.
+/// Loads the HTTP port's TLS keys, if the port is enabled and uses TLS. Their metrics label is lower case, so it cannot collide
+/// with a listener name.
 async fn load_https(config: &Config) -> Result<Option<Https>, KeysError> {
     let settings = HttpTls::of(config.values()).expect("the settings are validated");
     if config.http_port.is_none() {
@@ -151,7 +152,7 @@ fn print_addresses(broker: &Broker, http: Option<SocketAddr>, scheme: &str) {
         tracing::info!("status page, metrics and health on {scheme}://{address}");
         lines.push_str(&format!("http {address}\n"));
     }
-    // On a separate thread, which blocks if nobody reads the output. Errors do not matter then either.
+    // Write on a separate thread, because the write blocks if nobody reads the output. Write errors are ignored.
     let _thread = std::thread::Builder::new().name("norn-ports".into()).spawn(move || {
         let mut out = io::stdout();
         let _result = out.write_all(lines.as_bytes()).and_then(|()| out.flush());

@@ -1,18 +1,19 @@
-//! Root writes into a data directory as its owner, so that the node can still open all files after a command with `sudo`.
+//! Makes a process that runs as root create files as the data directory's owner, so that the node can still open all files after
+//! a command run with `sudo`.
 
 use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{self, PathBuf};
 
-/// Each data directory has this file from its first start on.
+/// The file that every data directory has after its first startup.
 const IDENTITY_FILE: &str = "meta.properties";
 
-/// Root is not allowed to change its user, as in a container without capabilities.
+/// The error when root may not switch to the owner's user id, as in a container without capabilities.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{} belongs to user {user}, who could not open the files that root writes: run this command as that user. Root could not \
-     change to it: {source}",
+    "{} belongs to user {user}, who could not open the files that root writes: run this command as that \
+     user. Root could not switch to that user: {source}",
     path.display()
 )]
 pub(super) struct OwnerError {
@@ -21,8 +22,8 @@ pub(super) struct OwnerError {
     source: io::Error,
 }
 
-/// If root runs this process on the data of another user, lets new files belong to that user, and returns a line for the log.
-/// Call it before any thread starts: only later ones inherit root's permissions.
+/// If the process runs as root on another user's data, switches to that user so that new files belong to it, and returns a line
+/// for the log. Call this before any thread starts, because only later threads inherit root's capabilities.
 pub(super) fn write_as_owner(dirs: &[PathBuf]) -> Result<Option<String>, OwnerError> {
     // SAFETY: a call without arguments.
     if unsafe { libc::geteuid() } != 0 {
@@ -38,8 +39,8 @@ pub(super) fn write_as_owner(dirs: &[PathBuf]) -> Result<Option<String>, OwnerEr
     Ok(Some(format!("started as root: new files belong to user {user}, like {}", path.display())))
 }
 
-/// The file that shows who owns the data; `None` if root does. Before the first startup the file is a data
-/// directory, or the nearest directory above it that exists.
+/// Returns the file that shows who owns the data; `None` if root does. Before the first startup the file is a data directory, or
+/// the nearest directory above it that exists.
 fn owner(dirs: &[PathBuf]) -> Option<(PathBuf, Metadata)> {
     let existing = |path: PathBuf| path.metadata().ok().map(|found| (path, found));
     let nearest = |dir: &PathBuf| path::absolute(dir).ok()?.ancestors().map(PathBuf::from).find_map(existing);
@@ -48,7 +49,8 @@ fn owner(dirs: &[PathBuf]) -> Option<(PathBuf, Metadata)> {
     candidates.into_iter().find(|(_, found)| found.uid() != 0)
 }
 
-/// Keeps root's access to keys, reports and ports. If this fails, the process has the owner's permissions, like the node.
+/// Keeps root's capabilities across the user switch, for access to keys, reports and ports. If this fails, the process has only
+/// the owner's permissions, as the node normally does.
 fn keep_permissions() {
     // SAFETY: a call without pointers.
     #[cfg(target_os = "linux")]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::logging;
 
-/// How long writing the panic message may take, since nobody may read standard error.
+/// The timeout for writing the panic message. The write can block if nobody reads standard error.
 const MESSAGE_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 5000 });
 
 /// After this call, a panic on any thread writes its message to standard error and aborts the process. The process could not

@@ -1,4 +1,4 @@
-//! The threads that run a node's tasks, from its start to the end of the process.
+//! Runs the tokio runtime for a node, from startup until the process exits.
 
 use std::future::Future;
 use std::io;
@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Runs `main`, and then gives the tasks that it has cancelled at most `grace` to end, because their destructors may still log.
+/// Runs `main`, and then waits up to `grace` for cancelled tasks to finish, because their destructors may still log.
 ///
 /// The runtime is never shut down. Tokio would not wait for a task that is inside `task::compute`, whose next timer would then
-/// panic, and turn a clean stop into an abort.
+/// panic, and turn a clean shutdown into an abort.
 pub fn run<T>(threads: usize, grace: Duration, main: impl Future<Output = T>) -> io::Result<T> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     let output = runtime.block_on(main);

@@ -1,4 +1,4 @@
-//! SIGTERM and SIGINT: the first signal starts a clean shutdown, a later one ends the process immediately. SIGHUP ends nothing.
+//! SIGTERM and SIGINT: the first signal starts a clean shutdown, a later one ends the process immediately. SIGHUP is ignored.
 
 use std::future::Future;
 use std::io;
@@ -13,9 +13,9 @@ use super::logging;
 /// child and then the whole process group, and a terminal and a supervisor may both send one.
 const REPEAT_PERIOD: Duration = Duration::from_secs(1);
 
-/// Keeps a closed terminal from ending the process in the middle of its writes.
+/// Ignores SIGHUP, so that closing the terminal does not kill the process in the middle of a write.
 pub fn ignore_hangup() {
-    // SAFETY: it installs no code of ours.
+    // SAFETY: `SIG_IGN` installs no signal handler.
     unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) };
 }
 
@@ -39,7 +39,7 @@ impl Signals {
     /// Starts the shutdown at the first signal, and ends the process at a signal after [`REPEAT_PERIOD`].
     pub async fn watch(self, trigger: ShutdownTrigger) {
         let second = watch(self, trigger, REPEAT_PERIOD).await;
-        tracing::warn!(signal = second, "ending immediately, the next start will recover the logs");
+        tracing::warn!(signal = second, "exiting immediately; the next startup will recover the logs");
         logging::flush();
         // The exit status that shells use for a process ended by this signal.
         std::process::exit(128 + second);
@@ -48,7 +48,7 @@ impl Signals {
 
 /// A source of signals.
 trait Source: Send {
-    /// The number of the next signal.
+    /// Returns the number of the next signal.
     fn next(&mut self) -> impl Future<Output = i32> + Send;
 }
 
@@ -60,7 +60,7 @@ impl Source for Signals {
                 _ = self.interrupt.recv() => return SignalKind::interrupt().as_raw_value(),
                 _ = self.hangup.recv() => {}
             }
-            tracing::info!("ignored SIGHUP: key files are reloaded when they change, and the settings file is read only at a start");
+            tracing::info!("ignored SIGHUP: key files are reloaded when they change, and the settings file is read only at startup");
         }
     }
 }

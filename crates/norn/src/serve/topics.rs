@@ -1,4 +1,5 @@
-//! Creates the topics of `create.topics`. The node asks for them as a client of its own listener, so ACLs and limits apply.
+//! Creates the topics of `create.topics`. The node sends the requests to its own listener as an ordinary client, so ACLs and
+//! limits apply.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use crate::client::{Client, ClientError, ClientSettings};
 use crate::topic::initial::{self, InitialTopic};
 
 const SETTING: &str = "create.topics";
-/// How long the topics together wait for enough brokers. The node is not ready meanwhile.
+/// The total time to wait for enough brokers to create the topics. The node is not ready during this time.
 const BROKERS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long all requests together may take.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,7 +52,7 @@ pub(super) struct Creation {
 }
 
 impl Creation {
-    /// `None` without the setting, after a warning of [`review`], and on a dedicated controller.
+    /// Returns `None` if the setting is unset, if [`review`] warned about it, or if the node is a dedicated controller.
     pub fn of(config: &Config) -> Option<Creation> {
         Some(Creation {
             topics: initial::parse_list(config.values().value(SETTING)?).ok()?,
@@ -91,14 +92,15 @@ impl Creation {
         }
     }
 
-    /// Whether a later attempt may succeed. The other brokers of a cluster may still be starting.
+    /// Returns whether a later attempt may succeed. The other brokers of a cluster may still be starting.
     fn may_pass(&self, error: &ClientError) -> bool {
         let needs_brokers = error.code() == Some(ErrorCode::InvalidReplicationFactor);
         error.is_transient() || (needs_brokers && self.has_peers)
     }
 }
 
-/// Both wildcards accept IPv4, and a container often has no loopback address of IPv6.
+/// Returns an address for connecting to the bound listener. A wildcard maps to the IPv4 loopback address, because both wildcards
+/// accept IPv4, and containers often have no IPv6 loopback.
 fn reachable(bound: SocketAddr) -> SocketAddr {
     if bound.ip().is_unspecified() {
         (Ipv4Addr::LOCALHOST, bound.port()).into()

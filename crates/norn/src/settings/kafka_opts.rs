@@ -11,8 +11,8 @@ const WRITTEN_BY_BITNAMI: [&str; 2] =
     ["/opt/bitnami/kafka/config/kafka_jaas.conf", "/opt/bitnami/kafka/conf/kafka_jaas.conf"];
 const MOUNTED_FOR_BITNAMI: &str = "/bitnami/kafka/config/kafka_jaas.conf";
 
-/// The setting for the JAAS file that the variable names, if the `layers` enable PLAIN and name no other file. The variable is often
-/// set for Kafka's tools, and then says nothing about this node.
+/// Returns a layer that sets the JAAS file from `KAFKA_OPTS`, if `layers` enable PLAIN and name no other JAAS file. Otherwise the
+/// variable is ignored, because it is often set only for Kafka's tools.
 pub fn jaas_file(layers: &[Layer]) -> Option<Layer> {
     let enables_plain = |layer: &Layer| {
         layer.key.ends_with("sasl.enabled.mechanisms") && layer.value.to_ascii_uppercase().contains("PLAIN")
@@ -28,7 +28,7 @@ pub fn jaas_file(layers: &[Layer]) -> Option<Layer> {
     Some(Layer::new(Source::Env { var: VARIABLE.to_owned() }, JAAS_FILE, path))
 }
 
-/// A file that the node may not look for counts too, so that the start reports it.
+/// Returns whether the file may exist. A permission error counts as existing, so that startup reports the error.
 #[allow(clippy::disallowed_methods, reason = "the simulation does not run this module")]
 fn may_exist(path: &str) -> bool {
     Path::new(path).try_exists().unwrap_or(true)

@@ -1,7 +1,7 @@
 //! Recognizes the variables that Kubernetes sets in each container for each Service of its namespace. Those of Services such as
 //! `norn-bootstrap` or `norn-1` begin with `NORN_`, like settings.
 
-/// Whether the variable states the address of a Service.
+/// Returns whether the variable states the address of a Service.
 pub(super) fn is_service_variable(var: &str, value: &str) -> bool {
     let words: Vec<&str> = var.split('_').collect();
     let is_port = |number: &str, protocol: &str| {

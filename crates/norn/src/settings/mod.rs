@@ -49,7 +49,7 @@ impl Format {
     }
 }
 
-/// The settings in a configuration file. `path` is only used for error messages and to detect the format.
+/// Returns the settings in a configuration file. `path` is only used for error messages and to detect the format.
 pub fn from_file(path: &str, content: &[u8]) -> Result<Vec<Layer>, SettingsError> {
     file::layers(path, content, |text| match Format::of(path, text) {
         Format::Properties => file::parse_properties(text),
@@ -69,7 +69,7 @@ const NOT_SETTINGS: [&str; 7] = [
 ];
 const TEST_PREFIX: &str = "NORN_TEST_";
 
-/// The settings in the environment, sorted by name. Empty variables are ignored.
+/// Returns the settings in the environment, sorted by name. Empty variables are ignored.
 pub fn from_environment(
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<Layer>, SettingsError> {
@@ -90,7 +90,7 @@ pub fn from_environment(
     Ok(layers)
 }
 
-/// All variables as text, without those that Kubernetes sets for Services.
+/// Returns all variables as text, without those that Kubernetes sets for Services.
 pub(crate) fn own_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> Vec<(String, String)> {
     let texts = variables
         .map(|(var, value)| (var.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
@@ -101,7 +101,7 @@ fn is_setting(var: &str) -> bool {
     !NOT_SETTINGS.contains(&var) && !var.starts_with(TEST_PREFIX)
 }
 
-/// The settings in `--set key=value` arguments.
+/// Returns the settings in `--set key=value` arguments.
 pub fn from_arguments(sets: &[String]) -> Result<Vec<Layer>, SettingsError> {
     let layer = |arg: &String| {
         let (key, value) = arg.split_once('=').ok_or_else(|| SettingsError::Set { arg: shown_name(arg) })?;
@@ -110,7 +110,7 @@ pub fn from_arguments(sets: &[String]) -> Result<Vec<Layer>, SettingsError> {
     sets.iter().map(layer).collect()
 }
 
-/// `layers` with the placeholders of `config.providers` replaced from this machine's files and this process's environment.
+/// Replaces the `config.providers` placeholders in `layers` with values from files and environment variables.
 pub fn resolve_placeholders(layers: Vec<Layer>) -> Result<Vec<Layer>, SettingsError> {
     Ok(providers::resolve(layers, &Machine)?)
 }

@@ -1,4 +1,4 @@
-//! Sends the commands of `norn tier` to brokers, which may be of Norn 0.4.
+//! Sends the `norn tier` commands to brokers, including brokers that run Norn 0.4.
 
 use kafka_protocol::messages::MetadataRequest;
 use norn_core::acl::Operation;
@@ -9,13 +9,13 @@ use serde::{de::DeserializeOwned, Serialize};
 
 use crate::client::{Client, ClientError, Grant};
 
-/// How long a broker may take for a command that reads the store. It gives up earlier by itself.
+/// The timeout for a command that reads the object store. The broker's own timeout is shorter.
 const STORE_TIMEOUT: Duration = Duration::from_secs(930);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(15);
-/// How each release begins its answer to a command of a later one.
+/// The prefix of the error that a broker returns for a command from a later release.
 const NOT_UNDERSTOOD: &str = "this broker does not understand the command";
 
-/// What a command is for, what it needs of the ACLs, and how long it may take.
+/// A command's description for error messages, the ACL operation that it requires, and its timeout.
 struct Purpose {
     what: String,
     operation: Operation,
@@ -80,7 +80,7 @@ pub(super) async fn ask_extended<T: DeserializeOwned>(
     }
 }
 
-/// The error for a command that has no fallback.
+/// Returns the error for a command that has no fallback.
 pub(super) fn too_old(what: &str) -> ClientError {
     let message = Some("that needs brokers of Norn 0.5 or later".to_owned());
     ClientError::Rejected { what: format!("could not {what}"), code: ErrorCode::UnsupportedVersion, message }
@@ -105,7 +105,7 @@ async fn send<T: DeserializeOwned>(
     let address = connection.address().to_owned();
     let advice = "is it a broker of Norn 0.4 or later, and does it still run?";
     let unknown = || ClientError::NotAdmitted { address: address.clone(), advice };
-    let request = serde_json::to_vec(command).expect("a command has a form in JSON");
+    let request = serde_json::to_vec(command).expect("a command serializes to JSON");
     let response = match clock::timeout_at(clock::now() + timeout, connection.call_private(&request)).await {
         Ok(Err(ClientError::Closed { .. })) => return Err(unknown()),
         Ok(response) => response?,

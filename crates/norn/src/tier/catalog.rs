@@ -1,4 +1,4 @@
-//! The topics in the store: `norn tier list`, and those that another command names.
+//! Lists the topics in the object store, for `norn tier list` and for commands that look up topics by name.
 
 use norn_core::tier::api::{Command, Described, Entry, ExtendedCommand, Source, TopicState, PAGE};
 use norn_core::tier::StoredTopic;
@@ -41,7 +41,8 @@ impl Catalog {
         Ok(Catalog { topics, errors })
     }
 
-    /// All topics of a cluster, which must include the named ones. Their offsets and bytes are not complete.
+    /// Lists all topics of a cluster, and fails if one of the `named` topics is missing. The offset and byte counts in the result
+    /// are incomplete.
     pub async fn having(client: &mut Client, cluster: &str, named: &[String]) -> Result<Catalog, Failed> {
         let is_brief = true;
         let mut catalog = Catalog::read(client, cluster, is_brief).await?;
@@ -63,7 +64,7 @@ impl Catalog {
     }
 }
 
-/// Whether the word is the topic's name or its id.
+/// Returns whether the word is the topic's name or its id.
 pub(super) fn is_called(entry: &Entry, word: &str) -> bool {
     entry.topic.name == word || parse_uuid(word) == Some(entry.source.topic_id.0)
 }
@@ -78,7 +79,7 @@ async fn inspect(client: &mut Client, source: Source, is_brief: bool) -> Result<
     Ok(topic.map(|topic| Entry::new(source, topic, TopicState::Tiered, is_own)))
 }
 
-/// The ids of all clusters in the store, or with `cluster` the ids of its topics.
+/// Returns the ids of all clusters in the store, or with `cluster` the ids of its topics.
 async fn folders(client: &mut Client, cluster: Option<&str>) -> Result<Vec<String>, ClientError> {
     let mut all: Vec<String> = vec![];
     loop {

@@ -1,28 +1,29 @@
-//! Which folders a restore means. Deleted topics, forks and interrupted restores leave several with one name.
+//! Chooses which topic folders in the object store to restore. Deleted topics, forks and interrupted restores can leave several
+//! folders with the same topic name.
 
 use norn_core::tier::api::{Entry, TopicState};
 
 /// How well a folder fits a name, from the best to the worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fit {
-    /// Its cluster had it to the end.
+    /// The topic was not deleted, and belongs to another cluster.
     Current,
     Deleted,
-    /// A topic of this cluster has taken it over, so the command is a repetition.
+    /// A topic of this cluster has already taken over the folder, so the restore is being repeated.
     Restored,
-    /// The broker says why it cannot be restored, or only under another name.
+    /// The topic still exists in this cluster. The broker explains why it cannot be restored, or only under another name.
     Own,
     Purged,
 }
 
-/// The folders to restore, and a line for each that the operator may miss.
+/// The folders to restore, and an explanation for each skipped folder that the operator may have expected.
 #[derive(Default)]
 pub(super) struct Choice<'a> {
     pub chosen: Vec<&'a Entry>,
     pub skipped: Vec<String>,
 }
 
-/// The topics that the cluster had when it was lost.
+/// Chooses the topics that existed when the cluster was lost.
 pub(super) fn all(entries: &[Entry], takes_over: bool) -> Choice<'_> {
     let mut choice = Choice::default();
     // A new cluster may have the id of the old one.
@@ -37,14 +38,14 @@ pub(super) fn all(entries: &[Entry], takes_over: bool) -> Choice<'_> {
     choice
 }
 
-/// The folder with each id, and the ones that fit each name best.
+/// Chooses the folder for each id in `words`, and the best-matching folders for each name.
 pub(super) fn named<'a>(
     entries: &'a [Entry],
     words: &[String],
     new_name: Option<&str>,
     with_deleted: bool,
 ) -> Choice<'a> {
-    // With another name, the command repeats no earlier return of the topic, and means the topic as it is now.
+    // With a new name, the command is not a repeat of an earlier restore. It selects the topic's current folder instead.
     let rank = |entry: &Entry| {
         let name = &entry.topic.name;
         let is_return =
@@ -75,7 +76,7 @@ pub(super) fn named<'a>(
     choice
 }
 
-/// `None` if only its id names the folder.
+/// Ranks a folder as a match for its topic name. Returns `None` if the folder can only be selected by id.
 fn fit(entry: &Entry, entries: &[Entry], with_deleted: bool) -> Option<Fit> {
     let successor = entry.successor.as_ref().and_then(|source| {
         entries.iter().find(|other| other.source == *source && other.state != TopicState::Unfinished)
@@ -94,7 +95,7 @@ fn fit(entry: &Entry, entries: &[Entry], with_deleted: bool) -> Option<Fit> {
     }
 }
 
-/// Why a folder is left out.
+/// Explains why a folder is skipped.
 pub(super) fn explain(entry: &Entry) -> String {
     let name = &entry.topic.name;
     let id = entry.source.topic_id;
@@ -105,10 +106,12 @@ pub(super) fn explain(entry: &Entry) -> String {
         );
     }
     match entry.state {
-        TopicState::Fork => format!("a fork of topic {name} counts only if you give its id {id}"),
+        TopicState::Fork => format!("a fork of topic {name} is included only if you give its id {id}"),
         TopicState::Unfinished => {
-            format!("an interrupted restore of topic {name} counts only if you give its id {id}")
+            format!("an interrupted restore of topic {name} is included only if you give its id {id}")
         }
-        _ => format!("topic {name} ({id}) is deleted or no longer tiered, and counts only if you name it"),
+        _ => {
+            format!("topic {name} ({id}) is deleted or no longer tiered, and is included only if you name it")
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! `norn tier`: shows and checks what the object store holds, and restores topics from it. A broker reads the store for it.
+//! `norn tier`: shows and checks what the object store holds, and restores topics from it. The commands access the store through
+//! a broker.
 
 mod ask;
 mod catalog;
@@ -22,9 +23,9 @@ use crate::target::Bootstrap;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TierCommand {
-    /// List the topics in the object store, also those of other clusters
+    /// List the topics in the object store, including topics of other clusters
     List {
-        /// Only those of the cluster with this id
+        /// List only the topics of the cluster with this id
         #[arg(long, value_name = "CLUSTER", allow_hyphen_values = true)]
         from: Option<String>,
         #[command(flatten)]
@@ -32,9 +33,9 @@ pub(crate) enum TierCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Show the offsets of tiered partitions, how far their uploads lag, and what awaits deletion
+    /// Show the offsets of tiered partitions, their upload lag, and the bytes awaiting deletion
     Status {
-        /// [default: all tiered topics]
+        /// Topics to show [default: all tiered topics]
         topics: Vec<String>,
         #[command(flatten)]
         format: Format,
@@ -43,9 +44,9 @@ pub(crate) enum TierCommand {
     },
     /// Download and check all objects; exit with status 0 if none is missing or corrupt
     Verify {
-        /// [default: all tiered topics]
+        /// Topics to verify [default: all tiered topics]
         topics: Vec<String>,
-        /// Check what a restore from the cluster with this id would get
+        /// Verify the topics that a restore from the cluster with this id would read
         #[arg(long, value_name = "CLUSTER", allow_hyphen_values = true)]
         from: Option<String>,
         #[command(flatten)]
@@ -53,12 +54,12 @@ pub(crate) enum TierCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Bring back a deleted topic, or the topics of a lost cluster, with their groups' offsets
+    /// Restore a deleted topic, or the topics of a lost cluster, with their groups' offsets
     #[command(after_help = restore::HELP)]
     Restore(restore::RestoreArgs),
     /// Remove deleted records and topics from the object store now; they can no longer be restored
     Purge(purge::PurgeArgs),
-    /// Let this cluster change the object store again, after a take-over, a clone or a change of its addresses
+    /// Let this cluster write to the object store again after a take-over, a clone or an address change
     Reclaim {
         #[command(flatten)]
         format: Format,
@@ -86,12 +87,12 @@ async fn reclaim(client: &mut Client, format: Format) -> Result<String, Failed> 
     let answer = ask_extended::<bool>(client, None, &ExtendedCommand::Reclaim {}).await?;
     let is_owner = answer.ok_or_else(|| too_old("reclaim the store"))?;
     let when =
-        if is_owner { "" } else { " once all other leases have fallen silent: see `norn cluster health`" };
+        if is_owner { "" } else { " once all other leases are no longer renewed: see `norn cluster health`" };
     let text = format!("This cluster owns its folder in the store{when}.\nTopics that were taken over stay with their new owners.\n");
     Ok(format.either(|| json!({ "owner": is_owner }), || text))
 }
 
-/// The result of a command that has gone on after errors.
+/// Returns the result of a command that continues after errors: its output, together with any errors.
 fn outcome(output: String, errors: Vec<String>) -> Result<String, Failed> {
     if errors.is_empty() {
         Ok(output)

@@ -1,4 +1,4 @@
-//! `norn tier purge`: ends the delay of deletions, and waits until the objects are gone.
+//! `norn tier purge`: skips the deletion delay, and waits until the objects are deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,24 +20,24 @@ use crate::target::Bootstrap;
 
 const COLUMNS: [&str; 4] = ["TOPIC", "TOPIC-ID", "STATE", "BYTES"];
 const PAUSE_MIN: Duration = Duration::from_millis(200);
-/// Each repetition is an entry of the metadata and a line of the audit log.
+/// The maximum pause between requests. Each request adds an entry to the metadata log and a line to the audit log.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 pub(crate) struct PurgeArgs {
-    /// Names or ids of topics; a name also means the deleted topics that had it
+    /// Names or ids of topics; a name also selects deleted topics with that name
     #[arg(required_unless_present = "all")]
     topics: Vec<String>,
-    /// All topics of this cluster, also deleted ones, but no fork
+    /// Purge all topics of this cluster, including deleted topics but not forks
     #[arg(long, conflicts_with = "topics")]
     all: bool,
-    /// For a fork of a topic that this cluster has taken over: the id of the fork's cluster
+    /// The id of the fork's cluster, when purging a fork of a topic that this cluster has taken over
     #[arg(long, value_name = "CLUSTER", allow_hyphen_values = true, conflicts_with = "all")]
     from: Option<String>,
     /// How long to wait for the deletions
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     timeout: u32,
-    /// Show what would be removed, but remove nothing
+    /// Show what would be removed without removing it
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -50,9 +50,10 @@ pub(crate) struct PurgeArgs {
 struct Target {
     name: String,
     state: TopicState,
-    /// What waited at the start, as far as that was known.
+    /// The bytes that were known to await deletion when the command started.
     bytes: u64,
-    /// The partitions of a tiered topic that have not yet been without waiting objects. Retention may always add further ones.
+    /// The partitions of a tiered topic that have had objects awaiting deletion at every check so far. A partition is done once
+    /// it has none, because retention can add more at any time.
     partitions: BTreeSet<i32>,
 }
 
@@ -74,7 +75,7 @@ pub(super) async fn run(asked: &PurgeArgs) -> Result<String, Failed> {
     let mut errors = vec![];
     let mut meter = Meter::start();
     let mut pause = PAUSE_MIN;
-    // Records get their time of deletion from their leader's clock, and only with its next manifest. So the request is repeated.
+    // Repeat the request, because a leader assigns deletion times by its own clock, and only when it writes its next manifest.
     while !targets.is_empty() {
         let gone = request(client, &cluster, &mut targets, &mut errors).await;
         clock::sleep(pause).await;
@@ -84,7 +85,7 @@ pub(super) async fn run(asked: &PurgeArgs) -> Result<String, Failed> {
         for (id, mut target) in std::mem::take(&mut targets) {
             let name = printable(&target.name);
             if rows.range((id, None)..=(id, Some(i32::MAX))).any(|(_, row)| target.has_ended(row.state)) {
-                let advice = "repeat the command only if all its records are to leave the store";
+                let advice = "repeat the command only if you want to remove all its records from the store";
                 errors.push(format!(
                     "topic {name} was deleted or switched off meanwhile, so its purge has stopped: {advice}"
                 ));
@@ -94,7 +95,8 @@ pub(super) async fn run(asked: &PurgeArgs) -> Result<String, Failed> {
                 targets.insert(id, target);
             } else {
                 let advice =
-                    "the brokers go on, and `norn tier status` and `norn cluster health` show their problems";
+                    "the brokers continue deleting, and `norn tier status` and `norn cluster health` show \
+                     their problems";
                 errors.push(format!("topic {name} ({id}) still has objects to delete: {advice}"));
             }
         }
@@ -134,7 +136,7 @@ async fn read(client: &mut Client) -> Result<WaitingRows, ClientError> {
     waiting::read(client).await?.ok_or_else(|| too_old("purge"))
 }
 
-/// The topics with these names or ids, or all if none is named.
+/// Returns the topics with these names or ids, or all if none is named.
 async fn targets(client: &mut Client, cluster: &str, asked: &PurgeArgs) -> Result<Targets, Failed> {
     let named = &asked.topics;
     let mut targets = Targets::new();
@@ -152,14 +154,14 @@ async fn targets(client: &mut Client, cluster: &str, asked: &PurgeArgs) -> Resul
     let missing = |targets: &Targets| {
         named.iter().find(|word| !targets.iter().any(|(id, target)| is_called(id, target, word)))
     };
-    // Only the store has forks, and the name of a topic that was deleted just now.
+    // Forks, and the name of a topic that was just deleted, can only be found by reading the store.
     if missing(&targets).is_some() || targets.values().any(|target| target.name.is_empty()) {
         // A dry run needs the bytes of all partitions.
         let is_brief = !asked.dry_run;
         for entry in Catalog::read(client, cluster, is_brief).await?.topics {
             let id = entry.source.topic_id;
             if let Some(target) = targets.get_mut(&id) {
-                // A topic without manifests has only its id as its name there.
+                // In the store, a topic without manifests has its id in place of a name.
                 if entry.topic.manifests > 0 || target.name.is_empty() {
                     target.name = entry.topic.name;
                 }
@@ -180,7 +182,8 @@ async fn targets(client: &mut Client, cluster: &str, asked: &PurgeArgs) -> Resul
     Ok(targets)
 }
 
-/// Returns the topics that have left the store, and drops those for which the request fails.
+/// Sends a purge request for each target, and drops the targets whose request fails. Returns the topics that are gone from the
+/// store.
 async fn request(
     client: &mut Client,
     cluster: &str,
@@ -224,7 +227,8 @@ impl Target {
         !self.partitions.is_empty()
     }
 
-    /// Whether the topic was deleted or switched off since the command began. It then keeps its delay.
+    /// Returns whether the topic was deleted, or had tiering disabled, since the command started. Such a topic keeps its deletion
+    /// delay.
     fn has_ended(&self, state: TopicState) -> bool {
         self.has_existed() && state != self.state && state != TopicState::Tiered
     }

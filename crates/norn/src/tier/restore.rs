@@ -29,45 +29,45 @@ if it was interrupted.
 Examples:
   # A topic that was deleted within remote.log.delete.delay.ms
   norn tier restore orders
-  # Records that were trimmed within that time, beside their topic
+  # Records that were trimmed within that time, into a new topic
   norn tier restore orders --with-deleted --as orders-before
-  # A drill: the old cluster may go on running
+  # A drill: the old cluster may keep running
   norn tier restore --from CLUSTER orders
   # All topics of a cluster that is lost
   norn tier restore --from CLUSTER --take-over";
 
-/// The number of intervals without a renewal of its leases after which a cluster counts as gone. Up to three pass until
-/// another broker stands in for one that has lost the store.
+/// The number of intervals without a lease renewal after which a cluster is considered gone. Up to three intervals pass before
+/// another broker takes over from a broker that has lost access to the store.
 const SILENT_INTERVALS: u64 = 5;
 const CLAIMS_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// Names or ids of topics [default: all of --from, except deleted ones and forks]
+    /// Names or ids of topics [default: all topics of --from, except deleted topics and forks]
     #[arg(required_unless_present = "from")]
     topics: Vec<String>,
-    /// Id of the cluster that wrote them [default: this cluster]
+    /// Id of the cluster that wrote the topics [default: this cluster]
     #[arg(long, value_name = "CLUSTER", allow_hyphen_values = true)]
     from: Option<String>,
-    /// Own the old cluster's objects, and stop that cluster from changing the store; also after an earlier restore
+    /// Take ownership of the old cluster's objects, and fence that cluster from the store; also works after an earlier restore
     #[arg(long)]
     take_over: bool,
-    /// Give the one named topic another name
+    /// Restore a single topic under this name
     #[arg(long = "as", value_name = "NAME")]
     new_name: Option<String>,
-    /// Also bring back trimmed and expired records that still await their deletion
+    /// Also restore trimmed and expired records that have not been deleted yet
     #[arg(long)]
     with_deleted: bool,
-    /// Restore the rest of a topic whose records the store is known to lack
+    /// Restore a topic even if some of its records are known to be missing from the store
     #[arg(long)]
     accept_loss: bool,
-    /// Replicas of each partition [default: as before, but at most one on each broker]
+    /// Replication factor [default: the original one, capped at the number of brokers]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
     /// Replace a stored setting of the topics; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = setting)]
     config: Vec<(String, String)>,
-    /// Check the store and the topics, but write nothing
+    /// Check the store and the topics without writing anything
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -97,7 +97,7 @@ pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
     let topics = choose(asked, &entries, &mut errors);
     if topics.is_empty() && errors.is_empty() {
         return Err(Failed::because(
-            "these topics are this cluster's own: name a deleted one to bring it back",
+            "these topics are this cluster's own: name a deleted topic to restore it",
         ));
     }
     if asked.take_over && !asked.dry_run {
@@ -134,7 +134,7 @@ pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
                 ]));
             }
             Err(error) => {
-                // An earlier command may have ended between the topic and its offsets.
+                // An earlier run may have been interrupted after restoring the topic, but before restoring its group offsets.
                 has_topics |= error.code() == Some(ErrorCode::TopicAlreadyExists);
                 errors.push(error.to_string());
             }
@@ -190,7 +190,7 @@ async fn restore(client: &mut Client, asked: &RestoreArgs, entry: &Entry) -> Res
     if asked.accept_loss {
         let mut accepting = extended.clone();
         accepting.accepts_loss = true;
-        // A broker that does not know the flag refuses no restore for a gap.
+        // An older broker does not know this flag, but it also never refuses a restore because of a gap.
         if let Some(restored) = ask_extended(client, None, &ExtendedCommand::Restore(accepting)).await? {
             return Ok(restored);
         }
@@ -205,13 +205,13 @@ async fn restore(client: &mut Client, asked: &RestoreArgs, entry: &Entry) -> Res
     }
 }
 
-/// Returns the errors.
+/// Restores the committed offsets of groups. Returns the errors.
 async fn restore_groups(client: &mut Client) -> Vec<String> {
     let restored =
         match ask_extended::<RestoredGroups>(client, None, &ExtendedCommand::RestoreGroups {}).await {
             Ok(Some(restored)) => restored,
             Ok(None) => {
-                warn("the offsets of groups do not come back, since the broker is of Norn 0.4");
+                warn("group offsets are not restored, because the broker runs Norn 0.4");
                 return vec![];
             }
             Err(error) => return vec![error.to_string()],
@@ -223,13 +223,14 @@ async fn restore_groups(client: &mut Client) -> Vec<String> {
     restored.errors.iter().map(|error| printable(error)).collect()
 }
 
-/// Fails if a cluster that has written these topics renews a lease. It would go on deleting until it notices the take-over.
+/// Watches the leases of the cluster that wrote these topics, and fails if one is renewed. A running cluster would keep deleting
+/// objects until it noticed the take-over.
 async fn await_silence(client: &mut Client, cluster: &str, topics: &[&Entry]) -> Result<(), Failed> {
     let mut folders: BTreeSet<String> = BTreeSet::new();
     for entry in topics {
         let is_free = entry.successor.is_none() || entry.is_taken_here;
         if is_free && !entry.is_own && entry.state != TopicState::Fork {
-            // Without a store id, each cluster with this cluster id counts.
+            // Without a store id, the empty prefix matches the leases of every cluster with this cluster id.
             folders.insert(entry.store.map(|store| store_folder(cluster, store)).unwrap_or_default());
         }
     }

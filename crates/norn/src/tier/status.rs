@@ -1,4 +1,4 @@
-//! `norn tier status`. Any broker knows what is tiered, and each leader adds its local offsets and its errors.
+//! `norn tier status`. Any broker can list the tiered partitions, and each leader adds its local offsets and errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::output::{printable, warn};
 
 type Partitions = BTreeMap<(String, i32), PartitionStatus>;
 
-/// The partitions of these topics, or of all tiered ones.
+/// Returns the partitions of these topics, or of all tiered ones.
 pub(super) async fn select(client: &mut Client, topics: &[String]) -> Result<Partitions, Failed> {
     let mut partitions = read(client, None).await?;
     if let Some(topic) = topics.iter().find(|topic| !partitions.contains_key(&((*topic).clone(), 0))) {
@@ -27,7 +27,8 @@ pub(super) async fn select(client: &mut Client, topics: &[String]) -> Result<Par
     Ok(partitions)
 }
 
-/// What a leader of the topic reports about its work on the store. `None` also if that cannot be found out.
+/// Returns a tiered storage error that one of the topic's leaders reports. Returns `None` if there is no error, or if the lookup
+/// fails.
 pub(crate) async fn error_of(client: &mut Client, topic: &str) -> Option<String> {
     client.brokers().await.ok()?;
     let partitions = select(client, &[topic.to_owned()]).await.ok()?;
@@ -41,7 +42,7 @@ pub(crate) async fn error_of(client: &mut Client, topic: &str) -> Option<String>
     None
 }
 
-/// The partitions of one leader, or all.
+/// Returns the partitions of one leader, or all.
 async fn read(client: &mut Client, leader: Option<i32>) -> Result<Partitions, ClientError> {
     let mut all = Partitions::new();
     loop {
@@ -60,7 +61,7 @@ pub(super) async fn show(client: &mut Client, topics: &[String], format: Format)
     let waiting = waiting::read(client).await?.unwrap_or_default();
     let (tiered, mut retired): (Vec<_>, Vec<_>) =
         waiting.values().partition(|row| row.state == TopicState::Tiered);
-    // A name means the tiered topic, if there is one.
+    // If a tiered topic and a deleted topic have the same name, the name selects the tiered topic.
     let is_named =
         |row: &Waiting| topics.contains(&row.topic) && tiered.iter().all(|other| other.topic != row.topic);
     retired.retain(|row| if topics.is_empty() { row.bytes > Some(0) } else { is_named(row) });

@@ -1,4 +1,4 @@
-//! `norn tier verify`: lets a broker read some partitions at a time, in short steps.
+//! `norn tier verify`: has a broker verify the objects of a few partitions at a time, in short requests.
 
 use std::collections::BTreeMap;
 
@@ -97,7 +97,7 @@ async fn stored(
     Ok(targets)
 }
 
-/// Adds up the steps of each partition in `totals`.
+/// Verifies one topic in steps, and accumulates each partition's results in `totals`.
 async fn verify(
     client: &mut Client,
     target: &Target,

@@ -1,4 +1,4 @@
-//! The bytes that await their deletion. Each leader knows those of its partitions, and one broker those of the deleted topics.
+//! Reads how many bytes await deletion. Each leader reports its own partitions, and one broker reports the deleted topics.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use crate::client::{Client, ClientError};
 
 pub(super) type WaitingRows = BTreeMap<(TopicId, Option<i32>), Waiting>;
 
-/// `None` if the broker is of Norn 0.4. A row lacks its bytes if the broker that knows them does not answer.
+/// Reads the rows from all brokers. Returns `None` if the broker runs Norn 0.4. A row has no byte count if the responsible broker
+/// does not respond.
 pub(super) async fn read(client: &mut Client) -> Result<Option<WaitingRows>, ClientError> {
     let Some(mut rows) = read_from(client, None).await? else { return Ok(None) };
     if rows.values().any(|row| row.bytes.is_none()) {
@@ -23,14 +24,14 @@ pub(super) async fn read(client: &mut Client) -> Result<Option<WaitingRows>, Cli
     Ok(Some(rows))
 }
 
-/// `None` if the topic is deleted, or has nothing in the store.
+/// Returns the topic's state, or `None` if the topic is deleted or has nothing in the store.
 pub(super) async fn state_of(client: &mut Client, topic: TopicId) -> Result<Option<TopicState>, ClientError> {
     let command = ExtendedCommand::Waiting { is_led: false, after: Some((topic, None)) };
     let page = ask_extended::<Vec<Waiting>>(client, None, &command).await?.unwrap_or_default();
     Ok(page.first().filter(|row| row.topic_id == topic).map(|row| row.state))
 }
 
-/// The rows whose bytes this broker knows, or all rows.
+/// Returns the rows whose bytes this broker knows, or all rows.
 async fn read_from(client: &mut Client, broker: Option<i32>) -> Result<Option<WaitingRows>, ClientError> {
     let mut rows = WaitingRows::new();
     loop {

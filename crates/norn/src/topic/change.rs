@@ -1,4 +1,4 @@
-//! `norn topic create`, `delete` and `add-partitions`: the changes that the controller makes, within a client's quota of them.
+//! `norn topic create`, `delete` and `add-partitions`. These commands retry when the controller mutation quota throttles them.
 
 use clap::Args;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
@@ -19,7 +19,7 @@ use crate::output::note;
 
 /// How long a change may take.
 const ADMIN_TIMEOUT_MS: i32 = 15_000;
-/// How often a change is tried after waiting for the quota. Other clients may share it.
+/// The maximum number of attempts for a throttled request. Other clients may use up the same quota.
 const THROTTLED_ATTEMPTS_MAX: usize = 20;
 /// THROTTLING_QUOTA_EXCEEDED.
 const THROTTLED: i16 = 89;
@@ -27,6 +27,7 @@ const THROTTLED: i16 = 89;
 /// A topic to create.
 #[derive(Debug, Args)]
 pub struct NewTopic {
+    /// Name of the new topic
     pub name: String,
     /// Number of partitions [default: the broker's num.partitions]
     #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
@@ -34,7 +35,7 @@ pub struct NewTopic {
     /// Replicas of each partition [default: the broker's default.replication.factor]
     #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
     pub replication_factor: Option<i16>,
-    /// Setting of the topic, instead of the broker's default; may be repeated
+    /// A topic setting that overrides the broker's default; may be repeated
     #[arg(long = "config", short, value_name = "KEY=VALUE", value_parser = key_value)]
     pub configs: Vec<(String, String)>,
 }
@@ -125,7 +126,8 @@ fn deletion(names: Vec<String>, version: i16) -> DeleteTopicsRequest {
     }
 }
 
-/// Gives a topic `total` partitions. Succeeds if it has them already, so that the command can be repeated.
+/// Increases a topic's partition count to `total`. Succeeds if the topic already has that count, so that the command is
+/// idempotent.
 pub async fn add_partitions(client: &mut Client, name: &str, total: i32) -> Result<String, ClientError> {
     let before = Leaders::read(client, [name], Operation::Alter).await?.count(name);
     if before == total {
@@ -156,7 +158,7 @@ pub async fn add_partitions(client: &mut Client, name: &str, total: i32) -> Resu
     Ok(format!("topic {name} has {total} partitions now, instead of {before}\n"))
 }
 
-/// Repeats the request while the quota rejects it. For such a response, `throttled` returns the milliseconds to wait.
+/// Retries the request while the quota rejects it. `throttled` returns the throttle time in milliseconds for a rejected response.
 async fn unthrottled<R: Request>(
     client: &mut Client,
     request: &R,

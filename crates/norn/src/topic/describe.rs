@@ -70,7 +70,8 @@ pub async fn describe(client: &mut Client, names: &[String], format: Format) -> 
     ClientError::partial(format.either(|| described.iter().map(Description::json).collect(), text), errors)
 }
 
-/// The bytes of each partition's log on its leader, by topic and index. Without those of brokers that do not answer.
+/// Returns the size of each partition's log on its leader, by topic and index. Partitions whose leader does not respond are
+/// omitted.
 async fn sizes(client: &mut Client, topics: &[MetadataResponseTopic]) -> Sizes {
     let mut led: BTreeMap<i32, Vec<DescribableLogDirTopic>> = BTreeMap::new();
     for topic in topics {

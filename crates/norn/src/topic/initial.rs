@@ -1,4 +1,4 @@
-//! The topics that a cluster has from its start: the setting `create.topics`, and `norn dev --topic`.
+//! Parses and creates the topics that a cluster starts with: the setting `create.topics`, and `norn dev --topic`.
 
 use std::str::FromStr;
 
@@ -66,7 +66,8 @@ fn count<T: FromStr + Default + PartialOrd>(part: Option<&str>, flaw: Flaw) -> R
     }
 }
 
-/// Parses topics that commas or white space separate. Compose leaves the quotes in a variable of the form `- NAME="VALUE"`.
+/// Parses a list of topics separated by commas or whitespace. Surrounding quotes are stripped, because Compose keeps them in a
+/// variable of the form `- NAME="VALUE"`.
 pub fn parse_list(text: &str) -> Result<Vec<InitialTopic>, InitialTopicError> {
     let items = text.trim().trim_matches(['"', '\'']).split(|c: char| c == ',' || c.is_whitespace());
     items.filter(|item| !item.is_empty()).map(str::parse).collect()

@@ -68,16 +68,18 @@ pub(crate) enum TopicCommand {
         after_help = "Example:\n  norn topic config orders retention.ms=3600000 --unset segment.bytes"
     )]
     Config {
+        /// The topic
         name: String,
         #[command(flatten)]
         asked: ConfigArgs,
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Give a topic more partitions; most keys then map to another partition than before
+    /// Add partitions to a topic; most keys then map to a different partition
     AddPartitions {
+        /// The topic
         name: String,
-        /// Number of partitions afterwards
+        /// The new total number of partitions
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
         total: i32,
         #[command(flatten)]
@@ -88,6 +90,7 @@ pub(crate) enum TopicCommand {
     Trim(TrimArgs),
     /// Delete topics with all their records
     Delete {
+        /// Topics to delete
         #[arg(required = true)]
         names: Vec<String>,
         /// Succeed if a topic does not exist

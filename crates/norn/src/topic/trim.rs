@@ -16,19 +16,20 @@ use crate::position::Position;
 use crate::target::Bootstrap;
 use crate::tier;
 
-/// How long the replicas may take to follow their leader.
+/// The timeout for the replicas to advance their log start offsets.
 const TIMEOUT_MS: i32 = 15_000;
 
 #[derive(Debug, Args)]
 pub(crate) struct TrimArgs {
+    /// The topic
     topic: String,
-    /// The first record to keep; `end` deletes all
+    /// The position of the first record to keep; `end` deletes all records
     #[arg(long, value_name = "POSITION", value_parser = Position::of_argument, allow_hyphen_values = true)]
     before: Position,
     /// Partitions, separated by commas [default: all]
     #[arg(long, short, value_name = "N", value_delimiter = ',')]
     partition: Vec<i32>,
-    /// Show the new start offsets, and delete nothing
+    /// Show the new start offsets without deleting anything
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -51,7 +52,7 @@ pub(super) async fn run(asked: &TrimArgs) -> Result<String, Failed> {
     let mut total = 0;
     let mut columns = Columns::new(&["PARTITION", "START", "NEW-START", "END"]);
     for (partition, at) in located {
-        // The nearest offset would delete all records of a partition, and the operator has probably meant another one.
+        // Do not clamp to the end offset: that would delete all records, and the operator probably meant another partition.
         if at.offset > at.end {
             let index = partition.1;
             let end = at.end;
@@ -85,7 +86,8 @@ pub(super) async fn run(asked: &TrimArgs) -> Result<String, Failed> {
     Ok(asked.format.either(|| columns.to_json(), || format!("{columns}{verb} {total} of topic {topic}\n")))
 }
 
-/// DeleteRecords has no error message, so its code cannot say that a trim waits for the object store.
+/// Adds the leader's tiered storage error, if any, to the message. DeleteRecords has no error message field, so its response
+/// cannot say that the trim is waiting for the object store.
 async fn explain(client: &mut Client, topic: &str, error: &ClientError) -> String {
     let Some(cause) = tier::error_of(client, topic).await else { return error.to_string() };
     let cause = printable(&cause);

@@ -1,5 +1,5 @@
 //! The status page. Its only sources are the texts of `/metrics` and `/healthz`, so it cannot reveal more than those routes, and
-//! `metrics.series.max` bounds its work. A node whose page nobody opens measures nothing.
+//! `metrics.series.max` bounds its work. The page costs nothing unless it is requested.
 
 mod snapshot;
 #[cfg(test)]
@@ -21,16 +21,17 @@ use view::Templates;
 
 use super::http::{Monitor, Stage};
 
-/// All viewers share a snapshot for this long, so that many cost no more measurements than one.
+/// How long all viewers share one snapshot, so that additional viewers cause no additional measurements.
 const SHARED_FOR: Duration = Duration::from_secs(1);
-/// The longest interval for a rate. A mean since an older snapshot would not be current.
+/// The maximum interval over which a rate is computed. An average since an older snapshot would be stale.
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// Without a recent snapshot, a request takes two that are this far apart.
+/// The interval between the two snapshots that a request takes if there is no recent snapshot.
 const FIRST_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a request waits for earlier ones. A measurement takes 2 s at most.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A second defence behind the escaping: the browser runs no inline script, and loads nothing from elsewhere.
+/// The content security policy, as a second defence after HTML escaping. The browser runs no inline scripts, and loads nothing
+/// from other origins.
 const POLICY: &str =
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       form-action 'self'; base-uri 'none'";
@@ -98,7 +99,7 @@ impl StatusPage {
     }
 }
 
-/// The page's style sheet and script.
+/// Returns the page's style sheet and script.
 pub fn assets<S: Clone + Send + Sync + 'static>() -> Router<S> {
     let asset = |kind: &'static str, text: &'static str| {
         get(move || async move { ([(header::CONTENT_TYPE, kind)], text) })

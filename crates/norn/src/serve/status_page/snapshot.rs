@@ -1,4 +1,4 @@
-//! What the page takes from the metrics at one moment, and the rates since an earlier one. Pure.
+//! Extracts the status page's data from the metrics, and computes rates since an earlier snapshot.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::metric_sample::Sample;
 
-/// The topic under which the metrics add up all that is beyond `metrics.series.max`. No real topic can have this name.
+/// The topic label under which the metrics aggregate all topics beyond `metrics.series.max`. No real topic can have this name.
 pub const OTHER: &str = "(other)";
 
 #[derive(Default)]
@@ -31,7 +31,7 @@ pub struct Summary {
     /// The number of groups in each state.
     groups: BTreeMap<String, u64>,
     is_lag_incomplete: bool,
-    /// The seconds over which the rates are means.
+    /// The interval, in seconds, over which the rates are averaged.
     interval: f64,
 }
 
@@ -44,7 +44,7 @@ pub struct Node {
     replicas: u64,
 }
 
-/// Beyond `metrics.series.max`, the metrics may name a topic's size and not its traffic, or the reverse.
+/// A topic's size and traffic. With more topics than `metrics.series.max`, the metrics may have only one of the two.
 #[derive(Default)]
 pub struct Topic {
     pub size: Option<u64>,
@@ -123,7 +123,7 @@ impl Snapshot {
         self.summary.interval = interval.as_secs_f64();
         let set_rate = |now: &mut Option<Counter>, before: Option<Counter>| {
             let Some(now) = now else { return };
-            // A counter that is new, or has fallen since its topic was created again, began at 0.
+            // A counter that is new, or that was reset because its topic was recreated, started at 0.
             let rise = before.and_then(|before| now.total.checked_sub(before.total)).unwrap_or(now.total);
             now.per_second = rise as f64 / interval.as_secs_f64();
         };

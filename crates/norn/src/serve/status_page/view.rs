@@ -11,7 +11,7 @@ use crate::client::host_port;
 use crate::columns::count;
 use crate::output;
 
-/// The most topics, and the most lags, on the page. The filter and the order reach the others.
+/// The maximum number of rows in the topic table and in the lag table. Filtering and sorting give access to the other rows.
 const ROWS_MAX: usize = 100;
 /// The longest filter. No name in the metrics is longer.
 const FILTER_CHARS_MAX: usize = 249;
@@ -22,7 +22,7 @@ const TEMPLATE: &str = "status.html";
 const COLUMNS: [&str; 4] = ["records", "in", "out", "size"];
 type Figures = [Option<f64>; COLUMNS.len()];
 
-/// What a request asks for.
+/// The filter and sort order that a request selects.
 pub struct Selection {
     filter: String,
     sort: String,
@@ -51,8 +51,8 @@ impl Selection {
         self.filter.is_empty() || name.to_lowercase().contains(&self.filter.to_lowercase())
     }
 
-    /// The page of another node. Nodes do not know each other's `http.port`, so this assumes that all have the same. That is
-    /// likely only if they have different hosts, and no proxy or tunnel is in between.
+    /// Returns a link to another node's status page. Nodes do not know each other's `http.port`, so this assumes that all use the
+    /// same port. That is likely only if they are on different hosts, with no proxy or tunnel in between.
     fn link(&self, own_host: &str, host: &str) -> Option<String> {
         let authority = self.authority.as_ref()?;
         let is_direct = authority.host().trim_matches(['[', ']']).eq_ignore_ascii_case(own_host);

@@ -1,4 +1,4 @@
-//! Splits the bytes that a Fetch returns for one partition into batches, and finds those that a consumer does not see. Pure.
+//! Splits one partition's fetched bytes into batches, and identifies the batches that a consumer must skip.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -7,12 +7,13 @@ use bytes::Bytes;
 use kafka_protocol::messages::fetch_response::AbortedTransaction;
 use norn_protocol::batch::{Batch, BatchError, BatchHeader, EndMarker};
 
-/// Each batch, and whether its records are visible. Markers and the batches of the listed aborted transactions are not.
+/// An iterator over batches, each with a flag for whether its records are visible. Control batches and batches of aborted
+/// transactions are not visible.
 pub struct Batches {
     rest: Bytes,
-    /// The first offsets and the producers of the aborted transactions that have not been reached, the latest first.
+    /// The first offset and producer id of each aborted transaction that has not been reached yet, in descending order.
     ahead: Vec<(i64, i64)>,
-    /// The producers whose present transaction is aborted.
+    /// The producers whose current transaction is aborted.
     aborting: BTreeSet<i64>,
 }
 

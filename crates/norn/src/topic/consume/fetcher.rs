@@ -1,4 +1,4 @@
-//! Fetches from the leaders of some partitions, all at once, and follows changes of the leaders.
+//! Fetches from the leaders of the partitions concurrently, and follows leader changes.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +12,11 @@ use norn_protocol::ErrorCode;
 use crate::client::offsets::Offsets;
 use crate::client::{ByTopic, Client, ClientError, Grant, Leaders, Partition, Retry, PARTING_TIMEOUT};
 
-/// How long a leader without new records holds a Fetch. The records of the other leaders wait as long.
+/// The maximum wait time of a Fetch request. An idle leader also delays the records from other leaders by this long.
 const WAIT_MS: i32 = 200;
 const PARTITION_BYTES_MAX: i32 = 1 << 20;
 const RESPONSE_BYTES_MAX: i32 = 8 << 20;
-/// How soon new partitions are noticed.
+/// The metadata refresh interval, which determines how soon new partitions are noticed.
 const METADATA_AGE_MAX: Duration = Duration::from_secs(5);
 
 pub struct Fetcher {
@@ -27,9 +27,9 @@ pub struct Fetcher {
     topics: BTreeSet<String>,
     refresh_at: Instant,
     retry: Retry,
-    /// The last fetch has returned records, so that more are probably there.
+    /// Whether the last fetch returned records, in which case more are probably available.
     is_behind: bool,
-    /// Counts the fetches. A leader fills a response in the order of the request, so that order rotates.
+    /// The number of fetches so far. It rotates the partition order, because a leader fills its response in request order.
     round: usize,
 }
 
@@ -56,8 +56,8 @@ impl Fetcher {
         }
     }
 
-    /// Fetches once from these offsets. Returns the partitions that have records or whose offset is out of range, which may be none.
-    /// Dropping the future loses nothing.
+    /// Fetches once from these offsets. Returns the partitions that have records or whose offset is out of range, which may be
+    /// none. This function is cancel safe.
     pub async fn fetch(&mut self, offsets: &Offsets) -> Result<Vec<(Partition, PartitionData)>, ClientError> {
         let mut worst = None;
         let mut retry = self.retry;

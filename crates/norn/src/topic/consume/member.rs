@@ -30,7 +30,7 @@ const REBALANCE_TIMEOUT_MS: i32 = 60_000;
 /// A rebalance waits for the slowest member, which may take five minutes by Kafka's defaults.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(310);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a leaving member waits for the answer. Without one, the coordinator removes the member at the end of its session.
+/// The timeout for LeaveGroup. If the request fails, the coordinator removes the member when its session times out.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Member {
@@ -153,7 +153,7 @@ impl Member {
         }
     }
 
-    /// Leaves the group, so that the others need not wait for the end of the session.
+    /// Leaves the group, so that the other members need not wait for the session timeout.
     pub async fn leave(mut self, has_failed: bool) {
         if self.id.is_empty() {
             return;

@@ -37,15 +37,16 @@ Examples:
 
 #[derive(Debug, Args)]
 pub(crate) struct ConsumeArgs {
+    /// Topics to read
     #[arg(required = true)]
     topics: Vec<String>,
-    /// The first record; with --group, only in partitions without a committed offset
+    /// Where to start reading; with --group, this applies only to partitions without a committed offset
     #[arg(long, value_name = "POSITION", default_value = "start", value_parser = Position::of_argument, allow_hyphen_values = true)]
     from: Position,
-    /// Stop before this record, and exit once each partition has reached it
+    /// Stop before this position, and exit once every partition has reached it
     #[arg(long, value_name = "POSITION", value_parser = Position::of_argument, allow_hyphen_values = true)]
     until: Option<Position>,
-    /// Exit at the end that the partitions have now, instead of waiting for new records
+    /// Exit at the current end of the partitions, instead of waiting for new records
     #[arg(long, short)]
     exit_at_end: bool,
     /// Exit after this many records
@@ -57,16 +58,16 @@ pub(crate) struct ConsumeArgs {
     /// Join this group, read the assigned partitions, and commit the offsets of the printed records
     #[arg(long, short, value_name = "NAME")]
     group: Option<String>,
-    /// Leave out the records of aborted transactions, and wait for the outcome of open ones
+    /// Skip the records of aborted transactions, and wait for open transactions to end
     #[arg(long)]
     read_committed: bool,
-    /// Print the key and this text before each value; \t means a tab
+    /// Print the key and this separator before each value; \t means a tab
     #[arg(long, short = 'K', value_name = "TEXT", conflicts_with = "json", value_parser = super::separator::parse)]
     key_separator: Option<String>,
     /// Print each record as JSON, with partition, offset, timestamp, key and headers
     #[arg(long)]
     json: bool,
-    /// How long to go on while a partition cannot be read
+    /// How long to keep retrying while a partition cannot be read
     #[arg(long, value_name = "SECONDS", default_value_t = 120)]
     timeout: u32,
     #[command(flatten)]
@@ -112,7 +113,7 @@ pub(super) async fn run(asked: &ConsumeArgs) -> Result<String, Failed> {
     Ok(String::new())
 }
 
-/// Reads one assignment after the other.
+/// Consumes as a group member, and rejoins the group after each rebalance.
 async fn read_in_group(
     reader: &mut Reader,
     member: &mut Member,

@@ -26,7 +26,7 @@ pub struct Printer {
     records: u64,
     records_max: u64,
     bytes: u64,
-    /// Whether the reader of the output has ended.
+    /// Whether the reader has closed standard output.
     is_closed: bool,
     /// The progress meter. `None` on a terminal, where the records themselves show the progress.
     meter: Option<Meter>,
@@ -59,7 +59,7 @@ impl Printer {
         self.buffer.len() >= BUFFER_BYTES
     }
 
-    /// Whether no more records are wanted.
+    /// Returns whether no more records are wanted.
     pub fn is_done(&self) -> bool {
         self.is_closed || self.records >= self.records_max
     }
@@ -84,7 +84,7 @@ impl Printer {
         }
     }
 
-    /// Shows how far the work has come, with the number of offsets that are left.
+    /// Shows the progress, with the number of remaining offsets.
     pub fn show_progress(&mut self, left: impl FnOnce() -> i64) {
         if let Some(meter) = &mut self.meter {
             meter.show(|| {

@@ -20,7 +20,7 @@ use crate::position::Position;
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The records that are asked for.
+/// The range of records to print.
 #[derive(Clone, Copy)]
 pub struct Range {
     pub from: Position,
@@ -75,7 +75,8 @@ impl Reader {
         }
     }
 
-    /// Begins to read these partitions in place of earlier ones: at their committed offsets, or else where the range begins.
+    /// Replaces the assigned partitions. Reading starts at each partition's committed offset, or at the start of the range if
+    /// there is none.
     pub async fn assign(
         &mut self,
         partitions: &BTreeSet<Partition>,
@@ -94,7 +95,8 @@ impl Reader {
             if let Some(limit) = limits.into_iter().flatten().min() {
                 self.limits.insert(partition.clone(), limit);
             }
-            // No fetch corrects an offset beyond the limit, and a group would commit it.
+            // Clamp the offset here. An offset beyond the limit is never fetched, so no fetch would correct it, and a group would
+            // commit it.
             let from = if self.range.exit_at_end { at.nearest(at.offset) } else { at.offset.max(at.start) };
             let first = committed.get(&partition).copied().unwrap_or(from);
             self.next.insert(partition, first);
@@ -108,14 +110,14 @@ impl Reader {
         Ok(())
     }
 
-    /// Also reads the partitions that were added to the topics, from their first record.
+    /// Starts reading newly added partitions from their first record.
     pub fn add_new_partitions(&mut self) {
         for partition in self.fetcher.leaders.partitions() {
             self.next.entry(partition).or_insert(0);
         }
     }
 
-    /// Prints records until one of the reasons to end.
+    /// Prints records until reading is done or the assignment changes.
     pub async fn read(
         &mut self,
         interrupted: &mut Shutdown,
@@ -154,7 +156,8 @@ impl Reader {
         }
     }
 
-    /// Commits what has been written since the last commit. Returns false if the group has moved on without this member.
+    /// Commits the offsets of the records written since the last commit. Returns false if the group is rebalancing or has removed
+    /// this member.
     pub async fn commit(&mut self) -> Result<bool, ClientError> {
         let Some(Commits { committer, committed, due_at }) = &mut self.commits else { return Ok(true) };
         let mut changed = self.written.clone();
@@ -243,7 +246,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Moves to the nearest offset that a partition has: retention, a trim or an unclean election may have taken the next one.
+    /// Resets an out-of-range offset to the nearest valid one. Retention, a trim or an unclean election may have removed the next
+    /// offset.
     async fn return_into_range(&mut self, partition: Partition) -> Result<(), ClientError> {
         let read_committed = false;
         let located =
@@ -255,7 +259,8 @@ impl Reader {
         let nearest = at.nearest(*next);
         if nearest != *next {
             warn(&format!(
-                "{topic}-{index} has the offsets {} to {}, so reading goes on at {nearest} instead of {next}",
+                "{topic}-{index} has the offsets {} to {}, so reading continues at {nearest} instead of \
+                 {next}",
                 at.start, at.end
             ));
             *next = nearest;

@@ -1,4 +1,4 @@
-//! Reads standard input beside the requests, and splits it into lines.
+//! Reads standard input concurrently with the produce requests, and splits it into lines.
 
 use std::io::{self, IsTerminal, Read};
 
@@ -7,9 +7,9 @@ use norn_env::task::{self, Handle};
 use norn_env::text;
 use tokio::sync::mpsc;
 
-/// The most that one read returns, which is what a pipe holds.
+/// The maximum size of one read, which equals the capacity of a pipe.
 const CHUNK_BYTES: usize = 64 << 10;
-/// The chunks that are read ahead, and so the most that is sent at once.
+/// The maximum number of chunks that are read ahead. This also limits how much is sent at once.
 const CHUNKS_AHEAD: usize = 16;
 /// The longest line. Brokers accept no larger request by default.
 const LINE_BYTES_MAX: usize = 100 << 20;
@@ -17,13 +17,13 @@ const LINE_BYTES_MAX: usize = 100 << 20;
 /// The lines of standard input, without their line feeds. Its task reads until the input ends or this is dropped.
 pub struct Lines {
     chunks: mpsc::Receiver<io::Result<Vec<u8>>>,
-    /// The beginning of a line.
+    /// The incomplete last line.
     rest: BytesMut,
     /// Whether byte order marks and carriage returns belong to the lines.
     is_raw: bool,
     /// Whether no line has been returned yet.
     is_at_start: bool,
-    /// Whether a person types the input.
+    /// Whether standard input is a terminal.
     pub is_typed: bool,
     _reader: Handle<()>,
 }
@@ -49,11 +49,12 @@ impl Lines {
         }
     }
 
-    /// All lines that have arrived, and at least one. `None` at the end.
+    /// Waits for at least one line, and returns all lines that have arrived. Returns `None` at the end of the input.
     pub async fn next(&mut self) -> io::Result<Option<Vec<Bytes>>> {
         let Some(mut lines) = self.next_raw().await? else { return Ok(None) };
         if !self.is_raw {
-            // Binary records may begin with the same two bytes, so a conversion could corrupt them.
+            // Reject UTF-16 instead of converting it. Binary records may start with the same two bytes, and a conversion would
+            // corrupt them.
             if std::mem::take(&mut self.is_at_start) && text::is_utf16(&lines[0]) {
                 return Err(io::Error::other(
                     "the input looks like UTF-16; convert it with `iconv -f UTF-16 -t UTF-8`, or send its bytes with --raw",

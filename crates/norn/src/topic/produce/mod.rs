@@ -1,5 +1,5 @@
-//! `norn topic produce`: turns the lines of standard input into records. It sends what has arrived, and reads on once all of
-//! that is acknowledged.
+//! `norn topic produce`: turns the lines of standard input into records. It sends the lines that have arrived, and takes more
+//! once all of them are acknowledged.
 
 mod input;
 mod partitioner;
@@ -25,9 +25,9 @@ use producer::Producer;
 use transaction::Transaction;
 
 pub const HELP: &str = "\
-Each record is written once and in order, also through a failover, and
-acknowledged by all replicas in sync. A key selects the same partition as in
-Java's producer. A broker that creates topics automatically creates this one.
+Each record is written once and in order, even during a failover, and
+acknowledged by all in-sync replicas. A key selects the same partition as in
+Java's producer. A missing topic is created if the broker allows that.
 Lines end with LF or CRLF, and a byte order mark at their start is dropped,
 unless --raw is given.
 
@@ -37,22 +37,24 @@ Examples:
         --key-separator : --header source=manual
   norn topic consume orders -e --json | norn topic produce orders-copy --json";
 
-/// Ctrl-C also ends the program that writes into a pipe, and the end of the input can be noticed before the signal.
+/// How long to wait for a signal before committing. Ctrl-C also kills the program that writes into the pipe, so the end of the
+/// input may arrive before the signal.
 const SIGNAL_DELAY_MAX: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 pub(crate) struct ProduceArgs {
+    /// The topic to write to
     topic: String,
     /// The key of all records
     #[arg(long, short, conflicts_with_all = ["key_separator", "json"])]
     key: Option<String>,
-    /// Each line is a key, this text, and a value; \t means a tab
+    /// Split each line into a key and a value at this separator; \t means a tab
     #[arg(long, short = 'K', value_name = "TEXT", conflicts_with = "json", value_parser = super::separator::parse)]
     key_separator: Option<String>,
-    /// Each line is a record as `consume --json` prints it
+    /// Parse each line as a JSON record, in the format of `consume --json`
     #[arg(long)]
     json: bool,
-    /// Keep all bytes between line feeds, also a byte order mark and a carriage return
+    /// Keep all bytes between line feeds, including a byte order mark and a carriage return
     #[arg(long, conflicts_with = "json")]
     raw: bool,
     /// Send an empty value as null, which deletes its key from a compacted topic
@@ -64,7 +66,7 @@ pub(crate) struct ProduceArgs {
     /// The partition of all records [default: by the key, or else any]
     #[arg(long, short, value_name = "N")]
     partition: Option<i32>,
-    /// none, gzip, snappy, lz4 or zstd
+    /// The compression type: none, gzip, snappy, lz4 or zstd
     #[arg(long, short = 'z', value_name = "TYPE", default_value = "none", value_parser = compression)]
     compression: Compression,
     /// Send all records in one transaction, which is aborted after an error or Ctrl-C
@@ -73,7 +75,7 @@ pub(crate) struct ProduceArgs {
     /// How long the transaction may stay open
     #[arg(long, value_name = "SECONDS", default_value_t = 60, requires = "transactional_id")]
     transaction_timeout: u16,
-    /// How long to go on while nothing is acknowledged
+    /// How long to keep retrying while no record is acknowledged
     #[arg(long, value_name = "SECONDS", default_value_t = 120)]
     timeout: u32,
     #[command(flatten)]
@@ -124,7 +126,7 @@ pub(super) async fn run(asked: &ProduceArgs) -> Result<String, Failed> {
     Err(Failed { output, error })
 }
 
-/// Sends all lines, and then leaves a signal the time to prevent the commit.
+/// Sends all lines, and then waits briefly so that a pending signal can prevent the commit.
 async fn send_input_and_linger(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), String> {
     send_input(asked, producer).await?;
     clock::sleep(SIGNAL_DELAY_MAX).await;
@@ -173,13 +175,13 @@ async fn send_input(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), 
 }
 
 impl ProduceArgs {
-    /// Whether the line is blank and could not be a record, like one that an editor leaves at the end of a file.
+    /// Returns whether the line is blank and could not be a record, like one that an editor leaves at the end of a file.
     fn skips(&self, line: &[u8]) -> bool {
         let is_missing = |separator: &String| !self.raw && position(line, separator).is_none();
         line.trim_ascii().is_empty() && (self.json || self.key_separator.as_ref().is_some_and(is_missing))
     }
 
-    /// The record of a line, and its partition if the line names one.
+    /// Converts a line into a record. Also returns the partition, if the line names one.
     fn record(&self, line: Bytes, now_ms: i64) -> Result<(Option<i32>, Record), String> {
         if self.json {
             let (partition, mut record) =

@@ -1,4 +1,5 @@
-//! Chooses the partition of a record as Java's producer does: by the hash of its key, or else one for many records in a row.
+//! Chooses a record's partition as the Java producer does: by the hash of the key, or with a sticky partition for records without
+//! a key.
 
 use norn_env::rand;
 
@@ -26,13 +27,13 @@ impl Partitioner {
         }
     }
 
-    /// Sends the next records without a key to another partition.
+    /// Advances the sticky partition, which receives the records without a key.
     pub fn turn(&mut self) {
         self.sticky = (self.sticky + 1) % self.count;
     }
 }
 
-/// MurmurHash2 with Kafka's seed.
+/// Computes MurmurHash2 with Kafka's seed.
 fn murmur2(bytes: &[u8]) -> i32 {
     const SEED: u32 = 0x9747_b28c;
     const FACTOR: u32 = 0x5bd1_e995;

@@ -37,7 +37,7 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// Finds or creates the topic, and gets a producer id. `timeout` limits each time without progress.
+    /// Finds or creates the topic, and gets a producer id. `timeout` limits how long the producer retries without progress.
     pub async fn start(
         mut client: Client,
         topic: &str,
@@ -61,7 +61,7 @@ impl Producer {
         Ok(producer)
     }
 
-    /// The number of partitions.
+    /// Returns the number of partitions.
     pub fn partitions(&self) -> i32 {
         self.leaders.count(&self.topic).max(1)
     }
@@ -165,7 +165,8 @@ impl Producer {
             Some(Outcome::Split) => {}
             Some(Outcome::Forgotten) => {
                 warn(&format!(
-                    "{} has lost or expired this producer's earlier records; it goes on under a new id",
+                    "{} has lost or expired this producer's earlier records; continuing with a new \
+                     producer id",
                     name()
                 ));
                 retrying(self.timeout, async || self.take_new_id().await).await?;
@@ -205,7 +206,8 @@ impl Producer {
     }
 }
 
-/// Finds the topic's leaders, or has it created. The first request only looks, so that a denial names the right grant.
+/// Finds the topic's leaders, and auto-creates the topic if necessary. The first request does not create the topic, so that an
+/// authorization error names the right permission.
 async fn find_or_create(client: &mut Client, topic: &str, timeout: Duration) -> Result<Leaders, ClientError> {
     let is_unknown = |error: &ClientError| error.code() == Some(ErrorCode::UnknownTopicOrPartition);
     let found = while_silent(timeout, async || Leaders::read(client, [topic], Operation::Write).await).await;

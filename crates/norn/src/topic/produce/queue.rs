@@ -1,6 +1,7 @@
-//! The records of one partition that are not acknowledged yet, and their sequence numbers. Pure.
+//! Queues one partition's unacknowledged records, and tracks their sequence numbers. This module does no I/O.
 //!
-//! One batch is under way at a time. After an unknown outcome the very same batch is sent again, which its leader takes only once.
+//! Only one batch is in flight at a time. After an unknown outcome, the identical batch is resent, and the leader deduplicates
+//! it.
 
 use std::collections::VecDeque;
 
@@ -8,18 +9,18 @@ use bytes::Bytes;
 use norn_protocol::batch::{build_batch, BatchOptions, Record, RecordError};
 use norn_protocol::{ErrorCode, Sequence};
 
-/// Half of the default of `max.message.bytes`, so that no estimate of a batch's size has to be exact.
+/// The target batch size. It is half the default `max.message.bytes`, so the size estimate need not be exact.
 const BATCH_BYTES: usize = 512 << 10;
-/// About what a record needs beside its key and its values.
+/// The approximate encoding overhead of a record or a header.
 const RECORD_OVERHEAD: usize = 12;
 
 pub struct Queue {
     /// The producer and the sequence of the next batch.
     options: BatchOptions,
     waiting: VecDeque<Record>,
-    /// The batch of the first waiting records.
+    /// The batch in flight, which contains the first waiting records.
     sent: Option<Sent>,
-    /// The most records in a batch. Lowered if the topic takes only smaller batches.
+    /// The maximum number of records per batch. It is lowered when the broker rejects a batch as too large.
     records_max: usize,
 }
 
@@ -30,13 +31,13 @@ struct Sent {
     is_repeated: bool,
 }
 
-/// What follows from a leader's answer.
+/// The outcome of a leader's response to a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
     Acknowledged(usize),
-    /// The next batch is a smaller one.
+    /// The batch was too large, and its records are resent in smaller batches.
     Split,
-    /// The leader has no longer the state of this producer, and the batch was not written. A new producer may go on.
+    /// The leader has lost this producer's state, and the batch was not written. Sending can continue with a new producer id.
     Forgotten,
     Failed,
 }
@@ -54,7 +55,7 @@ impl Queue {
         self.waiting.is_empty()
     }
 
-    /// The batch to send now. There must be a waiting record.
+    /// Returns the batch to send now. There must be a waiting record.
     pub fn send(&mut self) -> Result<Bytes, RecordError> {
         if let Some(sent) = &mut self.sent {
             sent.is_repeated = true;
@@ -71,7 +72,7 @@ impl Queue {
         Ok(bytes)
     }
 
-    /// Takes the leader's answer to the last sending.
+    /// Handles the leader's response to the batch in flight.
     pub fn answered(&mut self, code: Option<ErrorCode>) -> Outcome {
         let Some(&Sent { records, is_repeated, .. }) = self.sent.as_ref() else { return Outcome::Failed };
         match code {
@@ -81,7 +82,8 @@ impl Queue {
                 self.sent = None;
                 Outcome::Acknowledged(records)
             }
-            // Had an earlier sending been written, the sequences of the smaller batches would be rejected.
+            // Splitting is safe: if an earlier attempt had been written, the leader would reject the sequence numbers of the
+            // smaller batches.
             Some(ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge) if records > 1 => {
                 self.records_max = records / 2;
                 self.sent = None;
@@ -96,7 +98,7 @@ impl Queue {
         }
     }
 
-    /// Goes on as another producer.
+    /// Switches to a new producer id, and resets the sequence number.
     pub fn restart(&mut self, options: BatchOptions) {
         self.options = BatchOptions { base_sequence: Sequence(0), ..options };
         self.sent = None;

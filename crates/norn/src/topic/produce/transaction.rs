@@ -36,7 +36,7 @@ impl Transaction {
         Grant::transactional_id(Operation::Write, &self.id)
     }
 
-    /// Takes over the id, which aborts an open transaction of its last producer.
+    /// Initializes the transactional id, which aborts any open transaction of its previous producer.
     pub async fn init(&self, client: &mut Client) -> Result<InitProducerIdResponse, ClientError> {
         let request = InitProducerIdRequest::default()
             .with_transactional_id(Some(self.transactional_id()))
