@@ -61,7 +61,7 @@ pub fn encode_request<R: Request>(
     Ok(buf.freeze())
 }
 
-/// The correlation id of a response frame. The caller finds the request by it, and so the version to decode.
+/// Returns the correlation id of a response frame. The caller finds the request by it, and so the version to decode.
 pub fn correlation(frame: &Bytes) -> Result<i32, ResponseError> {
     Ok(Reader::new(frame).i32()?)
 }
@@ -71,7 +71,7 @@ pub fn decode_response<R: Request>(version: i16, frame: Bytes) -> Result<(i32, R
     decode::<R>(version, frame, |_| Ok(()))
 }
 
-/// As [`decode_response`], for a broker that is not trusted. Only APIs with a [layout](layout::response) can be decoded.
+/// Like [`decode_response`], for a broker that is not trusted. Only APIs with a [layout](layout::response) can be decoded.
 pub fn decode_checked<R: Request>(version: i16, frame: Bytes) -> Result<(i32, R::Response), ResponseError> {
     let key = ApiKey::try_from(R::KEY).expect("every request type has a key");
     decode::<R>(version, frame, |body| layout::check_response(key, version, body))

@@ -40,7 +40,7 @@ pub enum Part<F> {
 }
 
 impl<F> Part<F> {
-    /// Length in bytes.
+    /// Returns the length in bytes.
     pub fn len(&self) -> u64 {
         match self {
             Part::Bytes(bytes) => bytes.len() as u64,
@@ -48,7 +48,7 @@ impl<F> Part<F> {
         }
     }
 
-    /// Whether the part has no bytes.
+    /// Returns whether the part has no bytes.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -119,7 +119,7 @@ pub struct FetchedPartition<F> {
 }
 
 impl<F> FetchedPartition<F> {
-    /// A response for a partition that could not be read.
+    /// Returns a response for a partition that could not be read.
     pub fn failed(index: PartitionIndex, error: ErrorCode) -> Self {
         FetchedPartition {
             index,

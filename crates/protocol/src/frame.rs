@@ -1,6 +1,6 @@
-//! Splits a connection's bytes into frames: a four-byte size, then that many bytes. Frames are slices of the receive
-//! buffer. The buffer grows with the received bytes and only by `STEP` ahead of them, since a size may be wrong. A
-//! large frame takes its memory along.
+//! Splits a connection's bytes into frames: a four-byte size, then that many bytes. Frames are slices of the receive buffer. The
+//! buffer grows as bytes arrive, and only `STEP` ahead of them, because a size prefix may be wrong. A large frame takes ownership
+//! of its buffer.
 
 use bytes::{Buf, Bytes, BytesMut};
 use thiserror::Error;
@@ -50,8 +50,7 @@ impl FrameReader {
         self.max = max;
     }
 
-    /// The buffer to which received bytes must be appended. It has free space for at least a part of the current
-    /// frame.
+    /// Returns the buffer to which received bytes must be appended. It has free space for at least a part of the current frame.
     pub fn buf(&mut self) -> &mut BytesMut {
         let have = self.buf.len();
         let (spare_min, capacity) = match self.awaited() {
@@ -70,7 +69,7 @@ impl FrameReader {
         &mut self.buf
     }
 
-    /// The next complete frame, without its size prefix. `None` if more bytes are needed. An error is final.
+    /// Returns the next complete frame, without its size prefix. Returns `None` if more bytes are needed. An error is final.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
         let Some(size) = self.size() else { return Ok(None) };
@@ -91,30 +90,30 @@ impl FrameReader {
         Ok(Some(frame))
     }
 
-    /// The incomplete frame, if it exceeds the buffer of a small one: its length and its received bytes, both without
-    /// the size prefix. `None` until its API key has been received.
+    /// Returns the incomplete frame, if it exceeds the buffer of a small one: its length and its received bytes, both without the
+    /// size prefix. Returns `None` until its API key has been received.
     pub fn large(&self) -> Option<(usize, &[u8])> {
         let total = self.awaited().filter(|total| *total > CHUNK && self.buf.len() >= SIZE_LEN + KEY_LEN)?;
         Some((total - SIZE_LEN, &self.buf[SIZE_LEN..]))
     }
 
-    /// The length of the incomplete frame with its prefix, once the prefix shows that the frame exceeds the
-    /// buffer for small frames.
+    /// Returns the length of the incomplete frame with its prefix, once the prefix shows that the frame exceeds the buffer for
+    /// small frames.
     pub fn large_len(&self) -> Option<usize> {
         self.awaited().filter(|total| *total > CHUNK)
     }
 
-    /// The received bytes from the size prefix of the next frame on.
+    /// Returns the received bytes from the size prefix of the next frame on.
     pub fn unread(&self) -> &[u8] {
         &self.buf
     }
 
-    /// Received bytes that belong to no returned frame.
+    /// Returns the number of received bytes that belong to no returned frame.
     pub fn received(&self) -> usize {
         self.buf.len()
     }
 
-    /// Whether a frame is incomplete: a connection that ends now truncates a request.
+    /// Returns whether a frame is incomplete: a connection that ends now truncates a request.
     pub fn is_mid_frame(&self) -> bool {
         !self.buf.is_empty()
     }
@@ -123,7 +122,7 @@ impl FrameReader {
         self.buf.first_chunk::<SIZE_LEN>().map(|size| i32::from_be_bytes(*size))
     }
 
-    /// Length of the incomplete frame with its prefix, if it is known and within the limit.
+    /// Returns the length of the incomplete frame with its prefix, if it is known and within the limit.
     fn awaited(&self) -> Option<usize> {
         let len = usize::try_from(self.size()?).ok()?;
         (len <= self.max).then_some(SIZE_LEN + len)

@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::wire::{Reader, WireError};
 use crate::ApiKey;
 
-/// The version in which the crate decodes and encodes the messages of `version`.
+/// Returns the version in which the crate decodes and encodes the messages of `version`.
 pub(crate) const fn codec_version(key: ApiKey, version: i16) -> i16 {
     match (key, version) {
         (ApiKey::Produce, 0..=2) => 3,

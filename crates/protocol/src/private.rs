@@ -10,7 +10,7 @@ use crate::wire::{Reader, WireError};
 pub const KEY: i16 = 30_000;
 const VERSION: i16 = 0;
 
-/// Whether a request frame belongs to this API.
+/// Returns whether a request frame belongs to this API.
 pub fn is_request(frame: &[u8]) -> bool {
     frame.starts_with(&KEY.to_be_bytes())
 }
@@ -38,7 +38,7 @@ pub fn encode_response(correlation: i32, body: &[u8]) -> Bytes {
     framed(&[&correlation.to_be_bytes(), body])
 }
 
-/// The correlation id and the body of a response frame.
+/// Returns the correlation id and the body of a response frame.
 pub fn parse_response(frame: &Bytes) -> Result<(i32, Bytes), WireError> {
     let mut reader = Reader::new(frame);
     let correlation = reader.i32()?;
@@ -48,7 +48,9 @@ pub fn parse_response(frame: &Bytes) -> Result<(i32, Bytes), WireError> {
 fn framed(parts: &[&[u8]]) -> Bytes {
     let len: usize = parts.iter().map(|part| part.len()).sum();
     let mut frame = BytesMut::with_capacity(4 + len);
-    frame.put_i32(i32::try_from(len).expect("the bound of the metadata keeps a message far smaller"));
+    frame.put_i32(
+        i32::try_from(len).expect("the metadata size limit keeps a message far below the maximum frame size"),
+    );
     for part in parts {
         frame.put_slice(part);
     }

@@ -57,7 +57,7 @@ pub struct ProducePartition {
 }
 
 impl TopicRef {
-    /// The name, if the reference has one, and the id or [`TopicId::NONE`].
+    /// Returns the name, if the reference has one, and the id or [`TopicId::NONE`].
     pub fn name_or_id(&self) -> (Option<&str>, TopicId) {
         match self {
             TopicRef::Name(name) => (Some(name.as_str()), TopicId::NONE),
@@ -65,7 +65,7 @@ impl TopicRef {
         }
     }
 
-    /// A copy that does not keep the request's frame in memory.
+    /// Returns a copy that does not keep the request's frame in memory.
     pub fn into_owned(self) -> TopicRef {
         match self {
             TopicRef::Name(name) => TopicRef::Name(StrBytes::from_string(name.as_str().to_owned())),
@@ -86,7 +86,7 @@ impl ProduceRequest {
 impl RequestHead {
     /// Decodes the body of a Produce request.
     pub fn decode_produce(&self) -> Result<ProduceRequest, RequestError> {
-        assert_eq!(self.key, ApiKey::Produce as i16, "a body decoded as another API's");
+        assert_eq!(self.key, ApiKey::Produce as i16, "the request's API key is Produce");
         let api = self.api()?;
         ProduceRequest::decode(self.version, &self.body).map_err(|error| RequestError::Body {
             key: api.key,
@@ -96,8 +96,8 @@ impl RequestHead {
     }
 }
 
-/// The first partition in a Produce request, from the first bytes of its frame. `None` if they are malformed or end
-/// before it.
+/// Returns the first partition in a Produce request, from the first bytes of its frame. Returns `None` if they are malformed or
+/// end before it.
 pub fn first_partition(prefix: &[u8]) -> Option<(TopicRef, PartitionIndex)> {
     peek(prefix, |decoder| {
         let flexible = decoder.flexible;
@@ -112,7 +112,7 @@ pub fn first_partition(prefix: &[u8]) -> Option<(TopicRef, PartitionIndex)> {
     })
 }
 
-/// The `acks` of a Produce request, as [`first_partition`].
+/// Returns the `acks` of a Produce request from the first bytes of its frame, like [`first_partition`].
 pub fn acks(prefix: &[u8]) -> Option<i16> {
     peek(prefix, |decoder| decoder.reader.i16().ok())
 }

@@ -85,7 +85,7 @@ impl RequestHead {
         Ok(RequestHead { key, version, correlation, client_id, body: frame })
     }
 
-    /// The API and its versions. Fails if this request's version is not supported.
+    /// Returns the API and its versions. Fails if this request's version is not supported.
     pub fn api(&self) -> Result<ApiVersionRange, RequestError> {
         let unknown = RequestError::UnknownApi { key: self.key, version: self.version };
         let api = ApiKey::try_from(self.key).map_err(|()| unknown.clone())?;
@@ -99,7 +99,7 @@ impl RequestHead {
 
     /// Decodes the body as `R`, the request type of this API. Like Kafka, replaces malformed UTF-8 by U+FFFD.
     pub fn decode_body<R: Request>(&self) -> Result<R, RequestError> {
-        assert_eq!(R::KEY, self.key, "a body decoded as another API's");
+        assert_eq!(R::KEY, self.key, "the request's API key matches the decoded type");
         let api = self.api()?;
         let body = |reason: String| RequestError::Body { key: api.key, version: self.version, reason };
         layout::check(api.key, self.version, &self.body).map_err(|error| body(error.to_string()))?;

@@ -38,7 +38,7 @@ pub fn encode(
     encode_within(correlation, key, version, body, usize::MAX)
 }
 
-/// As [`encode`], but fails without reserving any memory if the body has more than `bytes_max`.
+/// Like [`encode`], but fails without reserving any memory if the body has more than `bytes_max`.
 pub fn encode_within(
     correlation: i32,
     key: ApiKey,
@@ -51,7 +51,7 @@ pub fn encode_within(
     let body_len = body.compute_size(codec_version).map_err(|error| failed(error.to_string()))?;
     if body_len > bytes_max {
         return Err(failed(format!(
-            "it has {body_len} bytes, and the most is {bytes_max}: request less at once"
+            "it has {body_len} bytes, and the limit is {bytes_max}: request less at once"
         )));
     }
 
@@ -79,8 +79,8 @@ fn start(correlation: i32, key: ApiKey, version: i16, body_len: usize) -> BytesM
     buf
 }
 
-/// The response to an ApiVersions request of an unsupported version: UNSUPPORTED_VERSION in the oldest format, with
-/// the supported versions, so that the client can retry (KIP-511).
+/// Returns the response to an ApiVersions request of an unsupported version: UNSUPPORTED_VERSION in the oldest format, with the
+/// supported versions, so that the client can retry (KIP-511).
 pub fn unsupported_api_versions(correlation: i32, apis: Vec<ApiVersion>) -> Result<Bytes, EncodeError> {
     let body = ApiVersionsResponse::default()
         .with_error_code(ErrorCode::UnsupportedVersion.code())
@@ -132,7 +132,7 @@ mod tests {
         let within =
             |bytes_max| encode_within(1, ApiKey::Metadata, 0, &MetadataResponse::default(), bytes_max);
         assert!(within(8).is_ok());
-        assert!(within(7).unwrap_err().reason.contains("the most is 7"));
+        assert!(within(7).unwrap_err().reason.contains("the limit is 7"));
     }
 
     #[test]

@@ -17,7 +17,7 @@ pub fn with_throttle_time(frame: Bytes, key: ApiKey, version: i16, throttle_time
     bytes.freeze()
 }
 
-/// The first version of a response that has the field.
+/// Returns the first version of a response that has the field.
 fn first_version(key: ApiKey) -> Option<i16> {
     use ApiKey::*;
     match key {
@@ -32,7 +32,7 @@ fn first_version(key: ApiKey) -> Option<i16> {
     }
 }
 
-/// The position of the throttle time in the frame. Nearly all bodies start with it.
+/// Returns the position of the throttle time in the frame. Nearly all bodies start with it.
 fn position(frame: &Bytes, key: ApiKey, version: i16) -> Result<usize, WireError> {
     let flexible = key.request_header_version(version) >= 2;
     let mut skipper = Skipper { reader: Reader::new(frame), flexible };
@@ -84,7 +84,7 @@ impl Skipper<'_> {
         }
     }
 
-    /// An array of structures.
+    /// Skips an array of structures.
     fn array(&mut self, fields: impl Fn(&mut Self) -> Result<(), WireError>) -> Result<(), WireError> {
         for _ in 0..self.reader.long_len(self.flexible)?.unwrap_or(0) {
             fields(self)?;

@@ -45,12 +45,12 @@ pub fn validate(name: &str) -> Result<(), TopicNameError> {
     Ok(())
 }
 
-/// The name with `.` replaced by `_`. Two topics with equal keys collide.
+/// Returns the name with `.` replaced by `_`. Two topics with equal keys collide.
 pub fn collision_key(name: &str) -> String {
     name.replace('.', "_")
 }
 
-/// Whether two topics would share a metric name. As in Kafka, a name collides with itself too.
+/// Returns whether two topics would share a metric name. As in Kafka, a name collides with itself too.
 pub fn collides(a: &str, b: &str) -> bool {
     let same = |x: u8, y: u8| x == y || (matches!(x, b'.' | b'_') && matches!(y, b'.' | b'_'));
     a.len() == b.len() && a.bytes().zip(b.bytes()).all(|(x, y)| same(x, y))

@@ -61,7 +61,7 @@ impl Offset {
     /// An unknown offset.
     pub const NONE: Offset = Offset(-1);
 
-    /// The offset `count` records later.
+    /// Returns the offset `count` records later.
     pub fn plus(self, count: i64) -> Offset {
         Offset(self.0 + count)
     }
@@ -76,7 +76,7 @@ impl ProducerId {
     /// A producer without idempotence.
     pub const NONE: ProducerId = ProducerId(-1);
 
-    /// Whether this is a producer's id.
+    /// Returns whether this is a producer's id.
     pub fn is_some(self) -> bool {
         self.0 >= 0
     }
@@ -91,13 +91,13 @@ impl Sequence {
     /// A producer without idempotence.
     pub const NONE: Sequence = Sequence(-1);
 
-    /// The sequence `count` records later: after `i32::MAX` comes 0 (Kafka's `DefaultRecordBatch.incrementSequence`).
+    /// Returns the sequence `count` records later: after `i32::MAX` comes 0 (Kafka's `DefaultRecordBatch.incrementSequence`).
     pub fn plus(self, count: i32) -> Sequence {
         let sum = i64::from(self.0) + i64::from(count);
         Sequence((sum & i64::from(i32::MAX)) as i32)
     }
 
-    /// Whether this sequence follows `other` by less than half of all sequences.
+    /// Returns whether this sequence follows `other` by less than half of all sequences.
     pub fn is_after(self, other: Sequence) -> bool {
         let later = self.0.wrapping_sub(other.0) & i32::MAX;
         later > 0 && later <= i32::MAX / 2
@@ -133,7 +133,7 @@ impl fmt::Display for TopicId {
 /// The encoding of ids. Like Java's decoder, it ignores the bits of the last character that no byte needs.
 const BASE64: GeneralPurpose = GeneralPurpose::new(&URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
 
-/// An id as Kafka prints it (`org.apache.kafka.common.Uuid`): URL-safe base64 without padding, 22 characters.
+/// Returns an id as Kafka prints it (`org.apache.kafka.common.Uuid`): URL-safe base64 without padding, 22 characters.
 pub fn format_uuid(id: Uuid) -> String {
     BASE64.encode(id.as_bytes())
 }

@@ -18,13 +18,14 @@ pub struct ApiVersionRange {
 }
 
 impl ApiVersionRange {
-    /// Whether this version is supported.
+    /// Returns whether this version is supported.
     pub fn serves(&self, version: i16) -> bool {
         (self.min..=self.max).contains(&version)
     }
 }
 
-/// The versions that the handler serves. They do not follow the crate, so that its update advertises nothing new.
+/// Builds the table entry for the versions that the handler serves. The range is explicit, so that updating the crate does not
+/// advertise new versions.
 const fn entry<R: Request>(key: ApiKey, min: i16, max: i16) -> ApiVersionRange {
     use kafka_protocol::protocol::Message;
     let request = R::VERSIONS;
@@ -125,7 +126,7 @@ pub const TABLE: &[ApiVersionRange] = &[
     entry::<m::DeleteShareGroupOffsetsRequest>(ApiKey::DeleteShareGroupOffsets, 0, 0),
 ];
 
-/// The versions of an API. `None` if Norn does not implement it.
+/// Returns the versions of an API. Returns `None` if Norn does not implement it.
 pub fn range(key: ApiKey) -> Option<ApiVersionRange> {
     TABLE.iter().find(|entry| entry.key == key).copied()
 }

@@ -91,7 +91,7 @@ impl<'a> Reader<'a> {
         self.array().map(uuid::Uuid::from_bytes)
     }
 
-    /// An unsigned varint of at most five bytes and 32 bits.
+    /// Reads an unsigned varint of at most five bytes and 32 bits.
     #[inline]
     pub(crate) fn uvarint(&mut self) -> Result<u32, WireError> {
         let mut value = 0u32;
@@ -108,7 +108,7 @@ impl<'a> Reader<'a> {
         Err(WireError::BadVarint)
     }
 
-    /// A zigzag varint of 64 bits (ten bytes at most), as record fields use.
+    /// Reads a zigzag varint of 64 bits (ten bytes at most), as record fields use.
     #[inline]
     pub(crate) fn varlong(&mut self) -> Result<i64, WireError> {
         let mut value = 0u64;
@@ -125,7 +125,7 @@ impl<'a> Reader<'a> {
         Err(WireError::BadVarint)
     }
 
-    /// A zigzag varint of 32 bits (five bytes at most), as record fields use.
+    /// Reads a zigzag varint of 32 bits (five bytes at most), as record fields use.
     #[inline]
     pub(crate) fn varint(&mut self) -> Result<i32, WireError> {
         let value = self.uvarint()?;

@@ -27,7 +27,7 @@ pub struct EndMarker {
 }
 
 impl EndMarker {
-    /// The marker's batch, with this timestamp (Unix ms).
+    /// Returns the marker's batch, with this timestamp (Unix ms).
     pub fn batch(&self, timestamp: i64) -> Batch {
         let kind = if self.is_commit { COMMIT } else { ABORT };
         let key = [VERSION.to_be_bytes(), kind.to_be_bytes()].concat();
@@ -45,7 +45,7 @@ impl EndMarker {
         Batch { header: BatchHeader::parse(&bytes).expect("a built batch has a valid header"), bytes }
     }
 
-    /// The marker in `batch`, a whole batch with this header; `None` if it is another kind of batch.
+    /// Returns the marker in `batch`, a whole batch with this header; `None` if it is another kind of batch.
     pub fn of_batch(header: &BatchHeader, batch: &Bytes) -> Option<EndMarker> {
         if !header.is_control() {
             return None;
@@ -72,7 +72,7 @@ impl EndMarker {
     }
 }
 
-/// The first field of a key or a value.
+/// Returns the first field of a key or a value.
 fn after_version<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
     let (version, fields) = bytes.split_first_chunk::<2>()?;
     if i16::from_be_bytes(*version) < VERSION {

@@ -55,20 +55,19 @@ pub enum BatchError {
     BadRecord(i32),
     /// The records do not decompress: they are corrupt, uncompressed, or compressed by another codec than the header
     /// names.
-    #[error("the records are not of the compression that the batch's attributes name")]
+    #[error("the records do not match the compression type in the batch's attributes")]
     NotOfCodec,
     /// The records decompress to more than a client can read.
     #[error("the records decompress to more than {0} bytes")]
     Oversized(u64),
-    /// zstd in a request older than Produce 7 (KIP-110): consumers of that age could not read it.
+    /// zstd in a request older than Produce 7 (KIP-110): consumers from that time cannot read it.
     #[error("zstd needs Produce version 7 or later")]
     ZstdTooEarly,
 }
 
 impl BatchError {
-    /// The code that Kafka 4 returns to a producer (`ProduceRequest.validateRecords`, `LogValidator`,
-    /// `ByteBufferLogInputStream`). Producers retry after CORRUPT_MESSAGE, so it stands only for errors that a retry
-    /// may correct.
+    /// Returns the code that Kafka 4 returns to a producer (`ProduceRequest.validateRecords`, `LogValidator`,
+    /// `ByteBufferLogInputStream`). Producers retry after CORRUPT_MESSAGE, so it stands only for errors that a retry may correct.
     pub fn error_code(&self) -> ErrorCode {
         match self {
             BatchError::BadMagic(0 | 1) => ErrorCode::InvalidRecord,
@@ -89,7 +88,7 @@ impl BatchError {
         }
     }
 
-    /// Index of the invalid record in the batch, from 0, if the error concerns one record (KIP-467).
+    /// Returns the index of the invalid record in the batch, from 0, if the error concerns one record (KIP-467).
     pub fn record_index(&self) -> Option<i32> {
         match self {
             BatchError::BadRecord(index) => Some(*index),
@@ -97,7 +96,7 @@ impl BatchError {
         }
     }
 
-    /// Whether Kafka detects the error in the request itself, before it looks for the partition
+    /// Returns whether Kafka detects the error in the request itself, before it looks for the partition
     /// (`ProduceRequest.validateRecords`).
     pub fn is_request_error(&self) -> bool {
         matches!(self, BatchError::NotOneBatch(_) | BatchError::BadMagic(0 | 1) | BatchError::ZstdTooEarly)

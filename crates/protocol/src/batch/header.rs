@@ -31,7 +31,7 @@ pub struct BatchHeader {
     pub leader_epoch: LeaderEpoch,
     /// Always 2.
     pub magic: i8,
-    /// CRC-32C of all from `attributes` on.
+    /// The CRC-32C of all bytes from `attributes` to the end of the batch.
     pub crc: u32,
     /// Compression, timestamp type and flags.
     pub attributes: i16,
@@ -125,12 +125,12 @@ impl BatchHeader {
         fields
     }
 
-    /// The CRC of this header followed by `records`.
+    /// Returns the CRC of this header followed by `records`.
     pub(super) fn crc_with(&self, records: &[u8]) -> u32 {
         crc32c::crc32c_append(crc32c::crc32c(&self.encode()[CRC_FROM..]), records)
     }
 
-    /// Length of the whole batch, in bytes.
+    /// Returns the length of the whole batch, in bytes.
     pub fn total_len(&self) -> usize {
         LENGTH_OVERHEAD + self.length.max(0) as usize
     }
@@ -140,17 +140,17 @@ impl BatchHeader {
         self.length = (HEADER_LEN - LENGTH_OVERHEAD) as i32 + records_len;
     }
 
-    /// Offset of the last record.
+    /// Returns the offset of the last record.
     pub fn last_offset(&self) -> Offset {
         self.base_offset.plus(i64::from(self.last_offset_delta))
     }
 
-    /// Offset after the last record.
+    /// Returns the offset after the last record.
     pub fn next_offset(&self) -> Offset {
         self.last_offset().plus(1)
     }
 
-    /// Sequence of the last record; none if the batch has no producer id or no sequence (control batches).
+    /// Returns the sequence of the last record; none if the batch has no producer id or no sequence (control batches).
     pub fn last_sequence(&self) -> Sequence {
         if self.producer_id.is_some() && self.base_sequence.0 >= 0 {
             self.base_sequence.plus(self.last_offset_delta)
@@ -159,13 +159,13 @@ impl BatchHeader {
         }
     }
 
-    /// How the records are compressed.
+    /// Returns how the records are compressed.
     pub fn compression(&self) -> Result<Compression, BatchError> {
         let code = (self.attributes & COMPRESSION_MASK) as u8;
         Compression::from_code(code).ok_or(BatchError::BadCompression(code))
     }
 
-    /// Whether timestamps are the producer's or the time of the append.
+    /// Returns whether timestamps are the producer's or the time of the append.
     pub fn timestamp_type(&self) -> TimestampType {
         match self.attributes & LOG_APPEND_TIME {
             0 => TimestampType::Creation,
@@ -173,23 +173,23 @@ impl BatchHeader {
         }
     }
 
-    /// Whether the batch belongs to a transaction.
+    /// Returns whether the batch belongs to a transaction.
     pub fn is_transactional(&self) -> bool {
         self.attributes & TRANSACTIONAL != 0
     }
 
-    /// Whether the batch's records are markers for consumers, not data.
+    /// Returns whether the batch's records are markers for consumers, not data.
     pub fn is_control(&self) -> bool {
         self.attributes & CONTROL != 0
     }
 
-    /// Whether compaction has removed all records of the batch.
+    /// Returns whether compaction has removed all records of the batch.
     pub fn is_empty(&self) -> bool {
         self.record_count == 0
     }
 
-    /// The largest timestamp of the records (Unix ms); -1 if there is none. An empty batch's header may keep a
-    /// removed record's timestamp.
+    /// Returns the largest timestamp of the records (Unix ms); -1 if there is none. An empty batch's header may keep a removed
+    /// record's timestamp.
     pub fn records_max_timestamp(&self) -> i64 {
         if self.is_empty() {
             -1

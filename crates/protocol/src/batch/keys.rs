@@ -63,7 +63,7 @@ impl KeyReader<'_> {
         Ok(KeyReader { header: &batch.header, plain, seed, index: 0, last_delta: -1 })
     }
 
-    /// The next record; `None` after the last.
+    /// Returns the next record; `None` after the last.
     #[inline]
     pub fn next_record(&mut self) -> Result<Option<FoundRecord>, RecordError> {
         let index = self.index;

@@ -64,9 +64,9 @@ impl Batch {
         Batch { header, bytes: [&header.encode()[..], records].concat().into() }
     }
 
-    /// The batch with its final offset and epoch, as a new header and the unchanged rest. The CRC covers neither
-    /// field. It is recomputed only for `log_append_time` (Unix ms), which sets the timestamp type and the largest
-    /// timestamp, like Kafka's `DefaultRecordBatch.setMaxTimestamp`.
+    /// Returns the batch with its final offset and epoch, as a new header and the unchanged remainder. The CRC covers neither
+    /// field. It is recomputed only for `log_append_time` (Unix ms), which sets the timestamp type and the largest timestamp,
+    /// like Kafka's `DefaultRecordBatch.setMaxTimestamp`.
     pub fn patched(&self, base: Offset, epoch: LeaderEpoch, log_append_time: Option<i64>) -> [Bytes; 2] {
         let rest = self.bytes.slice(HEADER_LEN..);
         let mut header = BatchHeader { base_offset: base, leader_epoch: epoch, ..self.header };

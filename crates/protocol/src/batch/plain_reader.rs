@@ -1,5 +1,5 @@
-//! Reads the decompressed bytes of a batch's records. They are decompressed chunk by chunk, so that memory does not
-//! depend on their number.
+//! Reads the decompressed bytes of a batch's records. They are decompressed chunk by chunk, so that memory does not depend on
+//! their total size.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -50,7 +50,7 @@ impl From<WireError> for PlainReaderError {
 }
 
 impl PlainReaderError {
-    /// The error for the record with this index.
+    /// Returns the error for the record with this index.
     pub(super) fn at(self, index: i32) -> RecordError {
         match self {
             PlainReaderError::Wire(source) => RecordError::Malformed { index, source },
@@ -60,13 +60,13 @@ impl PlainReaderError {
 }
 
 impl PlainReader {
-    /// The records of `batch`, whose header is `header`; at most `limit` bytes of them.
+    /// Creates a reader for the records of `batch`, whose header is `header`. It reads at most `limit` bytes.
     pub(super) fn new(header: &BatchHeader, batch: &Bytes, limit: u64) -> Result<PlainReader, RecordError> {
         let compressed = batch.slice(HEADER_LEN.min(batch.len())..);
         Ok(PlainReader::of(header.compression()?, compressed, limit)?)
     }
 
-    /// The content of `compressed`; at most `limit` bytes of it.
+    /// Creates a reader for the content of `compressed`. It reads at most `limit` bytes.
     pub(super) fn of(
         codec: Compression,
         compressed: Bytes,
@@ -86,7 +86,7 @@ impl PlainReader {
         Ok(PlainReader { source, at: 0, before_chunk: 0, limit })
     }
 
-    /// Number of bytes read.
+    /// Returns the number of bytes read.
     pub(super) fn position(&self) -> u64 {
         self.before_chunk + self.at as u64
     }
@@ -115,7 +115,7 @@ impl PlainReader {
         Ok(read > 0)
     }
 
-    /// Whether all bytes have been read.
+    /// Returns whether all bytes have been read.
     pub(super) fn at_end(&mut self) -> Result<bool, PlainReaderError> {
         Ok(self.at == self.chunk().len() && !self.refill()?)
     }
@@ -134,7 +134,7 @@ impl PlainReader {
         }
     }
 
-    /// A zigzag varint of 64 bits (ten bytes at most).
+    /// Reads a zigzag varint of 64 bits (ten bytes at most).
     #[inline]
     pub(super) fn varlong(&mut self) -> Result<i64, PlainReaderError> {
         let mut value = 0u64;
@@ -151,7 +151,7 @@ impl PlainReader {
         Err(WireError::BadVarint.into())
     }
 
-    /// A zigzag varint of 32 bits (five bytes at most).
+    /// Reads a zigzag varint of 32 bits (five bytes at most).
     #[inline]
     pub(super) fn varint(&mut self) -> Result<i32, PlainReaderError> {
         let mut value = 0u32;
@@ -168,7 +168,7 @@ impl PlainReader {
         Err(WireError::BadVarint.into())
     }
 
-    /// A length that is not negative.
+    /// Reads a length that is not negative.
     #[inline]
     pub(super) fn length(&mut self) -> Result<u64, PlainReaderError> {
         u64::try_from(self.varint()?).map_err(|_| WireError::NegativeLength.into())

@@ -1,6 +1,6 @@
-//! Builds a batch from records, and decodes a batch's records. The broker does so only for its own topics; tools and
-//! clients need it too. The `kafka-protocol` crate does not serve: its map of headers cannot contain two headers of
-//! one name, which Kafka allows, and its decoder reserves memory for unchecked counts.
+//! Builds a batch from records, and decodes a batch's records. The broker does so only for its own topics; tools and clients need
+//! it too. The `kafka-protocol` crate is not suitable: its map of headers cannot contain two headers of one name, which Kafka
+//! allows, and its decoder reserves memory for unchecked counts.
 
 use std::io;
 
@@ -98,7 +98,7 @@ pub enum RecordError {
         source: WireError,
     },
     /// A record's length field disagrees with its content.
-    #[error("record {0} of the batch does not fill its length")]
+    #[error("the length field of record {0} of the batch does not match its content")]
     Length(i32),
     /// A record's timestamp or offset exceeds its type.
     #[error("record {0} of the batch has an offset or a timestamp out of range")]
@@ -107,7 +107,7 @@ pub enum RecordError {
     #[error("bytes follow the last record")]
     TrailingBytes,
     /// There are no records to build a batch from, or more than a batch can contain.
-    #[error("{0} records of {1} bytes do not make a batch")]
+    #[error("cannot build a batch from {0} records of {1} bytes")]
     Unbuildable(usize, usize),
     /// A codec's library failed to compress.
     #[error("cannot compress: {0}")]
@@ -165,7 +165,7 @@ pub fn build_batch(records: &[Record], options: BatchOptions) -> Result<Bytes, R
     Ok(batch.freeze())
 }
 
-/// The length of `bytes`, if the batch's length field can hold it together with the header.
+/// Returns the length of `bytes`, if the batch's length field can hold it together with the header.
 fn length_of(bytes: &BytesMut) -> Option<i32> {
     i32::try_from(bytes.len()).ok().filter(|len| *len <= i32::MAX - HEADER_LEN as i32)
 }

@@ -15,7 +15,7 @@ use crate::wire::{put_varint, put_varlong, WireError};
 /// and memory holds the result.
 const GROWTH_MAX: usize = 32 << 20;
 
-/// A batch without records and without a producer, which fills the offsets from `first` up to `next`.
+/// Returns a batch without records and without a producer, which fills the offsets from `first` up to `next`.
 ///
 /// # Panics
 ///
@@ -41,7 +41,8 @@ pub fn empty_batch(first: Offset, next: Offset, epoch: LeaderEpoch) -> Batch {
 }
 
 impl Batch {
-    /// The batch with the records that `keep` selects, in the same compression; `None` if there is none. Keys are hashed by `seed`.
+    /// Returns the batch with the records that `keep` selects, in the same compression; `None` if there is none. Keys are hashed
+    /// by `seed`.
     pub fn retain(
         &self,
         seed: u64,
@@ -76,14 +77,15 @@ impl Batch {
         Ok(Some(assemble(header, copy.finish()?)))
     }
 
-    /// The batch's header alone, outside any transaction. It still tells the producer's epoch and sequences.
+    /// Returns the batch without its records and without the transactional flag. The header keeps the producer's epoch and
+    /// sequence numbers.
     pub fn emptied(&self) -> Batch {
         let header = BatchHeader { attributes: 0, base_timestamp: -1, record_count: 0, ..self.header };
         assemble(header, vec![0; HEADER_LEN])
     }
 
-    /// The batch outside any transaction. Unless `keeps_producer` is set, the batch also loses its producer id,
-    /// epoch and sequence.
+    /// Returns the batch without the transactional flag. Unless `keeps_producer` is set, the producer id, epoch and sequence are
+    /// removed too.
     pub fn detached(self, keeps_producer: bool) -> Batch {
         let mut header = self.header;
         header.clear_transactional();
@@ -111,11 +113,12 @@ impl Batch {
         out.extend_from_slice(&self.bytes[HEADER_LEN..]);
     }
 
-    /// The batch with `first` as its base offset, and without the records before that; `None` if there is no other.
+    /// Returns the batch with `first` as its base offset, without the records before `first`. Returns `None` if no record
+    /// remains.
     ///
     /// # Panics
     ///
-    /// Unless `first` is one of the batch's offsets.
+    /// Panics if `first` is not one of the batch's offsets.
     pub fn starting_at(&self, first: Offset) -> Result<Option<Batch>, RecordError> {
         assert!(
             (self.header.base_offset..self.header.next_offset()).contains(&first),
@@ -198,7 +201,7 @@ impl RecordCopy<'_> {
         Ok(())
     }
 
-    /// The compressed records, after space for a header.
+    /// Returns the compressed records, after space for a header.
     fn finish(self) -> Result<Vec<u8>, RecordError> {
         let Some((_, encoder)) = self.streams else { return Err(RecordError::Unbuildable(0, 0)) };
         let batch = encoder.finish()?;

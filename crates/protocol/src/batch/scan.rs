@@ -49,7 +49,7 @@ pub fn scan_records(
 }
 
 impl RecordError {
-    /// Whether the scan stopped at the limit. The records before it are valid.
+    /// Returns whether the scan stopped at the limit. The records before it are valid.
     pub fn is_over_limit(&self) -> bool {
         matches!(self, RecordError::Decompress(DecompressError::TooLarge { .. }))
     }

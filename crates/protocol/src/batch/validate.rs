@@ -22,8 +22,8 @@ const ZSTD: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
 /// A skippable zstd frame: its first byte is any of sixteen values.
 const ZSTD_SKIPPED: &[u8] = &[0x2a, 0x4d, 0x18];
 
-/// The single batch of a partition in a Produce request of this version, with a valid header. [`validate_records`]
-/// checks its records. Null counts as no batch.
+/// Returns the single batch of a partition in a Produce request of this version, with a valid header. [`validate_records`] checks
+/// its records. Null counts as no batch.
 pub fn produced_batch(records: Option<Bytes>, version: i16) -> Result<Batch, BatchError> {
     let mut batches = Batch::split_all(records.unwrap_or_default())?;
     match (batches.pop(), batches.len()) {
@@ -106,7 +106,7 @@ pub fn validate_records(
     })
 }
 
-/// The error of a batch whose records cannot be read.
+/// Returns the error of a batch whose records cannot be read.
 fn records_error(error: RecordError, count: i32) -> BatchError {
     match error {
         RecordError::Batch(error) => error,

@@ -1,4 +1,5 @@
-//! Streaming decompression. A decoder holds at most its window or one block, whatever the compressed bytes claim.
+//! Streaming decompression. A decoder holds at most its window or one block, regardless of the sizes that the compressed data
+//! declares.
 
 use std::io::{self, Cursor, Read};
 
@@ -55,7 +56,7 @@ impl Decompressor {
         read.map_err(|error| malformed(self.codec, &error))
     }
 
-    /// The most memory that decompressing `compressed` takes, in bytes.
+    /// Returns the most memory that decompressing `compressed` takes, in bytes.
     pub fn memory(codec: Compression, compressed: &Bytes) -> usize {
         match codec {
             Compression::None => 0,
@@ -99,8 +100,8 @@ fn check_lz4_frame(compressed: &[u8]) -> io::Result<()> {
     }
 }
 
-/// A copy of an LZ4 frame with the right checksum in its header. Clients of message format v0 include the frame's
-/// magic in that checksum (KAFKA-3160), so Kafka ignores it in this format.
+/// Returns a copy of an LZ4 frame with the right checksum in its header. Clients of message format v0 include the frame's magic
+/// in that checksum (KAFKA-3160), so Kafka ignores it in this format.
 pub(crate) fn with_lz4_header_checksum(compressed: &[u8]) -> Bytes {
     let mut frame = compressed.to_vec();
     // The descriptor has two bytes, and eight more if it contains the size of the content.
@@ -126,8 +127,8 @@ fn read_lz4(decoder: &mut Option<lz4::Decoder<Cursor<Bytes>>>, out: &mut [u8]) -
     Ok(len)
 }
 
-/// The window size in the header of the only frame (RFC 8878, 3.1.1.1). `None` if more frames follow or the header is
-/// truncated: then the window may be the largest.
+/// Returns the window size in the header of the only frame (RFC 8878, 3.1.1.1). Returns `None` if more frames follow or the
+/// header is truncated: then the window may be the largest.
 fn zstd_window(compressed: &[u8]) -> Option<usize> {
     let frame_len = zstd::zstd_safe::find_frame_compressed_size(compressed);
     if frame_len.is_ok_and(|len| len < compressed.len()) {

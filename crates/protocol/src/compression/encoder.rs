@@ -41,7 +41,7 @@ impl Encoder {
         }
     }
 
-    /// The length of the buffer so far, in bytes.
+    /// Returns the length of the buffer so far, in bytes.
     pub(crate) fn written(&self) -> usize {
         match self {
             Encoder::Plain(out) => out.len(),

@@ -37,17 +37,17 @@ impl Compression {
     pub const ALL: [Compression; 5] =
         [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
 
-    /// The code in a batch's attributes.
+    /// Returns the code in a batch's attributes.
     pub const fn code(self) -> u8 {
         self as u8
     }
 
-    /// The type with this code in a batch's attributes.
+    /// Returns the type with this code in a batch's attributes.
     pub fn from_code(code: u8) -> Option<Compression> {
         Compression::ALL.get(usize::from(code)).copied()
     }
 
-    /// The name in `compression.type`.
+    /// Returns the name in `compression.type`.
     pub const fn name(self) -> &'static str {
         match self {
             Compression::None => "none",
@@ -58,7 +58,7 @@ impl Compression {
         }
     }
 
-    /// The type with this name in `compression.type`.
+    /// Returns the type with this name in `compression.type`.
     pub fn from_name(name: &str) -> Option<Compression> {
         Compression::ALL.into_iter().find(|compression| compression.name() == name)
     }

@@ -95,7 +95,7 @@ impl SnappyReader {
     }
 }
 
-/// The size of the largest decompressed block in `compressed`, up to the first invalid one.
+/// Returns the size of the largest decompressed block in `compressed`, up to the first invalid one.
 pub(super) fn largest_block(compressed: &Bytes) -> usize {
     let lens = Blocks::new(compressed.clone()).map_while(|block| claimed_len(&block.ok()?).ok());
     lens.max().unwrap_or(0)
@@ -104,7 +104,10 @@ pub(super) fn largest_block(compressed: &Bytes) -> usize {
 fn claimed_len(block: &[u8]) -> io::Result<usize> {
     let claimed = snap::raw::decompress_len(block)?;
     if claimed > (block.len() * RATIO_MAX).min(BLOCK_MAX) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "a block claims more than it can hold"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "a block declares a larger size than its data can decompress to",
+        ));
     }
     Ok(claimed)
 }

@@ -1,4 +1,4 @@
-//! As [`super::requests`], for the APIs that only administration tools use.
+//! Like [`super::requests`], for the APIs that only administration tools use.
 
 use super::requests::{of, structs, BOOL, BYTES, I16, I32, I32S, I64, I8, STR, UUID};
 use super::{Field, Kind};

@@ -1,4 +1,4 @@
-//! As [`super::requests`], for the APIs of consumer groups (KIP-848) and share groups (KIP-932).
+//! Like [`super::requests`], for the APIs of consumer groups (KIP-848) and share groups (KIP-932).
 
 use super::requests::{of, structs, BOOL, I32, I32S, I64, I8, STR, STRS, UUID};
 use super::{Field, Kind};

@@ -65,13 +65,13 @@ pub struct Field {
 }
 
 impl Field {
-    /// Whether this version contains the field.
+    /// Returns whether this version contains the field.
     pub fn is_in(&self, version: i16) -> bool {
         (self.from..=self.to).contains(&version)
     }
 }
 
-/// The structure of an API's requests, for the APIs of [`crate::versions::TABLE`].
+/// Returns the structure of an API's requests, for the APIs of [`crate::versions::TABLE`].
 pub fn request(key: ApiKey) -> Option<&'static [Field]> {
     let mut all = [requests::TABLE, admin::TABLE, transactions::TABLE, groups::TABLE, unsupported::TABLE]
         .into_iter()
@@ -88,7 +88,7 @@ pub fn check(key: ApiKey, version: i16, body: &Bytes) -> Result<(), WireError> {
     measure(key, version, body).map(drop)
 }
 
-/// As [`check`], and returns what the request contains.
+/// Like [`check`], and returns what the request contains.
 pub fn measure(key: ApiKey, version: i16, body: &Bytes) -> Result<Size, WireError> {
     let size = Size { bytes: body.len(), ..Size::default() };
     let Some(fields) = request(key) else { return Reader::new(body).finish().map(|()| size) };
@@ -98,7 +98,7 @@ pub fn measure(key: ApiKey, version: i16, body: &Bytes) -> Result<Size, WireErro
     checker.structure(fields).map(|()| checker.size)
 }
 
-/// The structure of an API's responses, for the APIs that a mirror uses.
+/// Returns the structure of an API's responses, for the APIs that a mirror uses.
 pub fn response(key: ApiKey) -> Option<&'static [Field]> {
     responses::TABLE.iter().find(|(api, _)| *api == key).map(|(_, fields)| *fields)
 }
@@ -118,11 +118,12 @@ pub fn check_response(key: ApiKey, version: i16, body: &Bytes) -> Result<(), Wir
 
 /// The most memory for a decoded response, beside its frame. That is the metadata of about 200,000 partitions.
 pub const RESPONSE_MEMORY_MAX: usize = 64 << 20;
-/// The most that a decoded field takes on average, and the node of the tree that keeps unknown tagged fields.
+/// The estimated upper bounds on memory: for an average decoded field, and for a node of the map that holds unknown tagged
+/// fields.
 const FIELD_MEMORY: usize = 32;
 const TAG_MEMORY: usize = 512;
 
-/// The strings that name a structure are among its first ones, such as a transactional id and a group id.
+/// The number of leading strings in a structure that may identify it, such as a transactional id and a group id.
 const NAMING_STRINGS: usize = 2;
 
 struct Checker<'a> {

@@ -1,4 +1,4 @@
-//! As [`super::requests`], for the responses that a mirror gets from its source.
+//! Like [`super::requests`], for the responses that a mirror gets from its source.
 
 use super::requests::{structs, structure, BOOL, BYTES, I16, I32, I32S, I64, I8, STR, STRS, UUID};
 use super::Field;

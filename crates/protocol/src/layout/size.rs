@@ -1,4 +1,4 @@
-//! What a request contains, and whether that is in proportion to its length.
+//! Counts the contents of a request, and checks that they are in proportion to the request's length.
 //!
 //! A broker needs some hundred bytes for each entry of a request, and may write a group's or a topic's name into a record or a
 //! message for each partition below it. The limits here bound both for all APIs, before anything is decoded.
@@ -7,12 +7,12 @@ use thiserror::Error;
 
 use super::Kind;
 
-/// The entries that any request may have. A long one may have one for each [`BYTES_PER_ENTRY`].
+/// The number of entries that any request may have. A large request may have one entry per [`BYTES_PER_ENTRY`] bytes.
 const ENTRIES: usize = 1 << 16;
 const BYTES_PER_ENTRY: usize = 16;
 
-/// The repeated names that any request may have, in bytes: the longest name of a topic for 65,000 partitions. A long request may
-/// have [`NAME_BYTES_PER_BYTE`] times its length.
+/// The bytes of repeated names that any request may have, enough for the longest topic name in 65,000 partitions. A large request
+/// may have [`NAME_BYTES_PER_BYTE`] times its length.
 const NAME_BYTES: usize = 16 << 20;
 const NAME_BYTES_PER_BYTE: usize = 16;
 
@@ -33,7 +33,9 @@ pub struct Size {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum Excess {
     /// The request has too many entries. See [`Size::entries`].
-    #[error("it has {count} entries, and the most for its length is {most}: split it into several requests")]
+    #[error(
+        "it has {count} entries, and the limit for its length is {most}: split it into several requests"
+    )]
     Entries {
         /// The number of entries in the request.
         count: usize,
@@ -42,8 +44,8 @@ pub enum Excess {
     },
     /// The request's names take too many bytes. See [`Size::name_bytes`].
     #[error(
-        "its names take {bytes} bytes when each counts for all elements below it, and the most for its length is {most}: use \
-         shorter names, or split it into several requests"
+        "its names take {bytes} bytes when each name is counted once per nested element, and the limit \
+         for its length is {most}: use shorter names, or split it into several requests"
     )]
     Names {
         /// The bytes that the request's names take.
@@ -54,7 +56,7 @@ pub enum Excess {
 }
 
 impl Size {
-    /// No request with a body of this length exceeds a limit, so that it need not be measured.
+    /// The body length up to which a request cannot exceed any limit, so that it need not be measured.
     pub const HARMLESS_BYTES: usize = 4096;
 
     /// Counts an array of `len` elements below names of `enclosing_bytes`.

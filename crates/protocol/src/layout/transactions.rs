@@ -1,4 +1,4 @@
-//! As [`super::requests`], for the APIs of transaction coordinators.
+//! Like [`super::requests`], for the APIs of transaction coordinators.
 
 use super::requests::{of, structs, BOOL, I16, I32S, I64, STR};
 use super::{Field, Kind};

@@ -1,4 +1,4 @@
-//! As [`super::requests`], for the APIs of Kafka's share coordinators and of Streams groups, which a broker only refuses.
+//! Like [`super::requests`], for the APIs of Kafka's share coordinators and of Streams groups, which a broker only refuses.
 
 use super::requests::{of, structs, BOOL, I16, I32, I32S, I64, I8, STR, STRS, UUID};
 use super::{Field, Kind};

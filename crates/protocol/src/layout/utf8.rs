@@ -11,8 +11,8 @@ use crate::ApiKey;
 /// name or metadata has another encoding needs far less.
 const GROWTH_MAX: usize = 1 << 20;
 
-/// The request with valid UTF-8 strings. `None` if all are valid, or if replacements would exceed a limit. `body` has
-/// passed [`super::check`].
+/// Returns the request with valid UTF-8 strings. Returns `None` if all are valid, or if replacements would exceed a limit. `body`
+/// has passed [`super::check`].
 pub(crate) fn with_utf8(key: ApiKey, version: i16, body: &Bytes) -> Option<Bytes> {
     let flexible = key.request_header_version(version) >= 2;
     let out = BytesMut::with_capacity(body.len());

@@ -27,21 +27,21 @@ pub struct Entries<T> {
 }
 
 impl<T: Encodable + Default> Entries<T> {
-    /// An empty array.
+    /// Creates an empty array.
     pub fn new(key: ApiKey, version: i16) -> Self {
         let full_parts = vec![];
         let last_part = BytesMut::new();
         Entries { key, version, full_parts, last_part, count: 0, bytes: 0, error: None, entry: PhantomData }
     }
 
-    /// The length of all entries.
+    /// Returns the length of all entries.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Appends an entry, unless all entries would then exceed `bytes_max`. Returns whether there was space.
     pub fn push_within(&mut self, entry: &T, bytes_max: usize) -> bool {
-        // The encoding reports the same errors.
+        // Ignore a size error here, because the encoding below reports the same error.
         let len = entry.compute_size(self.version).unwrap_or(0);
         if self.bytes + len > bytes_max {
             return false;
@@ -61,7 +61,8 @@ impl<T: Encodable + Default> Entries<T> {
         true
     }
 
-    /// The parts of the response, beginning with its size prefix. `envelope` has all other fields, and `with_entries` sets the array.
+    /// Returns the parts of the response, beginning with its size prefix. `envelope` has all other fields, and `with_entries`
+    /// sets the array.
     pub fn finish<R: Encodable>(
         self,
         correlation: i32,

@@ -17,8 +17,8 @@ use crate::compression::Decompressor;
 use crate::types::Offset;
 use crate::wire::WireError;
 
-/// One call begins no further batch after it has decompressed this many bytes. Headers may be far longer than the
-/// messages, which would otherwise be the only bound on its time.
+/// The decompression limit per call. Once a call reaches it, the call starts no further batch. Record headers can be far larger
+/// than the converted messages, so the output limit alone would not bound the time.
 const DECOMPRESSED_PER_CALL: u64 = 64 << 20;
 
 /// The result of [`down_convert`].
@@ -37,7 +37,7 @@ pub struct DownConverted {
 /// Why a conversion has stopped.
 #[derive(Debug)]
 pub enum Stop {
-    /// No complete batch follows, or the call has done its share of work.
+    /// No complete batch follows, or the call has reached its decompression limit.
     End,
     /// The next message does not fit.
     Full {
@@ -53,8 +53,8 @@ pub enum Stop {
 }
 
 impl Format {
-    /// The first bytes of a message of `len` bytes, but no more than `bytes_max`. They tell a client before Fetch 3
-    /// that the message exceeds its limit.
+    /// Returns the first bytes of a message of `len` bytes, at most `bytes_max`. The truncated message tells a client that uses
+    /// Fetch before version 3 that the message exceeds its fetch size.
     pub fn truncated(self, offset: Offset, len: usize, bytes_max: usize) -> Bytes {
         let mut prefix = Vec::with_capacity(PREFIX_LEN);
         prefix.put_i64(offset.0);
@@ -65,7 +65,7 @@ impl Format {
     }
 }
 
-/// The most memory that a decompressor of [`down_convert`] takes, in bytes. 0 if no batch is compressed.
+/// Returns the most memory that a decompressor of [`down_convert`] takes, in bytes. 0 if no batch is compressed.
 pub fn down_convert_memory(batches: &Bytes) -> usize {
     let memory = |(header, batch): (BatchHeader, &[u8])| {
         Decompressor::memory(
@@ -140,8 +140,8 @@ impl SetWriter {
         Ok(())
     }
 
-    /// Converts or skips the next record. Returns [`Stop::Full`] if its message does not fit. Then and after an error,
-    /// a part of the message may have been written.
+    /// Converts or skips the next record. Returns [`Stop::Full`] if its message does not fit. In that case, and after an error, a
+    /// part of the message may have been written.
     fn add_record(
         &mut self,
         header: &BatchHeader,

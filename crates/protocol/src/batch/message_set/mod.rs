@@ -37,7 +37,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// The format that a Fetch of this version expects. `None` if it reads batches.
+    /// Returns the format that a Fetch of this version expects. Returns `None` if it reads batches.
     pub fn of_fetch(version: i16) -> Option<Format> {
         match version {
             ..=1 => Some(Format::V0),
@@ -50,7 +50,7 @@ impl Format {
         [Format::V0, Format::V1].get(usize::from(magic)).copied()
     }
 
-    /// Length of a message without the contents of its key and value, in bytes.
+    /// Returns the length of a message without the contents of its key and value, in bytes.
     const fn overhead(self) -> usize {
         match self {
             Format::V0 => PREFIX_LEN + 8,
@@ -59,7 +59,7 @@ impl Format {
     }
 }
 
-/// Whether `bytes` begin with a whole message whose CRC is right. A corrupt batch may have the magic of one.
+/// Returns whether `bytes` begin with a whole message whose CRC is right. A corrupt batch may have the magic of one.
 pub fn starts_with_message(bytes: &[u8]) -> bool {
     let Some(&[.., s0, s1, s2, s3, c0, c1, c2, c3, magic, _]) = bytes.first_chunk::<PREFIX_LEN>() else {
         return false;

@@ -21,7 +21,7 @@ const NO_TIMESTAMP: i64 = -1;
 /// Bytes of records that go to the compressor at once.
 const CHUNK: usize = 32 << 10;
 
-/// Why a message set gives no batch.
+/// The reason why a message set cannot be converted into a batch.
 #[derive(Debug, Error)]
 pub enum UpConvertError {
     /// The set is malformed.
@@ -35,14 +35,14 @@ pub enum UpConvertError {
     Compress(#[from] io::Error),
 }
 
-/// Whether the records of a Produce request of this version are a message set. Like Kafka, versions before 3 accept a
+/// Returns whether the records of a Produce request of this version are a message set. Like Kafka, versions before 3 accept a
 /// batch too.
 pub fn is_message_set(records: &[u8], version: i16) -> bool {
     version < BATCHES_ONLY_FROM
         && records.get(MAGIC_AT).is_some_and(|magic| Format::from_magic(*magic).is_some())
 }
 
-/// The most memory that a decompressor of [`up_convert`] takes, in bytes. 0 if the set has no wrapper.
+/// Returns the most memory that a decompressor of [`up_convert`] takes, in bytes. 0 if the set has no wrapper.
 pub fn up_convert_memory(set: &Bytes) -> usize {
     let wrappers =
         Outer::new(set).map_while(Result::ok).filter_map(|message| wrapped(&message).ok().flatten());
@@ -149,7 +149,7 @@ impl Prefix {
     }
 }
 
-/// The codec and the value of a wrapper. `None` if the message is not compressed.
+/// Returns the codec and the value of a wrapper. Returns `None` if the message is not compressed.
 fn wrapped(message: &Bytes) -> Result<Option<(Compression, Bytes)>, BatchError> {
     let prefix = Prefix::from_message(message)?;
     if prefix.codec == Compression::None {
@@ -227,7 +227,8 @@ impl BatchWriter {
             Format::V0 => self.now,
             Format::V1 => i64::from_be_bytes(self.field(plain, &mut crc)?),
         };
-        // The size gives the length of the value before the key is read, and with it the length of the record.
+        // The value's length follows from the message size and the key's length, so the record's length is known before the key
+        // is read.
         let key_len = i32::from_be_bytes(self.field(plain, &mut crc)?);
         let contents = (prefix.len - prefix.format.overhead()) as i32;
         if !(-1..=contents).contains(&key_len) {
@@ -306,7 +307,7 @@ impl BatchWriter {
         }
     }
 
-    /// The error for the current message, if its bytes cannot be read.
+    /// Returns the error for the current message, if its bytes cannot be read.
     fn invalid(&self, error: PlainReaderError) -> BatchError {
         match error {
             PlainReaderError::Wire(_) => BatchError::BadRecord(self.count),
