@@ -14,7 +14,7 @@ const SUPER_USERS: &str = "super.users";
 const ALLOW_IF_NO_ACL: &str = "allow.everyone.if.no.acl.found";
 
 const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
-/// The class of Kafka with ZooKeeper, which has the same rules.
+/// The authorizer class of ZooKeeper-based Kafka, which applies the same rules.
 const FORMER_AUTHORIZER: &str = "kafka.security.authorizer.AclAuthorizer";
 
 /// Whether and how this broker authorizes requests.
@@ -25,7 +25,7 @@ pub struct AclSettings {
     pub super_users: BTreeSet<Principal>,
     /// `allow.everyone.if.no.acl.found`.
     pub allow_if_no_acl: bool,
-    /// The mode while none is set for the cluster.
+    /// The authorizer mode that applies unless a cluster-wide mode is set.
     pub mode: Mode,
 }
 
@@ -51,7 +51,11 @@ fn super_users(values: &Values) -> impl Iterator<Item = &str> {
 pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut Vec<ConfigError>) {
     let settings = AclSettings::of(values);
     if !["", STANDARD_AUTHORIZER, FORMER_AUTHORIZER].contains(&class(values)) {
-        errors.push(unsupported(values, CLASS, format!("Norn has only the rules of {STANDARD_AUTHORIZER}")));
+        errors.push(unsupported(
+            values,
+            CLASS,
+            format!("Norn only implements the rules of {STANDARD_AUTHORIZER}"),
+        ));
     } else if settings.enabled && settings.super_users.is_empty() && !settings.allow_if_no_acl {
         let text = format!("{SUPER_USERS} is empty, so nobody can create the first ACL, or repair a lockout");
         warnings.push(note(values, CLASS, text));
@@ -66,7 +70,7 @@ pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut V
     if super_users(values)
         .any(|user| user_of(user).is_none_or(|name| name != name.trim() || name.contains(",User:")))
     {
-        let text = "names are compared exactly, so an entry is void unless it is User:NAME, without blanks and with ; before the next";
+        let text = "names are compared exactly, so an entry has no effect unless it is User:NAME, without spaces and separated from the next entry by ;";
         warnings.push(note(values, SUPER_USERS, text));
     }
 

@@ -1,4 +1,4 @@
-//! Validates the node's id, roles, voters and listeners. Kafka states them in ten settings, which must agree.
+//! Validates the node's id, roles, voters and listeners. Kafka spreads them over ten settings, which must agree.
 
 use super::error::{ConfigError, Warning};
 use super::findings::{invalid, note, unsupported};
@@ -12,9 +12,9 @@ const PROTOCOL_MAP: &str = "listener.security.protocol.map";
 const CLUSTER_ID_BYTES_MAX: usize = 128;
 const AT_LEAST_ONE: &str = "a list with at least one listener that is not for controllers";
 
-/// The listeners to open, with their advertised endpoints.
+/// Returns the listeners to open, with their advertised endpoints.
 ///
-/// Listeners for controllers are left out, since only a node with a quorum opens them. A dedicated controller has no others.
+/// Controller listeners are omitted, because only a node with a quorum opens them. A dedicated controller has no other listeners.
 pub(super) fn listeners(
     values: &Values,
     has_quorum: bool,
@@ -39,7 +39,7 @@ pub(super) fn listeners(
     for listener in &stated {
         if controller_names.contains(&listener.name) {
             if !has_quorum {
-                let text = format!("{} is not opened: this node is its whole cluster", listener.name);
+                let text = format!("{} is not opened: this is a single-node cluster", listener.name);
                 warnings.push(note(values, "listeners", text));
             }
             continue;
@@ -94,7 +94,8 @@ fn check_none_for_clients(
     Err(vec![invalid(values, "listeners", allowed)])
 }
 
-/// An error if `controller.listener.names` is missing, although this listener is meant for other nodes and cannot serve clients.
+/// Returns an error if `controller.listener.names` is missing, although this listener is meant for other nodes and cannot serve
+/// clients.
 fn check_not_for_peers(values: &Values, listener: &NamedEndpoint) -> Option<ConfigError> {
     let NamedEndpoint { name, endpoint } = listener;
     if SecurityProtocol::parse(name).is_some() || !values.list("controller.listener.names").is_empty() {
@@ -111,7 +112,7 @@ fn check_not_for_peers(values: &Values, listener: &NamedEndpoint) -> Option<Conf
     let is_for_peers = if values.protocol_of(name).is_none() {
         at_same_port.is_some() || name.contains("CONTROLLER")
     } else {
-        // A single node does without a peer port that it cannot protect, which leaves the port to this listener.
+        // A single node does not open a peer port that it cannot secure, so this listener may then use the port.
         at_same_port.is_some_and(|quorum| {
             quorum.unsupported_protocol.is_none() && peer_tls(values, &quorum, &[]).is_ok()
         })
@@ -121,13 +122,13 @@ fn check_not_for_peers(values: &Values, listener: &NamedEndpoint) -> Option<Conf
     }
 
     let allowed = format!(
-        "a list whose listener for other nodes is known: set controller.listener.names={name}. If {name} is for clients, it needs a \
-         port of its own and a protocol"
+        "a list in which the controller listener is identified: set controller.listener.names={name}. If \
+         {name} is for clients, it needs a port of its own and a protocol"
     );
     Some(invalid(values, "listeners", allowed))
 }
 
-/// An error if the protocol of a listener is unknown.
+/// Returns an error if the protocol of a listener is unknown.
 fn check_protocol(values: &Values, listener: &NamedEndpoint) -> Option<ConfigError> {
     let map = values.value(PROTOCOL_MAP).and_then(listener::parse_protocol_map)?;
     map.iter().all(|(name, _)| *name != listener.name).then(|| {
@@ -187,7 +188,7 @@ pub(super) fn check(
         warnings.push(note(
             values,
             quorum::BOOTSTRAP_SERVERS,
-            "this node is its whole cluster, without a port for other nodes",
+            "this is a single-node cluster, without a port for other nodes",
         ));
     }
     errors.extend(check_ids(values));
@@ -196,7 +197,8 @@ pub(super) fn check(
     note_unopened(values, warnings);
 }
 
-/// Each name must have one protocol. Otherwise a listener would be plaintext by mistake, also that of a dedicated controller.
+/// Checks that each listener name maps to exactly one protocol. Otherwise a listener, even a dedicated controller's, could be
+/// plaintext by mistake.
 fn check_protocol_map(values: &Values) -> Option<ConfigError> {
     let Some(map) = values.value(PROTOCOL_MAP).and_then(listener::parse_protocol_map) else {
         let allowed =
@@ -207,7 +209,8 @@ fn check_protocol_map(values: &Values) -> Option<ConfigError> {
     Some(invalid(values, PROTOCOL_MAP, format!("a list with each name once, and {name} has two protocols")))
 }
 
-/// Settings for a listener that only the protocol map has may be meant for another node, or for a listener with another name.
+/// Warns about settings for a listener that is in the protocol map but is not opened. They may be meant for another node, or for
+/// a listener with another name.
 fn note_unopened(values: &Values, warnings: &mut Vec<Warning>) {
     let listeners = values.value("listeners").and_then(listener::parse_list).unwrap_or_default();
     let is_open = |name: &str| {
@@ -226,7 +229,7 @@ fn note_unopened(values: &Values, warnings: &mut Vec<Warning>) {
     }
 }
 
-/// The id is written into `meta.properties` and into the headers of calls, which allow few characters.
+/// Checks `cluster.id`. The id is written to `meta.properties` and to RPC headers, which allow only a few kinds of characters.
 fn check_cluster_id(values: &Values) -> Option<ConfigError> {
     let id = values.value(CLUSTER_ID)?;
     let is_valid = id.len() <= CLUSTER_ID_BYTES_MAX
@@ -235,7 +238,7 @@ fn check_cluster_id(values: &Values) -> Option<ConfigError> {
         invalid(
             values,
             CLUSTER_ID,
-            format!("at most {CLUSTER_ID_BYTES_MAX} letters, digits and signs among -_.+/="),
+            format!("at most {CLUSTER_ID_BYTES_MAX} letters, digits and characters from -_.+/="),
         )
     })
 }

@@ -43,7 +43,7 @@ fn note(values: &Values, warnings: &mut Vec<Warning>, name: &str, note: &str) {
     }
 }
 
-/// The contradiction between `name` and `other`, reported for the one that is set.
+/// Returns an error for a conflict between `name` and `other`, attributed to the setting that is explicitly set.
 fn conflict(values: &Values, name: &str, other: &str, reason: &str) -> Option<ConfigError> {
     let (name, other) = if values.stated(name).is_some() { (name, other) } else { (other, name) };
     let stated = values.stated(name)?;
@@ -70,8 +70,8 @@ fn check_session_timeouts(values: &Values, errors: &mut Vec<ConfigError>) {
     }
 }
 
-/// With `flush.mode=sync`, each record is synced before it is acknowledged, which satisfies any interval between syncs. With
-/// `async`, records would be lost that an interval should protect from a power loss.
+/// Checks the flush intervals against `flush.mode`. With `sync`, every record is fsynced before it is acknowledged, which
+/// satisfies any interval. With `async`, a power loss could lose records that the interval is meant to protect.
 fn check_flush(values: &Values, warnings: &mut Vec<Warning>, errors: &mut Vec<ConfigError>) {
     for name in ["log.flush.interval.messages", "log.flush.interval.ms", "log.flush.scheduler.interval.ms"] {
         let Some(stated) = values.stated(name) else { continue };
@@ -88,7 +88,7 @@ fn check_flush(values: &Values, warnings: &mut Vec<Warning>, errors: &mut Vec<Co
     }
 }
 
-/// Checks that the data directories are at least one and differ.
+/// Checks that there is at least one data directory, and that none is listed twice.
 fn check_directories(values: &Values, errors: &mut Vec<ConfigError>) {
     let name = if values.stated("log.dirs").is_some() { "log.dirs" } else { "log.dir" };
     let Some(stated) = values.stated(name) else { return };

@@ -31,7 +31,7 @@ impl Overrides {
     }
 }
 
-/// One setting in the response to DescribeConfigs. Each value has the unit of its own name.
+/// One setting in the response to DescribeConfigs. Values are not converted between the units of synonyms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Described {
     pub name: &'static str,
@@ -47,8 +47,8 @@ pub struct Described {
     pub doc: &'static str,
 }
 
-/// All settings, sorted by name, with `overrides` on top of `config`. Unsupported settings of Kafka are read-only, and have
-/// the value to which Norn's behaviour corresponds. `threads` is the size of the node's thread pool.
+/// Returns all settings, sorted by name, with `overrides` on top of `config`. Unsupported settings of Kafka are read-only, and
+/// have the value to which Norn's behaviour corresponds. `threads` is the size of the node's thread pool.
 pub fn describe(config: &Config, overrides: &Overrides, threads: usize) -> Vec<Described> {
     let supported = settings().filter(|setting| !setting.hidden);
     let supported = supported.map(|setting| describe_one(setting, config.values(), overrides));
@@ -126,7 +126,7 @@ fn describe_one(setting: &'static ConfigDef, values: &Values, overrides: &Overri
     }
 }
 
-/// The defaults of topic settings, with the names and units of topics: `log.retention.hours=1` becomes
+/// Returns the defaults of topic settings, with the names and units of topics: `log.retention.hours=1` becomes
 /// `retention.ms=3600000`.
 pub fn topic_defaults(config: &Config) -> BTreeMap<String, String> {
     let none = ConfigMap::new();

@@ -1,11 +1,10 @@
-//! Dynamic changes (KIP-226) of unsupported settings, which need no decision of the controller.
+//! Handles dynamic changes (KIP-226) to unsupported settings, which the controller does not need to process.
 
 use norn_core::controller::{ConfigEdit, ConfigOp, ControllerError};
 
 use super::{threads::check_change, unsupported::check_value};
 
-/// Removes the edits that set an unsupported setting to the value to which Norn's behaviour corresponds. Another value is an
-/// error.
+/// Drops edits that set an unsupported setting to the value that matches Norn's behaviour. Any other value is an error.
 pub fn effective_edits(edits: Vec<ConfigEdit>) -> Result<Vec<ConfigEdit>, ControllerError> {
     let mut effective = Vec::with_capacity(edits.len());
     for edit in edits {

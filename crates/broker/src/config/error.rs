@@ -4,16 +4,16 @@ use std::fmt;
 
 use super::source::Source;
 
-/// A problem that prevents the start. All problems are reported together.
+/// A problem that prevents startup. All problems are reported together.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// Neither Norn nor Kafka 4 has this setting.
     #[error("{at}: unknown setting {name}{}", Hint(nearest))]
     Unknown { at: Source, name: String, nearest: Option<String> },
     /// An unknown name, which is not shown since it may be a part of the secret above it.
-    #[error("{at}: this line follows {secret}, and is no setting; if it continues that value, end the line above with a backslash")]
+    #[error("{at}: this line follows {secret}, and is not a setting; if it continues that value, end the line above with a backslash")]
     AfterSecret { at: Source, secret: String },
-    /// The setting of a topic, instead of the broker's default for all topics.
+    /// A topic-level setting was used instead of the broker setting for its default.
     #[error("{at}: {name} is a setting of topics; the default for all topics is {broker_name}")]
     TopicSetting { at: Source, name: String, broker_name: String },
     /// Kafka 4 no longer has this setting.
@@ -41,12 +41,12 @@ impl fmt::Display for Hint<'_> {
     }
 }
 
-/// A problem that does not prevent the start.
+/// A problem that does not prevent startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Warning {
     /// Norn does not support this setting of Kafka 4, so the value has no effect.
     Ignored { at: Source, name: String, value: String, reason: String },
-    /// The same source states a setting twice. The later value is used.
+    /// The same source sets a setting twice. The later value is used.
     Repeated { name: String, first: Source, used: Source },
     /// The value has an effect that the operator may not expect.
     Note { at: Source, name: String, value: String, note: String },

@@ -1,10 +1,10 @@
-//! Errors and warnings about a setting, which name its value and where it was stated.
+//! Builds errors and warnings about a setting, with its value and source.
 
 use super::error::{ConfigError, Warning};
 use super::source::Source;
 use super::values::{Stated, Values};
 
-/// The value of `name`, or its default.
+/// Returns the value of `name`, or its default.
 fn value_with_source(values: &Values, name: &str) -> Stated {
     values.stated(name).cloned().unwrap_or_else(|| Stated {
         value: values.value(name).unwrap_or_default().to_owned(),

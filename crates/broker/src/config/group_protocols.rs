@@ -1,4 +1,4 @@
-//! The settings of consumer groups and share groups. None of them prevents the start: one that cannot be honoured is a warning.
+//! The settings of consumer groups and share groups. None of them prevents startup: an unusable value only causes a warning.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::values::Values;
 const ASSIGNORS: &str = "group.consumer.assignors";
 const MIGRATION: &str = "group.consumer.migration.policy";
 
-/// The settings with bounds, each as the kind of its groups and the rest of its name.
+/// The settings that have a minimum and a maximum, each as its group type and the rest of its name.
 const BOUNDED: [(&str, &str); 7] = [
     ("consumer", "session.timeout.ms"),
     ("consumer", "heartbeat.interval.ms"),
@@ -98,12 +98,12 @@ fn int(values: &Values, name: &str) -> i32 {
     values.number(name).and_then(|number| number.try_into().ok()).expect("a validated setting of 32 bits")
 }
 
-/// The names of a setting's minimum, of itself, and of its maximum.
+/// Returns the names of the minimum setting, the setting itself, and the maximum setting.
 fn names(kind: &str, name: &str) -> [String; 3] {
     ["min.", "", "max."].map(|bound| format!("group.{kind}.{bound}{name}"))
 }
 
-/// The assignor with this name, or with this class in Kafka.
+/// Returns the assignor with this name, or with this class in Kafka.
 fn assignor(name: &str) -> Option<Assignor> {
     match name.strip_prefix("org.apache.kafka.coordinator.group.assignor.") {
         Some(class) => Assignor::named(&class.strip_suffix("Assignor")?.to_ascii_lowercase()),
@@ -126,7 +126,7 @@ pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>) {
             warnings.push(note(
                 values,
                 &heartbeat,
-                format!("is not below {session}, so a third of that is used"),
+                format!("is not below {session}, so a third of the session timeout is used"),
             ));
         }
     }

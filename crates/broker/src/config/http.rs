@@ -20,7 +20,7 @@ pub struct HttpTls {
 }
 
 impl HttpTls {
-    /// `None` if the port speaks plaintext.
+    /// Returns `None` if the port speaks plaintext.
     pub fn of(values: &Values) -> Result<Option<HttpTls>, Box<ConfigError>> {
         let is_set = |name: &str| values.value(name).is_some_and(|value| !value.is_empty());
         let missing =
@@ -28,13 +28,13 @@ impl HttpTls {
         let needs_certificate = values.value(CLIENT_AUTH) == Some("required");
         if !is_set(KEY_STORE) {
             return if values.changes_any(&["http.ssl."]) {
-                missing(KEY_STORE, "other http.ssl settings are")
+                missing(KEY_STORE, "other http.ssl settings are set")
             } else {
                 Ok(None)
             };
         }
 
-        // The system's authorities would admit the certificate of any web site.
+        // Falling back to the system's CAs would accept the certificate of any public web site as a client certificate.
         if needs_certificate && !is_set(TRUST_STORE) {
             return missing(TRUST_STORE, "http.ssl.client.auth is required");
         }

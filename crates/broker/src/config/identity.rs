@@ -4,7 +4,7 @@ use super::values::Values;
 
 pub(super) const CLUSTER_ID: &str = "cluster.id";
 
-/// `node.id`, or `broker.id` if only that is set.
+/// Returns `node.id`, or `broker.id` if only that is set.
 pub(super) fn node_id(values: &Values) -> i32 {
     let number = |name: &str| values.stated(name).and_then(|stated| stated.value.parse().ok());
     let old_name = number("broker.id").filter(|id: &i32| *id >= 0);

@@ -1,4 +1,4 @@
-//! The replication factors that the settings ask of the internal topics.
+//! Determines the replication factors of the internal topics.
 //!
 //! Without a setting, an internal topic gets one replica per running broker, up to three. A node with both
 //! roles uses at least the number of initial voters, up to three. A broker-only node cannot know how many
@@ -15,24 +15,24 @@ const UNLESS_SET: usize = 3;
 
 const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
 
-/// The replicas that this node gives each internal topic.
+/// The replication settings with which this node creates each internal topic.
 pub(crate) struct InternalTopics {
     pub offsets: InternalReplicas,
     pub transactions: InternalReplicas,
     pub share_state: InternalReplicas,
 }
 
-/// The replicas that this node gives one internal topic.
+/// The replication settings with which this node creates one internal topic.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InternalReplicas {
     pub topic: &'static str,
-    /// With fewer brokers, the topic cannot be created.
+    /// The minimum number of brokers that is required to create the topic.
     pub required: usize,
     /// The value of the setting, which by default counts the voters that bootstrapped the cluster.
     configured: usize,
     /// The replication factor in a cluster with enough brokers.
     pub wanted: usize,
-    /// Whether nothing tells this node how many brokers are still to start.
+    /// Whether more brokers may still start, and this node cannot know how many.
     pub expects_brokers: bool,
     min_isr: MinIsr,
 }
@@ -46,8 +46,8 @@ enum MinIsr {
 }
 
 impl InternalReplicas {
-    /// The replication factor with which the topic is created now. A broker that is down may be gone for good, so it does not raise
-    /// the factor above the configured one.
+    /// Returns the replication factor with which the topic is created now. A broker that is down may never return, so it does not
+    /// raise the factor above the configured one.
     pub fn factor(&self, image: &Image) -> usize {
         let staying = || image.brokers().filter(|broker| !image.is_leaving(broker.node));
         let on_registered = staying().count().min(self.configured);
@@ -55,7 +55,7 @@ impl InternalReplicas {
         self.required.max(on_registered).max(on_running)
     }
 
-    /// The topic's own `min.insync.replicas` with this replication factor, if it has one.
+    /// Returns the topic's own `min.insync.replicas` with this replication factor, if it has one.
     pub fn min_isr(&self, factor: usize) -> Option<i32> {
         match self.min_isr {
             MinIsr::OfBrokers => None,
@@ -98,7 +98,7 @@ impl Config {
         }
     }
 
-    /// A factor that the operator has set holds, even if it is 1.
+    /// Computes the replication settings of one internal topic. An explicitly set factor always applies, even if it is 1.
     fn internal_replicas(
         &self,
         topic: &'static str,

@@ -1,5 +1,5 @@
-//! Parses JAAS, the syntax in which Java states login modules: inline in `sasl.jaas.config`, and in files with named sections.
-//! Errors name a line and never quote the text, which contains passwords.
+//! Parses JAAS, the syntax in which Java configures login modules: inline in `sasl.jaas.config`, and in files with named
+//! sections. Errors name a line and never quote the text, which contains passwords.
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -22,7 +22,7 @@ pub struct JaasError {
     expected: &'static str,
 }
 
-/// The modules in the value of `sasl.jaas.config`; at least one.
+/// Returns the modules in the value of `sasl.jaas.config`; at least one.
 pub fn parse_modules(text: &str) -> Result<Vec<LoginModule>, JaasError> {
     let mut parser = Parser { rest: text, line: 1 };
     let mut modules = vec![parser.module()?];
@@ -32,7 +32,7 @@ pub fn parse_modules(text: &str) -> Result<Vec<LoginModule>, JaasError> {
     Ok(modules)
 }
 
-/// The sections of a file, `NAME { MODULES };`, by name.
+/// Returns the sections of a file, `NAME { MODULES };`, by name.
 pub fn parse_file(text: &str) -> Result<BTreeMap<String, Vec<LoginModule>>, JaasError> {
     let mut parser = Parser { rest: text.trim_start_matches('\u{feff}'), line: 1 };
     let mut sections = BTreeMap::new();
@@ -84,7 +84,7 @@ impl Parser<'_> {
         self.rest = rest;
     }
 
-    /// The next character after blanks and comments.
+    /// Returns the next character after blanks and comments.
     fn peek(&mut self) -> Result<Option<char>, JaasError> {
         loop {
             self.advance(self.rest.len() - self.rest.trim_start().len());
@@ -116,7 +116,7 @@ impl Parser<'_> {
         }
     }
 
-    /// A word, or a text in quotes.
+    /// Parses a bare word or a quoted string.
     fn text(&mut self, expected: &'static str) -> Result<String, JaasError> {
         if let Some(quote @ ('"' | '\'')) = self.peek()? {
             return self.quoted(quote);
@@ -148,7 +148,7 @@ impl Parser<'_> {
     }
 }
 
-/// The character that follows a backslash, as Java's `StreamTokenizer` reads it.
+/// Returns the character that follows a backslash, as Java's `StreamTokenizer` reads it.
 fn unescape(chars: &mut Peekable<Chars<'_>>) -> Option<char> {
     Some(match chars.next()? {
         'a' => '\x07',

@@ -1,7 +1,7 @@
-//! Finds values that have swallowed another setting, as a backslash too many at the end of a line makes them.
+//! Detects values that contain another setting, which happens when a line ends with a stray backslash.
 //!
-//! The swallowed setting has no effect, although it may ask for protection. It may also have a secret, which would then be shown
-//! wherever the value is. So such a value is refused before anything else reads it.
+//! The embedded setting has no effect, even if it is a security setting. It may also contain a secret, which would be printed
+//! with the value. Such a value is therefore rejected before anything else reads it.
 
 use norn_core::metadata::{mentions_secret, ConfigType};
 
@@ -9,7 +9,7 @@ use super::secret::kind;
 use super::table::settings;
 use super::unsupported;
 
-/// The beginnings of the settings that protect a node, or say whom it admits.
+/// The name prefixes of the encryption, authentication and authorization settings.
 const SECURITY: [&str; 11] = [
     "allow.everyone.",
     "authorizer.",
@@ -24,7 +24,7 @@ const SECURITY: [&str; 11] = [
     "super.users",
 ];
 
-/// The beginnings of other settings without which a node would be less safe.
+/// The name prefixes of other settings without which a node would be less secure.
 const PROTECTING: [&str; 7] = [
     "alter.config.policy.",
     "controller.listener.",
@@ -46,11 +46,11 @@ const OF_CLIENTS: [&str; 7] = [
     "ssl.key.pem",
 ];
 
-/// The endings of settings of clients and of providers whose values appear in messages.
+/// The name suffixes of client and provider settings whose values appear in messages.
 const SHOWN: [&str; 8] =
     [".class", ".id", ".list", ".location", ".paths", ".pattern", ".servers", ".username"];
 
-/// Whether a setting is about security, also if its case or its separators are wrong.
+/// Returns whether a setting is about security, also if its case or its separators are wrong.
 pub(super) fn is_for_security(name: &str) -> bool {
     let name = name.to_ascii_lowercase().replace(['_', '-'], ".");
     SECURITY.iter().any(|start| name.starts_with(start))
@@ -73,7 +73,7 @@ pub fn check_not_joined(name: &str, value: &str) -> Result<(), String> {
     Err(format!("a value of its own, but it contains {what}: remove the backslash at the end of its line, or separate the two"))
 }
 
-/// What follows the first semicolon outside of quotes, unless that is another login module.
+/// Returns the text after the first unquoted semicolon, or an empty string if the whole value is a list of login modules.
 fn after_first_module(value: &str) -> &str {
     if super::jaas::parse_modules(value).is_ok() {
         return "";
@@ -90,7 +90,7 @@ fn after_first_module(value: &str) -> &str {
     value.split_once(ends_module).map_or("", |(_, rest)| rest)
 }
 
-/// The first setting about security that `text` has, with a separator after it.
+/// Returns the first security setting whose name appears in `text`, followed by a separator.
 fn setting_in(text: &str) -> Option<&'static str> {
     if !text.contains(['=', ':', ' ', '\t']) {
         return None;

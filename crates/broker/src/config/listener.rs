@@ -21,7 +21,7 @@ impl From<&Endpoint> for metadata::Endpoint {
 }
 
 impl Endpoint {
-    /// The address to bind. `None` if the host is a name that must be resolved first.
+    /// Returns the address to bind. Returns `None` if the host is a name that must be resolved first.
     pub fn socket_addr(&self) -> Option<SocketAddr> {
         let ip = match self.host.as_str() {
             "" => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -31,17 +31,17 @@ impl Endpoint {
         Some(SocketAddr::new(ip, self.port))
     }
 
-    /// Whether the host is empty, 0.0.0.0 or [::].
+    /// Returns whether the host is empty, 0.0.0.0 or [::].
     pub(super) fn is_all_interfaces(&self) -> bool {
         self.host.is_empty() || self.is_wildcard()
     }
 
-    /// Whether only this machine can connect to the host.
+    /// Returns whether only this machine can connect to the host.
     pub(super) fn is_loopback(&self) -> bool {
         self.socket_addr().is_some_and(|address| address.ip().is_loopback())
     }
 
-    /// Whether the host is 0.0.0.0 or [::], to which no client can connect.
+    /// Returns whether the host is 0.0.0.0 or [::], to which no client can connect.
     fn is_wildcard(&self) -> bool {
         match self.host.parse() {
             Ok(IpAddr::V4(ip)) => ip == Ipv4Addr::UNSPECIFIED,
@@ -81,7 +81,7 @@ pub enum SecurityProtocol {
 }
 
 impl SecurityProtocol {
-    /// Kafka's name.
+    /// Returns Kafka's name for the protocol.
     pub fn name(self) -> &'static str {
         match self {
             SecurityProtocol::Plaintext => "PLAINTEXT",
@@ -91,7 +91,7 @@ impl SecurityProtocol {
         }
     }
 
-    /// The protocol with this name, in any case.
+    /// Returns the protocol with this name, in any case.
     pub fn parse(name: &str) -> Option<SecurityProtocol> {
         let all = [Self::Plaintext, Self::Ssl, Self::SaslPlaintext, Self::SaslSsl];
         all.into_iter().find(|protocol| protocol.name().eq_ignore_ascii_case(name.trim()))
@@ -173,8 +173,8 @@ pub(super) fn parse_protocol_map(value: &str) -> Option<Vec<(String, SecurityPro
         .collect()
 }
 
-/// The advertised endpoint of `listener`: the one with the same name in `advertised`, or else its own. `None` if clients
-/// cannot connect to it.
+/// Returns the advertised endpoint of `listener`: the one with the same name in `advertised`, or else its own. Returns `None` if
+/// clients cannot connect to it.
 pub(super) fn advertised_endpoint(
     listener: &NamedEndpoint,
     advertised: &[NamedEndpoint],

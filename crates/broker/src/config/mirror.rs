@@ -1,4 +1,4 @@
-//! The settings of mirrors, as their types.
+//! The typed settings of mirrors.
 
 use std::path::PathBuf;
 use std::time::Duration;

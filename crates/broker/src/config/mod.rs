@@ -1,5 +1,5 @@
-//! The broker's settings. `table` defines them with Kafka's names, and some of Norn's own. Files, environment variables and
-//! flags state values in layers, which are combined into the typed [`Config`]. Pure: the callers read the files and the
+//! The broker's settings. `table` defines Kafka's settings and Norn's own. Files, environment variables and flags provide values
+//! in layers, which are combined into the typed [`Config`]. This module does no I/O: the callers read the files and the
 //! environment.
 //!
 //! An unknown name is an error. A setting of Kafka 4 that Norn does not support (`unsupported`) is a warning. It is an error if

@@ -25,7 +25,8 @@ pub(crate) struct OauthListener {
     pub audience_claim: String,
 }
 
-/// Unlike in Kafka, issuer and audience are required: a provider may sign the tokens of other services and tenants with the same keys.
+/// Reads a listener's OAUTHBEARER settings. Unlike in Kafka, issuer and audience are required, because a provider may sign tokens
+/// for other services and tenants with the same keys.
 pub(super) fn settings(values: &Values, listener: &str) -> Result<OauthListener, Box<ConfigError>> {
     let values = &values.of_mechanism(listener, "OAUTHBEARER");
     let missing = |name: &str, what: &str| {
@@ -71,8 +72,8 @@ pub(super) fn settings(values: &Values, listener: &str) -> Result<OauthListener,
     Ok(OauthListener { settings, lists, audience_claim })
 }
 
-/// As in Kafka, the options `ssl.truststore.*` of the login module say whom HTTPS to the provider trusts. The revocation
-/// lists are those of the listener, unless an option names others.
+/// Returns the trust store and revocation list file for HTTPS connections to the provider. As in Kafka, the trust store comes
+/// from the login module's `ssl.truststore.*` options. The revocation lists are the listener's, unless an option overrides them.
 fn trust(
     values: &Values,
     endpoint: &Endpoint,
@@ -88,7 +89,8 @@ fn trust(
         ["ssl.cipher.suites", "ssl.enabled.protocols"].into_iter().find(|name| option(name).is_some())
     {
         let reason = format!(
-            "HTTPS to the provider may use all protocols and cipher suites of Norn: remove the option {name}"
+            "the protocols and cipher suites for HTTPS to the provider cannot be restricted: remove the \
+             option {name}"
         );
         return Err(Box::new(unsupported(values, JAAS_CONFIG, reason)));
     }

@@ -1,7 +1,8 @@
-//! How the port for other nodes is protected, and which settings it cannot honour.
+//! Determines the security settings of the peer port, to which other nodes connect, and rejects settings that the port cannot
+//! support.
 //!
-//! Nodes admit each other by certificates. SASL cannot serve here, since its credentials are in the metadata, for which a node needs the
-//! port first. Records use this port too, so it also stands for Kafka's listener between brokers.
+//! Nodes authenticate each other with certificates. SASL cannot be used, because its credentials are in the metadata, which a
+//! node only receives through this port. Replication uses the port too, so it also acts as Kafka's inter-broker listener.
 
 use std::collections::BTreeSet;
 
@@ -22,27 +23,28 @@ const PROTOCOL_MAP: &str = "listener.security.protocol.map";
 const BROKER_LISTENER: &str = "inter.broker.listener.name";
 const BROKER_PROTOCOL: &str = "security.inter.broker.protocol";
 
-/// Who counts as a node of this cluster.
+/// The rules that decide which certificates belong to nodes of this cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PeerRules {
-    /// Subjects, or the names to which the mapping rules turn them.
+    /// The accepted certificate subjects, or the user names that the mapping rules derive from them.
     users: BTreeSet<String>,
     admits_own_subject: bool,
-    /// The host at which other nodes dial this one, if they check it.
+    /// The host name that other nodes use to connect to this node, if host name verification is enabled.
     pub host: Option<String>,
     /// `peer.tls.optional`.
     pub is_optional: bool,
 }
 
 impl PeerRules {
-    /// Whether a trusted certificate with this subject is that of a node. Clients often have theirs from the same authority.
+    /// Returns whether a trusted certificate with this subject belongs to a node. Trust alone is not enough, because client
+    /// certificates often come from the same CA.
     pub fn admits(&self, subject: &str, own_subject: &str, rules: &PrincipalRules) -> bool {
         (self.admits_own_subject && subject == own_subject && !subject.is_empty())
             || self.users.contains(subject)
             || rules.name(subject).is_some_and(|name| self.users.contains(&name))
     }
 
-    /// What makes nodes admit a certificate with this subject.
+    /// Returns advice on how to make nodes accept a certificate with this subject.
     pub fn advice(subject: &str) -> &'static str {
         match subject {
             "" => "a node needs a subject, so reissue the certificate with one, such as CN=node (commonName in cert-manager)",
@@ -51,7 +53,7 @@ impl PeerRules {
     }
 }
 
-/// The settings of a port with TLS, and `None` for one in plaintext.
+/// Returns the peer port's TLS settings, or `None` if the port is plaintext.
 ///
 /// # Errors
 /// If the port would have less protection than the settings ask for.
@@ -62,7 +64,7 @@ pub(crate) fn peer_tls(
 ) -> Result<Option<(TlsSettings, PeerRules)>, Box<ConfigError>> {
     let Listener { name, advertised, .. } = &quorum.listener;
     if quorum.unsupported_protocol.is_some() && !asks_for_security(values, listeners) {
-        // Version 0.2, which had no TLS, ran with these settings. Startup decides by the node's data.
+        // Version 0.2 had no TLS and accepted these settings. Startup decides later, based on whether the node has existing data.
         return Ok(None);
     }
 
@@ -74,7 +76,7 @@ pub(crate) fn peer_tls(
     let own = values.of_listener(name);
     let missing = |setting| {
         let allowed = format!(
-            "set, since listener {name} uses {protocol}, and nodes admit each other by their certificates"
+            "set, since listener {name} uses {protocol}, and nodes authenticate each other with certificates"
         );
         Box::new(invalid(&own, setting, allowed))
     };
@@ -124,7 +126,7 @@ fn check_without_tls(
     Err(Box::new(unsupported(values, setting, reason)))
 }
 
-/// Whether anything but the protocol of the listener for other nodes asks for encryption, logins or ACLs.
+/// Returns whether any setting, other than the peer listener's protocol, requests encryption, authentication or ACLs.
 pub(crate) fn asks_for_security(values: &Values, listeners: &[Listener]) -> bool {
     let is_secured =
         |listener: &Listener| values.protocol_of(&listener.name) != Some(SecurityProtocol::Plaintext);
@@ -132,7 +134,8 @@ pub(crate) fn asks_for_security(values: &Values, listeners: &[Listener]) -> bool
         || values.changes_any(&["ssl.", "sasl.", "security.", "authorizer.", "peer."])
 }
 
-/// Whether the settings were written for a cluster of Norn, so that the node must not do without the port.
+/// Returns whether any `peer.*` setting is changed. The settings were then written for a Norn cluster, so the node must open the
+/// peer port.
 pub(crate) fn expects_peers(values: &Values) -> bool {
     values.changes_any(&["peer."])
 }

@@ -8,7 +8,8 @@ pub(super) fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c <= ' ')
 }
 
-/// Semicolons separate the entries, since the subject of a certificate contains commas. A subject's own semicolon has a backslash.
+/// Splits a list of principals at semicolons, because certificate subjects contain commas. A semicolon within a subject is
+/// escaped with a backslash.
 pub(super) fn entries(list: &str) -> impl Iterator<Item = &str> {
     let mut is_escaped = false;
     let separates = move |c: char| {
@@ -19,7 +20,7 @@ pub(super) fn entries(list: &str) -> impl Iterator<Item = &str> {
     list.split(separates).map(trim).filter(|entry| !entry.is_empty())
 }
 
-/// The name in `User:NAME`. All certificates without a subject have the empty name, so it identifies nobody.
+/// Returns the name in `User:NAME`. All certificates without a subject have the empty name, so it identifies nobody.
 pub(super) fn user_of(principal: &str) -> Option<&str> {
     principal.strip_prefix("User:").filter(|name| !name.is_empty())
 }

@@ -15,27 +15,28 @@ pub(super) const BOOTSTRAP_SERVERS: &str = "controller.quorum.bootstrap.servers"
 const CONTROLLER_LISTENERS: &str = "controller.listener.names";
 /// The bootstrap server in the files that come with Kafka.
 const KAFKAS_BOOTSTRAP_SERVER: &str = "localhost:9093";
-/// In a cluster, topics have one replica for each founder by default, but no more than these. All but one have to be in sync.
+/// The upper limit of the default replication factor, which is the number of initial voters. All but one replica must be in sync
+/// by default.
 const REPLICAS_MAX: usize = 3;
 
 /// The other nodes of a cluster, and where they find this one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quorum {
-    /// `controller.quorum.voters`: where other nodes connect to each voter, by node id. They bootstrap a new cluster together. An existing
-    /// one has its voters in its metadata log.
+    /// `controller.quorum.voters`: the peer address of each initial voter, by node id. These nodes bootstrap a new cluster
+    /// together. An existing cluster takes its voters from the metadata log.
     pub voters: BTreeMap<i32, Endpoint>,
-    /// `controller.quorum.bootstrap.servers`: where any nodes of an existing cluster accept other nodes.
+    /// `controller.quorum.bootstrap.servers`: the peer addresses of some nodes of an existing cluster.
     pub bootstrap_servers: Vec<Endpoint>,
-    /// Where other nodes connect to this one.
+    /// The listener to which other nodes connect.
     pub listener: Listener,
-    /// Whether the settings leave the port of that listener to the system.
+    /// Whether the operating system chooses that listener's port.
     pub takes_any_port: bool,
-    /// The protocol that the settings ask of that listener, unless it is PLAINTEXT, or has TLS and a key.
+    /// The protocol configured for that listener, if Norn cannot use it. `None` for PLAINTEXT, and for TLS with a key.
     pub unsupported_protocol: Option<String>,
 }
 
 impl Quorum {
-    /// Makes this node the only stated voter, if the bootstrap servers are its own listener and nothing else.
+    /// Makes this node the only initial voter, if the bootstrap servers list only this node's own listener.
     pub(super) fn found_if_only_server(&mut self, node: i32) {
         let Listener { bind, advertised, .. } = &self.listener;
         let is_own = |server: &Endpoint| {
@@ -57,7 +58,8 @@ impl Quorum {
     }
 }
 
-/// The quorum of a cluster; `None` for a node that is alone. A single voter has a quorum, since brokers without a vote may join it.
+/// Returns the quorum settings, or `None` for a standalone node. A single voter still has quorum settings, because non-voting
+/// brokers may join it.
 pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>> {
     let mut voters = BTreeMap::new();
     for voter in list(values.value(VOTERS).unwrap_or_default()) {
@@ -79,14 +81,14 @@ pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>
     let listener = controller_listener(values, &voters, node)
         .or_else(|| Some(voter_listener(values, voters.get(&node)?)));
     let is_combined = has_role(values, "controller") && has_role(values, "broker");
-    // Kafka's file for one node, with other listeners on top.
+    // Detect Kafka's stock single-node configuration file, with its listeners overridden.
     let is_kafkas =
         values.is_stated("process.roles") && values.list(BOOTSTRAP_SERVERS) == [KAFKAS_BOOTSTRAP_SERVER];
     if listener.is_none() && voters.is_empty() && is_combined && is_kafkas {
         return Ok(None);
     }
 
-    // A node that is not among the stated voters, and does not say that it is only a broker, more likely has a wrong id.
+    // A node that is missing from the configured voters, but has the controller role, most likely has a wrong id.
     let may_choose = voters.is_empty() || !has_role(values, "controller");
     let listener = listener.or_else(|| may_choose.then(|| on_any_port(values)));
     let listener = listener.ok_or_else(|| {
@@ -101,7 +103,7 @@ pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>
     let has_voters = !voters.is_empty();
     let mut quorum = Quorum { voters, bootstrap_servers, listener, takes_any_port, unsupported_protocol };
     quorum.found_if_only_server(node);
-    // A single node can do without the port, rather than open it with less protection than the settings ask for.
+    // A single node leaves the peer port closed, instead of opening it with less security than the settings request.
     let is_single = is_combined && !has_voters && quorum.bootstrap_servers.is_empty();
     if is_single && quorum.unsupported_protocol.is_some() {
         return Ok(None);
@@ -111,13 +113,13 @@ pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>
 
 fn bootstrap_servers(values: &Values) -> Result<Vec<Endpoint>, Box<ConfigError>> {
     let servers = values.list(BOOTSTRAP_SERVERS);
-    // As in Kafka, the name of a listener may stand in front.
+    // As in Kafka, an address may have a listener name as its prefix.
     let parsed = servers.iter().map(|server| parse_address(server.rsplit("://").next().unwrap_or_default()));
     let allowed = "a list of host:port, separated by commas, where nodes of the cluster accept other nodes";
     parsed.collect::<Option<Vec<_>>>().ok_or_else(|| Box::new(invalid(values, BOOTSTRAP_SERVERS, allowed)))
 }
 
-/// Sets the defaults that depend on other settings of the quorum. Stated values remain.
+/// Sets the defaults that depend on other settings of the quorum. Explicitly set values are kept.
 pub(super) fn set_defaults(values: &mut Values) {
     if let Some(election) =
         values.stated("controller.quorum.election.timeout.ms").map(|stated| stated.value.clone())
@@ -131,7 +133,7 @@ pub(super) fn set_defaults(values: &mut Values) {
     set_replica_defaults(values, founders);
 }
 
-/// Sets the defaults for topics by the number of the cluster's founders.
+/// Sets the replication defaults for topics from the number of initial voters.
 pub(super) fn set_replica_defaults(values: &mut Values, founders: usize) {
     let replicas = founders.min(REPLICAS_MAX);
     if replicas > 1 {
@@ -148,7 +150,8 @@ pub(super) fn set_replica_defaults(values: &mut Values, founders: usize) {
     }
 }
 
-/// The listener for controllers, if there is one. Of several, the one at this voter's port, or else the first.
+/// Returns the controller listener, if there is one. Among several, prefers the listener on this voter's port, and otherwise
+/// takes the first.
 fn controller_listener(values: &Values, voters: &BTreeMap<i32, Endpoint>, node: i32) -> Option<Listener> {
     let names = values.list(CONTROLLER_LISTENERS);
     let parse = |name: &str| values.value(name).and_then(listener::parse_list).unwrap_or_default();
@@ -159,7 +162,7 @@ fn controller_listener(values: &Values, voters: &BTreeMap<i32, Endpoint>, node: 
         .min_by_key(|listener| own.is_some_and(|own| own.port != listener.endpoint.port))?;
     if let Some(own) = own {
         if bind.port == 0 && voters.len() > 1 {
-            // The other voters would find no other port.
+            // The other voters can only find this node on its port in the voter list.
             bind.port = own.port;
         }
     }
@@ -176,15 +179,15 @@ fn controller_listener(values: &Values, voters: &BTreeMap<i32, Endpoint>, node: 
     Some(Listener { name, bind, advertised })
 }
 
-/// Whether other nodes reach this voter at `own`, its address in the list of voters. A node may call itself `localhost` or `0.0.0.0`
-/// there, while the others have another list.
+/// Returns whether other nodes reach this voter at `own`, its address in the list of voters. A node may call itself `localhost`
+/// or `0.0.0.0` there, while the others have another list.
 fn is_for_others(own: &Endpoint, bind: &Endpoint, voters: &BTreeMap<i32, Endpoint>) -> bool {
     let is_one_machine =
         voters.values().all(Endpoint::is_loopback) && (bind.is_loopback() || bind.is_all_interfaces());
     !own.is_all_interfaces() && (!own.is_loopback() || is_one_machine)
 }
 
-/// The endpoint to advertise for this one. An empty host stands for this machine's name.
+/// Returns the endpoint to advertise for this one. An empty host stands for this machine's name.
 fn named_or_this_machine(mut endpoint: Endpoint) -> Endpoint {
     if endpoint.is_all_interfaces() {
         endpoint.host.clear();
@@ -192,18 +195,19 @@ fn named_or_this_machine(mut endpoint: Endpoint) -> Endpoint {
     endpoint
 }
 
-/// A voter without a listener for controllers listens where the others connect.
+/// Returns the peer listener of a voter that has no controller listener. It binds the voter's address from the voter list.
 fn voter_listener(values: &Values, endpoint: &Endpoint) -> Listener {
     let mut bind = endpoint.clone();
     if bind.socket_addr().is_none() {
-        // A name, which other nodes resolve.
+        // The host is a name for other nodes to resolve, so bind all interfaces.
         bind.host.clear();
     }
     Listener { name: listener_name(values), bind, advertised: named_or_this_machine(endpoint.clone()) }
 }
 
-/// Kafka's brokers have no listener for controllers. Such a node takes a free port on the host of its listener for other brokers.
-/// If no listener has that name, it takes one with the protocol between brokers, which is PLAINTEXT by default.
+/// Returns a peer listener on a free port, for a node without a controller listener, as Kafka's brokers are configured. The host
+/// is taken from the inter-broker listener. If no listener has that name, it is taken from a listener with the inter-broker
+/// protocol, which is PLAINTEXT by default.
 fn on_any_port(values: &Values) -> Listener {
     let parse = |name: &str| values.value(name).and_then(listener::parse_list).unwrap_or_default();
     let named = values.value("inter.broker.listener.name").filter(|name| !name.is_empty());

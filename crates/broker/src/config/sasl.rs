@@ -28,7 +28,7 @@ pub const JAAS_FILE: &str = "sasl.jaas.file";
 pub(super) const PACKAGE: &str = "org.apache.kafka.common.security.";
 pub(super) const PLAIN_MODULE: &str = "plain.PlainLoginModule";
 const OTHER_MODULES: [&str; 2] = ["scram.ScramLoginModule", "oauthbearer.OAuthBearerLoginModule"];
-/// The callback handlers that do what Norn does.
+/// The Kafka callback handlers whose behaviour Norn implements.
 const HANDLERS: [&str; 4] = [
     "plain.internals.PlainServerCallbackHandler",
     "scram.internals.ScramServerCallbackHandler",
@@ -64,7 +64,7 @@ impl Mechanism {
 /// Passwords by user.
 pub type PlainUsers = BTreeMap<String, Secret>;
 
-/// The rules of the exchange on one listener.
+/// The rules for the SASL exchange on one listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SaslRules {
     /// `sasl.enabled.mechanisms`, each with its `connections.max.reauth.ms`.
@@ -74,7 +74,7 @@ pub struct SaslRules {
 }
 
 impl SaslRules {
-    /// The mechanism of this name, if it is enabled.
+    /// Returns the mechanism of this name, if it is enabled.
     pub fn enabled(&self, name: &str) -> Option<(Mechanism, Option<Duration>)> {
         self.mechanisms.iter().copied().find(|(mechanism, _)| mechanism.name() == name)
     }
@@ -114,7 +114,7 @@ pub(crate) fn node(values: &Values) -> SaslNode {
     }
 }
 
-/// The users that are created together with the first one.
+/// Returns the users that are created together with the first one.
 pub(crate) fn more_first_users(values: &Values) -> PlainUsers {
     let modules = text(values, MORE_USERS).and_then(|text| jaas::parse_modules(text).ok());
     let mut users = modules.and_then(|modules| users_of(&modules).ok()).unwrap_or_default();
@@ -122,7 +122,7 @@ pub(crate) fn more_first_users(values: &Values) -> PlainUsers {
     users
 }
 
-/// The settings of a listener; `None` if it has no SASL.
+/// Returns the settings of a listener; `None` if it has no SASL.
 pub(crate) fn listener(values: &Values, name: &str) -> Result<Option<SaslListener>, Box<ConfigError>> {
     if !values.protocol_of(name).is_some_and(|protocol| protocol.has_sasl()) {
         return Ok(None);
@@ -175,7 +175,7 @@ pub(super) fn check(
         warnings.extend(meant.map(|name| note(values, name, text)));
     }
     if text(values, JAAS_FILE).is_some() && text(values, JAAS_CONFIG).is_some() {
-        let text = "the JAAS file applies instead; state it as listener.name.NAME.MECHANISM.sasl.jaas.config";
+        let text = "the JAAS file applies instead; set it as listener.name.NAME.MECHANISM.sasl.jaas.config";
         warnings.push(note(values, JAAS_CONFIG, text));
     }
     for (scope, name, Stated { value, source }) in
@@ -184,7 +184,7 @@ pub(super) fn check(
         let at = source.clone();
         let value = value.clone();
         if [FIRST_USER, FIRST_PASSWORD, JAAS_FILE].iter().any(|of_node| name.ends_with(of_node)) {
-            let reason = "it belongs to the whole node: remove the listener's prefix".to_owned();
+            let reason = "it applies to the whole node: remove the listener's prefix".to_owned();
             errors.push(ConfigError::Unsupported { at, name: name.to_owned(), value, reason });
         } else if listeners.iter().any(|listener| scope.listener == listener.name && !has_sasl(listener)) {
             let reason = "the protocol of this listener has no SASL".to_owned();
@@ -205,12 +205,12 @@ pub(super) fn check(
     }
 }
 
-/// A value that is not empty.
+/// Returns the setting's value, unless it is empty.
 fn text<'a>(values: &'a Values, name: &str) -> Option<&'a str> {
     values.value(name).filter(|value| !value.is_empty())
 }
 
-/// A number; 0 if it is negative.
+/// Returns the setting's value as a number, or 0 if it is negative.
 fn unsigned(values: &Values, name: &str) -> u64 {
     values.number(name).and_then(|number| u64::try_from(number).ok()).unwrap_or(0)
 }
@@ -248,7 +248,8 @@ fn check_handler(values: &Values, mechanism: Mechanism) -> Result<(), Box<Config
     Err(Box::new(unsupported(values, HANDLER, reason)))
 }
 
-/// The users in a mechanism's `sasl.jaas.config`. As in Kafka, a value without the listener's prefix does not replace the JAAS file.
+/// Returns the users in a mechanism's `sasl.jaas.config`. As in Kafka, a value without the listener's prefix does not replace the
+/// JAAS file.
 fn inline_users(values: &Values) -> Result<Option<PlainUsers>, Box<ConfigError>> {
     let file_applies = text(values, JAAS_FILE).is_some() && values.stated_name(JAAS_CONFIG) == JAAS_CONFIG;
     if file_applies {
@@ -264,19 +265,20 @@ fn inline_users(values: &Values) -> Result<Option<PlainUsers>, Box<ConfigError>>
     users_of(&modules).map(Some).map_err(|reason| Box::new(unsupported(values, JAAS_CONFIG, reason)))
 }
 
-/// The users of PLAIN that a JAAS file has for a listener; `None` if it has no section for it. The error is a sentence.
+/// Returns the users of PLAIN that a JAAS file has for a listener; `None` if it has no section for it. The error is a sentence.
 pub(crate) fn users_in_file(content: &[u8], listener: &str) -> Result<Option<PlainUsers>, String> {
     let content = norn_env::text::decode(content).map_err(|error| error.to_string())?;
     let sections = jaas::parse_file(&content).map_err(|error| error.to_string())?;
     let own = format!("{}.KafkaServer", listener.to_ascii_lowercase());
-    // The listener would admit the users of the general section in place of its own.
+    // Reject a section name in the wrong case. Otherwise the listener would accept the users of the general section instead of
+    // its own.
     if let Some(other) = sections.keys().find(|name| **name != own && name.eq_ignore_ascii_case(&own)) {
         return Err(format!("the section {other} must be named {own}"));
     }
 
     let Some(modules) = sections.get(&own).or_else(|| sections.get("KafkaServer")) else { return Ok(None) };
     let users = users_of(modules)?;
-    // Taken literally, the name of the property would be the password.
+    // Java would expand `${...}` to a system property. Norn would use the placeholder itself as the password, so reject it.
     match users.iter().find(|(_, password)| password.expose().contains("${")) {
         Some((user, _)) => Err(format!(
             "the password of {user:?} names a system property of Java; use sasl.jaas.config with config.providers instead"
@@ -285,7 +287,8 @@ pub(crate) fn users_in_file(content: &[u8], listener: &str) -> Result<Option<Pla
     }
 }
 
-/// The options `user_NAME` of PLAIN's modules. The first module with a name decides.
+/// Returns the users from the `user_NAME` options of the PLAIN login modules. If several modules define a user, the first one
+/// wins.
 fn users_of(modules: &[LoginModule]) -> Result<PlainUsers, String> {
     let mut users = PlainUsers::new();
     for LoginModule { class, options } in modules.iter().rev() {

@@ -9,7 +9,7 @@ use super::table::setting;
 const OTHERS: [&str; 3] =
     ["connection.failed.authentication.delay.ms", "connections.max.reauth.ms", "principal.builder.class"];
 
-/// The beginnings of the settings that may also be limited to a mechanism.
+/// The name prefixes of the settings that may also be scoped to a mechanism.
 const OF_MECHANISMS: [&str; 4] = [
     "connections.max.reauth.ms",
     "sasl.jaas.config",
@@ -38,10 +38,11 @@ impl Scope {
         Scope { mechanism: Some(mechanism.to_ascii_lowercase()), ..Scope::of_listener(listener) }
     }
 
-    /// The only scope among `listeners` that `prefix` names for the setting `name`. The error is the reason why there is none.
+    /// Resolves `prefix` to a unique scope among `listeners`, for the setting `name`. The error explains why there is no unique
+    /// scope.
     ///
-    /// The name of a variable loses the kind of its separators, so it may fit the listener `A_PLAIN` as well as the mechanism PLAIN
-    /// of `A`. Elsewhere the exact spelling decides between the two.
+    /// An environment variable's name does not distinguish separators, so it may match both the listener `A_PLAIN` and the
+    /// mechanism PLAIN of listener `A`. For other sources, the exact spelling decides.
     pub fn named(prefix: &str, name: &str, listeners: &[String], is_variable: bool) -> Result<Scope, String> {
         let with_dots = |text: &str| text.to_ascii_lowercase().replace(['_', '-'], ".");
         let of_one = |listener: &String| {
@@ -70,8 +71,8 @@ impl Scope {
             )),
             [only] => Ok(only.clone()),
             [one, other, ..] => Err(format!(
-                "its name fits both listener {} and listener {}: rename one of them, or state listener.name.{}.{name} or \
-                 listener.name.{}.{name} in a file",
+                "its name fits both listener {} and listener {}: rename one of them, or set \
+                 listener.name.{}.{name} or listener.name.{}.{name} in a file",
                 one.listener,
                 other.listener,
                 one.prefix(),
@@ -80,7 +81,7 @@ impl Scope {
         }
     }
 
-    /// The scope as Kafka spells it after `listener.name.`.
+    /// Returns the scope as Kafka spells it after `listener.name.`.
     fn prefix(&self) -> String {
         let listener = self.listener.to_ascii_lowercase();
         self.mechanism
@@ -89,13 +90,14 @@ impl Scope {
     }
 }
 
-/// What may be the setting in `listener.name.LISTENER.SETTING`, longest first. A listener's name from the environment may have dots.
+/// Returns the suffixes of `listener.name.LISTENER.SETTING` that could be the setting, longest first. A listener name from an
+/// environment variable may contain dots.
 pub(super) fn endings(name: &str) -> impl Iterator<Item = &str> {
     let rest = name.strip_prefix("listener.name.").unwrap_or_default();
     rest.match_indices('.').map(move |(at, _)| &rest[at + 1..])
 }
 
-/// The text of the scope, and the setting in `name`. `None` unless it names a supported setting that may have a scope.
+/// Splits `name` into its scope text and its setting. Returns `None` unless the setting is supported and may be scoped.
 pub(super) fn parse(name: &str) -> Option<(&str, &'static ConfigDef)> {
     let rest = name.strip_prefix("listener.name.")?;
     rest.match_indices('.').find_map(|(at, _)| {

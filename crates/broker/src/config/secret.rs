@@ -13,7 +13,7 @@ use super::unsupported::names::UNSUPPORTED;
 
 pub(super) const HIDDEN: &str = "(hidden)";
 
-/// How the usual secrets among the options of the object store end.
+/// The name suffixes of the object store options that usually contain secrets.
 const STORE_SECRETS: [&str; 6] =
     ["secret.access.key", "secret_access_key", "account.key", "account_key", "secret", "token"];
 
@@ -37,7 +37,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The type of a setting of Norn or Kafka, also after `listener.name.LISTENER.` and a mechanism.
+/// Returns the type of a setting of Norn or Kafka, also after `listener.name.LISTENER.` and a mechanism.
 pub(super) fn kind(name: &str) -> Option<ConfigType> {
     if name.starts_with(super::tier::OPTION_PREFIX) {
         return Some(ConfigType::Password);
@@ -50,21 +50,23 @@ pub(super) fn kind(name: &str) -> Option<ConfigType> {
     plain(name).or_else(|| scoped::endings(name).find_map(plain))
 }
 
-/// Whether `name` is a setting whose value is a password or a key.
+/// Returns whether `name` is a setting whose value is a password or a key.
 pub fn is_secret(name: &str) -> bool {
     kind(name) == Some(ConfigType::Password)
 }
 
-/// Whether a value may appear in a message or a description. An unknown setting's value may not: it may be a secret with a misspelt name.
+/// Returns whether a value may appear in a message or a description. An unknown setting's value may not: it may be a secret with
+/// a misspelt name.
 pub(super) fn may_show(name: &str, value: &str) -> bool {
-    // A key may be in place of its path, and a URL may have credentials.
+    // A private key may have been given instead of its path, and a URL may contain credentials.
     let has_secret = mentions_secret(value)
         || value.to_ascii_lowercase().contains("private key")
         || (name.ends_with(".url") && value.contains(['@', '?']));
     !has_secret && kind(name).is_some_and(|kind| kind != ConfigType::Password)
 }
 
-/// The part of an unknown name that may appear in a message. If the separator is wrong or missing, the name goes on with the value.
+/// Returns the part of an unknown name that may appear in a message. If the separator is wrong or missing, the name also contains
+/// the value.
 pub fn shown_name(name: &str) -> String {
     let secrets = settings().filter(|setting| setting.is_sensitive()).map(|setting| setting.name);
     let store_secrets: &[&str] = if is_secret(name) { &STORE_SECRETS } else { &[] };

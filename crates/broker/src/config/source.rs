@@ -24,7 +24,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// Rank of the layer: file < variables of Kafka's images < other variables < flag < dynamic.
+    /// Returns the precedence of the layer: file < variables of Kafka's images < other variables < flag < dynamic.
     pub(super) fn rank(&self) -> u8 {
         match self {
             Source::Default => 0,
@@ -36,7 +36,7 @@ impl Source {
         }
     }
 
-    /// Whether this is a variable of Kafka's images.
+    /// Returns whether this is a variable of Kafka's images.
     pub(super) fn is_of_image(&self) -> bool {
         matches!(self, Source::Env { var } if var.starts_with("KAFKA_"))
     }
@@ -84,8 +84,8 @@ impl Layer {
 
 const ENV_PREFIX: &str = "NORN_";
 
-/// The setting of an environment variable: `NORN_LOG_DIRS` sets `log.dirs`. `None` if the variable does not start with
-/// `NORN_`. The names are unambiguous, since no setting contains an underscore.
+/// Returns the setting of an environment variable: `NORN_LOG_DIRS` sets `log.dirs`. Returns `None` if the variable does not start
+/// with `NORN_`. The names are unambiguous, since no setting contains an underscore.
 pub fn property_of_env(var: &str) -> Option<String> {
     let rest = var.strip_prefix(ENV_PREFIX)?;
     if rest.is_empty() {
@@ -94,7 +94,7 @@ pub fn property_of_env(var: &str) -> Option<String> {
     Some(rest.to_ascii_lowercase().replace('_', "."))
 }
 
-/// The environment variable that sets `property`.
+/// Returns the environment variable that sets `property`.
 pub fn env_of_property(property: &str) -> String {
     format!("{ENV_PREFIX}{}", property.to_ascii_uppercase().replace('.', "_"))
 }

@@ -1,10 +1,10 @@
-//! How much of its machine a node uses: Kafka's settings of threads where they are stated, and otherwise a share of the cores.
+//! Determines a node's thread counts: from Kafka's thread settings if they are set, and otherwise from the number of cores.
 
 use norn_env::{disk::DiskThreads, task};
 
 use super::{typed::Config, values::Values};
 
-/// The most connections for records from one broker to another. A broker accepts no more.
+/// The maximum number of replication connections ("lanes") from one broker to another. A broker accepts no more.
 pub(crate) const LANES_MAX: usize = 16;
 
 const NETWORK: &str = "num.network.threads";
@@ -13,14 +13,15 @@ const FETCHERS: &str = "num.replica.fetchers";
 const RECOVERY: &str = "num.recovery.threads.per.data.dir";
 const BACKGROUND: &str = "background.threads";
 
-/// Kafka's defaults, which tools set dynamically without meaning a change.
+/// Kafka's defaults. Tools set these values dynamically without intending a change.
 const KAFKA_DEFAULTS: [(&str, &str); 5] =
     [(NETWORK, "3"), (IO, "8"), (FETCHERS, "1"), (RECOVERY, "2"), (BACKGROUND, "10")];
 
-/// The memory for records in flight is its default once per this number of workers, and at most [`SCALE_MAX`] times the default.
+/// The memory for in-flight records grows by its default size for each this many workers, up to [`SCALE_MAX`] times the default.
 const WORKERS_PER_SCALE: usize = 4;
 const SCALE_MAX: usize = 8;
-/// The memory that a node needs for each multiple of the defaults. Requests, unwritten records and tails then take less than a quarter.
+/// The memory that a node must have per multiple of the default limits. Requests, unwritten records and cached log tails then use
+/// less than a quarter of it.
 const MEMORY_PER_SCALE: u64 = 1 << 30;
 /// The memory that a node needs for each decoder of records beyond the default number. Decoders then take at most an eighth.
 const MEMORY_PER_DECODER: u64 = 256 << 20;
@@ -30,7 +31,7 @@ const MEMORY_PER_DECODER: u64 = 256 << 20;
 pub struct Threads {
     /// `num.network.threads`: the threads that run all tasks.
     pub workers: usize,
-    /// `num.replica.fetchers`: the connections for records to each other broker.
+    /// `num.replica.fetchers`: the number of replication connections to each other broker.
     pub lanes: usize,
     /// `num.io.threads`, `num.recovery.threads.per.data.dir` and `background.threads`.
     pub disk: DiskThreads,
@@ -52,24 +53,24 @@ impl Threads {
         }
     }
 
-    /// By how much the default bounds on records in flight are multiplied, so that they keep all workers busy.
+    /// Returns the factor by which the default limits on in-flight records are multiplied, to keep all workers busy.
     pub fn scale(&self) -> usize {
         (self.workers / WORKERS_PER_SCALE).clamp(1, SCALE_MAX)
     }
 
-    /// The [`scale`](Self::scale), as far as a node with this memory limit can afford it.
+    /// Returns the [`scale`](Self::scale), reduced to fit this memory limit.
     pub(crate) fn scale_within(&self, memory_bytes: Option<u64>) -> usize {
         let affordable = memory_bytes.unwrap_or(u64::MAX) / MEMORY_PER_SCALE;
         affordable.clamp(1, self.scale() as u64) as usize
     }
 
-    /// How many batches a node with this memory limit decompresses at once.
+    /// Returns how many batches a node with this memory limit decompresses at once.
     pub(crate) fn decoders_within(&self, memory_bytes: Option<u64>) -> usize {
         let affordable = memory_bytes.unwrap_or(u64::MAX) / MEMORY_PER_DECODER;
         affordable.max(DiskThreads::default().io as u64).min(self.disk.io as u64) as usize
     }
 
-    /// The number in effect for one of the settings.
+    /// Returns the number in effect for one of the settings.
     pub(super) fn by_name(&self, name: &str) -> Option<usize> {
         match name {
             NETWORK => Some(self.workers),
@@ -83,13 +84,13 @@ impl Threads {
 }
 
 impl Config {
-    /// The threads of a node with these settings on this machine.
+    /// Returns the threads of a node with these settings on this machine.
     pub fn threads(&self) -> Threads {
         Threads::of(self.values(), task::cores())
     }
 }
 
-/// As `unsupported::check_value`, for a dynamic change of a setting of threads.
+/// Like `unsupported::check_value`, for a dynamic change to a thread setting.
 pub(super) fn check_change(name: &str, value: &str) -> Option<Result<(), &'static str>> {
     let (_, default) = KAFKA_DEFAULTS.iter().find(|(known, _)| *known == name)?;
     let reason = "Norn sizes its threads when it starts; change the node's own settings, and restart it";

@@ -13,12 +13,12 @@ use super::values::Values;
 pub(super) const OPTION_PREFIX: &str = "rsm.config.";
 const URL: &str = "remote.log.storage.url";
 
-/// A longer interval means never, and could overflow an instant.
+/// The maximum interval. A longer one effectively means never, and could overflow an `Instant`.
 const INTERVAL_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 const DELETE_DELAY: Duration = Duration::from_secs(86_400);
 
-/// The settings of tiered storage that are fixed at the start.
+/// The settings of tiered storage that are fixed at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TierSettings {
     /// `remote.log.storage.system.enable`.
@@ -91,12 +91,12 @@ impl TierSettings {
         }
     }
 
-    /// A new client of the store. It costs nothing until it is used.
+    /// Returns a new client of the store. The client does no work until it is used.
     pub fn store(&self) -> ObjectStore {
         ObjectStore::new(&self.url, self.store_options())
     }
 
-    /// The settings `rsm.config.*` without that prefix. Their values are secrets.
+    /// Returns the settings `rsm.config.*` without that prefix. Their values are secrets.
     pub(crate) fn store_options(&self) -> Vec<(String, String)> {
         self.options.iter().map(|(name, secret)| (name.clone(), secret.expose().to_owned())).collect()
     }
@@ -120,7 +120,8 @@ pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut V
     if let Some(Err(cause)) = stated_url(values).map(|_| TierSettings::of(values).store().check()) {
         errors.push(invalid(values, URL, format!("a usable store, but {cause}")));
     }
-    // A file from Kafka has the options of its plug-in.
+    // A configuration file from Kafka may contain the options of its tiered storage plug-in, so unused options only cause a
+    // warning.
     let unused =
         values.store_options.iter().filter(|(_, stated)| !has_bucket(values) && !stated.value.is_empty());
     warnings.extend(unused.map(|(name, stated)| Warning::Ignored {

@@ -34,7 +34,7 @@ const BUILT_IN: [(&str, &[&str]); 7] = [
     ),
 ];
 
-/// Where a listener's keys are, and what it asks of its peers.
+/// A listener's TLS settings: the locations of its keys, and its requirements for peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
     pub(crate) key_store: KeyStore,
@@ -43,7 +43,7 @@ pub struct TlsSettings {
     pub(crate) client_auth: ClientAuth,
     pub(crate) protocols: Vec<String>,
     pub(crate) cipher_suites: Vec<String>,
-    /// Whether a dial checks the host name in the certificate.
+    /// Whether outgoing connections verify the host name in the peer's certificate.
     pub(crate) verifies_host: bool,
     pub(crate) rules: PrincipalRules,
     pub(crate) allows_subject_changes: bool,
@@ -82,7 +82,7 @@ impl TlsSettings {
         }))
     }
 
-    /// The settings of a listener for clients. `None` if it has no TLS.
+    /// Returns the settings of a listener for clients. Returns `None` if it has no TLS.
     pub(crate) fn of_listener(
         values: &Values,
         listener: &str,
@@ -102,7 +102,8 @@ impl TlsSettings {
     }
 }
 
-/// KIP-684: clients of a SASL_SSL listener need certificates only if a setting for that very listener says so.
+/// Returns whether the listener ignores `ssl.client.auth`. By KIP-684, a SASL_SSL listener requires client certificates only if
+/// the setting has that listener's prefix.
 fn ignores_client_auth(values: &Values, protocol: SecurityProtocol) -> bool {
     protocol.has_sasl()
         && values.stated_name(CLIENT_AUTH) == CLIENT_AUTH
@@ -126,7 +127,7 @@ fn verifies_host(values: &Values) -> Result<bool, Box<ConfigError>> {
     }
 }
 
-/// The entries of a list that are `known`. Leaving the others out is safe, unless none remains.
+/// Returns the entries of a list that are `known`. Leaving the others out is safe, unless none remains.
 fn supported(values: &Values, name: &str, known: &[String]) -> Result<Vec<String>, Box<ConfigError>> {
     let stated = values.list(name);
     let find = |entry: &String| known.iter().find(|known| known.eq_ignore_ascii_case(entry)).cloned();
@@ -145,7 +146,7 @@ fn check_built_in(values: &Values) -> Result<(), Box<ConfigError>> {
     for (name, built_in) in BUILT_IN {
         let value = values.value(name).unwrap_or_default();
         if !value.is_empty() && !built_in.iter().any(|known| known.eq_ignore_ascii_case(value)) {
-            let reason = "Norn has only its own implementation of TLS; remove the setting to start with that";
+            let reason = "Norn has only its own implementation of TLS; remove the setting to use it";
             return Err(Box::new(unsupported(values, name, reason)));
         }
     }
@@ -186,7 +187,7 @@ pub(super) fn check(
     notes.extend(unused_lists(values, of_peers));
     found.extend(without_tls(values, listeners, of_peers).into_iter().map(Box::new));
 
-    // Listeners share most settings, and so most findings.
+    // Listeners share most settings, so remove duplicate errors and warnings.
     for error in found {
         if !errors.contains(&*error) {
             errors.push(*error);
@@ -199,7 +200,7 @@ pub(super) fn check(
     }
 }
 
-/// A note if there are revocation lists, but nobody presents a certificate to this node.
+/// Returns a note if there are revocation lists, but nobody presents a certificate to this node.
 fn unused_lists(values: &Values, of_peers: Option<&Listener>) -> Option<Warning> {
     let of_peers = of_peers.and_then(|listener| values.protocol_of(&listener.name));
     let is_used = of_peers.is_some_and(SecurityProtocol::has_tls)
@@ -208,10 +209,10 @@ fn unused_lists(values: &Values, of_peers: Option<&Listener>) -> Option<Warning>
     if !is_set || is_used {
         return None;
     }
-    Some(note(values, LISTS, format!("it refuses no client, since {CLIENT_AUTH} is none")))
+    Some(note(values, LISTS, format!("it has no effect on clients, since {CLIENT_AUTH} is none")))
 }
 
-/// The errors for settings that demand certificates or encryption where there is no TLS.
+/// Returns the errors for settings that demand certificates or encryption where there is no TLS.
 fn without_tls(values: &Values, listeners: &[Listener], of_peers: Option<&Listener>) -> Vec<ConfigError> {
     let is_required = |values: &Values| client_auth(values).is_ok_and(|auth| auth == ClientAuth::Required);
     let mut errors = vec![];
@@ -238,14 +239,14 @@ fn without_tls(values: &Values, listeners: &[Listener], of_peers: Option<&Listen
     errors
 }
 
-/// The protocols of the stated listeners, and of that for other nodes, which need not be stated.
+/// Returns the protocols of the configured listeners and of the peer listener, which may be implicit.
 fn protocols_in_use(values: &Values, of_peers: Option<&Listener>) -> Vec<SecurityProtocol> {
     let stated = values.value("listeners").and_then(parse_list).unwrap_or_default();
     let names = stated.iter().map(|listener| &listener.name).chain(of_peers.map(|listener| &listener.name));
     names.filter_map(|name| values.protocol_of(name)).collect()
 }
 
-/// What a listener does otherwise than its settings suggest.
+/// Returns warnings for the cases in which a listener behaves differently than its settings suggest.
 fn notes_of(values: &Values, listener: &str, settings: &TlsSettings) -> Vec<Warning> {
     let values = values.of_listener(listener);
     let mut notes = vec![];
@@ -256,7 +257,7 @@ fn notes_of(values: &Values, listener: &str, settings: &TlsSettings) -> Vec<Warn
     }
     if values.protocol_of(listener).is_some_and(|protocol| ignores_client_auth(&values, protocol)) {
         let prefix = format!("listener.name.{}", listener.to_ascii_lowercase());
-        let text = format!("as in Kafka, listener {listener} ignores it, since it uses SASL; {prefix}.{CLIENT_AUTH} would count");
+        let text = format!("as in Kafka, listener {listener} ignores it, since it uses SASL; {prefix}.{CLIENT_AUTH} would apply");
         notes.push(note(&values, CLIENT_AUTH, text));
     }
     notes

@@ -97,7 +97,7 @@ fn a_listener_with_sasl_asks_for_certificates_only_by_its_own_setting() {
     let sasl = format!("listeners=SASL_SSL://a:1 sasl.enabled.mechanisms=SCRAM-SHA-256 {STORES}");
     let for_all = format!("{sasl} ssl.client.auth=required");
     assert_eq!(of_listener(&for_all, "SASL_SSL").client_auth, ClientAuth::None);
-    assert!(parse(&for_all).unwrap().1.contains("listener.name.sasl_ssl.ssl.client.auth would count"));
+    assert!(parse(&for_all).unwrap().1.contains("listener.name.sasl_ssl.ssl.client.auth would apply"));
     let own = format!("{sasl} listener.name.sasl_ssl.ssl.client.auth=required");
     assert_eq!(of_listener(&own, "SASL_SSL").client_auth, ClientAuth::Required);
 }

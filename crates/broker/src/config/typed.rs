@@ -32,7 +32,7 @@ pub struct Config {
     pub feature_level_max: FeatureLevel,
     /// The listeners for clients. Only a dedicated controller has none.
     pub listeners: Vec<Listener>,
-    /// The other nodes; `None` if this one is its whole cluster.
+    /// The quorum settings, or `None` in a single-node cluster.
     pub quorum: Option<Quorum>,
     /// `http.port`. 0 means any free port, and `None` no port.
     pub http_port: Option<u16>,
@@ -137,11 +137,11 @@ pub struct Storage {
     pub stall_timeout: Duration,
     /// How many times slower a disk may be than the disks of the other replicas; 0 for no limit.
     pub slow_factor: u32,
-    /// How long a write of the metadata log may take before this node gives up its part in the quorum.
+    /// The timeout for a metadata log write, after which this node stops participating in the quorum.
     pub metadata_stall_timeout: Duration,
     /// The length of each file in a data directory's journal.
     pub journal_file_bytes: u64,
-    /// A bound of the open segment files in each data directory, below the one that follows from `ulimit -n`.
+    /// A limit on open segment files per data directory, if it is below the limit derived from `ulimit -n`.
     pub open_files_max: Option<usize>,
     /// The number of metadata commands between two snapshots.
     pub metadata_snapshot_entries: u64,
@@ -236,7 +236,8 @@ impl Config {
         }
     }
 
-    /// This configuration with dynamic changes on top. They were validated when they were set, so invalid ones are ignored.
+    /// Returns this configuration with dynamic changes applied. Invalid changes are ignored, because changes are validated when
+    /// they are set.
     pub fn overridden<'a>(&self, changes: impl Iterator<Item = (&'a str, &'a str)>) -> Config {
         let changed =
             Config::build(self.values.overridden(changes), self.listeners.clone(), self.quorum.clone());
@@ -252,7 +253,7 @@ impl Config {
         self.platform
     }
 
-    /// The untyped values by name.
+    /// Returns the untyped values by name.
     pub fn values(&self) -> &Values {
         &self.values
     }
@@ -269,17 +270,17 @@ impl Config {
         }
     }
 
-    /// Whether this node serves clients and has replicas. Otherwise it is a dedicated controller.
+    /// Returns whether this node serves clients and has replicas. Otherwise it is a dedicated controller.
     pub fn is_broker(&self) -> bool {
         !self.listeners.is_empty()
     }
 
-    /// The protocol of the listener with this name.
+    /// Returns the protocol of the listener with this name.
     pub fn protocol_of(&self, listener: &str) -> SecurityProtocol {
         self.values.protocol_of(listener).unwrap_or(SecurityProtocol::Plaintext)
     }
 
-    /// Whether this node is a broker and a controller, and its settings name no other node.
+    /// Returns whether this node is a broker and a controller, and its settings name no other node.
     pub(crate) fn is_alone(&self) -> bool {
         let names_only_itself =
             |quorum: &Quorum| quorum.bootstrap_servers.is_empty() && quorum.voters.keys().eq([&self.node_id]);
@@ -288,8 +289,8 @@ impl Config {
             && self.quorum.as_ref().is_none_or(names_only_itself)
     }
 
-    /// Gives topics the defaults for the given number of founders, unless the settings state more voters. The metadata log names
-    /// the founders, so that nodes which join later have the same defaults.
+    /// Sets the topic defaults for this number of initial voters ("founders"), unless the settings list more voters. The metadata
+    /// log records the initial voters, so that nodes that join later use the same defaults.
     pub(crate) fn set_founders(&mut self, founders: usize) {
         if founders > self.values.list(quorum::VOTERS).len().max(1) {
             quorum::set_replica_defaults(&mut self.values, founders);
@@ -302,18 +303,19 @@ impl Config {
         }
     }
 
-    /// Whether the default replication factor follows from the number of dedicated controllers, of which there may be more than brokers.
+    /// Returns whether the default replication factor must be capped, because it is derived from the number of dedicated
+    /// controllers, which may exceed the number of brokers.
     pub(crate) fn caps_default_replicas(&self) -> bool {
         !self.is_broker() && self.derives_default_replicas()
     }
 
-    /// Whether the default replication factor follows from the number of voters.
+    /// Returns whether the default replication factor follows from the number of voters.
     pub(crate) fn derives_default_replicas(&self) -> bool {
         !self.values.is_stated("default.replication.factor")
     }
 
-    /// The partitions and replicas of a topic that this node creates on demand; -1 leaves them to the controller. As in Kafka, a node
-    /// that is only a broker has its own values, if it states some.
+    /// Returns the partition count and replication factor for auto-created topics. -1 lets the controller decide. As in Kafka, a
+    /// broker-only node uses its own values if they are set.
     pub(crate) fn auto_created(&self) -> (i32, i16) {
         let is_own = |name: &str| !has_role(&self.values, "controller") && self.values.is_stated(name);
         (
@@ -322,7 +324,7 @@ impl Config {
         )
     }
 
-    /// The listeners for clients, and the one for other nodes.
+    /// Returns the listeners for clients, and the one for other nodes.
     pub fn all_listeners_mut(&mut self) -> impl Iterator<Item = &mut Listener> {
         self.listeners.iter_mut().chain(self.quorum.as_mut().map(|quorum| &mut quorum.listener))
     }
@@ -388,7 +390,7 @@ impl Config {
 }
 
 impl Default for Config {
-    /// The configuration of `norn serve` without any settings.
+    /// Returns the configuration of `norn serve` without any settings.
     fn default() -> Config {
         Config::from_layers(Vec::new()).expect("the table's own defaults agree with each other").0
     }
@@ -484,7 +486,7 @@ impl ValidValues<'_> {
         Duration::from_millis(u64::try_from(self.number(name)).expect("bounded by the table from 0"))
     }
 
-    /// A number. Negative values mean `None`.
+    /// Returns the setting's value as a number, or `None` if it is negative.
     fn optional(&self, name: &str) -> Option<u64> {
         u64::try_from(self.number(name)).ok()
     }

@@ -18,7 +18,7 @@ use super::unsupported::{self, is_built_in, removed, same_value, unsupported};
 /// How similar a known name must be (0 to 1) to be suggested instead of an unknown one.
 const SIMILARITY_MIN: f64 = 0.6;
 
-/// A value in one of the layers.
+/// A value that one of the layers sets explicitly (a "stated" value), with its source.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Stated {
     pub value: String,
@@ -40,7 +40,7 @@ pub struct Values {
     derived: BTreeSet<&'static str>,
     /// The values for one listener or mechanism, each with the name under which it was stated.
     scoped: BTreeMap<(Scope, &'static str), (String, Stated)>,
-    /// The names under which values of `stated` were stated, where these have a prefix.
+    /// The full, prefixed names under which values in `stated` were set.
     full_names: BTreeMap<&'static str, String>,
     /// The values of `rsm.config.*`, by the rest of their names with dots between the words.
     pub(super) store_options: BTreeMap<String, Stated>,
@@ -84,7 +84,8 @@ impl Values {
         (values, warnings, errors)
     }
 
-    /// The listeners that settings may name, in upper case. Nodes that share a file need not have all those of its protocol map.
+    /// Returns the listener names that settings may refer to, in upper case. This includes every name in the protocol map,
+    /// because nodes that share a file may open only some of them.
     pub(super) fn listener_names(&self) -> Vec<String> {
         let listeners = self.value("listeners").and_then(parse_list).unwrap_or_default();
         let map = self.value("listener.security.protocol.map").and_then(parse_protocol_map);
@@ -109,7 +110,7 @@ impl Values {
         })
     }
 
-    /// As [`Values::insert`], for one listener or mechanism.
+    /// Like [`Values::insert`], for one listener or mechanism.
     fn insert_scoped(&mut self, scope: Scope, setting: &'static ConfigDef, layer: Layer) -> Option<Warning> {
         let name = layer.key.clone();
         let used = layer.source.clone();
@@ -122,23 +123,23 @@ impl Values {
         })
     }
 
-    /// All stated values with their full names, also those for one listener or mechanism.
+    /// Returns all stated values with their full names, also those for one listener or mechanism.
     pub(super) fn all_stated(&self) -> impl Iterator<Item = (&str, &Stated)> {
         let of_node = self.stated.iter().map(|(name, stated)| (*name, stated));
         of_node.chain(self.scoped().map(|(_, name, stated)| (name, stated)))
     }
 
-    /// All values for one listener or mechanism, with their full names.
+    /// Returns all values for one listener or mechanism, with their full names.
     pub(super) fn scoped(&self) -> impl Iterator<Item = (&Scope, &str, &Stated)> {
         self.scoped.iter().map(|((scope, _), (name, stated))| (scope, name.as_str(), stated))
     }
 
-    /// These values as they apply to one listener: `listener.name.LISTENER.X` has replaced `X`.
+    /// Returns the values for one listener, in which `listener.name.LISTENER.X` overrides `X`.
     pub fn of_listener(&self, listener: &str) -> Values {
         self.within(&Scope::of_listener(listener))
     }
 
-    /// The values for one SASL mechanism of a listener, with `listener.name.LISTENER.MECHANISM.X` on top.
+    /// Returns the values for one SASL mechanism of a listener, with `listener.name.LISTENER.MECHANISM.X` on top.
     pub fn of_mechanism(&self, listener: &str, mechanism: &str) -> Values {
         self.of_listener(listener).within(&Scope::of_mechanism(listener, mechanism))
     }
@@ -161,18 +162,18 @@ impl Values {
         }
     }
 
-    /// The name under which the value of `name` was stated, with its prefix if it has one.
+    /// Returns the name under which the value of `name` was stated, with its prefix if it has one.
     pub fn stated_name<'a>(&'a self, name: &'a str) -> &'a str {
         self.full_names.get(name).map_or(name, String::as_str)
     }
 
-    /// The protocol of a listener, if `listener.security.protocol.map` has one for it.
+    /// Returns the protocol of a listener, if `listener.security.protocol.map` has one for it.
     pub(super) fn protocol_of(&self, listener: &str) -> Option<SecurityProtocol> {
         let map = parse_protocol_map(self.value("listener.security.protocol.map")?)?;
         map.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(listener)).map(|(_, protocol)| protocol)
     }
 
-    /// Whether a setting with one of these prefixes has another value than its default, for all listeners or for one.
+    /// Returns whether a setting with one of these prefixes has another value than its default, for all listeners or for one.
     pub(super) fn changes_any(&self, prefixes: &[&str]) -> bool {
         let of_all = self.stated.iter().map(|(name, stated)| (*name, stated));
         let of_one = self.scoped.iter().map(|((_, name), (_, stated))| (*name, stated));
@@ -191,12 +192,12 @@ impl Values {
         }
     }
 
-    /// Whether a layer has a value for `name`.
+    /// Returns whether a layer has a value for `name`.
     pub(super) fn is_stated(&self, name: &str) -> bool {
         self.stated.contains_key(name) && !self.derived.contains(name)
     }
 
-    /// These values with dynamic changes on top.
+    /// Returns these values with dynamic changes applied.
     pub(super) fn overridden<'a>(&self, changes: impl Iterator<Item = (&'a str, &'a str)>) -> Values {
         let mut values = self.clone();
         for (name, value) in changes {
@@ -208,12 +209,12 @@ impl Values {
         values
     }
 
-    /// The stated value of `name`, without defaults and synonyms.
+    /// Returns the stated value of `name`, without defaults and synonyms.
     pub fn stated(&self, name: &str) -> Option<&Stated> {
         self.stated.get(name)
     }
 
-    /// The value of `name` or its default, without synonyms. `None` is null.
+    /// Returns the value of `name` or its default, without synonyms. `None` is null.
     pub fn value(&self, name: &str) -> Option<&str> {
         match self.stated.get(name) {
             Some(stated) => Some(&stated.value),
@@ -221,7 +222,7 @@ impl Values {
         }
     }
 
-    /// The effective value of `setting`, and the synonym that states it. The highest layer takes precedence, and within a
+    /// Returns the effective value of `setting`, and the synonym that states it. The highest layer takes precedence, and within a
     /// layer the first synonym (milliseconds before hours). If nothing is stated, this is the first default.
     pub(super) fn effective_value(&self, setting: &'static ConfigDef) -> Option<(Synonym, &str)> {
         let mut best: Option<(Synonym, &Stated)> = None;
@@ -238,7 +239,7 @@ impl Values {
         }
     }
 
-    /// The effective value as a number in the unit of `name`: a synonym in hours is converted to milliseconds, -1 is not.
+    /// Returns the effective value as a number in the unit of `name`: a synonym in hours is converted to milliseconds, -1 is not.
     pub(super) fn number(&self, name: &str) -> Option<i64> {
         let setting = setting(name)?;
         let (synonym, value) = self.effective_value(setting)?;
@@ -256,7 +257,7 @@ impl Values {
         value.map(|(_, value)| list(value).into_iter().map(str::to_owned).collect()).unwrap_or_default()
     }
 
-    /// The stated values by name, without those that a synonym overrides. They become the lowest layer (`file`) of
+    /// Returns the stated values by name, without those that a synonym overrides. They become the lowest layer (`file`) of
     /// `norn_core::metadata::ConfigLayers`.
     pub fn effective(&self) -> ConfigMap {
         let mut map: ConfigMap =
@@ -272,7 +273,7 @@ impl Values {
     }
 }
 
-/// `setting` itself and its synonyms, highest precedence first.
+/// Returns `setting` itself and its synonyms, highest precedence first.
 pub(super) fn synonyms(setting: &'static ConfigDef) -> impl Iterator<Item = Synonym> {
     let own = Synonym { name: setting.name, factor: 1 };
     std::iter::once(own).chain(setting.synonyms.iter().copied())
@@ -282,7 +283,7 @@ enum Validated {
     Setting(&'static ConfigDef),
     /// A setting for one listener or mechanism, with the text that names it.
     Scoped(String, &'static ConfigDef),
-    /// An option of the object store, which checks it itself.
+    /// An object store option, which the store's client validates.
     StoreOption(String),
     /// An unsupported setting with Kafka's default.
     WithoutEffect,
@@ -302,7 +303,10 @@ fn validate(layer: &Layer) -> Validated {
         return match setting.check(&value) {
             Ok(()) => Validated::Setting(setting),
             Err(error) if threads::is_count(&name) => {
-                let reason = format!("it must be {}, so the number follows the cores", allowed(error));
+                let reason = format!(
+                    "it must be {}, so the number is derived from the number of cores",
+                    allowed(error)
+                );
                 Validated::Warning(Warning::Ignored { at, name, value, reason })
             }
             Err(error) if super::table::tolerates_invalid(&name) => {
@@ -322,7 +326,7 @@ fn validate(layer: &Layer) -> Validated {
         };
     }
 
-    // A setting for security counts the same if it is limited to a listener.
+    // A security setting is treated the same way with or without a listener prefix.
     let for_security =
         |inner: &&str| inner.starts_with("sasl.") || unsupported(inner).is_some_and(|found| found.is_error);
     let plain = scoped::endings(&name).filter(for_security).last().unwrap_or(&name);
@@ -345,7 +349,8 @@ fn validate(layer: &Layer) -> Validated {
         return Validated::Warning(Warning::Ignored { at, name, value, reason });
     }
     if let Some(reason) = removed(&name) {
-        // A file may be that of an older Kafka. The key of tokens is an error under its present name too.
+        // A file may come from an older Kafka, so only warn. The delegation token key stays an error, as it is under its current
+        // name.
         if matches!(at, Source::File { .. }) && name != "delegation.token.master.key" {
             let note = format!("removed in Kafka 4: {reason}");
             return Validated::Warning(Warning::Note { at, name: shown_name(&name), value, note });
@@ -363,7 +368,7 @@ fn validate(layer: &Layer) -> Validated {
     Validated::Error(ConfigError::Unknown { at, name, nearest })
 }
 
-/// The allowed values, as the end of a sentence that starts with "must be".
+/// Returns the allowed values, as the end of a sentence that starts with "must be".
 pub(super) fn allowed(error: CoreError) -> String {
     match error {
         CoreError::Value { allowed, .. } => allowed,
@@ -393,7 +398,7 @@ pub(super) fn reject_unknown_for_listeners(
     }
 }
 
-/// The known name that is most similar to `name`. Supported settings take precedence.
+/// Returns the known name that is most similar to `name`. Supported settings take precedence.
 pub(super) fn nearest(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase().replace(['_', '-'], ".");
     let mut best: Option<(&'static str, f64)> = None;

@@ -1,4 +1,4 @@
-//! What holds between the description of a broker's settings and their layers.
+//! Checks that the DescribeConfigs entries of a broker agree with its configuration layers.
 
 use super::{settings, Config, ConfigSource, Described, Overrides, UpdateMode};
 
@@ -15,12 +15,12 @@ pub(super) fn check_described(all: &[Described], config: &Config, overrides: &Ov
         let first = described.synonyms.iter().find(|place| place.name == name);
         assert!(
             first.map(|place| (place.value.as_str(), place.source)) == shown,
-            "the value of {name} leads its synonyms"
+            "the value of {name} is its first synonym"
         );
         assert_eq!(
             described.read_only,
             setting.update == UpdateMode::ReadOnly,
-            "clients learn whether {name} can change"
+            "the read-only flag of {name} matches its update mode"
         );
         assert!(described.sensitive || !setting.is_sensitive(), "the secret {name} is hidden");
 

@@ -1,4 +1,4 @@
-//! Turns the text of a file of settings into layers: a broker's, or a client's.
+//! Parses the configuration file of a broker or a client into layers.
 
 mod properties;
 pub mod providers;
@@ -42,7 +42,7 @@ pub enum SettingsError {
     Provider(#[from] ProviderError),
 }
 
-/// The settings that `parse` finds in a file. `path` is only used for messages.
+/// Returns the settings that `parse` finds in a file. `path` is only used for messages.
 pub fn layers(
     path: &str,
     content: &[u8],

@@ -44,7 +44,7 @@ pub fn join_lines(value: &str) -> String {
     joined
 }
 
-/// The lines with their numbers. They end with LF, CR or CRLF.
+/// Returns the lines with their numbers. They end with LF, CR or CRLF.
 fn numbered(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut rest = Some(text);
     let lines = std::iter::from_fn(move || {
@@ -64,7 +64,7 @@ fn is_blank(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\x0c')
 }
 
-/// Whether the next line continues this one: it ends with an odd number of backslashes, of which the last one is not
+/// Returns whether the next line continues this one: it ends with an odd number of backslashes, of which the last one is not
 /// escaped.
 fn continues(line: &str) -> bool {
     line.chars().rev().take_while(|c| *c == '\\').count() % 2 == 1
@@ -88,7 +88,7 @@ fn entry(line: usize, logical: &str) -> Result<Entry, SyntaxError> {
     Ok(Entry { line, key, value })
 }
 
-/// The end of the key, which is the first separator that is not escaped.
+/// Returns the end of the key, which is the first separator that is not escaped.
 fn key_end(logical: &str) -> usize {
     let mut escaped = false;
     for (at, c) in logical.char_indices() {
@@ -125,7 +125,7 @@ pub fn unescape(text: &str) -> Result<String, String> {
     Ok(out)
 }
 
-/// The character of `\uXXXX`, or of two such escapes that form a surrogate pair.
+/// Returns the character of `\uXXXX`, or of two such escapes that form a surrogate pair.
 fn unicode(chars: &mut std::str::Chars<'_>) -> Result<char, String> {
     let first = code_unit(chars)?;
     let mut units = vec![first];

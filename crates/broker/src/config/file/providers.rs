@@ -1,5 +1,5 @@
-//! Replaces placeholders such as `${file:/run/secrets.properties:password}` in values, as Kafka's `config.providers` do (KIP-421). Thus
-//! secrets can stay out of the file of settings.
+//! Replaces placeholders such as `${file:/run/secrets.properties:password}` in values, as Kafka's `config.providers` do
+//! (KIP-421). This keeps secrets out of the configuration file.
 //!
 //! Kafka leaves a placeholder in place if its value is missing, which makes the placeholder the password. Here that is an error.
 
@@ -17,7 +17,7 @@ const PROVIDERS: &str = "config.providers";
 const PREFIX: &str = "config.providers.";
 const PACKAGE: &str = "org.apache.kafka.common.config.provider.";
 const CLASSES: &str = "FileConfigProvider, DirectoryConfigProvider or EnvVarConfigProvider";
-/// The usual names of providers. In a secret, a placeholder with such a name is surely not meant literally.
+/// The usual provider names. In a secret, a placeholder with one of these names is certainly not meant literally.
 const USUAL_NAMES: [&str; 4] = ["file", "dir", "directory", "env"];
 
 /// A provider or a placeholder that cannot be used. The message contains no value.
@@ -33,7 +33,7 @@ fn error(layer: &Layer, reason: impl Into<String>) -> ProviderError {
     ProviderError { at: layer.source.clone(), name: layer.key.clone(), reason: reason.into() }
 }
 
-/// Where values come from.
+/// The source of the files and environment variables that providers read.
 pub trait Surroundings {
     fn file(&self, path: &Path) -> io::Result<String>;
     fn variable(&self, name: &str) -> Option<String>;
@@ -51,11 +51,12 @@ enum Provider {
     Environment {
         allowed_names: Option<Regex>,
     },
-    /// Another Java class. Strimzi lists its own in each file, so only a placeholder that needs one is an error.
+    /// Any other Java class. Strimzi lists its own providers in every file, so this is an error only if a placeholder uses the
+    /// provider.
     Foreign,
 }
 
-/// `layers` with their placeholders replaced, and without the settings of the providers. Later layers take precedence.
+/// Replaces the placeholders in `layers`, and removes the providers' own settings. Later layers take precedence.
 pub fn resolve(layers: Vec<Layer>, surroundings: &dyn Surroundings) -> Result<Vec<Layer>, ProviderError> {
     for layer in layers.iter().filter(|layer| layer.key.starts_with(PROVIDERS)) {
         check_not_joined(&layer.key, &layer.value)
@@ -124,7 +125,7 @@ struct Resolver<'a> {
 }
 
 impl Resolver<'_> {
-    /// The value with each `${PROVIDER:KEY}` and `${PROVIDER:PATH:KEY}` replaced. Inserted text is not searched again.
+    /// Returns the value with each `${PROVIDER:KEY}` and `${PROVIDER:PATH:KEY}` replaced. Inserted text is not searched again.
     fn replace(&mut self, layer: &Layer) -> Result<String, String> {
         let mut out = String::new();
         let mut rest = layer.value.as_str();

@@ -32,7 +32,7 @@ pub(super) const AUTHORIZER: [ConfigDef; 4] = [
         String,
         "enforce",
         Allowed::OneOf(&["enforce", "audit"]),
-        "With audit, denials are only logged, except for changes of users, ACLs and this mode. A dynamic value applies to all \
-         brokers. Not a setting of Kafka.",
+        "With audit, denials are only logged, except for requests that change users, ACLs or this mode. A \
+         dynamic value applies to all brokers. Not a setting of Kafka.",
     )),
 ];

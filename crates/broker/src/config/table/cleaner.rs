@@ -1,4 +1,4 @@
-//! Settings of compaction. Four are defaults for the settings of topics.
+//! Settings of compaction. Four of them are defaults for topic settings.
 
 use norn_core::metadata::ConfigType::{Boolean, Double, Int, Long};
 use norn_core::metadata::{Allowed, ConfigDef};
@@ -11,7 +11,7 @@ pub(super) const CLEANER: [ConfigDef; 11] = [
         Boolean,
         "true",
         Allowed::Any,
-        "Compact logs on this broker. Without that, the other replicas of its partitions keep their tombstones.",
+        "Whether this broker compacts logs. If disabled, the other replicas of its partitions keep their tombstones.",
     )),
     dynamic(with_default(
         "log.cleaner.backoff.ms",
@@ -25,7 +25,7 @@ pub(super) const CLEANER: [ConfigDef; 11] = [
         Long,
         "134217728",
         Allowed::AtLeast(1),
-        "Memory for the keys of running passes, divided among the data directories. A log with more keys takes several passes.",
+        "Memory for the key maps of running compaction passes, divided among the data directories. A log with more keys than fit takes several passes.",
     )),
     dynamic(with_default(
         "log.cleaner.io.buffer.load.factor",
@@ -39,16 +39,16 @@ pub(super) const CLEANER: [ConfigDef; 11] = [
         Int,
         "524288",
         Allowed::AtLeast(0),
-        "Bytes that a pass reads at once, unless a batch is longer.",
+        "Bytes that a compaction pass reads at a time, unless a batch is larger.",
     )),
     dynamic(with_default(
         "log.cleaner.io.max.bytes.per.second",
         Double,
         "1.7976931348623157E308",
         Allowed::AtLeast(1),
-        "Bytes a second that all passes on this broker read and write together.",
+        "Maximum bytes per second that all compaction passes on this broker read and write together.",
     )),
-    dynamic(with_default("log.cleaner.threads", Int, "1", Allowed::AtLeast(0), "Passes that run at once."))
+    dynamic(with_default("log.cleaner.threads", Int, "1", Allowed::AtLeast(0), "Number of concurrent compaction passes."))
         .without_effect("each data directory runs one pass for internal topics, and one for all others"),
     dynamic(with_default(
         "log.cleaner.delete.retention.ms",
@@ -62,7 +62,7 @@ pub(super) const CLEANER: [ConfigDef; 11] = [
         Double,
         "0.5",
         Allowed::Between(0, 1),
-        "The share of a log that is not compacted yet, above which a pass begins.",
+        "The uncompacted share of a log above which compaction starts.",
     )),
     dynamic(with_default(
         "log.cleaner.min.compaction.lag.ms",
@@ -76,6 +76,6 @@ pub(super) const CLEANER: [ConfigDef; 11] = [
         Long,
         "9223372036854775807",
         Allowed::AtLeast(1),
-        "Age at which a record is compacted, however little of its log is new.",
+        "Age at which a record is compacted, regardless of the log's dirty ratio.",
     )),
 ];

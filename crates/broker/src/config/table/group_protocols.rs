@@ -13,7 +13,8 @@ const fn deliveries(name: &'static str, default: &'static str, doc: &'static str
     with_default(name, Int, default, Allowed::Between(2, 25), doc)
 }
 
-/// The stored state of a share-partition grows with its records in flight, and must fit into one record.
+/// Defines a record lock limit. The stored state of a share-partition grows with its in-flight records, and must fit into one
+/// record.
 const fn locks(name: &'static str, default: &'static str, doc: &'static str) -> ConfigDef {
     with_default(name, Int, default, Allowed::Between(1, 10_000), doc)
 }
@@ -27,14 +28,14 @@ pub(super) const CONSUMER: [ConfigDef; 10] = [
         List,
         "classic,consumer,streams",
         Allowed::EachOf(&["classic", "consumer", "share", "streams"]),
-        "Without consumer, the broker rejects members with group.protocol=consumer. The other entries change nothing.",
+        "If the list lacks consumer, the broker rejects members with group.protocol=consumer. The other entries have no effect.",
     ),
     with_default(
         "group.consumer.assignors",
         List,
         "uniform,range",
         Allowed::Any,
-        "The assignors that members may ask for, of uniform and range. The first is the default.",
+        "The assignors that members may request: uniform, range or both. The first is the default.",
     ),
     with_default(
         "group.consumer.migration.policy",
@@ -80,16 +81,16 @@ pub(super) const SHARE: [ConfigDef; 23] = [
     ),
     positive("group.share.min.record.lock.duration.ms", "15000", LOWEST),
     positive("group.share.max.record.lock.duration.ms", "60000", HIGHEST),
-    deliveries("group.share.delivery.count.limit", "5", "How often a record is delivered to a share group at most."),
+    deliveries("group.share.delivery.count.limit", "5", "Maximum number of delivery attempts for a record in a share group."),
     deliveries("group.share.min.delivery.count.limit", "2", LOWEST),
     deliveries("group.share.max.delivery.count.limit", "10", HIGHEST),
-    locks("group.share.partition.max.record.locks", "2000", "The most records of a partition that a share group has in flight."),
+    locks("group.share.partition.max.record.locks", "2000", "Maximum number of in-flight records per partition for a share group."),
     locks("group.share.min.partition.max.record.locks", "100", LOWEST),
     locks("group.share.max.partition.max.record.locks", "4000", HIGHEST),
     positive(
         "group.share.initialize.retry.interval.ms",
         "30000",
-        "Longest pause before a coordinator tries again to create the state of a share group's partitions.",
+        "Maximum backoff before a coordinator retries initializing the state of a share group's partitions.",
     ),
     positive(
         "share.coordinator.state.topic.num.partitions",
@@ -118,7 +119,8 @@ pub(super) const SHARE: [ConfigDef; 23] = [
     ),
 ];
 
-/// Whether an invalid value of this setting is ignored with a warning. Version 0.2, which had no such groups, started with any value.
+/// Returns whether an invalid value of this setting is ignored with a warning. Version 0.2, which had no such groups, started
+/// with any value.
 pub(in crate::config) fn tolerates_invalid(name: &str) -> bool {
     CONSUMER.iter().chain(&SHARE).any(|setting| setting.name == name)
 }

@@ -1,4 +1,4 @@
-//! Settings for tokens of OAUTHBEARER, for TLS on the HTTP port, and for secrets that are kept elsewhere.
+//! Settings for OAUTHBEARER tokens, for TLS on the HTTP port, and for config providers.
 
 use norn_core::metadata::ConfigType::{Int, List, Long, Password, String};
 use norn_core::metadata::{Allowed, ConfigDef};
@@ -48,7 +48,7 @@ pub(super) const OAUTH: [ConfigDef; 10] = [
         Int,
         "30",
         Allowed::AtLeast(0),
-        "By how much the provider's clock may differ from this node's.",
+        "Maximum clock skew between the provider and this node.",
     ),
     with_default(
         "sasl.oauthbearer.jwks.endpoint.refresh.ms",
@@ -78,14 +78,14 @@ pub(super) const HTTP_TLS: [ConfigDef; 8] = [
         "http.ssl.keystore.location",
         String,
         Allowed::Any,
-        "Key store of the HTTP port, which then speaks only HTTPS. It may be the file of a listener. Not a setting of Kafka.",
+        "Key store of the HTTP port, which then speaks only HTTPS. It may be the same file as a listener's key store. Not a setting of Kafka.",
     ),
     with_default(
         "http.ssl.keystore.type",
         String,
         "JKS",
         Allowed::Any,
-        "PEM, PKCS12 or JKS; the file's content decides among them. Not a setting of Kafka.",
+        "PEM, PKCS12 or JKS; the format is detected from the file's content. Not a setting of Kafka.",
     ),
     nullable("http.ssl.keystore.password", Password, Allowed::Any, "Password of the HTTP port's key store. Not a setting of Kafka."),
     nullable(
@@ -105,14 +105,14 @@ pub(super) const HTTP_TLS: [ConfigDef; 8] = [
         "http.ssl.truststore.location",
         String,
         Allowed::Any,
-        "The authorities of the HTTP port's client certificates. Not a setting of Kafka.",
+        "Trust store with the CAs for the HTTP port's client certificates. Not a setting of Kafka.",
     ),
     with_default(
         "http.ssl.truststore.type",
         String,
         "JKS",
         Allowed::Any,
-        "PEM, PKCS12 or JKS; the file's content decides among them. Not a setting of Kafka.",
+        "PEM, PKCS12 or JKS; the format is detected from the file's content. Not a setting of Kafka.",
     ),
     nullable("http.ssl.truststore.password", Password, Allowed::Any, "Password of the HTTP port's trust store. Not a setting of Kafka."),
 ];
@@ -122,6 +122,7 @@ pub(super) const PROVIDERS: [ConfigDef; 1] = [with_default(
     List,
     "",
     Allowed::Any,
-    "Names of providers, whose placeholders in other values are replaced at the start. config.providers.NAME.class is Kafka's \
-     FileConfigProvider, DirectoryConfigProvider or EnvVarConfigProvider.",
+    "Names of config providers, whose placeholders in other values are replaced at startup. \
+     config.providers.NAME.class is Kafka's FileConfigProvider, DirectoryConfigProvider or \
+     EnvVarConfigProvider.",
 )];

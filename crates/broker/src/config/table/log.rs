@@ -29,10 +29,10 @@ pub(super) const STORAGE: [ConfigDef; 9] = [
         Long,
         "268435456",
         Allowed::AtLeast(0),
-        "Minimum free space on the volume of a data directory. Below it, in-sync replicas with space take over as leaders. \
-         Without one, producers are rejected with KAFKA_STORAGE_ERROR, \
-         while metadata, committed offsets and retention still work. Kafka writes until the disk is full, and then stops. \
-         By default at most a tenth of the smallest such volume. Not a setting of Kafka.",
+        "Minimum free space on the volume of a data directory. Below it, in-sync replicas with space take \
+         over as leaders. If there is no such replica, producers are rejected with KAFKA_STORAGE_ERROR, \
+         while metadata, committed offsets and retention still work. Kafka writes until the disk is full, \
+         and then stops. By default at most a tenth of the smallest such volume. Not a setting of Kafka.",
     ),
     with_default(
         "log.dir.stall.timeout.ms",
@@ -47,19 +47,20 @@ pub(super) const STORAGE: [ConfigDef; 9] = [
         Int,
         "10",
         Allowed::AtLeast(0),
-        "How many times longer than each other in-sync replica a replica may take to flush records. One that takes longer, and more \
-         than 20 ms, throughout log.dir.stall.timeout.ms leaves the ISR and the leadership, if min.insync.replicas and at least two \
-         replicas remain. 0: no limit. Not a setting of Kafka.",
+        "How many times slower than every other in-sync replica a replica may be at flushing records. A \
+         replica that exceeds this factor and 20 ms for all of log.dir.stall.timeout.ms leaves the ISR and \
+         gives up leadership, if min.insync.replicas and at least two replicas remain. 0: no limit. Not a \
+         setting of Kafka.",
     ),
     with_default(
         "metadata.log.stall.timeout.ms",
         Long,
         "10000",
         Allowed::AtLeast(1),
-        "How long a write of the metadata log may take. Then a node of a cluster resigns as the controller, is fenced, and closes \
-         the connections of clients until the write ends. If a partition in the same directory is stalled too, it closes them after a \
-         tenth of this time. \
-         Not a setting of Kafka.",
+        "Timeout for a write to the metadata log. After it, a node in a cluster resigns as the \
+         controller, is fenced, and closes client connections until the write completes. If a partition in \
+         the same directory is stalled too, the node closes them after a tenth of this time. Not a setting \
+         of Kafka.",
     ),
     dynamic(with_default(
         "flush.mode",
@@ -165,7 +166,8 @@ pub(super) const LOG: [ConfigDef; 21] = [
         List,
         "delete",
         Allowed::EachOf(&["delete", "compact"]),
-        "How old records are removed: delete, by age and size; compact, all but the last of each key.",
+        "How old records are removed: delete, by age and size; compact, keeping only the latest record \
+         for each key.",
     )),
     dynamic(with_default(
         "log.message.timestamp.type",
@@ -216,14 +218,16 @@ pub(super) const LOG: [ConfigDef; 21] = [
         Long,
         "9223372036854775807",
         Allowed::AtLeast(1),
-        "Records between two syncs. With flush.mode=sync, each record is synced before it is acknowledged.",
+        "Records between two fsyncs. With flush.mode=sync, every record is fsynced before it is \
+         acknowledged.",
     )),
     dynamic(
         nullable(
             "log.flush.interval.ms",
             Long,
             Allowed::AtLeast(0),
-            "Time between two syncs. With flush.mode=sync, each record is synced before it is acknowledged.",
+            "Time between two fsyncs. With flush.mode=sync, every record is fsynced before it is \
+             acknowledged.",
         )
         .synonyms(&[synonym("log.flush.scheduler.interval.ms", 1)]),
     ),

@@ -18,15 +18,16 @@ pub(super) const MIRRORS: [ConfigDef; 3] = [
         Int,
         "5000",
         Allowed::AtLeast(100),
-        "How often mirrors read the topics, settings, group offsets and ACLs of their sources. Records do not wait for it. Not a setting \
-         of Kafka.",
+        "How often mirrors read the topics, settings, group offsets and ACLs of their sources. Records \
+         are copied independently of this interval. Not a setting of Kafka.",
     ),
     with_default(
         "mirror.buffer.bytes",
         Int,
         "33554432",
         Allowed::AtLeast(1 << 20),
-        "Memory of this broker for records that its mirrors have fetched and not yet committed. It must exceed the longest batch of a \
-         source. One fetch asks for an eighth of it. Not a setting of Kafka.",
+        "Memory of this broker for records that its mirrors have fetched and not yet committed. It must \
+         exceed the largest batch of any source. One fetch asks for an eighth of it. Not a setting of \
+         Kafka.",
     ),
 ];

@@ -39,7 +39,7 @@ const fn with_default(
     ConfigDef::new(name, kind, Some(default), doc).allowed(allowed)
 }
 
-/// A setting whose default is null.
+/// Defines a setting whose default is null.
 const fn nullable(name: &'static str, kind: ConfigType, allowed: Allowed, doc: &'static str) -> ConfigDef {
     ConfigDef::new(name, kind, None, doc).allowed(allowed)
 }
@@ -49,7 +49,7 @@ const fn dynamic(def: ConfigDef) -> ConfigDef {
     def.update(UpdateMode::Dynamic)
 }
 
-/// Another name for a setting. Its unit is `factor` times as large.
+/// Defines another name for a setting. Its unit is `factor` times as large.
 const fn synonym(name: &'static str, factor: i64) -> Synonym {
     Synonym { name, factor }
 }
@@ -69,41 +69,49 @@ const NODE: [ConfigDef; 8] = [
         List,
         "broker,controller",
         Allowed::EachOf(&["broker", "controller"]),
-        "Roles of this node. Without broker it is a dedicated controller, which has no clients and no replicas. Roles do not decide who \
-         votes.",
+        "Roles of this node. Without broker it is a dedicated controller, which has no clients and no \
+         replicas. The roles do not determine which nodes are voters.",
     ),
     with_default(
         "controller.quorum.voters",
         List,
         "",
         Allowed::Any,
-        "The voters that found a new cluster, as id@host:port, the same on all of them. Later the metadata log says who votes. Without \
-         this setting and controller.quorum.bootstrap.servers, the node is its whole cluster.",
+        "The initial voters that bootstrap a new cluster, as id@host:port. The list must be the same on \
+         all of them. Afterwards, the metadata log determines the voters. Without this setting and \
+         controller.quorum.bootstrap.servers, the node runs as a single-node cluster.",
     ),
     with_default(
         "controller.quorum.bootstrap.servers",
         List,
         "",
         Allowed::Any,
-        "Nodes of an existing cluster, as host:port of their listeners for other nodes. This node joins it, without a vote. If the list \
-         has only its own listener, it founds a cluster alone.",
+        "Nodes of an existing cluster, as host:port of their controller listeners. This node joins that \
+         cluster as a non-voter. If the list has only this node's own listener, the node bootstraps a new \
+         cluster.",
     ),
     with_default(
         "controller.listener.names",
         List,
         "",
         Allowed::Any,
-        "The listener to which other nodes connect, for everything between nodes. Without one, a voter listens at its address in \
-         controller.quorum.voters, and another node on a free port. With controller.quorum.bootstrap.servers the default is CONTROLLER.",
+        "The listener to which other nodes connect, for all traffic between nodes. Without one, a voter \
+         listens at its address in controller.quorum.voters, and another node on a free port. With \
+         controller.quorum.bootstrap.servers the default is CONTROLLER.",
     ),
     nullable(
         "cluster.id",
         String,
         Allowed::Any,
-        "Id of a new cluster, in place of a random one. No other cluster may have it. An existing cluster keeps its id. Kafka takes it \
-         when a node is formatted.",
+        "Id of a new cluster, in place of a random one. No other cluster may have it. An existing cluster \
+         keeps its id. In Kafka, the id is given when a node is formatted.",
     ),
-    nullable("broker.rack", String, Allowed::Any, "Rack of this node. New replicas go to different racks first."),
+    nullable(
+        "broker.rack",
+        String,
+        Allowed::Any,
+        "Rack of this node. New replicas go to different racks first.",
+    ),
 ];
 
 const SESSIONS: [ConfigDef; 3] = [
@@ -112,14 +120,15 @@ const SESSIONS: [ConfigDef; 3] = [
         Int,
         "9000",
         Allowed::AtLeast(1_000),
-        "How long a broker may send no heartbeat. Then other brokers lead its partitions.",
+        "How long a broker may go without a heartbeat before other brokers take over the leadership of \
+         its partitions.",
     ),
     nullable(
         "broker.silence.timeout.ms",
         Int,
         Allowed::AtLeast(1_000),
-        "The same for a broker that sends nothing at all, as a frozen one does. By default 2000, or broker.session.timeout.ms if that \
-         is set.",
+        "Like broker.session.timeout.ms, for a broker that sends no traffic at all, such as a frozen one. \
+         By default 2000, or broker.session.timeout.ms if that is set.",
     ),
     with_default(
         "broker.heartbeat.interval.ms",
@@ -150,14 +159,14 @@ const REPLICATION: [ConfigDef; 4] = [
         Boolean,
         "true",
         Allowed::Any,
-        "Whether the first replica of a partition leads again once it is in sync, such as after a restart of its broker.",
+        "Whether leadership returns to a partition's preferred replica once it is in sync, such as after a restart of its broker.",
     ),
     with_default(
         "leader.imbalance.check.interval.seconds",
         Long,
         "300",
         Allowed::AtLeast(1),
-        "Interval at which the controller moves leadership to the first replicas.",
+        "Interval at which the controller moves leadership to the preferred replicas.",
     ),
 ];
 
@@ -188,8 +197,8 @@ const LISTENERS: [ConfigDef; 5] = [
         "inter.broker.listener.name",
         String,
         Allowed::Any,
-        "Kafka's listener between brokers. Norn replicates through the listener for other nodes, which must use SSL unless this one is \
-         PLAINTEXT.",
+        "Kafka's inter-broker listener. Norn replicates through the controller listener instead, which \
+         must use SSL unless this listener is PLAINTEXT.",
     ),
     with_default(
         "http.port",
@@ -276,7 +285,7 @@ const TOPICS: [ConfigDef; 8] = [
         Int,
         "1",
         Allowed::Between(1, 32_767),
-        "Default number of replicas of a new topic. By default the number of the cluster's founders, up to 3.",
+        "Default number of replicas of a new topic. By default the number of initial voters, up to 3.",
     ),
     with_default(
         "auto.create.topics.enable",
@@ -289,8 +298,8 @@ const TOPICS: [ConfigDef; 8] = [
         "create.topics",
         String,
         Allowed::Any,
-        "Topics that each start creates if they are missing, as NAME[:PARTITIONS[:REPLICAS[:POLICY]]] with commas between them. Needs a \
-         listener with the protocol PLAINTEXT. Not a setting of Kafka.",
+        "Topics to create at every startup if they are missing, as NAME[:PARTITIONS[:REPLICAS[:POLICY]]] \
+         with commas between them. Needs a listener with the protocol PLAINTEXT. Not a setting of Kafka.",
     ),
     with_default("delete.topic.enable", Boolean, "true", Allowed::Any, "Allow DeleteTopics."),
     with_default(
@@ -306,14 +315,15 @@ const TOPICS: [ConfigDef; 8] = [
         Int,
         "1",
         Allowed::AtLeast(1),
-        "Minimum number of in-sync replicas for producers with acks=all. By default 2 in a cluster with at least 3 founders.",
+        "Minimum number of in-sync replicas for producers with acks=all. By default 2 in a cluster with at least 3 initial voters.",
     )),
     dynamic(with_default(
         "unclean.leader.election.enable",
         Boolean,
         "false",
         Allowed::Any,
-        "Whether a replica that was not in sync may lead when no other is left; loses records.",
+        "Whether an out-of-sync replica may become leader when no in-sync replica is left. This loses \
+         records.",
     )),
 ];
 
@@ -358,14 +368,14 @@ const INTERNAL: [ConfigDef; 6] = [
         Long,
         "16777216",
         Allowed::Between(32_768, 1 << 30),
-        "Length of each file in a data directory's journal. They grow if the states of its logs need more than half.",
+        "Length of each file in a data directory's journal. The files grow if the state of the directory's logs needs more than half of a file.",
     )
     .hidden(),
     nullable(
         "internal.log.dir.open.files.max",
         Int,
         Allowed::AtLeast(2),
-        "Most segment files that a data directory keeps open, if that is less than the limit of open files allows.",
+        "Maximum number of segment files that a data directory keeps open, if this is below what the open-file limit allows.",
     )
     .hidden(),
     with_default(
@@ -381,7 +391,7 @@ const INTERNAL: [ConfigDef; 6] = [
         Short,
         "0",
         Allowed::Between(0, i16::MAX as i64 - 1),
-        "Epoch of a new transactional id, so that a test reaches the last one.",
+        "Initial producer epoch of a new transactional id, so that a test can reach the maximum epoch.",
     )
     .hidden(),
     with_default(
@@ -429,7 +439,7 @@ const AREAS: &[&[ConfigDef]] = &[
     &INTERNAL,
 ];
 
-/// Whether an invalid value of this setting is ignored with a warning, since version 0.2 or 0.3 started with it.
+/// Returns whether an invalid value of this setting is ignored with a warning, since version 0.2 or 0.3 started with it.
 pub(super) fn tolerates_invalid(name: &str) -> bool {
     group_protocols::tolerates_invalid(name) || tier::FORMERLY_IGNORED.contains(&name)
 }
@@ -463,12 +473,12 @@ static ALL: [ConfigDef; COUNT] = {
 /// All supported settings, as the controller validates their changes.
 pub const BROKER_CONFIGS: ConfigTable = ConfigTable { what: "broker", defs: &ALL };
 
-/// All supported settings.
+/// Returns all supported settings.
 pub fn settings() -> impl Iterator<Item = &'static ConfigDef> {
     ALL.iter()
 }
 
-/// The supported setting with this name.
+/// Returns the supported setting with this name.
 pub fn setting(name: &str) -> Option<&'static ConfigDef> {
     settings().find(|def| def.name == name)
 }

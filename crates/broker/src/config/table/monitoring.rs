@@ -10,6 +10,6 @@ pub(super) const METRICS: [ConfigDef; 1] = [with_default(
     Int,
     "1000",
     Allowed::AtLeast(0),
-    "Most topics, partitions or consumer groups that one metric names in its labels. The others are added up as (other). Not a setting \
-     of Kafka.",
+    "Maximum number of topics, partitions or consumer groups with their own series in one metric. The \
+     rest are summed under the label (other). Not a setting of Kafka.",
 )];

@@ -40,7 +40,7 @@ pub(super) const SASL: [ConfigDef; 14] = [
         Allowed::Any,
         "The first user, which is created with both SCRAM mechanisms if the cluster has never had one. Norn's own setting.",
     ),
-    nullable("sasl.bootstrap.password", Password, Allowed::Any, "The first password of sasl.bootstrap.user."),
+    nullable("sasl.bootstrap.password", Password, Allowed::Any, "The initial password of sasl.bootstrap.user."),
     nullable(
         "internal.bootstrap.users.jaas.config",
         Password,
@@ -60,7 +60,7 @@ pub(super) const SASL: [ConfigDef; 14] = [
         Long,
         "0",
         Allowed::Any,
-        "If positive, how long a login with SASL is valid. A client must repeat it in time, or its next request closes the connection.",
+        "If positive, the lifetime of a SASL session. A client must re-authenticate in time, or its next request closes the connection.",
     ),
     with_default(
         "connection.failed.authentication.delay.ms",
@@ -89,4 +89,5 @@ pub(super) const SASL: [ConfigDef; 14] = [
     .hidden(),
 ];
 
-const BETWEEN_NODES: &str = "Without effect: nodes prove who they are with certificates, never with SASL.";
+const BETWEEN_NODES: &str =
+    "Has no effect: nodes authenticate each other with certificates, never with SASL.";

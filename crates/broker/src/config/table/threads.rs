@@ -1,4 +1,4 @@
-//! The settings of threads. Their defaults follow the cores, so the table has none.
+//! The thread settings. Their defaults depend on the number of cores, so the table has no defaults for them.
 
 use norn_core::metadata::ConfigType::Int;
 use norn_core::metadata::{Allowed, ConfigDef};
@@ -18,15 +18,17 @@ pub(super) const THREADS: [ConfigDef; 5] = [
         "num.io.threads",
         Int,
         COUNT,
-        "Threads of each data directory for reads, and as many for syncs; writes get half as many. Also the batches that the node \
-         decompresses at once. The default is half of the cores, and at least 8.",
+        "Read threads per data directory. Each directory has as many fsync threads, and half as many \
+         write threads. Also the number of batches that the node decompresses concurrently. The default is \
+         half of the cores, and at least 8.",
     ),
     nullable(
         "num.replica.fetchers",
         Int,
         COUNT,
-        "Connections on which this broker sends records to each other one, each with a task at both ends. More than 16 count as 16. The \
-         default is half of num.network.threads, from 2 to 8. Below feature level 5 there is one.",
+        "Number of replication connections from this broker to each other broker, each with a task at \
+         both ends. More than 16 count as 16. The default is half of num.network.threads, from 2 to 8. \
+         Below feature level 5 there is one.",
     ),
     nullable(
         "num.recovery.threads.per.data.dir",
@@ -43,7 +45,8 @@ pub(super) const THREADS: [ConfigDef; 5] = [
     ),
 ];
 
-/// Whether this is a setting of threads. An invalid value of one is ignored: a file that starts version 0.2 must start this one.
+/// Returns whether this is a thread setting. Invalid values of these settings are ignored, so that a file that worked with
+/// version 0.2 still works.
 pub(in crate::config) fn is_count(name: &str) -> bool {
     THREADS.iter().any(|setting| setting.name == name)
 }

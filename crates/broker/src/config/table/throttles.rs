@@ -12,23 +12,24 @@ pub(super) const RATES: [ConfigDef; 3] = [
         Long,
         UNLIMITED,
         Allowed::AtLeast(0),
-        "Bytes a second that this broker sends to replicas outside the ISR, for the partitions that list it in \
-         leader.replication.throttled.replicas.",
+        "Maximum bytes per second that this broker sends to replicas outside the ISR, for the partitions \
+         that list it in leader.replication.throttled.replicas.",
     )),
     dynamic(with_default(
         FOLLOWER_RATE,
         Long,
         UNLIMITED,
         Allowed::AtLeast(0),
-        "Bytes a second that this broker receives for its replicas outside the ISR that are listed in \
-         follower.replication.throttled.replicas.",
+        "Maximum bytes per second that this broker receives for its replicas outside the ISR that are \
+         listed in follower.replication.throttled.replicas.",
     )),
     dynamic(with_default(
         MOVE_RATE,
         Long,
         UNLIMITED,
         Allowed::AtLeast(1),
-        "Bytes a second that this broker sends, and receives, for reassignments that Kafka's throttles do not cover. What \
-         producers add to those partitions comes on top. Not a setting of Kafka.",
+        "Maximum bytes per second that this broker sends, and receives, for reassignments that Kafka's \
+         throttles do not cover. New records produced to those partitions do not count towards the limit. \
+         Not a setting of Kafka.",
     )),
 ];

@@ -6,7 +6,7 @@ use norn_core::throttle::UNLIMITED;
 
 use super::{dynamic, nullable, with_default};
 
-/// A budget counts up to 4 GiB.
+/// The allowed buffer sizes. A `Budget` can track at most 4 GiB.
 const BUFFER_BYTES: Allowed = Allowed::Between(1024, u32::MAX as i64);
 
 /// Kafka's settings that versions up to 0.3, which had no tiered storage, accepted with any value.
@@ -21,8 +21,8 @@ pub(super) const FORMERLY_IGNORED: [&str; 7] = [
 ];
 
 pub(super) const STORE: [ConfigDef; 19] = [
-    dynamic(with_default("log.local.retention.bytes", Long, "-2", Allowed::AtLeast(-2), "Default of local.retention.bytes: how much of a tiered partition stays on the disks; -2 takes retention.bytes.")),
-    dynamic(with_default("log.local.retention.ms", Long, "-2", Allowed::AtLeast(-2), "Default of local.retention.ms: how long records of a tiered topic stay on the disks; -2 takes retention.ms.")),
+    dynamic(with_default("log.local.retention.bytes", Long, "-2", Allowed::AtLeast(-2), "Default of local.retention.bytes: how much of a tiered partition stays on the disks; -2 uses retention.bytes.")),
+    dynamic(with_default("log.local.retention.ms", Long, "-2", Allowed::AtLeast(-2), "Default of local.retention.ms: how long records of a tiered topic stay on the disks; -2 uses retention.ms.")),
     with_default(
         "remote.log.storage.system.enable",
         Boolean,
@@ -43,30 +43,30 @@ pub(super) const STORE: [ConfigDef; 19] = [
         Long,
         "60000",
         Allowed::Between(1, 3_600_000),
-        "How long one request to the object store may take, with its repetitions. A large one gets this time again for each \
-         32 MiB. Not a setting of Kafka.",
+        "Timeout for one request to the object store, including retries. A large request gets this time \
+         again for each 32 MiB. Not a setting of Kafka.",
     ),
     with_default(
         "remote.log.copy.interval.ms",
         Long,
         "900000",
         Allowed::AtLeast(1),
-        "How long records that do not fill an object wait for their copy to the object store. Not a setting of Kafka.",
+        "How long records that do not fill an object wait before they are uploaded to the object store. Not a setting of Kafka.",
     ),
     with_default(
         "remote.log.manager.task.interval.ms",
         Long,
         "30000",
         Allowed::AtLeast(1),
-        "Least time between two manifests of a tiered partition, unless remote.log.copy.interval.ms is shorter. Also the interval between \
-         checks of the object store.",
+        "Minimum time between two manifests of a tiered partition, unless remote.log.copy.interval.ms is \
+         shorter. Also the interval between checks of the object store.",
     ),
     nullable(
         "remote.log.delete.delay.ms",
         Long,
         Allowed::AtLeast(0),
-        "How long deleted records stay in the object store, from where `norn tier restore` brings them back. The default is a day, \
-         and 0 without remote.log.storage.url. Not a setting of Kafka.",
+        "How long deleted records stay in the object store, where `norn tier restore` can recover them. \
+         The default is a day, and 0 without remote.log.storage.url. Not a setting of Kafka.",
     ),
     with_default(
         "remote.log.delete.unfenced.enable",
@@ -81,43 +81,43 @@ pub(super) const STORE: [ConfigDef; 19] = [
         Long,
         "-1",
         Allowed::AtLeast(-1),
-        "How long tiered partitions reject records after a start of all brokers, while the object store has not answered; -1 is no \
-         limit. Not a setting of Kafka.",
+        "How long tiered partitions reject records after a restart of all brokers, while the object store \
+         has not responded; -1 is no limit. Not a setting of Kafka.",
     )),
     with_default(
         "remote.log.cache.bytes",
         Long,
         "268435456",
         Allowed::AtLeast(1024),
-        "Memory for what consumers read from the object store. Not a setting of Kafka.",
+        "Memory for caching the records that consumers read from the object store. Not a setting of Kafka.",
     ),
     with_default(
         "remote.log.copy.buffer.bytes",
         Long,
         "134217728",
         BUFFER_BYTES,
-        "Memory for records on their way to the object store. Not a setting of Kafka.",
+        "Memory for records that are being uploaded to the object store. Not a setting of Kafka.",
     ),
     dynamic(with_default(
         "remote.log.manager.copy.max.bytes.per.second",
         Long,
         UNLIMITED,
         Allowed::AtLeast(1),
-        "Bytes a second that this broker copies to the object store.",
+        "Maximum bytes per second that this broker copies to the object store.",
     )),
     dynamic(with_default(
         "remote.log.manager.fetch.max.bytes.per.second",
         Long,
         UNLIMITED,
         Allowed::AtLeast(1),
-        "Bytes of records a second that this broker reads from the object store.",
+        "Maximum record bytes per second that this broker reads from the object store.",
     )),
     dynamic(with_default(
         "follower.fetch.last.tiered.offset.enable",
         Boolean,
         "false",
         Allowed::Any,
-        "Whether a move of a tiered partition copies only the records that the object store lacks. All replicas then drop the others.",
+        "Whether a reassignment of a tiered partition copies only the records that are not yet in the object store. All replicas then delete their local copies of the older records.",
     )),
     with_default(
         "internal.remote.log.object.bytes",
@@ -140,7 +140,7 @@ pub(super) const STORE: [ConfigDef; 19] = [
         Long,
         "86400000",
         Allowed::AtLeast(1),
-        "Interval between a leader's searches for objects that no manifest names.",
+        "Interval between a leader's scans for orphaned objects, which no manifest references.",
     )
     .hidden(),
     with_default(

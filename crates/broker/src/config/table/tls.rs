@@ -12,19 +12,19 @@ pub(super) const STORES: [ConfigDef; 14] = [
         Allowed::Any,
         "File with the private key and its certificates: PEM, PKCS12 or JKS. A change of its content takes effect within 5 s.",
     ),
-    with_default("ssl.keystore.type", String, "JKS", Allowed::Any, "PEM, PKCS12 or JKS. The content of the file decides among them."),
+    with_default("ssl.keystore.type", String, "JKS", Allowed::Any, "PEM, PKCS12 or JKS. The format is detected from the file's content."),
     nullable("ssl.keystore.password", Password, Allowed::Any, "Password of the key store."),
-    nullable("ssl.key.password", Password, Allowed::Any, "Password of the private key, if it is not that of the key store."),
+    nullable("ssl.key.password", Password, Allowed::Any, "Password of the private key, if it differs from the key store's password."),
     nullable("ssl.keystore.key", Password, Allowed::Any, "The private key as PEM, in place of ssl.keystore.location."),
     nullable("ssl.keystore.certificate.chain", Password, Allowed::Any, "The certificates of ssl.keystore.key as PEM."),
     nullable(
         "ssl.truststore.location",
         String,
         Allowed::Any,
-        "File with the trusted certificates: PEM, PKCS12 or JKS. Without one, a listener for clients trusts those of the system. A \
-         change of its content takes effect within 5 s.",
+        "File with the trusted certificates: PEM, PKCS12 or JKS. Without one, a client listener trusts \
+         the system's CAs. A change of its content takes effect within 5 s.",
     ),
-    with_default("ssl.truststore.type", String, "JKS", Allowed::Any, "PEM, PKCS12 or JKS. The content of the file decides among them."),
+    with_default("ssl.truststore.type", String, "JKS", Allowed::Any, "PEM, PKCS12 or JKS. The format is detected from the file's content."),
     nullable("ssl.truststore.password", Password, Allowed::Any, "Password of the trust store."),
     nullable(
         "ssl.truststore.certificates",
@@ -68,8 +68,8 @@ pub(super) const HANDSHAKES: [ConfigDef; 5] = [
         String,
         "none",
         Allowed::Any,
-        "Whether clients present certificates: required, requested or none. As in Kafka, a SASL_SSL listener heeds it only with the \
-         prefix listener.name.NAME. Other nodes always present one.",
+        "Whether clients present certificates: required, requested or none. As in Kafka, a SASL_SSL \
+         listener applies it only with the prefix listener.name.NAME. Other nodes always present one.",
     ),
     with_default(
         "ssl.principal.mapping.rules",
@@ -91,7 +91,7 @@ pub(super) const HANDSHAKES: [ConfigDef; 5] = [
         String,
         "https",
         Allowed::Any,
-        "With https, the certificate of another node must name the host at which it is dialed. Empty: any host.",
+        "With https, another node's certificate must match the host name used to connect to it. Empty disables host name verification.",
     ),
 ];
 
@@ -116,8 +116,8 @@ pub(super) const PEERS: [ConfigDef; 3] = [
         Boolean,
         "false",
         Allowed::Any,
-        "Whether nodes also connect without TLS, while a running cluster is secured. The port is not protected meanwhile. Not a setting \
-         of Kafka.",
+        "Whether nodes also connect without TLS, for enabling TLS in a running cluster. The peer port is \
+         not protected while this is set. Not a setting of Kafka.",
     ),
 ];
 
@@ -151,6 +151,6 @@ pub(super) const JAVA: [ConfigDef; 7] = [
         "ssl.secure.random.implementation",
         String,
         Allowed::Any,
-        "Only Java's built-in generators are accepted. Norn uses that of the kernel.",
+        "Only Java's built-in generators are accepted. Norn uses the kernel's generator.",
     ),
 ];

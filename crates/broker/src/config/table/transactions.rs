@@ -15,8 +15,8 @@ pub(super) const TRANSACTIONS: [ConfigDef; 12] = [
         Int,
         "900000",
         Allowed::AtLeast(1),
-        "Longest transaction.timeout.ms that a producer may ask for. A partition's leader aborts a transaction that is open for longer, \
-         if no coordinator has it.",
+        "Longest transaction.timeout.ms that a producer may ask for. A partition's leader aborts a \
+         transaction that is open for longer, if no coordinator knows the transaction.",
     ),
     with_default(
         "transactional.id.expiration.ms",
@@ -73,8 +73,8 @@ pub(super) const TRANSACTIONS: [ConfigDef; 12] = [
         "Whether a leader asks the coordinator before it accepts the first batch of a transaction.",
     )
     .without_effect("leaders always ask, since transactions could hang otherwise"),
-    with_default("add.partitions.to.txn.retry.backoff.ms", Int, "20", Allowed::AtLeast(1), "Pause before a partition is added again.")
+    with_default("add.partitions.to.txn.retry.backoff.ms", Int, "20", Allowed::AtLeast(1), "Backoff before AddPartitionsToTxn is retried.")
         .without_effect(NO_BACKOFF),
-    with_default("add.partitions.to.txn.retry.backoff.max.ms", Int, "100", Allowed::AtLeast(0), "Longest time of these attempts.")
+    with_default("add.partitions.to.txn.retry.backoff.max.ms", Int, "100", Allowed::AtLeast(0), "Maximum total time for retrying AddPartitionsToTxn.")
         .without_effect(NO_BACKOFF),
 ];

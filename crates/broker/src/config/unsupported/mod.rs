@@ -1,6 +1,6 @@
 //! Settings of Kafka 4 that Norn does not support, with Kafka's defaults and the reasons.
 //!
-//! A configuration may state the default. Another value is ignored with a warning, or it is an error if ignoring it would
+//! A configuration may set the default value. Another value is ignored with a warning, or it is an error if ignoring it would
 //! make the broker less safe than requested. The names are those of `KafkaConfig` in Kafka 4.3.
 
 pub(super) mod names;
@@ -14,13 +14,13 @@ use names::UNSUPPORTED;
 #[derive(Debug)]
 pub(super) struct UnsupportedGroup {
     pub reason: &'static str,
-    /// Whether a value other than Kafka's default prevents the start.
+    /// Whether a value other than Kafka's default prevents startup.
     pub is_error: bool,
     /// Each setting with Kafka's type and default. `None` is null.
     pub names: &'static [(&'static str, ConfigType, Option<&'static str>)],
 }
 
-/// Settings for which Norn's behaviour corresponds to another value than Kafka's default.
+/// The settings for which Norn behaves as if they had a value other than Kafka's default.
 const OWN_VALUES: &[(&str, Option<&str>)] = &[
     ("controller.quorum.append.linger.ms", Some("0")),
     ("group.consumer.assignment.interval.ms", Some("0")),
@@ -68,7 +68,7 @@ const PREFIXES: &[(&str, bool, &str)] = &[
         "Norn keeps the metadata of tiered storage in its quorum and in the object store",
     ),
     // These reach this table only as dynamic changes.
-    ("rsm.config.", false, "Norn reads the options of the object store only at its start"),
+    ("rsm.config.", false, "Norn reads the options of the object store only at startup"),
 ];
 
 /// Settings that Kafka removed before or in version 4, with a reason or a replacement. A name that ends in a dot is a
@@ -109,7 +109,7 @@ const REMOVED: &[(&str, &str)] = &[
 pub(super) struct Unsupported {
     /// Kafka's default.
     pub default: &'static str,
-    /// Whether another value prevents the start.
+    /// Whether another value prevents startup.
     pub is_error: bool,
     pub reason: &'static str,
 }
@@ -127,18 +127,18 @@ pub(super) fn unsupported(name: &str) -> Option<Unsupported> {
     })
 }
 
-/// Whether a value of the unsupported setting `name` is not its default, but asks for nothing that Norn lacks.
+/// Returns whether a non-default value of the unsupported setting `name` only selects behaviour that Norn has built in.
 pub(super) fn is_built_in(name: &str, value: &str) -> bool {
     security::BUILT_IN.iter().any(|(known, values)| *known == name && values.contains(&value))
 }
 
-/// Why Kafka 4 no longer has the setting `name`.
+/// Returns why Kafka 4 no longer has the setting `name`.
 pub(super) fn removed(name: &str) -> Option<&'static str> {
     let matches = |known: &str| if known.ends_with('.') { name.starts_with(known) } else { name == known };
     REMOVED.iter().find(|(known, _)| matches(known)).map(|(_, reason)| *reason)
 }
 
-/// The names of all unsupported settings, except those with prefixes.
+/// Returns the names of all unsupported settings, except those with prefixes.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     UNSUPPORTED.iter().flat_map(|group| group.names.iter().map(|(name, ..)| *name))
 }
@@ -153,7 +153,7 @@ pub(super) struct FixedSetting {
     pub reason: &'static str,
 }
 
-/// The unsupported settings that Kafka's DescribeConfigs lists. `threads` is the size of the node's thread pool.
+/// Returns the unsupported settings that Kafka's DescribeConfigs lists. `threads` is the size of the node's thread pool.
 pub(super) fn fixed_settings(threads: usize) -> impl Iterator<Item = FixedSetting> {
     let of_group = move |group: &'static UnsupportedGroup| {
         group.names.iter().map(move |(name, kind, default)| {
@@ -166,8 +166,8 @@ pub(super) fn fixed_settings(threads: usize) -> impl Iterator<Item = FixedSettin
     UNSUPPORTED.iter().flat_map(of_group).filter(|setting| !NOT_DESCRIBED.contains(&setting.name))
 }
 
-/// Whether an unsupported setting may have `value`: Kafka's default, or the value that DescribeConfigs lists. The error is
-/// the reason why not. `None` if the setting is not in the table of unsupported ones.
+/// Returns whether an unsupported setting may have `value`: Kafka's default, or the value that DescribeConfigs lists. The error
+/// is the reason why not. Returns `None` if the setting is not in the table of unsupported ones.
 pub(super) fn check_value(name: &str, value: &str) -> Option<Result<(), &'static str>> {
     let setting = unsupported(name)?;
     let own_value = OWN_VALUES.iter().find(|(known, _)| *known == name).and_then(|(_, value)| *value);
@@ -176,7 +176,7 @@ pub(super) fn check_value(name: &str, value: &str) -> Option<Result<(), &'static
     Some(if changes_nothing { Ok(()) } else { Err(setting.reason) })
 }
 
-/// Whether two values are equal. Lists may contain blanks, and their order does not matter.
+/// Returns whether two values are equal. Lists may contain blanks, and their order does not matter.
 pub(super) fn same_value(value: &str, default: &str) -> bool {
     let sorted = |text| {
         let mut items = list(text);

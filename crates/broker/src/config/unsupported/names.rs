@@ -136,7 +136,7 @@ const THREADS: UnsupportedGroup = UnsupportedGroup {
 };
 
 const REPLICATION: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn replicates in its own way, which has no such setting",
+    reason: "Norn has its own replication protocol, which has no such setting",
     is_error: false,
     names: &[
         ("controlled.shutdown.enable", Boolean, Some("true")),

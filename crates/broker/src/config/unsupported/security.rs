@@ -4,7 +4,7 @@ use norn_core::metadata::ConfigType::{Boolean, Class, Double, Int, List, Long, P
 
 use super::UnsupportedGroup;
 
-/// Values beside the defaults that ask for nothing but what Norn does: Kafka's own classes, and the usual name of the service.
+/// The non-default values that only select behaviour that Norn already has: Kafka's built-in classes, and the usual service name.
 pub(super) const BUILT_IN: &[(&str, &[&str])] = &[
     (
         "sasl.client.callback.handler.class",
@@ -43,7 +43,7 @@ pub(super) const BUILT_IN: &[(&str, &[&str])] = &[
 ];
 
 pub(super) const CLASSES: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn runs no Java classes for security, and accepts only the names of Kafka's own",
+    reason: "Norn runs no Java classes for security, and accepts only the names of Kafka's built-in classes",
     is_error: true,
     names: &[
         (
@@ -87,9 +87,9 @@ pub(super) const TOKEN_KEY: UnsupportedGroup = UnsupportedGroup {
     names: &[("delegation.token.secret.key", Password, None)],
 };
 
-/// How a broker of Kafka gets its own credentials. They admit nobody, so ignoring them is safe.
+/// The settings with which a Kafka broker obtains its own credentials. They grant access to nobody, so ignoring them is safe.
 pub(super) const OWN_LOGIN: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn's nodes know each other by certificates, and never log in with SASL",
+    reason: "Norn's nodes authenticate each other with certificates, and never log in with SASL",
     is_error: false,
     names: &[
         ("sasl.login.connect.timeout.ms", Int, None),

@@ -32,7 +32,7 @@ const COMMANDS: [(&str, &[&str]); 4] = [
     ("KAFKA_CONTROLLER_QUORUM_VOTERS_COMMAND", &[VOTERS]),
 ];
 
-/// Whether the variables were written for this image.
+/// Returns whether the variables were written for this image.
 pub(super) fn is_used(translation: &Translation<'_>) -> bool {
     translation.variables.keys().any(|var| var.starts_with(PREFIX))
 }
@@ -40,7 +40,7 @@ pub(super) fn is_used(translation: &Translation<'_>) -> bool {
 pub(super) fn add_all(translation: &mut Translation<'_>) -> Result<(), String> {
     add_cluster(translation)?;
     let values = translation.values();
-    // The image's defaults for security would surprise where another source has chosen the listeners.
+    // Apply the image's security defaults only if the image's variables also define the listeners.
     let has_defaults =
         is_used(translation) && values.stated("listeners").is_some_and(|stated| stated.source.is_of_image());
     let listeners = values.value("listeners").and_then(parse_list).unwrap_or_default();
@@ -109,7 +109,7 @@ fn add_tls(translation: &mut Translation<'_>, listeners: &[String]) -> Result<()
     Ok(())
 }
 
-/// The image's stores have fixed names.
+/// Finds the key store and the trust store under the image's fixed file names.
 fn find_stores(translation: &mut Translation<'_>) -> Result<(), String> {
     let directories = match translation.get("KAFKA_CERTS_DIR")? {
         Some(directory) => vec![directory],
@@ -137,7 +137,7 @@ fn find_stores(translation: &mut Translation<'_>) -> Result<(), String> {
             .fill(KEY_STORE, find(translation, &directories, "kafka.keystore.jks")?.map(|(path, _)| path));
     }
 
-    // Without a trust store, a certificate of any public authority would pass as that of a client.
+    // Without a trust store, a certificate from any public CA would be accepted as a client certificate.
     let has = |names: [&str; 2]| {
         names.iter().any(|name| translation.layers.iter().any(|layer| layer.key.ends_with(name)))
     };
@@ -152,7 +152,7 @@ fn find_stores(translation: &mut Translation<'_>) -> Result<(), String> {
     }
 }
 
-/// The path and the content of `file` in the first directory that has it.
+/// Returns the path and the content of `file` in the first directory that has it.
 fn find(
     translation: &Translation<'_>,
     directories: &[Given],
@@ -169,7 +169,8 @@ fn find(
     Ok(None)
 }
 
-/// The image gives its users to PLAIN, and stores them for SCRAM when it formats a node.
+/// Adds the users from the image's variables. The image configures them for PLAIN, and stores them for SCRAM when it formats a
+/// node.
 fn add_users(translation: &mut Translation<'_>) -> Result<(), String> {
     let (users, passwords) =
         match (translation.get("KAFKA_CLIENT_USERS")?, translation.get("KAFKA_CLIENT_PASSWORDS")?) {
@@ -198,7 +199,7 @@ fn add_users(translation: &mut Translation<'_>) -> Result<(), String> {
         translation.fill(FIRST_PASSWORD, passwords.with(secrets[0]));
     }
 
-    // Without SCRAM the list is empty, since PLAIN would go on accepting a stored password after the variable has changed.
+    // Without SCRAM the list is empty, since PLAIN would keep accepting a stored password after the variable has changed.
     translation.fill(
         MORE_USERS,
         passwords.with(if has_scram { plain_module(&names, &secrets) } else { String::new() }),

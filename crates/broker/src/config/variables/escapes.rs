@@ -1,8 +1,9 @@
-//! Backslashes in the variables of Kafka's images. The images write each value into a properties file, so Java joins its lines and
-//! undoes its escapes.
+//! Handles backslashes in the variables of Kafka's images. The images write each value into a properties file, so Java joins
+//! continued lines and resolves escapes.
 //!
-//! Java also drops a backslash that escapes nothing, which would widen a pattern. Such a value is meant literally. So is a secret,
-//! since nothing tells its two readings apart, and clients and key stores may depend on the literal one.
+//! Java also drops a backslash that escapes nothing, which would change a pattern to match more. Norn takes such a value
+//! literally. Secrets are always taken literally, because the intended reading cannot be detected, and clients and key stores may
+//! depend on the literal value.
 
 use crate::config::file::{join_lines, unescape};
 use crate::config::jaas::parse_modules;
@@ -15,7 +16,7 @@ const ESCAPED: &str = "\\ =:#!u";
 /// The escaped characters in a list of principals. A certificate's subject has its own escapes for the others (RFC 2253).
 const ESCAPED_IN_PRINCIPALS: &str = "\\:!u";
 
-/// The value of the setting `name`, for a variable with this text.
+/// Returns the value of the setting `name`, for a variable with this text.
 pub(super) fn value_of(name: &str, text: &str) -> String {
     if is_secret(name) || (name.ends_with(JAAS_CONFIG) && is_literal_jaas(text)) {
         return text.to_owned();
@@ -26,7 +27,7 @@ pub(super) fn value_of(name: &str, text: &str) -> String {
     let is_literal = if name.ends_with(JAAS_CONFIG) {
         parse_modules(&unescaped).is_err()
     } else if matches!(name, "log.dirs" | "log.dir") {
-        // With another path, a node that has run would start empty.
+        // Keep the path literal. If it changed, a node with existing data would start with an empty directory.
         true
     } else if principals::SETTINGS.contains(&name) && !joined.contains(r"User\:") {
         has_lone_backslash(&joined, ESCAPED_IN_PRINCIPALS)
@@ -40,7 +41,7 @@ pub(super) fn value_of(name: &str, text: &str) -> String {
     }
 }
 
-/// A warning if the variable `var` makes sense both literally and with escapes. It does not show the value.
+/// Returns a warning if the variable `var` makes sense both literally and with escapes. It does not show the value.
 pub(super) fn warning(var: &str, name: &str, text: &str) -> Option<String> {
     let joined = join_lines(text);
     let is_valid_jaas = name.ends_with(JAAS_CONFIG) && parse_modules(&joined).is_ok();
@@ -57,7 +58,7 @@ pub(super) fn warning(var: &str, name: &str, text: &str) -> Option<String> {
     Some(format!("{var} {reading}: to state the value literally, use {}", env_of_property(name)))
 }
 
-/// Whether the setting is a password, a pattern, or a list of certificates' subjects.
+/// Returns whether the setting is a password, a pattern, or a list of certificates' subjects.
 fn may_contain_backslash(name: &str) -> bool {
     principals::SETTINGS.contains(&name)
         || is_secret(name)
@@ -65,7 +66,7 @@ fn may_contain_backslash(name: &str) -> bool {
         || name.ends_with(".rules")
 }
 
-/// Whether a JAAS entry is valid as it stands, with backslashes only within its values.
+/// Returns whether a JAAS entry is valid as it stands, with backslashes only within its values.
 fn is_literal_jaas(text: &str) -> bool {
     let Ok(modules) = parse_modules(text) else { return false };
     let is_continued = text.lines().any(|line| line.ends_with('\\'));
@@ -77,7 +78,7 @@ fn is_secret(name: &str) -> bool {
     name.starts_with(OPTION_PREFIX) || name.ends_with(".password") || name.ends_with(".secret")
 }
 
-/// Whether a backslash precedes anything but the `escaped` characters.
+/// Returns whether a backslash precedes anything but the `escaped` characters.
 fn has_lone_backslash(text: &str, escaped: &str) -> bool {
     let mut is_escaped = false;
     for character in text.chars() {

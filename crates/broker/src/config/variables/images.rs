@@ -41,7 +41,7 @@ pub fn with_image_variables(
     add_stores(&mut translation)?;
     add_listeners(&mut translation);
     bitnami::add_all(&mut translation)?;
-    // Other programs use this name too, so it counts only beside Kafka's variables.
+    // Other programs use `CLUSTER_ID` too, so it applies only if a Kafka image variable is also set.
     if translation.layers.iter().any(|layer| layer.source.is_of_image()) {
         translation.fill(CLUSTER_ID, translation.get("CLUSTER_ID")?);
     }
@@ -51,7 +51,7 @@ pub fn with_image_variables(
     Ok(translation.layers)
 }
 
-/// The setting of Norn or Kafka that a variable spells: `_` is a dot, `__` an underscore, and `___` a dash.
+/// Returns the setting of Norn or Kafka that a variable spells: `_` is a dot, `__` an underscore, and `___` a dash.
 pub(super) fn name_of(var: &str) -> Option<String> {
     let rest = var.strip_prefix(bitnami::PREFIX).or_else(|| var.strip_prefix("KAFKA_"))?;
     let name = rest.to_ascii_lowercase().replace('_', ".").replace("...", "-").replace("..", "_");
@@ -100,7 +100,7 @@ fn add_settings(translation: &mut Translation<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether the file sets a synonym that outranks `name`. The images write their variables into the file, where
+/// Returns whether the file sets a synonym that outranks `name`. The images write their variables into the file, where
 /// `log.retention.ms` outranks `log.retention.hours`, and `log.dirs` outranks `log.dir`.
 fn yields_to_file(layers: &[Layer], name: &str) -> bool {
     let is_in_file = |key: &str| {
@@ -131,7 +131,7 @@ fn add_stores(translation: &mut Translation<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Without listeners, the images open the advertised ones on all interfaces.
+/// Derives `listeners` from the advertised listeners if it is unset. As in the images, they bind all interfaces.
 fn add_listeners(translation: &mut Translation<'_>) {
     if translation.is_set("listeners") {
         return;

@@ -4,7 +4,7 @@
 use super::protection::{Node, Target};
 use crate::config::source::env_of_property;
 
-/// The errors for the options in the variable `var`.
+/// Returns the errors for the options in the variable `var`.
 pub(super) fn errors(node: &Node<'_>, var: &str, options: &str) -> Vec<String> {
     let target = node.target(None);
     let error = |option: &str| {
@@ -19,7 +19,7 @@ pub(super) fn errors(node: &Node<'_>, var: &str, options: &str) -> Vec<String> {
     options.split_whitespace().filter_map(error).collect()
 }
 
-/// The setting that does what the system property asks for, if the node lacks it.
+/// Returns the setting that does what the system property asks for, if the node lacks it.
 fn missing_setting(target: &Target, property: &str, value: &str) -> Option<&'static str> {
     let name = match property {
         "com.sun.net.ssl.checkRevocation" if value.eq_ignore_ascii_case("true") => "ssl.crl.location",

@@ -60,7 +60,7 @@ pub fn review_variables(
     let mut errors = vec![];
     let mut others = vec![];
     for (var, (name, value)) in unread.iter().filter(|(var, (name, _))| !has_effect(config, var, name)) {
-        // The file that a misspelt `NORN_CONFIG` names may ask for anything.
+        // A misspelt `NORN_CONFIG` is an error, because the ignored file may contain any security setting.
         let is_lost_file = name == "config" && var.to_ascii_uppercase().contains("NORN_");
         if name == "opts" {
             errors.extend(java::errors(&node, var, value));
@@ -129,11 +129,11 @@ pub fn review_overridden(config: &Config, layers: &[Layer]) -> Result<Vec<String
     }
 }
 
-/// Whether the configuration has a value from the variable, which stands for the setting `name`.
+/// Returns whether the configuration has a value from the variable, which stands for the setting `name`.
 fn has_effect(config: &Config, var: &str, name: &str) -> bool {
     let source = Source::Env { var: var.to_owned() };
     let values = config.values();
-    // The settings of providers have done their work before the configuration is built.
+    // Provider settings are applied and removed before the configuration is built, so they are not among its values.
     let is_of_provider = source.is_of_image() && name.starts_with("config.providers.");
     let yields_to_synonym = values.stated(name).is_some() && !values.effective().contains_key(name);
     is_of_provider
@@ -142,7 +142,8 @@ fn has_effect(config: &Config, var: &str, name: &str) -> bool {
             && values.all_stated().any(|(_, used)| used.source == source))
 }
 
-/// The setting that a variable stands for, unless it is a correctly spelt `NORN_*` variable or belongs to another program.
+/// Returns the setting that a variable stands for, unless it is a correctly spelt `NORN_*` variable or belongs to another
+/// program.
 fn setting_of(var: &str) -> Option<String> {
     if var.starts_with("NORN_") {
         return None;
@@ -161,7 +162,8 @@ fn setting_of(var: &str) -> Option<String> {
         return Some(format!("listener.name.{listener}.ssl.client.auth"));
     }
 
-    // `ssl.` is no misspelling of `sasl.`. Ignoring such a name opens nothing, since a listener's protocol decides about logins.
+    // Do not treat `ssl.` as a misspelling of `sasl.`. Ignoring such a name is safe, because the listener's protocol determines
+    // whether clients must authenticate.
     let is_other_family = |known: &str| name.starts_with("ssl.") && known.starts_with("sasl.");
     let is_meant = |known: &&str| {
         (is_for_security(known) || *known == "listeners")

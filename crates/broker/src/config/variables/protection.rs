@@ -1,4 +1,4 @@
-//! Decides whether a node has the protection that a setting outside its configuration asks for.
+//! Decides whether a node already has the security that an ignored or overridden setting requests.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::config::{quorum, Config, Values};
 
 const PROTOCOL_MAP: &str = "listener.security.protocol.map";
 
-/// A node, and the settings in its unread variables.
+/// A node's configuration, and the settings from the variables that it did not use.
 pub(super) struct Node<'a> {
     config: &'a Config,
     unread: BTreeMap<&'a str, &'a str>,
@@ -29,7 +29,7 @@ impl<'a> Node<'a> {
         Node { config, unread }
     }
 
-    /// Whether the setting asks for no protection that the node lacks.
+    /// Returns whether the node already provides all the security that the setting requests.
     pub fn gives(&self, name: &str, value: &str) -> bool {
         let never = scoped::endings(name).chain([name]).find_map(|name| Some((name, unsupported(name)?)));
         if let Some((name, unsupported)) = never {
@@ -63,7 +63,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// Whether there are secured listeners, and each has the protection by settings of its own.
+    /// Returns whether there are secured listeners, and each has the protection by settings of its own.
     fn each_listener_gives(&self, name: &str, value: &str) -> bool {
         let is_secured = |listener: &&Listener| self.protocol(listener) != SecurityProtocol::Plaintext;
         let secured: Vec<_> = self.config.listeners.iter().filter(is_secured).collect();
@@ -72,7 +72,7 @@ impl<'a> Node<'a> {
         !secured.is_empty() && secured.iter().all(gives)
     }
 
-    /// The target of a setting for one scope, or else for all listeners.
+    /// Returns the target of a setting for one scope, or else for all listeners.
     pub fn target(&self, scope: Option<Scope>) -> Target {
         let config = self.config;
         let values = self.config.values();
@@ -110,7 +110,7 @@ impl<'a> Node<'a> {
         self.config.values().protocol_of(&listener.name).unwrap_or(SecurityProtocol::Plaintext)
     }
 
-    /// The protocol that the variables give to a listener's name.
+    /// Returns the protocol that the variables give to a listener's name.
     fn asked_of(&self, name: &str) -> Option<SecurityProtocol> {
         let entries = list(self.unread.get(PROTOCOL_MAP).copied().unwrap_or_default());
         let mut map = entries.into_iter().filter_map(parse_protocol_map).flatten();
@@ -118,7 +118,8 @@ impl<'a> Node<'a> {
         mapped.or_else(|| self.config.values().protocol_of(name)).or_else(|| SecurityProtocol::parse(name))
     }
 
-    /// Nodes admit each other by certificates, which stand in for a login.
+    /// Returns whether the listener is at least as secure as the protocol `asked`. On the peer port, certificates replace SASL
+    /// authentication.
     fn protects(&self, listener: &Listener, asked: SecurityProtocol) -> bool {
         let given = self.protocol(listener);
         if self.peer_port() == Some(listener) {
@@ -131,8 +132,8 @@ impl<'a> Node<'a> {
         self.peer_port().zip(asked).is_none_or(|(listener, asked)| self.protects(listener, asked))
     }
 
-    /// Compares `NAME://host:port` with the node's listener of this name or at this port. Without such a one, all those for clients
-    /// stand in for it.
+    /// Returns whether the node's listener with the name or port of `entry` (`NAME://host:port`) is as secure as requested. If no
+    /// listener matches, all client listeners are checked instead.
     fn gives_listener(&self, entry: &str) -> bool {
         let name = entry.split(':').next().unwrap_or_default();
         let Some(asked) = self.asked_of(name) else { return true };
@@ -156,7 +157,8 @@ impl Target {
         self.values.value(name).is_some_and(|value| !value.is_empty())
     }
 
-    /// Whether the setting asks for no protection that these listeners lack. Their keys and users may be others than it names.
+    /// Returns whether these listeners already provide all the security that the setting requests. Their keys and users may
+    /// differ from those in the setting.
     pub fn gives(&self, name: &str, asked: &str) -> bool {
         let given = self.values.value(name).unwrap_or_default();
         let is = |word: &str| asked.eq_ignore_ascii_case(word);
@@ -202,13 +204,13 @@ impl Target {
                 let given = self.values.number(name).unwrap_or(0);
                 !asked.parse::<i64>().is_ok_and(|asked| asked > 0 && !(1..=asked).contains(&given))
             }
-            // Other rules give other names, for which no ACL denies anything.
+            // Different rules produce different user names, which existing deny ACLs would not match.
             "ssl.principal.mapping.rules" => !self.has_tls || self.values.stated(name).is_some(),
             _ => true,
         }
     }
 
-    /// Whether clients are asked for no certificates, so that no trust store is used.
+    /// Returns whether clients are asked for no certificates, so that no trust store is used.
     pub fn needs_no_trust_store(&self) -> bool {
         !self.values.changes_any(&["ssl.client.auth"])
     }

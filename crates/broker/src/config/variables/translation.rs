@@ -23,12 +23,12 @@ impl Given {
         Given { source: Source::Env { var: var.to_owned() }, value: value.into() }
     }
 
-    /// A value that an image has without any variable.
+    /// Returns a value that an image has without any variable.
     pub fn by_default(value: impl Into<String>) -> Given {
         Given { source: Source::Default, value: value.into() }
     }
 
-    /// Another value from the same origin.
+    /// Returns another value with the same source.
     pub fn with(&self, value: impl Into<String>) -> Given {
         Given { source: self.source.clone(), value: value.into() }
     }
@@ -42,7 +42,7 @@ pub(super) struct Translation<'a> {
 }
 
 impl Translation<'_> {
-    /// The value of a variable, unless it is empty. With `_FILE` at its end, a variable names a file with the value.
+    /// Returns the value of a variable, unless it is empty. With `_FILE` at its end, a variable names a file with the value.
     pub fn get(&self, var: &str) -> Result<Option<Given>, String> {
         let plain = |var: &str| {
             let given = Given::by(var, self.variables.get(var)?.trim_ascii());
@@ -61,7 +61,7 @@ impl Translation<'_> {
         }
     }
 
-    /// The text of a file. The error lacks the path, since a password is often given in place of the name of its file.
+    /// Returns the text of a file. The error lacks the path, since a password is often given in place of the name of its file.
     pub fn content(&self, path: &Given) -> Result<Given, String> {
         match (self.read)(Path::new(&path.value)).and_then(|content| Ok(text::decode(&content)?)) {
             Ok(text) => Ok(path.with(text.trim_ascii())),
@@ -83,7 +83,7 @@ impl Translation<'_> {
         }
     }
 
-    /// The valid settings so far. The others are reported when the configuration is built.
+    /// Returns the valid settings so far. The others are reported when the configuration is built.
     pub fn values(&self) -> Values {
         Values::from_layers(self.layers.clone()).0
     }

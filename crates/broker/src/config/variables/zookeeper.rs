@@ -1,4 +1,4 @@
-//! Settings from the time of ZooKeeper that a node cannot simply ignore: its address, the limit of timestamps, and ZooKeeper itself.
+//! Handles ZooKeeper-era settings that a node cannot simply ignore: its address, the timestamp limit, and `zookeeper.connect`.
 
 use super::translation::{Given, Translation};
 use crate::config::identity::node_id;
@@ -50,7 +50,8 @@ fn add_address(
     Ok(())
 }
 
-/// A single broker can do without ZooKeeper. Several would each become a cluster of its own, and clients would spread over those.
+/// Rejects a ZooKeeper configuration that suggests several brokers. A single broker can run without ZooKeeper, but several would
+/// each form a separate cluster, and clients would be split between them.
 pub(super) fn check_alone(translation: &Translation<'_>) -> Result<(), String> {
     let plain = translation.get("KAFKA_ZOOKEEPER_CONNECT")?;
     let of_bitnami = translation.get("KAFKA_CFG_ZOOKEEPER_CONNECT")?;
@@ -79,7 +80,7 @@ pub(super) fn check_alone(translation: &Translation<'_>) -> Result<(), String> {
     ))
 }
 
-/// The last value of a setting that is not empty.
+/// Returns the last value of a setting that is not empty.
 fn stated(translation: &Translation<'_>, name: &str) -> Option<Given> {
     let layer =
         translation.layers.iter().rfind(|layer| layer.key == name && !layer.value.trim().is_empty())?;
