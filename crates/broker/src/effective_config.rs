@@ -1,4 +1,4 @@
-//! The settings in effect on this broker: those that it was started with, and the dynamic changes in the metadata image.
+//! The effective settings of this broker: the static configuration, and the dynamic changes in the metadata image.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,7 +16,7 @@ use crate::{
     ports::ConnectionLimits,
 };
 
-/// Resolves settings by their layers: topic, broker, cluster, and the settings of the start.
+/// Resolves settings through their layers: topic, broker, cluster, and static configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct EffectiveConfig {
     node: NodeId,
@@ -50,7 +50,7 @@ impl EffectiveConfig {
         }
     }
 
-    /// The layers for a topic. `topic` contains the settings of the topic itself.
+    /// Returns the layers for a topic. `topic` contains the settings of the topic itself.
     pub fn topic_layers<'a>(&'a self, image: &'a Image, topic: &'a ConfigMap) -> ConfigLayers<'a> {
         ConfigLayers {
             topic,
@@ -60,7 +60,7 @@ impl EffectiveConfig {
         }
     }
 
-    /// How long a partition remembers an inactive idempotent producer (`producer.id.expiration.ms`).
+    /// Returns how long a partition remembers an inactive idempotent producer (`producer.id.expiration.ms`).
     pub fn producer_id_expiration(&self, image: &Image) -> Duration {
         let broker = image.broker_configs(self.node).unwrap_or(&self.none);
         let changes = image.cluster_configs().iter().chain(broker);
@@ -68,37 +68,37 @@ impl EffectiveConfig {
         self.static_config.overridden(changes).producers.id_expiration
     }
 
-    /// The layers for a setting of this broker.
+    /// Returns the layers for a setting of this broker.
     pub fn broker_layers<'a>(&'a self, image: &'a Image) -> ConfigLayers<'a> {
         self.topic_layers(image, &self.none)
     }
 
-    /// Whether leaders send consumers to the followers in their racks.
+    /// Returns whether leaders send consumers to the followers in their racks.
     pub fn is_rack_aware(&self) -> bool {
         self.static_config.replication.is_rack_aware
     }
 
-    /// The limits on what this broker copies to another one.
+    /// Returns the limits on what this broker copies to another one.
     pub fn throttle_rates(&self, image: &Image, follower: NodeId) -> Rates {
         Rates::between(image, &self.static_values, self.node, follower)
     }
 
-    /// The bytes a second that this broker may copy to the object store; `None` without a limit.
+    /// Returns the bytes per second that this broker may copy to the object store; `None` without a limit.
     pub fn remote_copy_rate(&self, image: &Image) -> Option<u64> {
         self.rate(image, "remote.log.manager.copy.max.bytes.per.second")
     }
 
-    /// The bytes a second that this broker may read from the object store; `None` without a limit.
+    /// Returns the bytes per second that this broker may read from the object store; `None` without a limit.
     pub fn remote_fetch_rate(&self, image: &Image) -> Option<u64> {
         self.rate(image, "remote.log.manager.fetch.max.bytes.per.second")
     }
 
-    /// How long tiered partitions wait for the store after a start of all brokers; `None` without a limit.
+    /// Returns how long tiered partitions wait for the store after a restart of all brokers; `None` without a limit.
     pub fn remote_startup_wait(&self, image: &Image) -> Option<Duration> {
         self.stated(image, "remote.log.startup.wait.ms")?.parse().ok().map(Duration::from_millis)
     }
 
-    /// Whether a new replica of a tiered partition begins at the tiered end (KIP-1023).
+    /// Returns whether a new replica of a tiered partition begins at the remote log end offset (KIP-1023).
     pub fn follows_from_tiered_end(&self, image: &Image) -> bool {
         let stated = self.stated(image, "follower.fetch.last.tiered.offset.enable");
         stated.is_some_and(|value| value.eq_ignore_ascii_case("true"))
@@ -108,7 +108,7 @@ impl EffectiveConfig {
         self.stated(image, name)?.parse().ok().filter(|rate| *rate < i64::MAX as u64)
     }
 
-    /// The value of a setting of this broker, unless it has its default.
+    /// Returns the value of a setting of this broker, unless it has its default.
     fn stated<'a>(&'a self, image: &'a Image, name: &str) -> Option<&'a str> {
         let ConfigLayers { broker, cluster, file, .. } = self.broker_layers(image);
         [broker, cluster, file].into_iter().find_map(|layer| layer.get(name)).map(|value| value.trim())
@@ -127,7 +127,7 @@ impl EffectiveConfig {
         }
     }
 
-    /// The settings of a topic on this broker. They were validated when they were set, but perhaps by another build, or
+    /// Returns the settings of a topic on this broker. They were validated when they were set, but perhaps by another build, or
     /// under other defaults. A topic whose settings are invalid here is frozen.
     pub fn topic_config(&self, image: &Image, topic: &Topic) -> TopicConfig {
         self.forget_deleted(image);
@@ -167,8 +167,8 @@ impl EffectiveConfig {
         }
     }
 
-    /// A warning about the settings that have no effect, unless it is logged already. The brokers' own settings belong to no
-    /// topic.
+    /// Returns a warning about settings that have no effect, unless it was already logged. For broker settings, `topic` is
+    /// `TopicId::NONE`.
     fn new_warning<'a>(
         &self,
         topic: TopicId,
@@ -184,7 +184,7 @@ impl EffectiveConfig {
         is_new.then_some(text)
     }
 
-    /// Forgets the problems of deleted topics, once they are sure to be most of the table.
+    /// Forgets the problems of deleted topics, once such entries must make up more than half of the table.
     fn forget_deleted(&self, image: &Image) {
         let mut logged = self.logged.lock();
         if logged.len() > 2 * Problem::KINDS * (image.topic_count() + 1) {
@@ -192,7 +192,7 @@ impl EffectiveConfig {
         }
     }
 
-    /// Whether this problem differs from the topic's last logged one of its kind.
+    /// Returns whether this problem differs from the topic's last logged one of its kind.
     fn is_new_problem(&self, topic: TopicId, kind: Problem, cause: String) -> bool {
         let mut logged = self.logged.lock();
         logged.insert((topic, kind), cause.clone()) != Some(cause)

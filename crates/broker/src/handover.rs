@@ -1,8 +1,8 @@
-//! Planned changes of leaders, which lose no record that was acknowledged with `acks=1`: a shutdown, preferred elections, and
-//! the replacement of leaders that lack the object store.
+//! Planned leader changes, which lose no record that was acknowledged with `acks=1`. They happen at shutdown, in preferred
+//! elections, and when a leader cannot reach the object store.
 //!
-//! Each leader is *drained* before the controller is asked to elect: its possible successors get all that it has acknowledged, and
-//! from then on it acknowledges only what they have (`norn_core::replica`).
+//! Each leader is *drained* before the controller is asked to elect a new one. Its possible successors receive every record that
+//! it has acknowledged, and from then on it only acknowledges records that they have (`norn_core::replica`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,14 +37,16 @@ use crate::{
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader on another node may take to answer, in addition to `DRAIN_TIMEOUT`.
 const CALL_MARGIN: Duration = Duration::from_secs(1);
-/// How long a shutdown waits for followers that make no progress. After half of it, members of an ISR that are behind others leave it.
+/// How long a shutdown waits for followers that make no progress. After half of this time, ISR members that lag behind others are
+/// removed from the ISR.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a shutdown waits for followers that advance. With its other steps, that fits the grace period of the files in
-/// `deploy/`.
+/// How long a shutdown waits for followers that are making progress. Together with the other shutdown steps, this fits within the
+/// grace period set in `deploy/`.
 const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(35);
 /// How long the controller may take to elect. This is far less than `ELECTED_WITHIN`.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a drained leader expects the election: as long as the quorum may take to commit it.
+/// How long a drained leader stays drained while it waits for the election. This is the longest time that the quorum may take to
+/// commit the election.
 const ELECTED_WITHIN: Duration = Duration::from_secs(60);
 /// The most leaders that are moved at once.
 const MOVES_MAX: usize = 1_000;
@@ -96,8 +98,8 @@ pub(crate) async fn drain_for_shutdown(board: &Board, table: &PartitionTable) {
     }
     if undrained.count > 0 {
         warn!(
-            "the followers of {undrained} still lack records after {:?}. The shutdown goes on, and the next \
-             leaders may lose records that were acknowledged with acks=1",
+            "the followers of {undrained} still lack records after {:?}. The shutdown continues, and the \
+             next leaders may lose records that were acknowledged with acks=1",
             deadline - began
         );
     }
@@ -115,18 +117,19 @@ impl Handler<DrainRequest> for PartitionService {
     }
 }
 
-/// Drains these leaders on a broker, which may be this one. Says of each whether it is drained; empty without an answer.
+/// Drains these leaders on a broker, which may be this one. Returns whether each leader is drained, or an empty list if the call
+/// fails.
 async fn drain_on(calls: &Calls, node: NodeId, leaders: &[Led], deadline: Instant) -> Vec<bool> {
     let asked = leaders.iter().map(|(id, epoch)| PartitionValue::new(*id, epoch.0.into()));
     match calls.call(node, DrainRequest { leaders: asked.collect() }, deadline).await {
         Ok(answer) => answer.drained,
-        // A node before version 0.3 cannot hand over, and must not keep its leaders for that.
+        // A node before version 0.3 cannot drain. Treat its leaders as drained, so that leadership can still move.
         Err(status) if status.code() == Code::Unimplemented => vec![true; leaders.len()],
         Err(_) => vec![],
     }
 }
 
-/// Drains leaders on this broker. Says of each whether it is drained by the deadline.
+/// Drains leaders on this broker. Returns whether each leader was drained by the deadline.
 async fn drain_here(
     table: &PartitionTable,
     leaders: &[Led],
@@ -135,7 +138,7 @@ async fn drain_here(
 ) -> Vec<bool> {
     let deadline = deadline.min(clock::now() + DRAIN_TIMEOUT);
     let mut drained = vec![true; leaders.len()];
-    // Only a leader that was drained once goes on to wait for its followers until the election.
+    // Drain in two rounds. Only a leader that succeeds in the first round keeps waiting for its followers until the election.
     for until in [deadline, deadline + ELECTED_WITHIN] {
         let begin = |(((topic, index), epoch), is_drained): (&Led, &bool)| {
             if !*is_drained {
@@ -201,8 +204,8 @@ async fn elect(
     }
 }
 
-/// Drains the leaders, and returns the partitions that the controller must not see. It might know of a newer ISR than this node, and
-/// replace a leader that was not drained.
+/// Drains the leaders, and returns the partitions to leave out of the election request. The controller might have a newer ISR
+/// than this node, and so replace a leader that was not drained.
 async fn reject_undrained(
     controller: &Controller,
     partitions: &[PartitionId],
@@ -212,7 +215,8 @@ async fn reject_undrained(
     let mut images = controller.images();
     loop {
         let image = images.borrow_and_update().clone();
-        // A move may replace a leader meanwhile, or make it the preferred one. It would never confirm.
+        // A reassignment may replace a leader meanwhile, or make it the preferred replica. That leader would never confirm the
+        // drain, so start again.
         let is_void = |newer: &Image, id: PartitionId| {
             leader_to_drain(&image, id).is_ok_and(|asked| leader_to_drain(newer, id).ok() != Some(asked))
         };
@@ -257,7 +261,7 @@ async fn drain_leaders(
     rejected
 }
 
-/// The leader that a preferred election would replace; `None` if there is none.
+/// Returns the leader that a preferred election would replace; `None` if there is none.
 fn leader_to_drain(image: &Image, id: PartitionId) -> Result<Option<(NodeId, LeaderEpoch)>, ControllerError> {
     let (topic, index) = id;
     let Some(partition) = image.topic(topic).and_then(|topic| topic.partition(index)) else {
@@ -276,7 +280,8 @@ fn leader_to_drain(image: &Image, id: PartitionId) -> Result<Option<(NodeId, Lea
     }
 }
 
-/// Hands the tiered partitions of this broker, which lacks the store, to those of the `successors` that are in sync.
+/// Moves the leadership of this broker's tiered partitions to in-sync `successors`, because this broker cannot reach the object
+/// store.
 pub(crate) async fn hand_over_tiered(
     service: &PartitionService,
     successors: &[NodeId],

@@ -6,12 +6,12 @@ use tracing::info;
 
 use crate::config::Config;
 
-/// The tagged field of an UpdateFeatures request with the ids of dead nodes whose builds do not count, in four bytes each.
+/// The tagged field of an UpdateFeatures request that lists dead nodes whose builds are ignored. Each node id takes four bytes.
 pub const EXEMPT_TAG: i32 = 0x4E4F_524F;
 
 const _: () = assert!(ProtocolVersions::OF_THIS_BUILD.max == FeatureLevel::HIGHEST.0);
 
-/// The levels that this node states in its registration.
+/// Returns the levels that this node advertises in its registration.
 pub(crate) fn supported(config: &Config) -> FeatureRange {
     let highest = config.feature_level_max;
     let is_newer = highest == FeatureLevel::HIGHEST
@@ -19,7 +19,7 @@ pub(crate) fn supported(config: &Config) -> FeatureRange {
     FeatureLevel(highest.0 + u16::from(is_newer)).and_below()
 }
 
-/// The versions that this node states in a Hello before it knows its cluster's level.
+/// Returns the versions that this node advertises in a Hello before it knows its cluster's level.
 pub(crate) fn protocol(config: &Config) -> ProtocolVersions {
     let FeatureRange { min, max } = supported(config);
     ProtocolVersions { min, max }

@@ -1,4 +1,4 @@
-//! The broker: connects log, quorum and the pure cores to a server for Kafka clients.
+//! The broker, which combines the log, the quorum and the pure state machines into a server for Kafka clients.
 //!
 //! Its modules form layers, and import only downwards. ARCHITECTURE.md has the table, and `tests/tidy` checks it.
 //!

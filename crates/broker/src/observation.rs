@@ -1,4 +1,4 @@
-//! What a broker shows to the simulator, which checks invariants across all brokers at the moment of each change.
+//! The events that a broker reports to the simulator, which checks invariants across all brokers at each change.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -24,7 +24,7 @@ pub enum Observation {
     Image(Arc<Image>),
     /// The node writes a snapshot of this state.
     Snapshot(Box<State>),
-    /// The node begins to decide as the controller, on the metadata up to the entry `applied`.
+    /// The node becomes the active controller, with the metadata up to entry `applied`.
     ControllerElected {
         term: u64,
         applied: u64,
@@ -40,7 +40,7 @@ pub enum Observation {
     Coordinator(TopicId, i32, CoordinatorObservation),
     /// An observation of the producers and epochs that a replica derives from its log.
     Derived(LogId, DerivedObservation),
-    /// A call to this node has ended at its deadline. Brokers show a [`norn_env::rescue::Rescue`] in its place.
+    /// A call to this node has ended at its deadline. Brokers report a [`norn_env::rescue::Rescue`] in its place.
     CallExpired {
         node: NodeId,
         method: &'static str,
@@ -48,7 +48,7 @@ pub enum Observation {
     },
 }
 
-/// What the task of any coordinator shows, so that its state can be compared with its log.
+/// An event from any coordinator's task. The simulator uses these events to compare the coordinator's state with its log.
 #[derive(Debug)]
 pub enum CoordinatorObservation {
     /// The coordinator begins to load a partition of this topic, or begins again.
@@ -58,7 +58,7 @@ pub enum CoordinatorObservation {
     Idle,
 }
 
-/// Shows what SASL has decided for a connection, so that metrics and the audit log can be compared with it.
+/// The result of SASL authentication on a connection. The simulator compares metrics and the audit log with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum LoginOutcome {
@@ -68,21 +68,22 @@ pub enum LoginOutcome {
     Expired,
 }
 
-/// Shows that a leader confirms a handover: its successors have all acknowledged records.
+/// Reports that a leader confirms a handover: its successors have all acknowledged records.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct LeaderDrained {
     pub log: LogId,
 }
 
-/// Shows that the coordinator of this partition answers a query. Its core follows as a separate observed value.
+/// Reports that the coordinator of this partition answers a query. Its core follows as a separate observed value.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct CoordinatorQueried {
     pub partition: i32,
 }
 
-/// What the task of a partition shows, so that the states which it derives from batches can be compared with those.
+/// An event from a partition's task. The simulator uses these events to compare the derived producer and epoch state with the
+/// batches.
 #[derive(Debug)]
 pub enum DerivedObservation {
     /// The leader of `epoch` is about to write these batches behind `after`. Their headers lack offsets, epoch and time.
@@ -94,9 +95,11 @@ pub enum DerivedObservation {
     },
     /// Producers have expired whose batches lie below this offset.
     Expired(Offset),
-    /// A snapshot at this offset lacks corrupt batches that no replica has provided, or producers that the object store has not.
+    /// A producer snapshot at this offset is incomplete: it lacks corrupt batches that no replica provided, or producers that the
+    /// object store did not provide.
     Incomplete(Offset),
-    /// The states at a moment without a write or a repair. The log has all batches from `dense_from` on as their leaders wrote them.
+    /// The derived state while no write or repair is running. From `dense_from` on, the log has every batch as its leader wrote
+    /// it.
     State {
         start: Offset,
         dense_from: Offset,
@@ -106,7 +109,7 @@ pub enum DerivedObservation {
     },
 }
 
-/// Shows whether a replica lacks the producers of its tiered records. As a leader, it then waits for the object store.
+/// Reports whether a replica lacks the producer state for its tiered records. As a leader, it then waits for the object store.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct ProducersAwaited {
@@ -114,7 +117,7 @@ pub struct ProducersAwaited {
     pub is_awaited: bool,
 }
 
-/// Shows a change in the audit log, unless it is an administrative one with an unknown outcome.
+/// Reports a change that was written to the audit log. Administrative changes with an unknown outcome are not reported.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct AuditedChange {
@@ -122,7 +125,7 @@ pub struct AuditedChange {
     pub text: String,
 }
 
-/// Shows the positions that a replica publishes for its readers, so that responses can be compared with them.
+/// Reports the offsets that a replica publishes for its readers, so that responses can be compared with them.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct PublishedPositions {
@@ -142,7 +145,7 @@ pub struct PublishedPositions {
     pub epochs: Arc<EpochCache>,
 }
 
-/// What the task of a share-partition shows.
+/// An event from a share-partition's task.
 #[derive(Debug)]
 pub enum ShareObservation {
     /// The leader has read the state and written it back.
@@ -153,7 +156,7 @@ pub enum ShareObservation {
     Acquired { first: Offset, last: Offset, delivery_count: i16 },
 }
 
-/// Shows what the task of a share-partition has stored, and what it confirms. No two running tasks have the same `task`.
+/// Reports what the task of a share-partition has stored, and what it confirms. No two running tasks have the same `task`.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ShareStep {
@@ -161,7 +164,7 @@ pub enum ShareStep {
     Confirms { task: usize, key: ShareKey, acks: Acks },
 }
 
-/// What the task of a partition shows.
+/// An event from a partition's task.
 #[derive(Debug)]
 pub enum ReplicaObservation {
     /// The task begins with a log that was just opened.
@@ -188,7 +191,7 @@ pub enum ReplicaObservation {
     CoordinatorAppends(u64),
 }
 
-/// What the task of a group coordinator shows. It numbers its requests and its appends.
+/// An event from a group coordinator's task. The task numbers its requests and its appends.
 #[derive(Debug)]
 pub enum GroupObservation {
     /// A new coordinator begins.

@@ -294,7 +294,7 @@ fn a_controller_whose_disk_hangs_turns_clients_away_until_it_responds() {
         let answers = world.produce(0, "led", -1, 100, clock::now() + 3 * STALL_TIMEOUT).await;
         assert!(answers.longest() < STALL_TIMEOUT + Duration::from_secs(3 + 3), "{:?}", answers.longest());
         assert!(!connection.is_open() && client.random().await.is_err());
-        assert!(host.monitor().unwrap().health().unwrap_err().contains("clients are turned away"));
+        assert!(host.monitor().unwrap().health().unwrap_err().contains("clients are rejected"));
         clock::sleep_until(ends + Duration::from_secs(1)).await;
         assert!(client.random().await.is_ok());
     });

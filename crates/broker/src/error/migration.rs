@@ -2,12 +2,13 @@
 
 use norn_env::disk::Disk;
 
-/// A migration has failed. The next start tries again.
+/// A failed migration. The next startup retries it.
 #[derive(Debug, thiserror::Error)]
 pub enum MigrationError {
     #[error(
-        "{path} is corrupt: {what}. Its data directory has format 1 and was not migrated. Restore the directory from a copy. If the \
-         release that wrote it still starts, stop that cleanly and start this one again"
+        "{path} is corrupt: {what}. Its data directory has format 1 and was not migrated. Restore the \
+         directory from a copy. If the release that wrote it still starts, shut that release down cleanly, \
+         and then start this release again"
     )]
     Corrupt { path: String, what: String },
     #[error(
@@ -28,12 +29,12 @@ pub enum MigrationError {
 }
 
 impl MigrationError {
-    /// The error for a failure of this disk.
+    /// Returns the error for a failure of this disk.
     pub(crate) fn stopped(disk: &Disk, cause: impl ToString) -> MigrationError {
         MigrationError::Stopped { dir: disk.root().display().to_string(), cause: cause.to_string() }
     }
 
-    /// The error for a corrupt file or directory on this disk.
+    /// Returns the error for a corrupt file or directory on this disk.
     pub(crate) fn corrupt(disk: &Disk, name: &str, what: impl ToString) -> MigrationError {
         MigrationError::Corrupt { path: format!("{}/{name}", disk.root().display()), what: what.to_string() }
     }

@@ -20,9 +20,9 @@ pub enum BrokerError {
     #[error("{listener} names a host that is not an IP address of this machine; set listeners to one, or leave it empty for all")]
     BindHost { listener: String },
     #[error(
-        "listener.security.protocol.map: listener {listener} uses {protocol}, but nodes admit each other only by certificates. Set \
-         {listener}:SSL there, with ssl.keystore.location and ssl.truststore.location, or {listener}:PLAINTEXT to run without \
-         encryption and authentication"
+        "listener.security.protocol.map: listener {listener} uses {protocol}, but nodes authenticate each \
+         other only with certificates. Set {listener}:SSL there, with ssl.keystore.location and \
+         ssl.truststore.location, or {listener}:PLAINTEXT to run without encryption and authentication"
     )]
     PeerProtocol { listener: String, protocol: String },
     #[error(transparent)]
@@ -44,7 +44,7 @@ pub enum BrokerError {
          controller.quorum.bootstrap.servers or controller.quorum.voters (--cluster). For a new cluster, begin with empty log.dirs"
     )]
     OtherVoters { voters: Vec<u64> },
-    #[error("the shutdown signal cancelled the start")]
+    #[error("the shutdown signal cancelled the startup")]
     StartCancelled,
     #[error("the broker could not register: {0}")]
     Register(String),
@@ -62,12 +62,13 @@ pub enum BrokerError {
     Superseded,
     #[error("{0} ended unexpectedly")]
     TaskEnded(&'static str),
-    #[error("the shutdown was not clean: {0}; the next start recovers the affected logs")]
+    #[error("the shutdown was not clean: {0}; the next startup recovers the affected logs")]
     Unclean(String),
 }
 
 impl BrokerError {
-    /// Whether each start with the same settings and data ends in the same way, so that a supervisor should not try one.
+    /// Returns whether every startup with the same settings and data fails in the same way, so that a supervisor should not
+    /// restart the process.
     pub fn needs_other_settings(&self) -> bool {
         matches!(
             self,

@@ -62,7 +62,7 @@ impl Collector for ClusterMetrics {
             ),
             (
                 format!("{controller}_preferredreplicaimbalancecount"),
-                "Partitions that another replica leads than the preferred one",
+                "Partitions whose leader is not the preferred replica",
                 counts.imbalanced,
             ),
             (
@@ -70,7 +70,11 @@ impl Collector for ClusterMetrics {
                 "Nodes whose removal has begun and is not complete",
                 counts.leaving,
             ),
-            ("norn_balance_running".to_owned(), "1 while a balance of the replicas runs", counts.balancing),
+            (
+                "norn_balance_running".to_owned(),
+                "1 while `norn cluster balance` is moving replicas",
+                counts.balancing,
+            ),
             (format!("{raft}_current_epoch"), "Term of the metadata quorum", quorum.term as i64),
             (format!("{raft}_current_leader"), "Node that leads the metadata quorum, or -1", leader),
             (

@@ -1,4 +1,5 @@
-//! Tracks the topics whose settings this node cannot honour. Only the topics that differ between two images cost anything.
+//! Tracks frozen topics, whose settings this node cannot apply. Only topics that changed between two metadata images are checked
+//! again.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,12 +12,12 @@ use crate::effective_config::EffectiveConfig;
 #[derive(Default)]
 pub(super) struct FrozenTopics {
     image: Arc<Image>,
-    /// Why each frozen topic of the image is frozen, wherever its replicas are.
+    /// The reason why each frozen topic is frozen, including topics without a replica on this node.
     causes: BTreeMap<TopicId, String>,
 }
 
 impl FrozenTopics {
-    /// The names of the frozen topics with a replica on `node`, each with the cause.
+    /// Returns the names of the frozen topics with a replica on `node`, each with the cause.
     pub fn on(
         &mut self,
         node: NodeId,

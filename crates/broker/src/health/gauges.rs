@@ -1,4 +1,4 @@
-//! The troubles of this node as metrics. Each is 0 in a healthy cluster.
+//! Exposes this node's health issues as gauges. Each gauge is 0 in a healthy cluster.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -59,7 +59,7 @@ impl Collector for Gauges {
             ),
             (
                 "norn_rejection_causes",
-                "Above 0 if a connection or a topic on demand was rejected in the last 10 s",
+                "Above 0 if a connection or a topic auto-creation was rejected in the last 10 s",
                 self.board.rejections.recent(&image).len(),
             ),
             ("norn_quorum_unreachable", "1 while this node reaches no metadata quorum", no_quorum),
@@ -75,7 +75,7 @@ impl Collector for Gauges {
             ),
             (
                 "norn_fenced_brokers",
-                "Fenced brokers with a vote or replicas, as this node knows them",
+                "Fenced brokers that are voters or have replicas, according to this node's metadata",
                 fenced.len(),
             ),
             ("norn_share_stalled_partitions", "Share-partitions whose state cannot be stored", shares),
@@ -87,12 +87,13 @@ impl Collector for Gauges {
             ),
             (
                 "norn_blocked_removals",
-                "Leaving nodes whose removal cannot go on; one broker reports them",
+                "Nodes whose removal is blocked; only one broker reports them",
                 blocked,
             ),
             (
                 "norn_isolated_partitions",
-                "Partitions that accept no records, since others may lead them",
+                "Partitions that reject records, because this node is isolated and another broker may \
+                 lead them",
                 isolated,
             ),
             (

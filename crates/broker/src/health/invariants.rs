@@ -1,4 +1,5 @@
-//! What holds between a node's report and its state. Only a simulation checks it, since its partitions cannot change meanwhile.
+//! Checks that a node's health report matches its state. Only the simulator runs this check, because there the partitions cannot
+//! change during it.
 
 use norn_core::{health::Facts, replica::Service};
 
@@ -20,7 +21,7 @@ pub(super) fn check_report(
         assert_ne!(is_ready, is_fenced, "a node with a quorum is ready unless it is fenced");
         assert!(
             facts.isolated.count == 0 && report.redirected.is_none(),
-            "a node with a quorum turns no client away"
+            "a node with a quorum rejects or redirects no client"
         );
         return;
     }
@@ -29,7 +30,11 @@ pub(super) fn check_report(
     let rejecting = services().filter(|service| *service != Service::Full).count();
     assert_eq!(facts.isolated.count, rejecting, "health counts the partitions that reject records");
     let redirects = services().any(|service| matches!(service, Service::Redirect(_)));
-    assert_eq!(report.redirected.is_some(), redirects, "clients learn where isolated leaders send them");
+    assert_eq!(
+        report.redirected.is_some(),
+        redirects,
+        "the report has redirects exactly if an isolated leader redirects clients"
+    );
 
     let serves = !is_fenced && rejecting == 0 && reachability.has_replication();
     assert_eq!(is_ready, serves, "a node without a quorum is ready as long as it serves all its partitions");

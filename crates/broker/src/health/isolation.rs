@@ -1,6 +1,6 @@
-//! Tells the partitions when this node's session with the controller may have ended, and collects what they make of it.
+//! Notifies the partitions when this node's controller session may have expired, and collects how each partition responds.
 //!
-//! An isolated leader decides for each partition by the other replicas that could be elected:
+//! An isolated leader decides per partition, based on the other replicas that could be elected:
 //!
 //! - If there are none, or all are connected and still follow this node, it serves the partition as before.
 //! - If one is unreachable or has reported a later leader epoch, it sends clients to the replica that was
@@ -22,7 +22,7 @@ use norn_protocol::types::{NodeId, PartitionIndex};
 
 use crate::partition::PartitionTable;
 
-/// What the partitions were told last.
+/// The isolation state that was last sent to the partitions.
 #[derive(Default)]
 pub(super) struct Isolation {
     /// While the node is isolated: the nodes whose processes seem to have ended.
@@ -48,7 +48,8 @@ impl Isolation {
         }
     }
 
-    /// The partitions that accept no records, and the image for clients if some of them are sent elsewhere.
+    /// Returns the partitions that reject records. If any partition redirects its clients, also returns the metadata image to
+    /// show to clients.
     pub fn effects(&self, table: &PartitionTable, image: &Image) -> (Partitions, Option<Arc<Image>>) {
         let mut isolated = Partitions::default();
         let mut leaders = vec![];

@@ -1,13 +1,13 @@
 //! The health of this node as a member of its cluster.
 //!
-//! - Connections note in `status` whether they are open, and partitions on its board which followers are stuck.
-//! - The `watcher` adds whether the quorum answers, and which topics are `frozen`. It logs the troubles, and publishes them on the
-//!   board for `/healthz`, the `gauges` and `norn cluster health`. Without a quorum it tells the partitions, which may stop to serve
-//!   (`isolation`).
-//! - `problems` adds what disks, partitions, keys and the metadata show.
+//! - Connections record in `status` whether they are open. Partitions record stuck followers on the status board.
+//! - The `watcher` checks whether the quorum responds, and which topics are `frozen`. It logs health issues, and publishes them
+//!   on the board for `/healthz`, the `gauges` and `norn cluster health`. If the quorum is unreachable, it notifies the
+//!   partitions, which may stop serving (`isolation`).
+//! - `problems` adds the issues of disks, partitions, keys and the metadata.
 //! - `stopping` finds out on request whether the node can be stopped safely.
 //! - `load` measures topics, consumer groups and disks for the metrics.
-//! - The HTTP server reads the `progress` of a start, and then health and metrics through the `monitor`.
+//! - The HTTP server reads the `progress` of startup, and then health and metrics through the `monitor`.
 
 mod cluster_metrics;
 mod frozen;
@@ -30,9 +30,9 @@ pub use progress::StartStep;
 pub(crate) use stopping::Questions;
 pub(crate) use watcher::{start, Watched};
 
-/// A tagged field of DescribeCluster, far above those of Kafka, whose brokers ignore it. If the request has the field, the response has
-/// it too, with the troubles of the answering node as lines of UTF-8. A request whose field is not empty gets only those that
-/// no other node knows.
+/// A tagged field of DescribeCluster for health issues ("troubles"). Its tag is far above Kafka's, whose brokers ignore it. If
+/// the request has the field, the response lists the responding node's issues in it, as lines of UTF-8. If the request's field is
+/// not empty, the response has only node-local issues.
 pub const TROUBLES_TAG: i32 = 0x4E4F_524E;
 
 /// A further field of such a response: the dedicated controllers in JSON, each as `[id, {"host": …, "port": …}, is fenced]`.

@@ -31,7 +31,7 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Whether this node is the controller, as far as it knows.
+    /// Returns whether this node is the controller, as far as it knows.
     pub fn is_controller(&self) -> bool {
         self.quorum.borrow().leader == u64::try_from(self.node.0).ok()
     }
@@ -48,13 +48,13 @@ impl Monitor {
         }
     }
 
-    /// All metrics in Prometheus' text format.
+    /// Returns all metrics in Prometheus' text format.
     pub fn metrics(&self) -> String {
         self.update_gauges();
         self.metrics.render()
     }
 
-    /// The [`metrics`](Self::metrics) without the counts and times of requests, which take longest to render.
+    /// Returns the [`metrics`](Self::metrics) without the counts and times of requests, which take longest to render.
     pub fn metrics_without_requests(&self) -> String {
         self.update_gauges();
         self.metrics.render_without_requests()
@@ -65,7 +65,7 @@ impl Monitor {
         self.metrics.offline_dirs(self.problems.offline_dirs());
     }
 
-    /// `Ok` unless clients should use another node, since this one is fenced or isolated.
+    /// Returns `Ok` unless clients should use another node, since this one is fenced or isolated.
     pub fn readiness(&self) -> Result<(), String> {
         match self.board.report().unready {
             Some(reason) => Err(reason.to_owned()),
@@ -73,33 +73,34 @@ impl Monitor {
         }
     }
 
-    /// Why this node should not be stopped now; empty if it can be. Asks the other nodes, which takes 3 s at most.
+    /// Returns why this node should not be stopped now; empty if it can be. Asks the other nodes, which takes 3 s at most.
     pub async fn obstacles_to_stopping(&self) -> Vec<Obstacle> {
         self.questions.obstacles().await
     }
 
-    /// Everything that an operator should look after, one line each.
+    /// Returns all problems that need an operator's attention, one line each.
     pub fn problems(&self) -> Vec<String> {
         [self.failures(), self.problems.of_clients(), self.problems.of_cluster()].concat()
     }
 
-    /// The [`problems`](Self::problems) that are failures of this node's components and links. The others concern limits, and
-    /// the replicas of single partitions.
+    /// Returns the [`problems`](Self::problems) that are failures of this node's components and links. The others concern limits,
+    /// and the replicas of single partitions.
     pub fn failures(&self) -> Vec<String> {
         let mut failures = self.problems.of_components();
         failures.extend(self.board.report().troubles.iter().map(|trouble| trouble.text.clone()));
-        // These two reject no client, and outlast a rolling restart that waits for `norn cluster health`. So that command omits them.
+        // These two issues reject no clients, and would block a rolling restart that waits for `norn cluster health`. That
+        // command therefore omits them.
         failures.extend(self.metrics.share_coordinators.trouble());
         failures.extend(self.protocol_warning.clone());
         failures
     }
 
-    /// Whether tiered partitions reject records, since the object store has not answered after a start of all brokers.
+    /// Returns whether tiered partitions reject records, since the object store has not answered after a restart of all brokers.
     pub fn awaits_store(&self) -> bool {
         self.board.tier.awaits_store()
     }
 
-    /// `Ok` if everything works, or else a list of the problems.
+    /// Returns `Ok` if everything works, or else a list of the problems.
     pub fn health(&self) -> Result<(), String> {
         let reasons = self.problems();
         if reasons.is_empty() {

@@ -1,4 +1,4 @@
-//! Everything that is wrong on this node, for `/healthz` and for `norn cluster health`.
+//! Collects all of this node's health issues, for `/healthz` and `norn cluster health`.
 
 use std::sync::Arc;
 
@@ -65,14 +65,14 @@ impl Problems {
         }
     }
 
-    /// The problems that only this node knows. Omits fenced brokers, which the metadata name.
+    /// Returns the problems that only this node can detect. Omits fenced brokers, which are visible in the metadata.
     pub fn of_node(&self) -> Vec<String> {
         let report = self.board.report();
         let own = report.troubles.iter().filter(|trouble| !matches!(trouble.subject, Subject::Fenced(_)));
         [self.of_components(), own.map(|trouble| trouble.text.clone()).collect(), self.of_clients()].concat()
     }
 
-    /// The problems that every node can read from the metadata.
+    /// Returns the problems that every node can read from the metadata.
     pub fn of_cluster(&self) -> Vec<String> {
         let image = self.images.borrow().clone();
         let leaderless = Some(image.partition_totals().leaderless).filter(|count| *count > 0);
@@ -85,7 +85,7 @@ impl Problems {
             .collect()
     }
 
-    /// Why clients are rejected, or lack mirrored records, although the components of this node work.
+    /// Returns the reasons why clients are rejected or mirrored records are missing, although this node's components work.
     pub(super) fn of_clients(&self) -> Vec<String> {
         let image = self.images.borrow().clone();
         let mut reasons = self.board.rejections.recent(&image);
@@ -112,7 +112,7 @@ impl Problems {
         reasons
     }
 
-    /// The failures of disks, logs, coordinators and keys.
+    /// Returns the failures of disks, logs, coordinators and keys.
     pub(super) fn of_components(&self) -> Vec<String> {
         let offline = self.dirs.iter().filter_map(|(dir, health)| match &*health.borrow() {
             Health::Offline(reason) => Some(format!("data directory {dir} is offline: {reason}")),
@@ -136,7 +136,7 @@ impl Problems {
         reasons.extend(counts.iter().filter(|(n, _)| *n > 0).map(|(n, what)| format!("{n} {what}")));
         if self.quorum.borrow().is_stalled {
             reasons.push(
-                "the metadata log waits for a disk that does not respond: clients are turned away".to_owned(),
+                "the metadata log waits for a disk that does not respond: clients are rejected".to_owned(),
             );
         }
         reasons.extend(self.metrics.txn_coordinators.troubles());

@@ -1,4 +1,4 @@
-//! The progress of a broker's start, for `/readyz` and the log.
+//! Tracks the progress of a broker's startup, for `/readyz` and the log.
 
 use std::{fmt, future::Future, pin::pin};
 
@@ -13,7 +13,7 @@ use tracing::{info, warn};
 /// The time between two log messages about a slow step.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The steps of a start, in order.
+/// The steps of startup, in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum StartStep {
     #[default]
@@ -32,7 +32,7 @@ pub enum StartStep {
 }
 
 impl StartStep {
-    /// Whether the step ends only if a majority of the voters can be reached.
+    /// Returns whether the step ends only if a majority of the voters can be reached.
     pub fn needs_quorum(self) -> bool {
         matches!(self, StartStep::JoinQuorum | StartStep::Register | StartStep::Unfence)
     }
@@ -51,20 +51,20 @@ impl fmt::Display for StartStep {
             StartStep::FindLogs => "finding the logs in the data directories",
             StartStep::Register => "waiting for the controller to register this broker",
             StartStep::OpenPartitions => "opening the partitions",
-            StartStep::Unfence => "waiting for the controller to let this broker serve",
+            StartStep::Unfence => "waiting for the controller to unfence this broker",
             StartStep::Done => "done",
         })
     }
 }
 
-/// Publishes the current step of a start.
+/// Publishes the current startup step.
 pub(crate) struct Progress {
     pub step: watch::Sender<StartStep>,
     pub shutdown: Shutdown,
 }
 
 impl Progress {
-    /// As [`step`](Self::step), but returns `None` as soon as the broker gets its shutdown signal.
+    /// Like [`step`](Self::step), but returns `None` as soon as the broker gets its shutdown signal.
     pub async fn step_or_stop<T>(&self, step: StartStep, work: impl Future<Output = T>) -> Option<T> {
         let mut shutdown = self.shutdown.clone();
         select! {
@@ -73,7 +73,7 @@ impl Progress {
         }
     }
 
-    /// Performs a step without a time limit. Logs every few seconds that the start waits for it.
+    /// Runs a step without a timeout. Logs every few seconds that startup is still waiting for the step.
     pub async fn step<T>(&self, step: StartStep, work: impl Future<Output = T>) -> T {
         self.step.send_replace(step);
         let mut work = pin!(work);

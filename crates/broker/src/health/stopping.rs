@@ -10,14 +10,14 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::{controller::Controller, effective_config::EffectiveConfig};
 
-/// Questions that wait at most. One examination answers all of them.
+/// The maximum number of queued `/stoppablez` requests. One check answers all queued requests.
 const QUESTIONS_MAX: usize = 64;
 /// How long the quorum may take to confirm that the metadata is current.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Question = oneshot::Sender<Vec<Obstacle>>;
 
-/// Asks the broker, without keeping any of it alive.
+/// A handle for asking the broker whether it can be stopped. The handle keeps no broker component alive.
 #[derive(Clone)]
 pub(crate) struct Questions(mpsc::Sender<Question>);
 
@@ -27,14 +27,14 @@ impl Questions {
         (Questions(sender), receiver)
     }
 
-    /// Why the node should not be stopped now. Each step of an examination has a deadline.
+    /// Returns the reasons why the node should not be stopped now. Each step of the check has a deadline.
     pub async fn obstacles(&self) -> Vec<Obstacle> {
         let (question, answer) = oneshot::channel();
         if self.0.try_send(question).is_err() {
-            return unknown("the broker has ended, or is asked too often");
+            return unknown("the broker has stopped, or has too many pending stop checks");
         }
         let answer = task::wait(|| "whether this node can be stopped".into(), answer).await;
-        answer.unwrap_or_else(|_| unknown("the broker has ended"))
+        answer.unwrap_or_else(|_| unknown("the broker has stopped"))
     }
 }
 
@@ -51,7 +51,7 @@ pub(super) async fn answer_all(
     let what = || "a question whether this node can be stopped".into();
     while task::idle(what, questions.recv_many(&mut asked, QUESTIONS_MAX)).await > 0 {
         let obstacles = examine(controller, config).await;
-        // Whoever asked may have left.
+        // The requester may have disconnected, so ignore send errors.
         for question in asked.drain(..) {
             let _ = question.send(obstacles.clone());
         }
@@ -62,7 +62,9 @@ pub(super) async fn answer_all(
 async fn examine(controller: &Controller, config: &EffectiveConfig) -> Vec<Obstacle> {
     let answers = controller.metadata_log_ends().await;
     let Ok(image) = controller.current_image(clock::now() + CONFIRM_TIMEOUT).await else {
-        return unknown("this node reaches no metadata quorum, so it cannot know who depends on it");
+        return unknown(
+            "this node reaches no metadata quorum, so it cannot check whether stopping it is safe",
+        );
     };
     let members = controller.members();
     let voters = members

@@ -1,7 +1,7 @@
-//! The task that watches this node's place in the cluster.
+//! The task that monitors this node's health as a cluster member.
 //!
-//! - It owns the [`Troubles`], and publishes them on the board.
-//! - The HTTP server sends to it through a bounded queue. Everything else it reads twice a second.
+//! - It owns the [`Troubles`], which are the current health issues, and publishes them on the status board.
+//! - The HTTP server sends requests to it through a bounded queue. The task polls all other inputs twice a second.
 //! - It sends to the quorum, and to the control mailboxes of partitions.
 //! - It ends with the broker. The board keeps its last report.
 
@@ -32,21 +32,21 @@ use crate::{
 };
 
 const TICK: Duration = Duration::from_millis(500);
-/// How often the quorum is asked, and how long one answer may take.
+/// The interval between probes of the quorum, and the timeout of one probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The least time without a quorum before the node counts as isolated. A shorter one would end between two probes, or during an
-/// election.
+/// The minimum time without a quorum before the node counts as isolated. A shorter time could expire between two probes, or
+/// during an election.
 const ISOLATED_AFTER_MIN: Duration = Duration::from_secs(3);
 
-/// What the task watches.
+/// The components that the task monitors.
 pub(crate) struct Watched {
     pub controller: Controller,
     pub board: Arc<Board>,
     pub partitions: watch::Receiver<Arc<PartitionTable>>,
     pub effective_config: Arc<EffectiveConfig>,
     pub factors: InternalFactors,
-    /// `None` if this node is its whole cluster.
+    /// `None` in a single-node cluster.
     pub reachability: Option<Reachability>,
     /// `broker.silence.timeout.ms`
     pub silence_timeout: Duration,
@@ -83,8 +83,8 @@ pub(crate) fn start(watched: Watched, metrics: &Metrics) -> (Questions, Handle<(
     (questions, task::spawn("health", run))
 }
 
-/// Publishes when the last successful ReadIndex began. The quorum's status would not do: a node without a vote never forgets its
-/// leader, and one that only hears the leader does not renew its session.
+/// Probes the quorum, and publishes the start time of the last successful ReadIndex. The quorum's status is not enough: a
+/// non-voter never forgets its leader, and a node that can only receive from the leader does not renew its session.
 async fn probe_quorum(controller: &Controller, confirm: watch::Sender<Instant>) {
     loop {
         let began = clock::now();
@@ -95,8 +95,8 @@ async fn probe_quorum(controller: &Controller, confirm: watch::Sender<Instant>) 
     }
 }
 
-/// A node without peers has no troubles but frozen topics and stalled share-partitions. It is fenced only while it starts or stops,
-/// so the facts omit its image.
+/// Monitors a node without peers. Its only health issues are frozen topics and stalled share-partitions. It is fenced only during
+/// startup and shutdown, so the checks use an empty image.
 async fn watch_single_node(watched: &Watched) {
     let mut troubles = Troubles::default();
     let mut frozen = FrozenTopics::default();
@@ -120,7 +120,7 @@ async fn watch_single_node(watched: &Watched) {
         let next = async {
             clock::idle_for(TICK).await;
             select! {
-                // After an error the quorum has ended, and reports why.
+                // An error means that the quorum task has ended, which is reported elsewhere.
                 Ok(()) = images.changed() => {}
                 _ = shares.changed() => {}
             }
@@ -147,7 +147,8 @@ async fn watch_cluster(
         let departures = images.borrow().node_changes().departures.clone();
         let report = watched.examine(reachability, quorum_at, &mut troubles, &mut isolation, &mut frozen);
         watched.board.publish(report);
-        // The troubles with a node end with its removal, which the operator's command reports at once.
+        // Recheck as soon as a removal advances. Issues about a node must clear when the operator's command reports the node as
+        // removed.
         let departed =
             async { images.wait_for(|image| image.node_changes().departures != departures).await.is_ok() };
         select! {
@@ -158,7 +159,7 @@ async fn watch_cluster(
     }
 }
 
-/// Logs the internal topics that begin or cease to lack replicas.
+/// Logs when an internal topic starts or stops having too few replicas.
 fn log_short_topics(logged: &mut Vec<ShortTopic>, present: Vec<ShortTopic>) {
     let lacks = |all: &[ShortTopic], one: &ShortTopic| all.iter().all(|other| other.name != one.name);
     for topic in present.iter().filter(|topic| lacks(logged, topic)) {
@@ -170,7 +171,7 @@ fn log_short_topics(logged: &mut Vec<ShortTopic>, present: Vec<ShortTopic>) {
     *logged = present;
 }
 
-/// Logs what has changed, and returns the troubles to report.
+/// Logs new and resolved health issues, and returns the issues to report.
 fn step(troubles: &mut Troubles, facts: &Facts<'_>, now: Instant) -> Vec<Trouble> {
     for change in troubles.step(facts, now) {
         match change {
@@ -194,7 +195,8 @@ impl Watched {
         let node = self.controller.node();
         let image = self.controller.image();
         let table = self.partitions.borrow().clone();
-        // The controller has heard this node after `quorum_at`, so it elects no other leaders before that timeout.
+        // The controller has heard from this node since `quorum_at`, so it elects no other leaders until the silence timeout has
+        // passed.
         let is_isolated = quorum_at + self.silence_timeout.max(ISOLATED_AFTER_MIN) <= now;
         isolation.set(is_isolated.then(|| reachability.refusing()), &table);
 

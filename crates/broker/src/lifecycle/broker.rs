@@ -1,7 +1,7 @@
-//! A running broker: it supervises its components until the shutdown signal, or until one that it needs has ended.
+//! A running broker. It supervises its components until the shutdown signal arrives, or until a required component ends.
 //!
-//! The order of a start is in [`startup`](super::startup), that of a shutdown in [`shutdown`](super::shutdown). All three are
-//! part of this crate, not of the binary, so that the simulator runs them too.
+//! [`startup`](super::startup) has the startup order, and [`shutdown`](super::shutdown) the shutdown order. All three modules are
+//! in this crate, not in the binary, so that the simulator runs them too.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -29,13 +29,13 @@ use crate::{
     status::Board,
 };
 
-/// The components of a running broker, in the order of their start.
+/// The components of a running broker, in startup order.
 pub struct Broker {
     pub(crate) listeners: Vec<(String, SocketAddr)>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) dirs: OpenDirs,
     pub(crate) membership: Membership,
-    /// Connections to the other replicas; `None` if this node is its whole cluster.
+    /// The connections to the other replicas, or `None` in a single-node cluster.
     pub(crate) _replication: Option<(Handle<()>, [Service; 5])>,
     pub(crate) partitions: Component<CloseReport>,
     pub(crate) coordinators: Component<()>,
@@ -58,17 +58,17 @@ pub(crate) struct Oversight {
 }
 
 impl Broker {
-    /// The names and bound addresses of the listeners. For a configured port of 0 the address has the actual port.
+    /// Returns the names and bound addresses of the listeners. For a configured port of 0 the address has the actual port.
     pub fn listeners(&self) -> &[(String, SocketAddr)] {
         &self.listeners
     }
 
-    /// Where other nodes connect to this one; `None` if it is its whole cluster.
+    /// Returns the endpoint to which other nodes connect, or `None` in a single-node cluster.
     pub fn peer_endpoint(&self) -> Option<&Endpoint> {
         self.membership.peers.as_ref().map(|peers| &peers.context.endpoint)
     }
 
-    /// A source of metrics and health for the HTTP server, which outlives this value.
+    /// Returns a source of metrics and health for the HTTP server, which outlives this value.
     pub fn monitor(&self) -> Monitor {
         Monitor {
             metrics: self.metrics.clone(),
@@ -83,7 +83,8 @@ impl Broker {
         }
     }
 
-    /// Runs until the shutdown signal or its removal, then closes everything. Returns early if a component has ended that the broker needs.
+    /// Runs until the shutdown signal arrives or the node is removed, and then shuts down. Returns early if a required component
+    /// ends.
     ///
     /// The future is boxed to be compiled in this crate, not again in each crate that runs a broker.
     pub fn run(mut self) -> BoxFuture<'static, Result<(), BrokerError>> {
@@ -133,7 +134,7 @@ impl Broker {
                 }
                 Some(_) = reports.join_next(), if !reports.is_empty() => {}
             }
-            // One after the other: an older report must not arrive last.
+            // Send one report at a time, so that an older report cannot overwrite a newer one.
             if !is_reported && reports.is_empty() {
                 reports.spawn("report of the data directories", self.report_directories());
                 is_reported = true;

@@ -1,8 +1,8 @@
 //! This broker's session with the controller (Kafka's `BrokerLifecycleManager`).
 //!
-//! One task sends heartbeats. It also asks the controller to unfence this broker: at the end of the start, and whenever the
-//! broker was fenced, such as after a pause of the whole process. The task ends when another process has registered with
-//! this node id, or when its handle is dropped.
+//! One task sends heartbeats. It also asks the controller to unfence this broker: at the end of startup, and whenever the broker
+//! was fenced, such as after a pause of the whole process. The task ends when another process has registered with this node id,
+//! or when its handle is dropped.
 
 use futures::{future::BoxFuture, FutureExt};
 use norn_core::controller::Request;
@@ -80,7 +80,7 @@ async fn unfence(controller: Controller) {
     let broker_epoch = controller.broker_epoch();
     let request = Request::UnfenceBroker { node, broker_epoch };
     if let Err(error) = controller.request(request, clock::now() + UNFENCE_TIMEOUT).await {
-        warn!("this broker is still fenced and leads no partitions, it asks the controller again: {error}");
+        warn!("this broker is still fenced and leads no partitions; retrying the unfence request: {error}");
         task::wait(|| "the next request to unfence this broker".into(), clock::sleep(RETRY_PAUSE)).await;
     }
 }

@@ -21,7 +21,7 @@ use crate::{
     transactions::{ProducerIds, TxnContext, TxnCoordinators, TxnMachine},
 };
 
-/// What request handlers need of the coordinators.
+/// The coordinator handles that request handlers use.
 pub(super) struct Coordination {
     pub transactions: Arc<TxnCoordinators>,
     pub producer_ids: Arc<ProducerIds>,

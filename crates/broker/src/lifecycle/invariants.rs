@@ -1,4 +1,4 @@
-//! What the steps of a start and of a shutdown leave behind.
+//! Checks the state that startup and shutdown must leave behind.
 
 use norn_log::dir::{Health, LogDir};
 
@@ -10,7 +10,7 @@ pub(super) fn check_joined(config: &Config, dirs: &[LogDir], membership: &Member
     let image = membership.controller.image();
     assert!(
         dirs.first().is_some_and(|dir| dir.meta().had_metadata_log),
-        "the next start would notice the loss of the metadata log"
+        "the first data directory records that it had a metadata log, so that startup can detect its loss"
     );
     for dir in dirs {
         assert_eq!(
@@ -28,7 +28,10 @@ pub(super) fn check_joined(config: &Config, dirs: &[LogDir], membership: &Member
     if config.derives_default_replicas() {
         let founders = membership.quorum.members().borrow().first_founders();
         let replicas = usize::from(config.topics.default_replication_factor.unsigned_abs());
-        assert!(replicas >= founders.min(3), "a node that joins later has the defaults of the founders");
+        assert!(
+            replicas >= founders.min(3),
+            "a node that joins later has the same topic defaults as the initial voters"
+        );
     }
 }
 

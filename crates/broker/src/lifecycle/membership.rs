@@ -42,7 +42,7 @@ pub(crate) struct Membership {
     pub controller: Controller,
     pub _services: Option<[Service; 3]>,
     pub session: Handle<()>,
-    /// `None` if this node is its whole cluster.
+    /// `None` in a single-node cluster.
     pub peers: Option<PeerTasks>,
     /// Set to true when clients can connect. The session then asks the controller to unfence the broker.
     pub can_serve: watch::Sender<bool>,
@@ -53,8 +53,8 @@ pub(crate) struct Membership {
 /// Joins the cluster. There is no time limit, but the shutdown signal ends it.
 ///
 /// # Errors
-/// If the data directories do not match the cluster's metadata, or if another process has registered with this node id. No
-/// log is open then, so a failed start keeps the clean-shutdown markers.
+/// If the data directories do not match the cluster's metadata, or if another process has registered with this node id. No log is
+/// open then, so a failed startup keeps the clean-shutdown markers.
 pub(crate) async fn join(
     config: &mut Config,
     peer_port: Option<Port>,
@@ -137,10 +137,10 @@ async fn register(
     Ok((membership, logs))
 }
 
-/// About the memory of an idle replica. The controller rejects partitions that cannot fit in a broker.
+/// The approximate memory use of an idle replica. The controller rejects partitions that would not fit in a broker's memory.
 const REPLICA_BYTES: u64 = 16 << 10;
 
-/// The registration of this node. `endpoint` is the one port for all traffic between nodes.
+/// Returns the registration of this node. `endpoint` is the one port for all traffic between nodes.
 fn registration(
     config: &Config,
     incarnation: Uuid,

@@ -1,4 +1,4 @@
-//! Connects the control of mirrors with the components that it uses.
+//! Connects the mirror supervisors to the components that they use.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub(super) fn assemble(
     let for_shares = creator.clone();
     Arc::new(Mirrors {
         controller,
-        // A default that follows from dedicated controllers may exceed the brokers.
+        // A default replication factor derived from the number of dedicated controllers may exceed the number of brokers.
         config: ControllerConfig {
             caps_default_replicas: config.derives_default_replicas(),
             ..controller_config(config)

@@ -1,6 +1,6 @@
-//! The life of a node: it starts its components, joins its cluster, supervises the components, and shuts down.
+//! A node's lifecycle: starting its components, joining the cluster, supervising the components, and shutting down.
 //!
-//! This module knows all others, and none of them knows it.
+//! This module may depend on all other modules, and no other module depends on it.
 
 mod broker;
 mod controller_session;

@@ -1,12 +1,12 @@
-//! Settings that give the listener for other nodes a secured protocol, but no keys and nothing else of security. A new node refuses
-//! them. A node that has run before goes on in plaintext and warns, so that an upgrade does not stop a cluster.
+//! Handles settings that give the peer listener a secure protocol, but configure no keys or other security. A new node refuses to
+//! start. A node that has run before continues in plaintext with a warning, so that an upgrade does not stop the cluster.
 
 use norn_log::dir::LogDir;
 use tracing::warn;
 
 use crate::{config::Config, error::BrokerError};
 
-/// The warning for the log and for health, if the settings ask for an unsupported protocol between nodes.
+/// Returns the warning for the log and for health, if the settings ask for an unsupported protocol between nodes.
 pub(crate) fn warning(config: &Config) -> Option<String> {
     let quorum = config.quorum.as_ref()?;
     let listener = &quorum.listener.name;
@@ -18,10 +18,10 @@ pub(crate) fn warning(config: &Config) -> Option<String> {
     ))
 }
 
-/// Fails for a new node with an unsupported protocol, and logs the warning for another one.
+/// Checks for an unsupported peer protocol. A new node fails, and a node that has run before logs the warning.
 pub(crate) fn check(config: &Config, dirs: &[LogDir]) -> Result<(), BrokerError> {
     let Some(quorum) = &config.quorum else { return Ok(()) };
-    // A refused start has created the directories, and has written neither of these.
+    // A rejected startup creates the directories, but writes neither of these fields.
     let has_run = dirs.iter().any(|dir| dir.meta().had_metadata_log || dir.meta().cluster_id.is_some());
     if !has_run {
         if let Some(protocol) = quorum.unsupported_protocol.clone() {

@@ -38,8 +38,8 @@ use crate::{
     security::tls::PeerTransport,
 };
 
-/// The ratio of the entries between two snapshots to the entries that are kept before a snapshot, for followers that lag a
-/// little.
+/// The ratio of the snapshot interval to the number of entries kept before a snapshot. The kept entries serve followers that lag
+/// slightly.
 const SNAPSHOT_TO_TAIL: u64 = 10;
 
 /// The timeout of each attempt to read the latest metadata.
@@ -54,15 +54,15 @@ pub(super) struct StartedController {
     pub calls: Calls,
     pub services: Option<[Service; 3]>,
     pub image: watch::Receiver<Arc<Image>>,
-    /// `None` if this node is its whole cluster.
+    /// `None` in a single-node cluster.
     pub peers: Option<PeerTasks>,
 }
 
-/// Starts quorum and controller, and identifies the logs on disk with the recovered metadata. A new cluster gets its id.
-/// `config` gets the defaults of the cluster.
+/// Starts the quorum and the controller, and matches the logs on disk with the recovered metadata. Assigns an id to a new
+/// cluster, and applies the cluster's defaults to `config`.
 ///
 /// # Errors
-/// Also if the data directories do not belong to this cluster.
+/// Fails if the quorum cannot start, or if the data directories do not belong to this cluster.
 pub(super) async fn recover(
     config: &mut Config,
     incarnation: Uuid,
@@ -98,7 +98,7 @@ pub(super) async fn recover(
     let founders = peers.as_ref().map(|peers| peers.context.levels.of_founders(&quorum));
     let level = OptionFuture::from(founders).await.unwrap_or(config.feature_level_max);
 
-    // Below that level, a dedicated controller could not even stay up for the upgrade.
+    // A dedicated controller cannot run below this level, not even to perform the upgrade.
     let level = if config.is_broker() { level } else { level.max(FeatureLevel::NODE_CHANGES) };
     let cluster_id = form_cluster(config, &sender, &image, level.min(config.feature_level_max)).await?;
     levels::log_pending_upgrade(config, &image.borrow());
@@ -110,7 +110,7 @@ pub(super) async fn recover(
     ))
 }
 
-/// What this node needs to take its place in the quorum.
+/// The inputs that this node needs to join the quorum.
 struct QuorumStart<'a> {
     config: &'a Config,
     incarnation: Uuid,
@@ -120,7 +120,7 @@ struct QuorumStart<'a> {
     progress: &'a Progress,
 }
 
-/// A running quorum, of which this node has applied everything that was committed before its start.
+/// A running quorum. This node has applied every entry that was committed before its startup.
 struct CurrentQuorum {
     quorum: Quorum,
     quorum_task: Handle<QuorumExit>,
@@ -129,7 +129,7 @@ struct CurrentQuorum {
 }
 
 impl QuorumStart<'_> {
-    /// As [`QuorumStart::run`]. If the log turns out to have lost votes or entries, runs once more with a new one.
+    /// Like [`QuorumStart::run`]. If the metadata log turns out to have lost votes or entries, retries once with a new log.
     async fn run_or_repair(
         &self,
         mut port: Option<Port>,
@@ -212,7 +212,7 @@ impl QuorumStart<'_> {
     }
 }
 
-/// The cluster that the data directories belong to.
+/// Returns the cluster that the data directories belong to.
 fn cluster_id(dirs: &[LogDir]) -> Option<String> {
     dirs.iter().find_map(|dir| dir.meta().cluster_id.clone())
 }
@@ -221,7 +221,7 @@ fn quorum_config(config: &Config, dirs: &[LogDir], logs: &[FoundLogs]) -> Quorum
     let snapshot_entries = config.storage.metadata_snapshot_entries;
     let is_only_voter =
         config.quorum.as_ref().is_none_or(|quorum| quorum.voters.keys().eq([&config.node_id]));
-    // After a recovery, even the only stated voter may have to get its log from another node.
+    // After `norn metadata recover`, even the only configured voter may have to fetch its log from another node.
     let may_join = config.quorum.is_some() && Lineage::of(dirs[0].meta().quorum_id()).is_some();
     let timeouts = &config.quorum_timeouts;
     QuorumConfig {
@@ -238,7 +238,7 @@ fn quorum_config(config: &Config, dirs: &[LogDir], logs: &[FoundLogs]) -> Quorum
     }
 }
 
-/// Makes the data directories those of the cluster, and identifies their logs.
+/// Records the cluster id in the data directories, and identifies their logs.
 async fn join_dirs(
     dirs: &mut [LogDir],
     cluster_id: &str,
@@ -252,7 +252,7 @@ async fn join_dirs(
     Ok(find_logs(dirs, logs, image, node).await)
 }
 
-/// Begins the log of a node that is its whole cluster.
+/// Initializes the metadata log of a single-node cluster.
 async fn begin_alone(log: &mut MetadataLog<MetadataMachine>, node: i32) -> Result<(), BrokerError> {
     if let LogAtStart::Founded(members) = log.at_start() {
         let voters = members.voting_nodes();
@@ -280,8 +280,8 @@ fn start_quorum(
     }
 }
 
-/// Waits until this node has applied everything that was committed before, which takes a leader. With older metadata, logs on
-/// disk would seem to belong to no topic.
+/// Waits until this node has applied all previously committed entries, which requires a leader. With stale metadata, logs on disk
+/// would seem to belong to no topic.
 async fn wait_until_current(quorum: &Quorum, task: &mut Handle<QuorumExit>) -> Result<(), BrokerError> {
     let current = async {
         while let Err(error) = quorum.read(clock::now() + READ_TIMEOUT).await {
@@ -296,7 +296,7 @@ async fn wait_until_current(quorum: &Quorum, task: &mut Handle<QuorumExit>) -> R
     }
 }
 
-/// The broker's error after the quorum's task has ended.
+/// Returns the broker's error after the quorum's task has ended.
 pub(super) fn quorum_ended(exit: Result<QuorumExit, Stopped>) -> BrokerError {
     match exit {
         Ok(Err(error)) => error.into(),
@@ -304,7 +304,7 @@ pub(super) fn quorum_ended(exit: Result<QuorumExit, Stopped>) -> BrokerError {
     }
 }
 
-/// Returns the id of the cluster. A new cluster gets that of the settings or a random one, and begins at `level`.
+/// Returns the cluster id. A new cluster gets the configured id or a random one, and starts at feature level `level`.
 async fn form_cluster(
     config: &Config,
     sender: &RequestSender,

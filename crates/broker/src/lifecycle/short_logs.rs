@@ -1,4 +1,4 @@
-//! Ends a start that has found a log to lack committed records, if the controller would elect that log.
+//! Aborts startup if a local log lacks committed records, and the controller would elect that replica as leader.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ use crate::{
 /// Compares the open logs with the other replicas.
 ///
 /// # Errors
-/// If a data directory turns out to be an old copy. It has a new id then, so the next start distrusts all of its logs, whichever
-/// nodes run at that time.
+/// Fails if a data directory turns out to be an old copy. The directory then gets a new id, so that the next startup distrusts
+/// all its logs, regardless of which nodes are running.
 pub(super) async fn check(
     partitions: &Partitions,
     dirs: &mut [LogDir],

@@ -1,8 +1,9 @@
-//! The order of a shutdown: first drain the leaders, and move leadership to other brokers. Then end the components in the reverse
-//! order of their start, and have the broker fenced once its listeners are closed. Last, close the metadata quorum and the data
-//! directories.
+//! The shutdown order. First, drain the leaders and move leadership to other brokers. Then stop the components in reverse startup
+//! order, and ask the controller to fence the broker once its listeners are closed. Finally, close the metadata quorum and the
+//! data directories.
 //!
-//! Data directories close concurrently, so that one that hangs does not cost the others their clean-shutdown markers.
+//! Data directories close concurrently, so that one hanging directory does not prevent the others from writing their
+//! clean-shutdown markers.
 
 use std::pin::pin;
 
@@ -25,20 +26,21 @@ use crate::{controller::Controller, error::BrokerError, handover, partition::Clo
 /// How long the controller may take to move leadership. Then the shutdown continues anyway.
 const MOVE_LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long clients may take their last responses before the broker is fenced. It still leads the partitions that nobody else can,
-/// and fencing fails their pending requests.
+/// How long clients get to receive their last responses before the broker is fenced. The broker still leads the partitions that
+/// have no other candidate, and fencing fails their pending requests.
 const FENCE_DELAY_MAX: Duration = Duration::from_millis(500);
 
-/// How long the controller may take to fence the broker. Otherwise it does so when the process has ended.
+/// The timeout for the fencing request. If it expires, the controller fences the broker after the process exits.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a shutdown waits for a new leader of the quorum.
 const LEADERLESS_MAX: Duration = Duration::from_secs(1);
 
-/// How long the quorum and the data directories may take to close, after the partitions. The next start recovers the others.
+/// The timeout for closing the quorum and the data directories, after the partitions. The next startup recovers directories that
+/// did not close in time.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The logs that a message names at most.
+/// The maximum number of logs listed in a message.
 const NAMES_MAX: usize = 10;
 
 impl Broker {
@@ -60,7 +62,7 @@ impl Broker {
         };
         if let Err(error) = &moved {
             norn_env::sometimes!("controlled shutdown fails");
-            warn!("this broker's partitions get new leaders only after its end: {error}");
+            warn!("this broker's partitions get new leaders only after it has stopped: {error}");
         }
 
         let mut servers = pin!(maybe_done(self.servers.end()));
@@ -89,7 +91,9 @@ impl Broker {
 /// Asks the controller to fence this broker.
 async fn fence(controller: &Controller) {
     if let Err(error) = controller.end_shutdown(clock::now() + FENCE_TIMEOUT).await {
-        info!("other brokers may name this one to clients until its process has ended: {error}");
+        info!(
+            "other brokers may list this broker in their metadata responses until its process exits: {error}"
+        );
     }
 }
 
@@ -113,8 +117,8 @@ async fn quorum_lost(quorum: &Quorum) {
 
 /// Closes the quorum and the data directories, after all partitions.
 ///
-/// A directory gets its clean-shutdown marker if all of its logs that were opened are closed. Otherwise the next start
-/// recovers all of them, since they share a journal. A log that could never be opened does not matter.
+/// A directory gets its clean-shutdown marker if all of its logs that were opened are closed. Otherwise the next startup recovers
+/// all of them, since they share a journal. A log that could never be opened does not matter.
 async fn close_storage(
     partitions: CloseReport,
     quorum: Quorum,
@@ -136,7 +140,7 @@ async fn close_storage(
     if !offline.is_empty() {
         let names: Vec<&str> = offline.iter().take(NAMES_MAX).map(String::as_str).collect();
         warn!(
-            "{} logs were offline and are recovered by the next start: {}",
+            "{} logs were offline and will be recovered at the next startup: {}",
             offline.len(),
             names.join(", ")
         );
@@ -180,7 +184,7 @@ async fn close_dir(dir: &LogDir, deadline: Instant) -> Result<(), String> {
     match task::wait(|| format!("the data directory {root} to close"), closing).await {
         Ok(Ok(closed)) => {
             if !closed.has_marker {
-                warn!("{root} is closed without a clean-shutdown marker: the next start recovers its logs");
+                warn!("{root} is closed without a clean-shutdown marker: the next startup recovers its logs");
             }
             Ok(())
         }

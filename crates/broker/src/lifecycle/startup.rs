@@ -1,4 +1,4 @@
-//! The order of a start:
+//! The startup order:
 //!
 //! 1. Load the keys. Bind the ports, but refuse connections.
 //! 2. Open the data directories, recover the metadata, and join the quorum.
@@ -66,8 +66,8 @@ use crate::{
     transactions::HangingTransactions,
 };
 
-/// Starts a broker, which then serves clients. [`Broker::run`] runs it until the signal `shutdown`. `progress` gets the
-/// current step of the start.
+/// Starts a broker, which then serves clients. [`Broker::run`] runs it until the signal `shutdown`. `progress` receives the
+/// current startup step.
 ///
 /// The future is boxed to be compiled in this crate, not again in each crate that starts a broker.
 pub fn start(
@@ -78,7 +78,7 @@ pub fn start(
     start_with_loggers(config, shutdown, progress, None)
 }
 
-/// As [`start`], for a program whose log levels clients may change.
+/// Like [`start`], for a program whose log levels clients may change.
 pub fn start_with_loggers(
     config: Config,
     shutdown: Shutdown,
@@ -89,7 +89,7 @@ pub fn start_with_loggers(
         let (broker, listening) =
             start_in_order(config, Progress { step: progress, shutdown }, loggers).await?;
         if let Err(error) = listening {
-            // All logs are open by now. The next start need not recover them.
+            // All logs are open by now. Close them cleanly, so that the next startup need not recover them.
             if let Err(unclean) = broker.close().await {
                 error!(code = "shutdown-unclean", "{unclean}");
             }
@@ -100,7 +100,7 @@ pub fn start_with_loggers(
     .boxed()
 }
 
-/// Opens the configured data directories. `config` gets the defaults for their volumes.
+/// Opens the configured data directories, and adapts the defaults in `config` to their volume sizes.
 async fn open_dirs(config: &mut Config, progress: &Progress) -> Result<OpenDirs, BrokerError> {
     let mut dirs = OpenDirs::default();
     let opening = async {
@@ -117,7 +117,8 @@ async fn open_dirs(config: &mut Config, progress: &Progress) -> Result<OpenDirs,
     }
 }
 
-/// Starts the components. Returns the broker also if it must not or cannot listen, with the error: the caller has to close it.
+/// Starts the components. If the broker must not or cannot listen, it is returned together with the error, and the caller must
+/// close it.
 async fn start_in_order(
     mut config: Config,
     progress: Progress,
@@ -254,7 +255,7 @@ async fn start_partitions(
     };
     let (mut manager, table) = PartitionManager::new(setup, logs.identified);
 
-    // The next start continues what a shutdown signal interrupts.
+    // If a shutdown signal interrupts the cleanup, the next startup continues it.
     let image = controller.image();
     let cleaning_up = manager.clean_up(&image, logs.unidentified);
     progress.step_or_stop(StartStep::OpenPartitions, cleaning_up).await;

@@ -1,4 +1,4 @@
-//! What the cleaners have done and what they have left to do, with the names of Kafka's `LogCleaner` and `LogCleanerManager`.
+//! The log cleaners' progress and backlog, with the metric names of Kafka's `LogCleaner` and `LogCleanerManager`.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -24,7 +24,7 @@ pub(crate) struct LogStatus {
     pub uncleanable_bytes: u64,
     /// By how much `max.compaction.lag.ms` is exceeded.
     pub delay_ms: i64,
-    /// The followers for which tombstones wait.
+    /// The followers that must compact their replicas before tombstones can be removed.
     pub awaited: Vec<NodeId>,
     /// Why the log cannot be cleaned.
     pub failure: Option<String>,
@@ -39,7 +39,7 @@ pub(crate) struct LastPass {
     pub bytes_written: u64,
 }
 
-/// What one cleaner shows.
+/// The status of one cleaner.
 #[derive(Debug, Default)]
 pub(crate) struct CleanerStatus {
     pub logs: BTreeMap<LogId, LogStatus>,
@@ -72,12 +72,8 @@ pub(crate) struct CleanerMetrics {
 
 impl CleanerMetrics {
     pub fn register(&self, registry: &mut Registry) {
-        registry.register(
-            "norn_cleaner_passes",
-            "Passes of compaction that were completed",
-            self.passes.clone(),
-        );
-        let help = "Passes of compaction that ended at corrupt records, a full disk or an I/O error";
+        registry.register("norn_cleaner_passes", "Completed compaction passes", self.passes.clone());
+        let help = "Compaction passes that failed because of corrupt records, a full disk or an I/O error";
         registry.register("norn_cleaner_failed_passes", help, self.failed_passes.clone());
 
         let help = "Records that compaction has removed";
@@ -94,12 +90,12 @@ impl CleanerMetrics {
         change(self.statuses.lock().entry(cleaner).or_default());
     }
 
-    /// Whether the metrics show this cleaner as running.
+    /// Returns whether the metrics show this cleaner as running.
     pub fn shows_running(&self, cleaner: CleanerId) -> bool {
         self.statuses.lock().get(&cleaner).is_some_and(|status| status.ran_at.is_some())
     }
 
-    /// A line for the node's health, if logs cannot be cleaned.
+    /// Returns a line for the node's health, if logs cannot be cleaned.
     pub fn trouble(&self) -> Option<String> {
         let statuses = self.statuses.lock();
         let mut partitions = Partitions::default();
@@ -114,7 +110,7 @@ impl CleanerMetrics {
     }
 }
 
-/// The name, help text and value of each gauge without labels.
+/// Returns the name, help text and value of each gauge without labels.
 fn gauges(statuses: &BTreeMap<CleanerId, CleanerStatus>) -> [(&'static str, &'static str, f64); 8] {
     let logs = || statuses.values().flat_map(|status| status.logs.values());
     let passes = || statuses.values().map(|status| status.last_pass);
@@ -125,7 +121,7 @@ fn gauges(statuses: &BTreeMap<CleanerId, CleanerStatus>) -> [(&'static str, &'st
     [
         (
             "kafka_log_logcleanermanager_max_dirty_percent",
-            "The largest share of a compacted log that waits for a pass",
+            "The highest dirty ratio of any compacted log, in percent",
             100.0 * max(&mut logs().map(|log| log.dirty_ratio)),
         ),
         (
@@ -155,12 +151,12 @@ fn gauges(statuses: &BTreeMap<CleanerId, CleanerStatus>) -> [(&'static str, &'st
         ),
         (
             "kafka_log_logcleaner_max_buffer_utilization_percent",
-            "The largest share of its memory for keys that the latest pass of a cleaner used",
+            "The highest key map utilization in any cleaner's latest pass, in percent",
             100.0 * max(&mut passes().map(|pass| pass.map_utilization)),
         ),
         (
             "kafka_log_logcleaner_cleaner_recopy_percent",
-            "Bytes that the latest passes wrote, as a share of those that they read",
+            "Bytes written by the latest compaction passes, as a percentage of the bytes read",
             100.0 * written as f64 / read.max(1) as f64,
         ),
     ]
@@ -176,7 +172,8 @@ impl Collector for Statuses {
             *awaited.entry(*node).or_default() += 1;
         }
 
-        let help = "Partitions led here whose tombstones stay until their replica on that node is compacted";
+        let help = "Partitions led here whose tombstones are kept until the replica on the labelled node is \
+             compacted";
         let mut family =
             encoder.encode_descriptor("norn_cleaner_awaited_replicas", help, None, MetricType::Gauge)?;
         for (node, count) in awaited {

@@ -1,4 +1,4 @@
-//! How this broker copies the records of each mirror.
+//! Metrics of this broker's record copying, per mirror.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What happens in the consumer groups and share groups that this broker coordinates.
+//! Metrics of the consumer groups and share groups that this broker coordinates.
 
 use norn_core::group::{Note, RemovalCause};
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
@@ -40,7 +40,7 @@ impl GroupMetrics {
             ),
             (
                 "norn_group_migrations",
-                "Changes between the classic and the consumer protocol of groups with members",
+                "Migrations of non-empty groups between the classic and the consumer protocol",
                 &self.migrations,
             ),
             (

@@ -260,7 +260,7 @@ impl Metrics {
         registry.register_collector(Box::new(collector));
     }
 
-    /// The metrics in Prometheus' text format.
+    /// Returns the metrics in Prometheus' text format.
     pub fn render(&self) -> String {
         let mut text = self.render_without_requests();
         // Writing to a `String` cannot fail.
@@ -268,7 +268,7 @@ impl Metrics {
         text
     }
 
-    /// The first part of [`Self::render`], before the metrics of each API and the end mark.
+    /// Returns the first part of [`Self::render`], before the metrics of each API and the end mark.
     pub fn render_without_requests(&self) -> String {
         let mut text = String::new();
         let _ = encode_registry(&mut text, &self.registry.lock());
@@ -387,7 +387,7 @@ pub(crate) struct RequestTimer {
 }
 
 impl RequestTimer {
-    /// A timer that records nothing, for bytes that are no response of their own.
+    /// Returns a timer that records nothing, for bytes that are not a separate response.
     pub fn none() -> Self {
         RequestTimer { started: clock::now(), seconds: None }
     }
@@ -440,7 +440,7 @@ pub(crate) struct PartitionCount {
 }
 
 impl PartitionCount {
-    /// A partition that neither leads nor is offline.
+    /// Starts counting a partition that is neither led here nor offline.
     pub(crate) fn new(metrics: Arc<Metrics>) -> Self {
         metrics.partitions.inc();
         PartitionCount { metrics, leads: false, offline: false, replication: None }

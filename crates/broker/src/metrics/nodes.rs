@@ -24,7 +24,7 @@ pub(crate) fn encode_nodes(
         ("cluster_id", label_value(image.cluster_id().unwrap_or_default())),
         ("version", env!("CARGO_PKG_VERSION").to_owned()),
     ];
-    encode_family(encoder, "norn_node_info", "1, with the identity of this node", [(identity, 1)])?;
+    encode_family(encoder, "norn_node_info", "Always 1; the labels identify this node", [(identity, 1)])?;
 
     let nodes = image.registrations().map(|node| (labels(node, image, voters), 1));
     encode_family(

@@ -7,7 +7,8 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// How long health reports a failed read. A consumer that still needs the records causes another one sooner.
+/// How long health checks report a failed read. A consumer that still needs the records retries sooner, so a lasting failure
+/// stays visible.
 const REPORTED_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
@@ -30,7 +31,11 @@ impl RemoteReadMetrics {
             "Reads from the object store for clients",
             self.requests.clone(),
         );
-        registry.register("norn_tier_read_bytes", "Bytes that those reads have returned", self.bytes.clone());
+        registry.register(
+            "norn_tier_read_bytes",
+            "Bytes read from the object store for clients",
+            self.bytes.clone(),
+        );
 
         let help = "Reads from the object store that failed, or returned corrupt bytes";
         registry.register("norn_tier_read_errors", help, self.errors.clone());
@@ -44,7 +49,7 @@ impl RemoteReadMetrics {
 
         let help = "Memory in use for tiered records, in bytes";
         registry.register("norn_tier_cache_used_bytes", help, self.cache_used_bytes.clone());
-        let help = "Chunks that were loaded again because the cache was too small to keep them until their readers came";
+        let help = "Chunks that were loaded again because the cache evicted them before they were read";
         registry.register("norn_tier_cache_reloads", help, self.reloads.clone());
     }
 
@@ -59,6 +64,7 @@ impl RemoteReadMetrics {
 
     pub fn trouble(&self) -> Option<String> {
         let (at, cause) = self.failure().clone()?;
-        (clock::now() < at + REPORTED_FOR).then(|| format!("consumers get no tiered records of {cause}"))
+        (clock::now() < at + REPORTED_FOR)
+            .then(|| format!("consumers cannot read the tiered records of {cause}"))
     }
 }

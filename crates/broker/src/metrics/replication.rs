@@ -1,4 +1,4 @@
-//! The metrics of replication: its traffic, and what leaders say of their followers.
+//! The replication metrics: traffic, and the followers' state as seen by the leaders.
 
 use std::sync::atomic::AtomicI64;
 
@@ -72,7 +72,7 @@ impl ReplicationMetrics {
         r.register("norn_replication_lag_records", lag, self.lag.clone());
         let moving = "Partitions led here that are being reassigned";
         r.register(format!("{replicas}reassigningpartitions"), moving, self.moving.clone());
-        let left = "Records of partitions led here that the replicas which reassignments add still lack";
+        let left = "Records of partitions led here that replicas added by reassignments have not copied yet";
         r.register("norn_reassignment_lag_records", left, self.move_lag.clone());
 
         let moved = "Bytes sent to the replicas that reassignments add, until those have caught up";
@@ -81,7 +81,7 @@ impl ReplicationMetrics {
         r.register("norn_replication_throttled_bytes", throttled, self.throttled_bytes_out.clone());
     }
 
-    /// Counts what has changed between two states of a partition. `None`: another broker leads it.
+    /// Updates the metrics for a change in a partition's replication state. `None` means that this broker is not the leader.
     pub fn changed(&self, before: Option<Replication>, now: Option<Replication>) {
         if before == now {
             return;

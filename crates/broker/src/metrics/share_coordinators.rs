@@ -19,7 +19,8 @@ impl ShareCoordinatorMetrics {
     pub fn register(&self, registry: &mut Registry) {
         let help = "Share-partitions whose state this broker stores as their share coordinator";
         registry.register("norn_share_states", help, self.partitions.clone());
-        let help = "Partitions of __share_group_state that this broker has loaded without records that it cannot read";
+        let help =
+            "Partitions of __share_group_state in which this broker skipped unreadable records while loading";
         registry.register("norn_share_state_corrupt_partitions", help, self.corrupt.clone());
         let help = "Snapshots and tombstones that this broker's share coordinators have appended";
         registry.register("norn_share_state_writes", help, self.writes.clone());
@@ -27,18 +28,18 @@ impl ShareCoordinatorMetrics {
         registry.register("norn_share_state_failed_writes", help, self.failed_writes.clone());
     }
 
-    /// The line for the broker's health.
+    /// Returns the line for the broker's health.
     pub fn trouble(&self) -> Option<String> {
         let count = self.corrupt.get();
         if count <= 0 {
             return None;
         }
         Some(format!(
-            "{count} partitions of __share_group_state have lost records, so share groups may get accepted records again: see the log"
+            "{count} partitions of __share_group_state have lost records, so share groups may redeliver accepted records: see the log"
         ))
     }
 
-    /// Counts a request that a coordinator has answered with this error. Callers repeat it at once, so few are logged.
+    /// Counts a request that a coordinator failed with this error. Callers retry immediately, so only a few failures are logged.
     pub fn note_failure(&self, error: ErrorCode) {
         if error != ErrorCode::NotCoordinator && (self.failed_writes.inc() + 1).is_power_of_two() {
             warn!(

@@ -36,12 +36,12 @@ impl ShareMetrics {
             ("expired_locks", "Records whose member has not acknowledged them in time", &self.lock_timeouts),
             (
                 "exhausted_records",
-                "Records that a share group gives up at its delivery limit",
+                "Records that a share group archived because they reached the delivery limit",
                 &self.archived,
             ),
             (
                 "rejected_sessions",
-                "Attempts to open a share session that group.share.max.share.sessions has rejected",
+                "Share sessions rejected because of group.share.max.share.sessions",
                 &self.rejected_sessions,
             ),
         ];
@@ -51,7 +51,7 @@ impl ShareMetrics {
     }
 }
 
-/// Each budget has a permit in flight for each of its kind.
+/// The gauges of share sessions and share-partitions. Each session or share-partition holds one permit of its budget.
 #[derive(Debug)]
 pub(crate) struct ShareGauges {
     pub sessions: Budget,

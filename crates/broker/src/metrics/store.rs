@@ -12,7 +12,7 @@ impl StoreMetrics {
     pub fn register(&self, registry: &mut Registry) {
         let help = "Requests to the remote storage that were sent again, since they had failed or stalled";
         registry.register("norn_tier_retries", help, self.retries.clone());
-        let help = "Failed attempts to use the changed files with the keys of the remote storage";
+        let help = "Failed attempts to reload the remote storage's changed key files";
         registry.register("norn_tier_key_errors", help, self.key_errors.clone());
     }
 }

@@ -51,7 +51,7 @@ impl TierMetrics {
             ),
         ];
         let gauges = [
-("norn_tier_owner", "1 while this broker acts for the owner of the remote storage, and so may change it", &self.owner),
+("norn_tier_owner", "1 while this broker has confirmed that its cluster owns the remote storage, and so may modify it", &self.owner),
             (
                 "norn_tier_failing",
                 "Led partitions and other tasks of tiered storage whose last attempt has failed",
@@ -59,7 +59,7 @@ impl TierMetrics {
             ),
             (
                 "norn_tier_copy_lag_offsets",
-                "Committed offsets of led partitions that await their copy",
+                "Committed offsets of partitions led here that are not uploaded yet",
                 &self.lag,
             ),
             (
@@ -72,10 +72,10 @@ impl TierMetrics {
                 "Bytes of deleted or replaced records that await their deletion in the remote storage",
                 &self.waiting_bytes,
             ),
-            ("norn_tier_forks", "Forks in the remote storage at the last survey", &self.forks),
+            ("norn_tier_forks", "Forks found by the last scan of the remote storage", &self.forks),
             (
                 "norn_tier_unknown_topics",
-                "Folders of this cluster in the remote storage that belong to no topic, or have partitions that it lacks",
+                "Folders of this cluster in the remote storage that belong to no topic, or contain partitions that the topic lacks",
                 &self.unknown_topics,
             ),
         ];

@@ -5,7 +5,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// The gauges are those of the last scan for hanging transactions, which is at most seconds old.
+/// The transaction metrics. The gauges are updated by the scan for hanging transactions, so they are at most a few seconds old.
 #[derive(Default)]
 pub(crate) struct TransactionMetrics {
     pub failed_verifications: Counter,
@@ -20,7 +20,8 @@ impl TransactionMetrics {
     pub fn register(&self, registry: &mut Registry) {
         let name = "kafka_server_addpartitionstotxnmanager_verificationfailures";
         let help =
-            "First batches of a transaction that its coordinator has rejected, or could not be asked about";
+            "First batches of a transaction that failed verification, because the coordinator rejected \
+             them or was unreachable";
         registry.register(name, help, self.failed_verifications.clone());
         let name = "kafka_server_replicamanager_partitionswithlatetransactionscount";
         let help = "Led partitions with a transaction that is open for five minutes beyond transaction.max.timeout.ms";
@@ -31,7 +32,7 @@ impl TransactionMetrics {
         let help = "Transactions that this broker has aborted since no coordinator knew them";
         registry.register("norn_hanging_transactions_aborted", help, self.hanging_aborted.clone());
         let help =
-            "Most offsets of a led partition that an open transaction keeps from read_committed consumers";
+            "Largest gap between the high watermark and the last stable offset of any partition led here";
         registry.register("norn_last_stable_offset_lag_max", help, self.last_stable_lag_max.clone());
         let help = "Aborted transactions in the logs of this broker, each of which takes 32 bytes of memory";
         registry.register("norn_log_aborted_transactions", help, self.aborted.clone());

@@ -63,12 +63,13 @@ impl TxnCoordinatorMetrics {
         }
     }
 
-    /// The lines for the broker's health.
+    /// Returns the lines for the broker's health.
     pub fn troubles(&self) -> impl Iterator<Item = String> {
         let counts = [
             (
                 self.overdue.get(),
-                "transactions cannot end, since partitions do not take their markers: the log names them",
+                "transactions cannot end, because their markers cannot be written: the log names the \
+                 partitions",
             ),
             (
                 self.blocked_loads.get(),
@@ -79,7 +80,7 @@ impl TxnCoordinatorMetrics {
     }
 }
 
-/// One owner's part of a gauge that is a sum. It leaves the sum when it is dropped.
+/// One owner's contribution to a gauge that is a sum. Dropping the value subtracts the contribution.
 pub(crate) struct GaugeShare {
     gauge: Gauge,
     value: i64,

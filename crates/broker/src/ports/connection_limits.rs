@@ -35,7 +35,7 @@ pub(crate) struct ConnectionPermit {
 }
 
 impl OpenConnections {
-    /// A permit for a connection from `ip`, or the setting whose limit is reached. A lowered limit closes no connection.
+    /// Returns a permit for a connection from `ip`, or the setting whose limit is reached. A lowered limit closes no connection.
     pub fn admit(&self, ip: IpAddr, limits: ConnectionLimits) -> Result<ConnectionPermit, String> {
         let ConnectionLimits { max, per_ip_max } = limits;
         let mut by_ip = self.by_ip.lock();

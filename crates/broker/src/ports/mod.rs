@@ -1,5 +1,5 @@
-//! The ports of the listeners. They are bound at the beginning of a start, so that a port in use fails it at once, and
-//! opened at its end.
+//! The listeners' ports. They are bound at the beginning of startup, so that a port conflict fails immediately, and they start
+//! accepting connections at the end.
 
 mod connection_limits;
 
@@ -32,7 +32,7 @@ pub(crate) fn bind_port(listener: &mut Listener) -> Result<Port, BrokerError> {
     Ok(port)
 }
 
-/// The advertised endpoints by listener name, for the registration of this broker.
+/// Returns the advertised endpoints by listener name, for the registration of this broker.
 pub(crate) fn endpoints(listeners: &[Listener]) -> BTreeMap<String, Endpoint> {
     listeners.iter().map(|listener| (listener.name.clone(), Endpoint::from(&listener.advertised))).collect()
 }

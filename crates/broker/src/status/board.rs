@@ -1,4 +1,4 @@
-//! What the components of a broker tell each other about its health.
+//! The status board, on which a broker's components publish their health.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ pub(crate) struct Report {
     pub troubles: Vec<Trouble>,
     /// Why clients should use another node.
     pub unready: Option<&'static str>,
-    /// The image for clients, while some of them are sent to other brokers.
+    /// The metadata image to show to clients while some partitions redirect them to other brokers.
     pub redirected: Option<Arc<Image>>,
 }
 
@@ -38,11 +38,11 @@ pub(crate) struct Board {
     awaiting_repair: watch::Sender<BTreeSet<LogId>>,
     /// The mirrors that this broker supervises, by name.
     pub mirrors: watch::Sender<BTreeMap<String, MirrorHealth>>,
-    /// Whoever rejects a client writes here.
+    /// Recent client rejections. Any component that rejects a client records it here.
     pub rejections: Rejections,
     /// Each task of tiered storage writes its own entry.
     pub tier: TierFailures,
-    /// Set when the shutdown begins, for partitions that lead only later.
+    /// Set when shutdown begins, so that partitions that become leader later also hand over.
     pub shutdown: OnceLock<Handover>,
 }
 
@@ -55,7 +55,7 @@ impl Board {
         self.report.send_replace(Arc::new(report));
     }
 
-    /// The image from which clients learn the leaders, given the `latest` one.
+    /// Returns the image from which clients learn the leaders, given the `latest` one.
     pub fn for_clients(&self, latest: Arc<Image>) -> Arc<Image> {
         let redirected = self.report.borrow().redirected.clone();
         redirected.filter(|image| image.applied() == latest.applied()).unwrap_or(latest)
@@ -75,7 +75,7 @@ impl Board {
         };
     }
 
-    /// Whether the partition's leader rejects idempotent producers until a corrupt batch is repaired.
+    /// Records whether the partition's leader rejects idempotent producers until a corrupt batch is repaired.
     pub fn set_awaiting_repair(&self, log: &LogId, awaits: bool) {
         self.awaiting_repair
             .send_if_modified(|all| if awaits { all.insert(log.clone()) } else { all.remove(log) });
@@ -89,7 +89,7 @@ impl Board {
         partitions
     }
 
-    /// The removals of these nodes cannot go on, for these reasons.
+    /// Records the nodes whose removal is blocked, each with the reason.
     pub fn set_blocked_removals(&self, blocked: BTreeMap<NodeId, String>) {
         self.blocked_removals.send_replace(blocked);
     }
@@ -98,7 +98,7 @@ impl Board {
         self.blocked_removals.borrow().clone()
     }
 
-    /// Whether the share-partition with this name waits for its coordinator.
+    /// Records whether the named share-partition is waiting for its coordinator.
     pub fn set_stalled_share(&self, name: String, is_stalled: bool) {
         self.stalled_shares
             .send_if_modified(|all| if is_stalled { all.insert(name) } else { all.remove(&name) });
@@ -112,12 +112,13 @@ impl Board {
         stalled
     }
 
-    /// Changes with [`Self::stalled_shares`].
+    /// Returns a receiver that is notified when [`Self::stalled_shares`] changes.
     pub fn watch_stalled_shares(&self) -> watch::Receiver<BTreeSet<String>> {
         self.stalled_shares.subscribe()
     }
 
-    /// Why a partition that is led here is not copied to the store at present, or keeps its copied records.
+    /// Returns the error that currently prevents a partition led here from uploading records, or from deleting their local
+    /// copies.
     pub fn tier_error(&self, topic: TopicId, index: i32) -> Option<String> {
         let works = [
             TierWork::Copy(topic, index),

@@ -1,4 +1,4 @@
-//! What the supervisor of a mirror shows in health and in metrics.
+//! The state that a mirror's supervisor publishes for health checks and metrics.
 
 use std::sync::Arc;
 
@@ -13,12 +13,13 @@ pub(crate) struct MirrorHealth {
     /// The wall time up to which each topic that is being copied has the source's records.
     pub caught_up_at_ms: Option<i64>,
     pub skipped_groups: usize,
-    /// The offsets that the source has got after planned promotions.
+    /// The number of offsets that were written to the source after planned promotions.
     pub late_offsets: u64,
     /// Whether several rounds in a row have had errors.
     pub is_failing: bool,
     pub lasting_warnings: usize,
-    /// They include the accepted ones, so that an acceptance takes effect without another round.
+    /// The incompatibilities with the source. Accepted ones are included, so that an acceptance takes effect without another sync
+    /// round.
     pub differences: Arc<Differences>,
     pub problems: Vec<String>,
 }

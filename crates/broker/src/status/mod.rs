@@ -1,4 +1,4 @@
-//! What components note about this node for `health`, and what they read of its findings.
+//! The shared status of this node. Components write their state here for `health`, and read its findings from here.
 
 mod board;
 mod mirrors;

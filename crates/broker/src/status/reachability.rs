@@ -10,7 +10,7 @@ use norn_core::health::Link;
 use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::NodeId;
 
-/// A connection: to which node, for what, and to which of the node's members of the quorum. A node has several after its disk was
+/// Identifies a connection by the peer node, the purpose, and the peer's Raft id. A node has several Raft ids after its disk was
 /// replaced.
 type Key = (NodeId, Link, u64);
 
@@ -26,7 +26,7 @@ struct Failure {
     was_silent: bool,
 }
 
-/// The entry of one connection, which ends with this value.
+/// A handle to one connection's entry. Dropping the handle removes the entry.
 pub(crate) struct Reach {
     all: Reachability,
     key: Key,
@@ -45,7 +45,7 @@ impl Reachability {
         reach
     }
 
-    /// The nodes without any open connection of a kind, with the last error.
+    /// Returns the nodes without any open connection of a kind, with the last error.
     pub fn unreachable(&self) -> BTreeMap<(NodeId, Link), String> {
         let connections = self.connections();
         let failed = connections
@@ -58,8 +58,8 @@ impl Reachability {
         unreachable
     }
 
-    /// The nodes whose addresses refuse connections, as they do after the end of a process. A firewall refuses them too, but leaves
-    /// the open ones without an answer.
+    /// Returns the nodes that refuse connections, as happens after a process exits. Nodes whose last connection timed out are
+    /// excluded, because that suggests a firewall.
     pub fn refusing(&self) -> BTreeSet<NodeId> {
         let connections = self.connections();
         let nodes_with = |has: fn(&Failure) -> bool| -> BTreeSet<NodeId> {
@@ -69,7 +69,7 @@ impl Reachability {
         &nodes_with(|failure| failure.is_refused) - &nodes_with(|failure| failure.was_silent)
     }
 
-    /// Whether this node reaches any other broker.
+    /// Returns whether this node reaches any other broker.
     pub fn has_replication(&self) -> bool {
         self.connections()
             .iter()
@@ -82,7 +82,7 @@ impl Reach {
         self.all.connections().insert(self.key, None);
     }
 
-    /// The connection has ended, or could not be opened.
+    /// Records that the connection has closed, or could not be opened.
     pub fn failed(&self, error: &io::Error) {
         let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
         let mut connections = self.all.connections();

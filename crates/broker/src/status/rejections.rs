@@ -1,4 +1,4 @@
-//! Limits that are a problem only while clients run into them.
+//! Tracks recent client rejections. A limit is a health issue only while clients are hitting it.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use norn_env::sync::Mutex;
 /// How long health shows a rejection. Clients try again sooner, so a lasting cause shows without gaps.
 const SHOWN_FOR: Duration = Duration::from_secs(10);
 
-/// What a client has not got.
+/// The kind of rejection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Rejected {
-    /// A connection beyond a setting.
+    /// A connection that exceeded a configured limit.
     Connection,
     /// A connection that could not be accepted. The problem ends when another connection is accepted.
     Accept,

@@ -1,4 +1,4 @@
-//! What fails in this broker's work on the object store.
+//! Tracks the failures of this broker's tiered storage tasks.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +12,7 @@ use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::TopicId;
 use tracing::{info, warn};
 
-/// Stores fail single requests now and then. Health shows a failure that has lasted this long.
+/// How long a failure must last before health checks report it. Object stores occasionally fail single requests.
 const REPORTED_AFTER: Duration = Duration::from_secs(5);
 
 /// The number of simultaneous failures that get a line in the log. A store that is down fails all partitions.
@@ -26,7 +26,7 @@ pub(crate) enum TierWork {
     Startup,
     /// The removal of deleted topics.
     Purge,
-    /// The load of the producers' states into a leader that lacks them.
+    /// The loading of producer state into a leader that lacks it.
     Producers(TopicId, i32),
     Copy(TopicId, i32),
     /// The local retention of a partition.
@@ -43,7 +43,7 @@ struct Failure {
     is_logged: bool,
 }
 
-/// The last error of all work that fails at present.
+/// The last error of each task that is currently failing.
 #[derive(Debug, Default)]
 pub(crate) struct TierFailures {
     failures: Mutex<BTreeMap<TierWork, Failure>>,
@@ -59,7 +59,7 @@ impl TierFailures {
         self.failures.lock()
     }
 
-    /// Whether tiered partitions reject records, since this cluster may have started from a backup.
+    /// Returns whether tiered partitions reject records, since this cluster may have started from a backup.
     pub fn awaits_store(&self) -> bool {
         self.awaits_store.load(SeqCst)
     }
@@ -69,7 +69,7 @@ impl TierFailures {
         self.awaits_owner.store(true, SeqCst);
     }
 
-    /// Whether tiered partitions reject trims, since this cluster may be a snapshot of one that still runs.
+    /// Returns whether tiered partitions reject trims, since this cluster may be a snapshot of one that still runs.
     pub fn awaits_owner(&self) -> bool {
         self.awaits_owner.load(SeqCst)
     }
@@ -82,7 +82,7 @@ impl TierFailures {
         self.awaits_store.store(false, SeqCst);
     }
 
-    /// Makes the led partitions of these topics reject records, and upload those that they have.
+    /// Makes this broker's leaders of these topics reject new records, and upload their remaining records.
     pub fn begin_flush(&self, topics: impl Iterator<Item = TopicId>, until: Instant) {
         let now = clock::now();
         let mut flushes = self.flushes.lock();
@@ -118,7 +118,7 @@ impl TierFailures {
         }
     }
 
-    /// The work is no longer this broker's.
+    /// Forgets the failure of work for which this broker is no longer responsible.
     pub fn forget(&self, work: TierWork) {
         self.all().remove(&work);
     }
@@ -127,13 +127,14 @@ impl TierFailures {
         self.all().get(&work).map(|failure| failure.cause.clone())
     }
 
-    /// A line for health, with the most general cause.
+    /// Returns a line for health, with the most general cause.
     pub fn trouble(&self) -> Option<String> {
         let all = self.all();
         let mut subjects = Partitions::default();
         let mut cause = None;
         for (work, failure) in all.iter() {
-            // The wait at a startup is recorded only once it has lasted, and then the failed check is its cause.
+            // The startup wait is only recorded after it has lasted a while, so report it immediately, with the failed check as
+            // its cause.
             let explains_wait = *work <= TierWork::Startup && all.contains_key(&TierWork::Startup);
             let is_lasting = explains_wait || failure.since + REPORTED_AFTER <= clock::now();
             if !is_lasting || (*work == TierWork::Startup && cause.is_some()) {

@@ -1,5 +1,5 @@
-//! How far the groups that this broker coordinates are behind: the high watermarks of their partitions, less their committed
-//! offsets, or the start offsets of a share group. The leaders are asked for the high watermarks.
+//! Measures the lag of the groups that this broker coordinates: each partition's high watermark minus the committed offset, or
+//! minus a share group's start offset. The high watermarks are requested from the leaders.
 
 use std::{collections::BTreeMap, fmt, ops::Range, sync::Arc};
 
@@ -33,12 +33,14 @@ use crate::{
     partition::readable_offsets,
 };
 
-/// How long the coordinators may take, and then the leaders. Prometheus waits 10 s for the page by default.
+/// The timeout for each of the two steps: querying the coordinators, and then the leaders. Prometheus's default scrape timeout is
+/// 10 s.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The offsets that a coordinator reads at once, in about a millisecond.
+/// The number of offsets that a coordinator reads per query, which takes about a millisecond.
 const OFFSETS_AT_ONCE: usize = 2000;
-/// The most committed offsets of one measurement, and the most start offsets. This bounds its memory, and its messages to leaders.
+/// The maximum number of committed offsets, and of start offsets, per measurement. This bounds memory use and the size of
+/// requests to leaders.
 const OFFSETS_MAX: usize = 100_000;
 
 /// Group ids are truncated to this length. Groups whose ids are then equal share a series.
@@ -46,7 +48,7 @@ const GROUP_CHARS_MAX: usize = 200;
 
 const LAG: Family<2> = Family {
     name: "norn_consumer_lag_records",
-    help: "Offsets from the commits of a group that this broker coordinates, or a share group's start offsets, to the high watermarks",
+    help: "Lag of a group that this broker coordinates: high watermarks minus committed offsets, or minus a share group's start offsets",
     kind: MetricType::Gauge,
     labels: ["group", "topic"],
 };
@@ -101,7 +103,7 @@ impl ConsumerLag {
         let readable = readable_offsets(&self.controller, &partitions, clock::now() + STEP_TIMEOUT).await;
         let lags = task::compute(offsets.len() > OFFSETS_AT_ONCE, || {
             is_partial |= partitions.iter().any(|id| !readable.contains_key(id));
-            // A share group is done with deleted records, although its start offset moves only with its next fetch.
+            // Deleted records do not count as lag for a share group, although its start offset only advances with its next fetch.
             for (start, id) in offsets.iter_mut().zip(&partitions).skip(first_start) {
                 start.offset = readable.get(id).map_or(start.offset, |log| log.start.max(start.offset));
             }
@@ -123,7 +125,7 @@ impl ConsumerLag {
     }
 }
 
-/// Appends the offsets of one coordinator. Returns whether those are all.
+/// Appends one coordinator's committed offsets to `offsets`. Returns whether all of them were read.
 async fn read_offsets(
     coordinator: &CoordinatorHandle,
     image: &Arc<Image>,
@@ -148,7 +150,7 @@ async fn read_offsets(
     Ok(false)
 }
 
-/// The lag of each group in each topic.
+/// Returns the lag of each group in each topic.
 fn lags(offsets: &[Committed], readable: &BTreeMap<PartitionId, Range<Offset>>) -> Vec<([String; 2], u64)> {
     let mut lags: BTreeMap<[String; 2], u64> = BTreeMap::new();
     for Committed { key, topic_id, offset } in offsets {

@@ -15,7 +15,7 @@ use crate::coordinator::{await_response, CoordinatorHandle, Coordinators};
 
 /// How long all coordinators may take.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// The groups that a coordinator lists at once, in less than a millisecond.
+/// The number of groups that a coordinator lists per query, which takes less than a millisecond.
 const GROUPS_AT_ONCE: usize = 1024;
 
 /// The numbers of groups, by type and state.
@@ -36,7 +36,7 @@ impl GroupCounts {
         let mut counts = Counts::from(["classic", "consumer", "share"].map(|kind| ((kind, "Stable"), 0)));
         let deadline = clock::now() + TIMEOUT;
         for coordinator in self.groups.all() {
-            // A coordinator that loads or ends has no groups to count.
+            // A coordinator that is loading or stopping has no groups to count.
             let _ = count(&coordinator, &mut counts, deadline).await;
         }
         *self.latest.lock() = counts;

@@ -1,5 +1,5 @@
 //! Metrics of the load on this broker: by topic, partition, consumer group and disk. All are measured when they are requested, so
-//! a broker that nobody asks pays only for a few counters.
+//! without scrapes they cost only a few counter updates.
 
 mod consumer_lag;
 mod groups;
@@ -63,7 +63,7 @@ impl Load {
         load
     }
 
-    /// Measures what needs disks, other tasks and other nodes.
+    /// Refreshes the metrics that require disk access, or requests to other tasks and nodes.
     pub async fn measure(&self) {
         futures::future::join3(self.lag.measure(), self.groups.measure(), self.strays.measure()).await;
     }

@@ -40,7 +40,7 @@ impl OpenFileMetrics {
         };
         let help = "Closed segment files that were opened again";
         counter("norn_log_file_reopens", help, |stats| stats.reopens)?;
-        let help = "Syncs of files so that they can be closed";
+        let help = "Fsyncs of segment files so that the file cache can close them";
         counter("norn_log_file_write_backs", help, |stats| stats.write_backs)
     }
 }

@@ -12,12 +12,12 @@ use crate::budgets::label_value;
 /// The label of the series that sums all values without a series of their own. No topic can have this name.
 pub(super) const OTHER: &str = "(other)";
 
-/// The `max` largest values, and the sum of the others.
+/// Returns the `max` largest values, and the sum of the others.
 pub(super) fn largest<K: Ord>(mut all: Vec<(K, u64)>, max: usize) -> (Vec<(K, u64)>, u64) {
     if all.len() <= max {
         return (all, 0);
     }
-    // Among equal values the key decides, so that the same series remain from one request to the next.
+    // Break ties by key, so that the same series are selected in every scrape.
     all.select_nth_unstable_by(max, |one, other| (Reverse(one.1), &one.0).cmp(&(Reverse(other.1), &other.0)));
     let rest = all.drain(max..).fold(0_u64, |sum, (_, value)| sum.saturating_add(value));
     (all, rest)

@@ -16,9 +16,9 @@ use crate::{
     share::state::ShareStates,
 };
 
-/// The groups that a coordinator lists at once, in less than a millisecond.
+/// The number of groups that a coordinator lists per query, which takes less than a millisecond.
 const GROUPS_AT_ONCE: usize = 1024;
-/// The partitions that take about a millisecond here.
+/// The number of partitions that take about a millisecond to process.
 const PARTITIONS_AT_ONCE: usize = 2000;
 
 /// Returns at most `most` start offsets, and whether those are all. Omits partitions whose leaders have not chosen a start

@@ -1,4 +1,4 @@
-//! The time that each disk takes for a sync.
+//! The fsync latency of each disk.
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ impl SyncMetrics {
 
 impl Collector for SyncMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
-        let help = "Time that a group commit waits for one sync of a segment or of the journal";
+        let help = "Time that a group commit waits for one fsync of a segment or of the journal";
         let mut family =
             encoder.encode_descriptor("norn_log_sync_seconds", help, None, MetricType::Histogram)?;
         for (dir, times) in &self.0 {

@@ -45,7 +45,8 @@ pub(super) struct TopicMetrics {
     totals: Mutex<Totals>,
 }
 
-/// The traffic of each named topic since it got its series, and all other traffic. Each byte counts in one series, so rates add up.
+/// The traffic of each topic that has its own series, since that series was created, and the sum of all other traffic. Each byte
+/// is counted in exactly one series, so rates add up.
 #[derive(Default)]
 struct Totals {
     named: BTreeMap<Arc<str>, Series>,

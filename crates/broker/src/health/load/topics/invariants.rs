@@ -1,4 +1,4 @@
-//! What holds for the series of traffic after each measurement.
+//! Checks the invariants of the per-topic traffic series after each measurement.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,7 +17,11 @@ pub(super) fn check_totals(totals: &Totals, news: &BTreeMap<Arc<str>, Traffic>, 
         let total = series.map_or(totals.other, |series| series.total);
         assert!(bytes(total) >= bytes(*traffic), "each byte counts in a series");
         if let Some(series) = series {
-            assert_eq!(series.idle_for > 0, bytes(*traffic) == 0, "exactly the series without traffic age");
+            assert_eq!(
+                series.idle_for > 0,
+                bytes(*traffic) == 0,
+                "a series is idle exactly if it had no traffic"
+            );
         }
     }
 }
