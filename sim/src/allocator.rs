@@ -1,4 +1,5 @@
-//! The simulator's allocator. The C library's takes a ninth of a seed's CPU time, so the processes of a sweep use mimalloc.
+//! The simulator's allocator. The C library's allocator takes a ninth of a seed's CPU time, so the processes of a sweep use
+//! mimalloc.
 //!
 //! mimalloc chooses its addresses by itself, whether or not the kernel randomises them. A process with randomised addresses therefore
 //! uses the C library's allocator: the two runs that prove a seed's determinism must have different addresses.

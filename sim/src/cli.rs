@@ -29,7 +29,7 @@ pub const STALL_LIMIT_S: u64 = 20;
 /// The limit on the real time of each run of `run --twice`. It suits a build without optimisation.
 const TWICE_WALL_LIMIT_S: u64 = 3600;
 
-/// Runs the broker in simulated worlds, each determined by a seed.
+/// Deterministic simulator for Norn. Each seed generates a scenario (a "tape"): a cluster, its clients and the faults to inject.
 #[derive(Debug, Parser)]
 #[command(name = "norn-sim", version, max_term_width = 110)]
 struct Cli {
@@ -43,51 +43,53 @@ enum Command {
     Run(RunArgs),
     /// Run many seeds, each in its own process, and print a summary.
     Sweep(SweepArgs),
-    /// Add up the results of a sweep that was split over several machines.
+    /// Combine the results of a sweep that was split across several machines.
     Merge(MergeArgs),
-    /// Run one seed or tape again and show its events.
+    /// Replay one seed or tape, and print its faults and failed checks.
     Replay(ReplayArgs),
-    /// Write a page (HTML) that shows everything that happened in a run.
+    /// Write an HTML report with a timeline of a run.
     Report(ReportArgs),
-    /// Find the time at which a run turns into a failure, and what happens then.
+    /// Find the time at which a run's failure becomes likely, and print the logs of that time.
     When(WhenArgs),
-    /// Follow a record, a request, a group or an entry of the metadata through all nodes of a run.
+    /// Follow one record, request, group or metadata entry through all nodes of a run.
     Trace(TraceArgs),
-    /// Remove faults, clients, topics and operations from a seed's tape as long as it fails in the same way.
+    /// Minimise a failing tape: remove faults, clients, topics and operations as long as it fails in the same way.
     Shrink(ShrinkArgs),
-    /// Show the first event at which two runs part: of two seeds, tapes, or builds.
+    /// Show the first event at which two runs differ. Compares two seeds, tapes or builds.
     Diff(DiffArgs),
-    /// Write all that the clients of a run observed, as lines of JSON.
+    /// Write the history of a run (everything that its clients observed) as JSON lines.
     ExportHistory(ExportArgs),
-    /// Run the checkers over such a history, also one of real processes.
+    /// Run the checkers on a history file from a simulation or from real processes.
     CheckHistory(CheckArgs),
-    /// Run the tapes of the corpus, or add one.
+    /// Run the regression tapes, or add one.
     #[command(subcommand)]
     Corpus(CorpusCommand),
-    /// Reintroduce known bugs one at a time, and count the seeds until the sweep finds each.
+    /// Reintroduce known bugs ("mutants") one at a time, and count the seeds needed to detect each.
     Mutants(MutantsArgs),
 }
 
-/// Selects a world.
+/// Selects the scenario to run.
 #[derive(Debug, Args)]
 pub struct Which {
-    /// The seed that generates the tape. With --tape: the seed of the run's own random choices.
+    /// The seed that generates the scenario. With --tape, the seed only controls the run's random choices, such as task
+    /// scheduling.
     #[arg(long)]
     pub seed: Option<u64>,
-    /// Run this tape (JSON) instead of generating one.
+    /// Run the scenario in this tape file (JSON) instead of generating one.
     #[arg(long, value_name = "FILE")]
     pub tape: Option<PathBuf>,
-    /// Make other random choices from this virtual time on, as a guided sweep does. With a probe, also strike each broker that hits it.
-    /// With kinds of faults, add many of these; if MS is 0, a focus and `light` (a lower load) may stand among them.
+    /// Switch to different random choices, selected by SALT, at the virtual time MS, as a guided sweep does. With PROBE, also
+    /// inject a fault into each broker that hits that probe. With KIND+KIND, add many faults of those kinds. If MS is 0, the list
+    /// may also contain a focus (a named set of fault kinds) and `light` (a lower client load).
     #[arg(long, value_name = "MS/SALT[/PROBE|/KIND+KIND]")]
     pub fork: Vec<Fork>,
     /// Run without faults.
     #[arg(long)]
     pub no_faults: bool,
-    /// Run without the liveness phase, in which a fault lasts.
+    /// Skip the liveness phase, which tests the cluster under a permanent fault.
     #[arg(long)]
     pub no_liveness: bool,
-    /// Run the idle world: one broker and an empty topic, no clients, no faults.
+    /// Run the idle scenario: one broker and an empty topic, without clients or faults.
     #[arg(long, conflicts_with = "tape")]
     pub idle: bool,
 }
@@ -128,19 +130,19 @@ impl Which {
 struct RunArgs {
     #[command(flatten)]
     which: Which,
-    /// Report a hang after this many seconds of real time without progress of virtual time. 0: never.
+    /// Report a hang if virtual time does not advance for this many seconds of real time. 0 disables the limit.
     #[arg(long, value_name = "SECONDS", default_value_t = STALL_LIMIT_S)]
     stall_limit: u64,
-    /// End the run at its first finding, instead of going through all phases.
+    /// Stop at the first failed check, instead of running all phases.
     #[arg(long)]
     first_finding: bool,
     /// Print the report as JSON before the last line.
     #[arg(long)]
     report: bool,
-    /// Include the hash chain of the trace in the report.
+    /// Include the intermediate hashes of the event trace in the report.
     #[arg(long)]
     chain: bool,
-    /// Include these events of the trace in the report.
+    /// Include this range of trace events in the report.
     #[arg(long, value_name = "FROM..TO", value_parser = range)]
     capture: Option<Range<u64>>,
     /// Run in two processes, with and without address randomisation, and compare the traces, as a sweep does.
@@ -150,7 +152,7 @@ struct RunArgs {
 
 /// Runs the program.
 pub fn main() -> ExitCode {
-    // A reader may close the pipe: the process then ends without a panic.
+    // Restore the default SIGPIPE action, so that a closed pipe ends the process without a panic.
     unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
     match Cli::parse().command {
         Command::Run(args) => run_one(&args),
@@ -169,7 +171,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// An error of the tool itself gives the verdict `harness`.
+/// Converts a result to an exit code. An error of the tool itself gives the verdict `harness`.
 fn exit(done: Result<Verdict>) -> ExitCode {
     done.unwrap_or_else(|error| {
         eprintln!("norn-sim: {error}");
@@ -178,7 +180,7 @@ fn exit(done: Result<Verdict>) -> ExitCode {
     .into()
 }
 
-/// Names the file in an error.
+/// Returns a function that adds the file's path to an I/O error.
 pub fn in_file(path: &Path) -> impl Fn(std::io::Error) -> anyhow::Error + '_ {
     move |error| anyhow!("{}: {error}", path.display())
 }
@@ -203,7 +205,7 @@ fn run_one(args: &RunArgs) -> ExitCode {
         print_findings(&report);
     }
     println!("{}", report.line());
-    // The process ends without dropping the world, whose destructors prove nothing.
+    // The process exits without dropping the simulation, because running its destructors would test nothing.
     ExitCode::from(report.verdict)
 }
 
@@ -227,19 +229,22 @@ fn report_of(args: &RunArgs) -> Result<Report> {
     Ok(run(tape, run_options))
 }
 
-/// Reports the faults that cannot strike in this build.
+/// Warns about faults that name a probe or fail point which this build does not have.
 pub fn warn_of_unknown_probes(tape: &Tape) {
     for name in tape.unknown_probes() {
-        eprintln!("warning: this build has no probe or fail point {name:?}, so the faults that name it never strike");
+        eprintln!(
+            "warning: this build has no probe or fail point {name:?}, so the faults that refer to it are \
+             never injected"
+        );
     }
 }
 
-/// The limit in seconds; 0 stands for none.
+/// Converts a limit in seconds to a duration. 0 means no limit.
 pub fn stall_limit(seconds: u64) -> Option<Duration> {
     (seconds > 0).then(|| Duration::from_secs(seconds))
 }
 
-/// Lines of the wait-for report on the terminal.
+/// The maximum number of lines of the wait-for report that are printed.
 const WAITS_SHOWN_MAX: usize = 60;
 
 /// Prints the findings of a run.
@@ -248,7 +253,7 @@ pub fn print_findings(report: &Report) {
         println!("{finding}");
     }
 
-    // Idle tasks explain why something does not happen, and not why something wrong has happened.
+    // Idle tasks can explain a lack of progress, but not a wrong result, so correctness failures omit them.
     let matters = |wait: &&String| {
         !matches!(report.verdict, Verdict::Correctness | Verdict::NotJudged)
             || !crate::run::waits::is_idle(wait)
@@ -258,7 +263,7 @@ pub fn print_findings(report: &Report) {
         println!("  {wait}");
     }
     if waits.len() > WAITS_SHOWN_MAX {
-        println!("  (and {} more; --report has them all)", waits.len() - WAITS_SHOWN_MAX);
+        println!("  (and {} more; --report prints all of them)", waits.len() - WAITS_SHOWN_MAX);
     }
     for error in &report.errors {
         println!("error log: {error}");

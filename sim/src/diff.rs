@@ -1,7 +1,7 @@
-//! `norn-sim diff`: the first event at which two runs part, with what both do around it.
+//! `norn-sim diff`: prints the first event at which two runs differ, and what both runs do around it.
 //!
-//! Up to there the runs are the same, so that their next events show what a change of the broker, of a fault or of a seed
-//! does. Later differences are only its consequences.
+//! The runs are identical up to that event, so it shows the direct effect of a change to the broker, a fault or a seed. Later
+//! differences are only consequences.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -18,21 +18,22 @@ use crate::tape::Tape;
 
 /// The limit on a run's real time.
 const WALL_LIMIT_S: u64 = 600;
-/// Events that are shown before the runs part, and of each run after it.
+/// The number of events shown before the first difference, and after it for each run.
 const EVENTS_SHOWN: usize = 5;
-/// Log lines of each run that are shown before and after.
+/// The number of log lines shown for each run, before and after the first difference.
 const LINES_SHOWN: usize = 12;
-/// How long the runs go on after they part, for their log lines.
+/// How long the runs continue after the first difference, to collect log lines.
 const LOGGED_FOR: Duration = Duration::from_millis(50);
 const LOGGED: &str = "norn_broker=debug,norn_log=debug,norn_quorum=debug";
 
 /// Selects two runs.
 #[derive(Debug, Args)]
 pub struct DiffArgs {
-    /// A seed, a tape (JSON), or another build of norn-sim.
+    /// The first run: a seed, a tape file (JSON), or the path of another norn-sim binary.
     a: String,
+    /// The second run: a seed, a tape file (JSON), or the path of another norn-sim binary.
     b: String,
-    /// What two builds run. Seeds and tapes say it themselves.
+    /// The scenario to run when two builds are compared. A seed or tape argument selects its own scenario.
     #[command(flatten)]
     which: Which,
 }
@@ -59,7 +60,7 @@ impl Side {
         Ok(Side { name: text.to_owned(), job })
     }
 
-    /// The log lines around the time at which the runs part.
+    /// Returns the log lines around the time of the first difference.
     fn log_around(&self, parted: Duration) -> Vec<String> {
         let until = (parted + LOGGED_FOR).as_secs_f64().to_string();
         let mut command = Command::new(&self.job.exe);
@@ -73,7 +74,7 @@ impl Side {
     }
 }
 
-/// Prints where two runs part. The exit code is that of diff(1): 1 if they differ, 2 if they cannot be compared.
+/// Prints the first difference between two runs. The exit code follows diff(1): 1 if they differ, 2 if they cannot be compared.
 pub fn run(args: &DiffArgs) -> ExitCode {
     match compare(args) {
         Ok(is_same) => ExitCode::from(u8::from(!is_same)),
@@ -99,7 +100,7 @@ fn compare(args: &DiffArgs) -> Result<bool> {
 
     let found = FirstDifference::find(sides.each_ref().map(|side| &side.job), [a, b]);
     let FirstDifference { from, common, events } = &found;
-    println!("\nthe first {} events are the same, the last of them:", from + *common as u64);
+    println!("\nthe first {} events are identical; the last identical events:", from + *common as u64);
     for event in &events[0][common.saturating_sub(EVENTS_SHOWN)..*common] {
         println!("  {event}");
     }
@@ -110,7 +111,7 @@ fn compare(args: &DiffArgs) -> Result<bool> {
         for event in events.iter().skip(*common).take(EVENTS_SHOWN) {
             println!("  {event}");
         }
-        println!("its log around {parted:?}:");
+        println!("log lines of this run around {parted:?}:");
         for line in &side.log_around(parted) {
             println!("  {line}");
         }

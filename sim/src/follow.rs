@@ -1,4 +1,4 @@
-//! `norn-sim trace --follow`: one thing on its way through all nodes, as one list.
+//! `norn-sim trace --follow`: lists what all nodes do with one record, request, group or metadata entry.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -14,18 +14,18 @@ use crate::report::Verdict;
 use crate::run::logs::LogLine;
 use crate::run::{run, RunOptions};
 
-/// Selects a world, and what to follow in it.
+/// Selects a scenario, and what to follow in it.
 #[derive(Debug, Args)]
 pub struct TraceArgs {
     #[command(flatten)]
     which: Which,
-    /// What to follow: record:TOPIC/PARTITION/OFFSET, request:CLIENT/SECONDS (the one that the client with this number has under way
-    /// then), group:NAME, or metadata:INDEX (an entry of the metadata log).
+    /// What to follow: record:TOPIC/PARTITION/OFFSET, request:CLIENT/SECONDS (the request that this client number has in flight
+    /// at that virtual time), group:NAME, or metadata:INDEX (an entry of the metadata log).
     #[arg(long, value_name = "THING")]
     follow: Thing,
 }
 
-/// What can be followed.
+/// An item that `trace` can follow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Thing {
     Record(RecordPosition),
@@ -82,7 +82,7 @@ pub fn trace(args: &TraceArgs) -> Result<Verdict> {
             timeline.and_then(|timeline| timeline.request(&names::node(client), at_us)).unwrap_or_default();
     }
     if lines.is_empty() {
-        println!("the run has no such thing; `norn-sim report` shows all that it has");
+        println!("nothing in this run matches --follow; `norn-sim report` shows all events of the run");
     }
 
     // Each begins with its time, aligned to the right. Clients' lines come after the brokers' of the same time.
@@ -94,7 +94,7 @@ pub fn trace(args: &TraceArgs) -> Result<Verdict> {
     Ok(report.verdict)
 }
 
-/// The lines of the brokers about the thing, with the ends of their processes. Empty if no line is about it.
+/// Returns the brokers' log lines about the followed item, and the lines about process exits. Empty if no line is about the item.
 fn broker_lines(thing: &Thing, log: &[(String, LogLine)]) -> Vec<String> {
     let mut follower = Follower { thing: thing.clone(), seen: BTreeSet::new() };
     let mut has_it = false;
@@ -115,7 +115,7 @@ fn broker_lines(thing: &Thing, log: &[(String, LogLine)]) -> Vec<String> {
 
 struct Follower {
     thing: Thing,
-    /// The nodes that have reached the thing, each with the message that says so: later ones say nothing new.
+    /// The messages that each node has already logged on reaching the item. Repeats add no information.
     seen: BTreeSet<(u64, String)>,
 }
 
@@ -165,7 +165,7 @@ impl Follower {
     }
 }
 
-/// Whether a line announces a fault after which a broker has to recover what it knew.
+/// Returns whether a line announces a fault after which a broker must recover its state.
 fn ends_a_process(line: &LogLine) -> bool {
     let kind = line.message.split(' ').next().unwrap_or_default();
     line.target == "norn_sim::fault" && ["kill", "restart", "graceful-stop", "power-loss"].contains(&kind)

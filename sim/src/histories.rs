@@ -15,12 +15,12 @@ use crate::run::{report_of, run, RunOptions};
 use crate::timeline::{self, Timeline};
 use crate::world::Outcome;
 
-/// Selects a world, and where to write its history.
+/// Selects a scenario, and where to write its history.
 #[derive(Debug, Args)]
 pub struct ExportArgs {
     #[command(flatten)]
     which: Which,
-    /// The history.
+    /// The file to write the history to.
     #[arg(long, short, value_name = "FILE", default_value = "history.jsonl")]
     out: PathBuf,
 }
@@ -28,9 +28,9 @@ pub struct ExportArgs {
 /// Selects a history.
 #[derive(Debug, Args)]
 pub struct CheckArgs {
-    /// A history of `export-history`, or of real processes (`make chaos-real`).
+    /// A history file written by `export-history`, or by a test of real processes (`make chaos-real`).
     file: PathBuf,
-    /// Also write the page (HTML) of the run.
+    /// Also write an HTML report of the run to this file.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
 }

@@ -1,5 +1,5 @@
-//! Results that the tools keep in `target/` for their next call: the hashes of tapes, and the seeds that have detected mutants.
-//! Nearly every change of the broker outdates these, so they stay out of the repository.
+//! Results that the tools cache in `target/` for their next invocation: the hashes of tapes, and the seeds that detected mutants.
+//! Nearly every change to the broker invalidates them, so they stay out of the repository.
 
 use std::fs;
 use std::path::{Path, PathBuf};

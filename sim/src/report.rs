@@ -29,7 +29,7 @@ const FINDING_LINES_MAX: usize = 12;
 #[strum(serialize_all = "kebab-case")]
 pub enum Verdict {
     Pass = 0,
-    /// A checker found a broken promise.
+    /// A check found a violated guarantee.
     Correctness = 10,
     /// An operation did not end within its limit of virtual time.
     Liveness = 11,
@@ -65,7 +65,7 @@ pub struct Finding {
     /// The checker's stable name, or the verdict's if there is no checker.
     pub checker: String,
     pub detail: String,
-    /// The virtual time at which it showed.
+    /// The virtual time at which the failure was detected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_ms: Option<u64>,
     /// The name of the host, if it concerns one.
@@ -74,7 +74,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// A finding of this moment, about the running host, or else about the first broker that `detail` names.
+    /// Creates a finding at the current virtual time. Its node is the running host, or else the first broker that `detail` names.
     pub fn new(checker: &str, detail: impl Into<String>) -> Self {
         let detail = detail.into();
         let world = sim::try_world();
@@ -113,7 +113,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// The Raft terms that a cluster has spent.
+/// The range of Raft terms in which a cluster had a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
     /// The term of its first leader.
@@ -191,7 +191,7 @@ pub struct Report {
     /// The mutants whose `mutant!` was evaluated, in a build with mutants of which none is enabled.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub reached: BTreeSet<String>,
-    /// The share of the faults' time in which a partition had no excuse for an error or a long delay.
+    /// The percentage of the chaos phase in which partitions were checked strictly, with no errors or long delays tolerated.
     #[serde(default)]
     pub judged_percent: u64,
     #[serde(default)]
@@ -211,7 +211,7 @@ pub struct Report {
     /// The first error lines in the broker's log.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<String>,
-    /// What happened, if the run was recorded. Stays in this process.
+    /// The timeline, if the run was recorded. It is not serialised.
     #[serde(skip)]
     pub timeline: Option<Box<Timeline>>,
     /// The whole history, if requested. Stays in this process.

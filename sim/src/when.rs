@@ -1,7 +1,7 @@
 //! `norn-sim when`: the time at which a run turns into a failure.
 //!
-//! The world runs again and again, each time with other random choices from some time on. Before the decisive event most of these
-//! futures pass, and after it most fail.
+//! The scenario is run repeatedly, each time with different random choices from some point on. Such a rerun is called a *future*.
+//! Most futures that branch before the decisive event pass, and most that branch after it fail.
 
 use std::fmt;
 use std::time::Duration;
@@ -26,15 +26,15 @@ const LINES_SHOWN: usize = 60;
 /// The width of a row that stands for all futures.
 const BAR: usize = 40;
 
-/// Selects a failure, and how closely to look.
+/// Selects a failing scenario, and the precision of the search.
 #[derive(Debug, Args)]
 pub struct WhenArgs {
     #[command(flatten)]
     which: Which,
-    /// The first times that are tried, at even distances. Then more are tried where most changes.
+    /// The number of evenly spaced times to try first. More times are then tried where the failure rate changes most.
     #[arg(long, default_value_t = 12)]
     times: u32,
-    /// The futures that are tried of each time.
+    /// The number of reruns from each time, each with different random choices.
     #[arg(long, default_value_t = 8)]
     futures: u64,
     /// Number of parallel processes; by default the number of cores.
@@ -42,7 +42,7 @@ pub struct WhenArgs {
     jobs: Option<usize>,
 }
 
-/// The futures from a time on, and how many of them fail.
+/// A branch time, and how many of the reruns from that time fail.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Point {
     at_s: f64,
@@ -66,9 +66,10 @@ pub fn find(args: &WhenArgs) -> Result<Verdict> {
     let first = job.run();
     let symptom = if first.virtual_s > 0.0 { Symptom::of(&first, false) } else { None };
     let symptom =
-        symptom.ok_or_else(|| anyhow!("this run does not fail, or has no end: {}", first.line()))?;
+        symptom.ok_or_else(|| anyhow!("this run does not fail, or did not finish: {}", first.line()))?;
     println!(
-        "{symptom}: {}\n\nfutures that fail in the same way, by the time from which on they differ:",
+        "{symptom}: {}\n\nreruns that fail in the same way, by the time at which their random choices \
+         start to differ:",
         first.line()
     );
 
@@ -95,11 +96,13 @@ pub fn find(args: &WhenArgs) -> Result<Verdict> {
     }
 
     let Some((before, after)) = steepest(&points) else {
-        println!("\nno time makes a difference: it fails with any random choices, or hardly ever");
+        println!(
+            "\nno time makes a difference: the run fails with almost any random choices, or almost never"
+        );
         return Ok(Verdict::Pass);
     };
     println!(
-        "\nit turns between {:.1} s and {:.1} s. What the logs say of that time:",
+        "\nthe failure becomes likely between {:.1} s and {:.1} s. Log lines from that period:",
         before.at_s, after.at_s
     );
 
@@ -128,7 +131,7 @@ fn steepest(points: &[Point]) -> Option<(Point, Point)> {
     growing.max_by_key(|(before, after)| after.failed - before.failed)
 }
 
-/// The time to look at next: between the points where most changes, until they are close.
+/// Returns the next time to try: between the points where the failure rate changes most, until they are close.
 fn next(points: &[Point]) -> Option<f64> {
     let (before, after) = steepest(points)?;
     let middle = f64::midpoint(before.at_s, after.at_s);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// What a fault affects.
+/// The resource that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Target {
     /// The speed of a broker's disk.

@@ -1,5 +1,5 @@
-//! Faults that wait for a probe. Two steps of a snapshot or a truncation are microseconds apart, and a fault at a random time hardly
-//! ever falls between them.
+//! Faults that are triggered by a probe. Two steps of a snapshot or a truncation are microseconds apart, so a fault at a random
+//! time hardly ever falls between them.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::injector::FaultInjector;
 use super::{DiskVerb, Fault};
 
-/// What strikes a broker at a probe.
+/// The fault that is injected into a broker when it hits a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Strike {
@@ -19,7 +19,7 @@ pub enum Strike {
     Pause,
     DiskStall,
     DiskFull,
-    /// The next sync fails, or the next change of a directory.
+    /// The next fsync, or the next change to a directory, fails.
     SyncError,
     MetaError,
 }

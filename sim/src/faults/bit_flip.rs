@@ -1,8 +1,9 @@
 //! Flips bits in record batches on disk, and removes segments, below their recorded flushed offset. Above it, a broker cannot
 //! distinguish corruption from a torn write that was never acknowledged.
 //!
-//! A broker that is alone has no other copy: it must answer CORRUPT_MESSAGE at these offsets, and nothing else may go wrong. In a
-//! cluster each record stays valid in one replica, from which the others get it. Those of groups are flipped there too.
+//! A single broker has no other copy: it must return CORRUPT_MESSAGE at these offsets, and nothing else may go wrong. In a
+//! cluster, each record stays valid on one replica, from which the others repair it. There, the records of consumer groups are
+//! corrupted too.
 //!
 //! # Not covered
 //!
@@ -41,14 +42,14 @@ use crate::world::{segment_name, stored_batches, topic_id, BrokerHost, FRAME_AT}
 
 /// Position of the CRC within a batch. It covers everything after it.
 const CRC_AT: usize = 17;
-/// Positions within the leader epoch. The low bytes give wrong values that seem right.
+/// Byte positions within the leader epoch. Flipping the low bytes gives wrong values that look plausible.
 const EPOCH_AT: [u64; 4] = [12, 14, 15, 15];
 
 /// The interval between searches for a batch in which the replicas differ. Each search reads the journals of all brokers.
 const UNEVEN_POLL: Duration = Duration::from_millis(400);
 /// The first read of a journal file has this length. Each further read is four times as long.
 const FIRST_READ_BYTES: usize = 16 << 10;
-/// How long after its request a move may be missing in the metadata.
+/// How long a requested reassignment may take to appear in the metadata.
 const MOVE_KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
 /// A batch with a flipped bit, or the batches of a lost segment.
@@ -72,7 +73,7 @@ pub struct Corrupted {
 }
 
 impl Corrupted {
-    /// The flip as the checkers know it, for a history that `began` at this virtual time.
+    /// Converts the flip for the history checkers, for a history that `began` at this virtual time.
     pub fn in_history(&self, began: Duration) -> Flip {
         let Self { broker, topic, topic_id, partition, first_offset, last_offset, at, .. } = self.clone();
         Flip {
@@ -116,7 +117,7 @@ impl Candidate {
 }
 
 impl FaultInjector {
-    /// Lets a flip wait until a broker has a batch that the replicas do not hold alike, and directs it there.
+    /// Delays a bit flip until a broker has a batch that differs between the replicas, and then targets that batch.
     pub(super) async fn aim_at_uneven(&self, mut fault: Fault) -> Fault {
         let Fault::BitFlip { broker, batch, within_ms, .. } = &mut fault else { return fault };
         let deadline = self.after_ms(*within_ms);
@@ -132,9 +133,9 @@ impl FaultInjector {
         fault
     }
 
-    /// Picks a batch of this broker that the replicas do not hold alike.
-    /// Damage can spread only from a leader whose follower has yet to copy the batch. And a repair can bring other records than were
-    /// lost only if the replica has copied what another one had cleaned.
+    /// Picks a batch of this broker that differs between the replicas. Corruption can spread only from a leader whose follower
+    /// has not copied the batch yet. A repair can fetch different records than were lost only if the replica copied what another
+    /// replica had compacted.
     fn uneven(&self, broker: usize, choice: u64) -> Option<(Candidate, (usize, BatchHeader))> {
         let host = &self.brokers[broker];
         let image = self.log(|log| log.newest.image());
@@ -189,7 +190,7 @@ impl FaultInjector {
         let uneven = (within_ms > 0).then(|| self.uneven(broker, batch)).flatten();
         let Some((file, drawn)) = &uneven.or_else(any) else { return };
 
-        // Only an intact batch before it tells the checks which offset a batch should have.
+        // The checks can infer a batch's correct offset only from an intact preceding batch.
         if file.has_flipped_frame(key) {
             return;
         }
@@ -197,7 +198,7 @@ impl FaultInjector {
         let in_frame = in_frame && is_cluster && is_intact && drawn.0 > 0;
         let in_epoch = in_epoch && !in_frame;
 
-        // A start takes a wrong epoch in the last batch of a segment or epoch for an older copy of a file.
+        // Recovery mistakes a wrong epoch in the last batch of a segment or epoch for an outdated copy of the file.
         let is_inner = |pair: &&[(usize, BatchHeader)]| {
             pair[0].1.leader_epoch == pair[1].1.leader_epoch && pair.iter().any(|(at, _)| *at == drawn.0)
         };
@@ -258,8 +259,8 @@ impl FaultInjector {
         host.allow_start();
     }
 
-    /// Whether all records must stay readable now.
-    /// A replica that is rebuilt or moved needs the records of the others, and a file that is rebuilt needs those of its log.
+    /// Returns whether all records must stay readable now. Rebuilding or moving a replica needs the records of the other
+    /// replicas, and rebuilding a file needs the records of its log.
     fn needs_all_records(&self) -> bool {
         self.log(|log| {
             log.is_recovering_from(&[
@@ -303,8 +304,8 @@ impl FaultInjector {
         self.log(|log| log.corrupted.push(corrupted));
     }
 
-    /// How many other replicas have each of these batches of `file`, durably and valid. Each replica cleans in its own way, so for a
-    /// cleaned segment one without any corruption must reach as far.
+    /// Counts the other replicas that have a valid, durable copy of each of these batches of `file`. Replicas compact
+    /// independently, so for a compacted segment an uncorrupted replica must cover the same offsets.
     fn valid_copies(&self, broker: usize, file: &Candidate, wanted: &[BatchHeader]) -> usize {
         let fault_log = self.fault_log();
         let image = fault_log.newest.image();

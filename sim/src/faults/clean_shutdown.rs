@@ -27,12 +27,12 @@ pub async fn overdue(host: &BrokerHost) -> Finding {
 pub fn missing(host: &BrokerHost, fault_log: &FaultLog) -> Option<Finding> {
     let last = host.exits().pop()?;
     let closed = last.error.is_none() || last.code == Exit::UNCLEAN;
-    // A log that found no space for its next records is offline, although no operation has failed.
+    // A log that ran out of space for its next records is offline, although no disk operation failed.
     if !host.served() || !closed || host.met_full_disk() || fault_log.any(&ANYWHERE) {
         return None;
     }
 
-    // A log that has lost records opens only once a controller knows that. Until then a marker would hide the loss.
+    // A log that lost records opens only after a controller knows of the loss. Until then, a marker would hide the loss.
     let mut own = fault_log.periods.iter().filter(|period| period.fault.broker() == Some(host.index));
     let is_pending = |end| fault_log.aftermath.recovered_from(end) == Duration::MAX;
     if own.any(|period| {
@@ -48,8 +48,9 @@ pub fn missing(host: &BrokerHost, fault_log: &FaultLog) -> Option<Finding> {
     };
     let unstruck = without.into_iter().find(|dir| !failed.iter().any(|path| is_below(path, dir)))?;
     let detail = format!(
-        "the broker stopped ({}) and left {unstruck} without its clean-shutdown marker; operations that failed: {failed:?}",
-        last.error.as_deref().unwrap_or("in order"),
+        "the broker shut down ({}) but wrote no clean-shutdown marker in {unstruck}; failed disk \
+         operations: {failed:?}",
+        last.error.as_deref().unwrap_or("without an error"),
     );
     Some(Finding::new("clean-shutdown", detail))
 }

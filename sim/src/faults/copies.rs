@@ -1,4 +1,5 @@
-//! Copies of nodes that run beside the originals, as a cloned machine or the drill of a restore does. They excuse nothing.
+//! Runs clones of nodes beside the originals, as a cloned machine or a restore test would. The checks tolerate no effect of a
+//! clone.
 //!
 //! # Not covered
 //!
@@ -25,9 +26,9 @@ const FIRST_HOST: usize = 40;
 /// Added to a copy's index to number its producer's host, above the hosts of all other clients.
 const PRODUCER_OFFSET: u8 = 100;
 const COPIES_MAX: usize = 60;
-/// How long the originals are down for a copy.
+/// How long the originals are stopped while they are cloned.
 const STOPPED_FOR_MS: u64 = 300;
-/// How long the drill's producer pauses.
+/// The pause between the writes of the clones' producer.
 const PAUSE: Duration = Duration::from_millis(200);
 /// The offset with which DeleteRecords deletes all records.
 const HIGH_WATERMARK: i64 = -1;
@@ -59,7 +60,7 @@ impl FaultInjector {
         let stopped: &[BrokerHost] = if is_stopped { &self.brokers[..] } else { &[] };
         let (disks, _) = futures::join!(copy, join_all(stopped.iter().map(stop)));
 
-        // A copy that starts while its original is down is that node, at a new address.
+        // A clone that starts while its original is down counts as that node at a new address.
         let is_calm = self.comes_true(self.after_ms(for_ms), || self.is_calm()).await;
         let first = FIRST_HOST + self.log(|log| log.copies.len());
         if !is_calm || first > FIRST_HOST + COPIES_MAX {
@@ -92,7 +93,8 @@ impl FaultInjector {
             }
             self.log(|log| log.copies.push(host.key));
 
-            // Below level 7, claims protect the store only if the originals have restarted since the copy.
+            // Below feature level 7, fencing tokens protect the store only if the originals have restarted since they were
+            // cloned.
             let may_see_silence =
                 Duration::from_millis(for_ms) >= Times::of(&host).lease_interval * SILENT_CHECKS;
             if is_guarded && !may_see_silence {
@@ -110,7 +112,8 @@ impl FaultInjector {
             let _ = clock::timeout_at(until, work).await;
         });
 
-        // The manual demands that the originals run until their copies have started. If another fault ends one, its copy ends too.
+        // The manual requires the originals to run until their clones have started. If another fault stops an original, its clone
+        // stops too.
         let guards = originals.iter().zip(&hosts).map(|(original, copy)| async move {
             original.ended().await;
             if !copy.served() {
@@ -135,7 +138,7 @@ async fn use_copies(copies: Vec<BrokerHost>, newest: Newest, seed: u64, deletes_
         }
         clock::sleep(PAUSE).await;
 
-        // Only a copy that is a controller is certain to forward nothing to the originals.
+        // Only a clone that is a controller is guaranteed not to forward requests to the originals.
         let Some(controller) = copies.iter().find(|copy| copy.is_controller()) else { continue };
         if copies.len() < 2 || clock::now() < deletes_from {
             continue;

@@ -1,4 +1,5 @@
-//! What operators do wrong with data directories: a start with one that is missing, swapped, foreign or corrupt, and an old copy.
+//! Operator errors with data directories: starting a broker with a missing, swapped, foreign or corrupt directory, or restoring
+//! an old copy.
 //!
 //! # Not covered
 //!
@@ -20,10 +21,10 @@ use super::Fault;
 use crate::report::Finding;
 use crate::world::{metadata_logs, BrokerHost};
 
-/// Repairs a mistake.
+/// A function that undoes an operator error.
 type Repair = Box<dyn FnOnce() + Send>;
 
-/// What may be wrong at a start.
+/// An operator error that a broker may find at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::VariantArray)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mistake {
@@ -67,7 +68,7 @@ impl FaultInjector {
             return;
         }
 
-        // Such a node does not wait for the operator's repair: that is the fault `metadata-damage`.
+        // Such a node recovers without the operator, which the fault `metadata-damage` covers.
         if mistake.is_of_metadata() && (host.spec.can_lose_metadata() || !self.may_forget_votes(host)) {
             return;
         }
@@ -82,7 +83,10 @@ impl FaultInjector {
         self.wait_ms(for_ms).await;
         let must_refuse = !matches!(mistake, Mistake::MissingDir | Mistake::SwappedDirs);
         if must_refuse && host.serves() {
-            let detail = format!("{} serves in spite of {mistake:?}", broker_name(broker));
+            let detail = format!(
+                "{} started serving although it must refuse to start after the operator error {mistake:?}",
+                broker_name(broker)
+            );
             self.log(|log| log.findings.push(Finding::new("start-refused", detail)));
         }
         host.take_down();
@@ -137,7 +141,7 @@ impl FaultInjector {
             Mistake::CorruptSnapshot | Mistake::CorruptWal => {
                 let mut files = disks.files(key);
                 files.retain(|file| mistake.concerns(&file.path));
-                // Of several files, a start may not need all.
+                // If there are several files, startup may not need all of them.
                 let [file] = <[_; 1]>::try_from(files).ok()?;
                 let position = choice.checked_rem(protected_len(key, &file))?;
                 Some(twice(move || {
@@ -170,7 +174,7 @@ impl FaultInjector {
         }
     }
 
-    /// Kills the broker, and calls `lose_data` if the others can do without its disks after `down_ms`.
+    /// Kills the broker. After `down_ms`, calls `lose_data` if the cluster does not need the broker's data.
     async fn when_redundant(&self, fault: &Fault, broker: usize, down_ms: u64, lose_data: impl FnOnce()) {
         let host = &self.brokers[broker];
         let corrupted = || !self.fault_log().corrupted.is_empty();
@@ -181,7 +185,7 @@ impl FaultInjector {
         host.take_down();
         self.wait_ms(down_ms).await;
 
-        // What another replica has may be corrupt there.
+        // The copies on other replicas may be corrupt.
         let has_new_id = matches!(fault, Fault::DiskReplace { .. });
         let is_redundant = metadata_logs::is_redundant(&self.brokers, broker, has_new_id).await;
         if is_redundant && !corrupted() && (fault.dir() != Some(0) || self.may_forget_votes(host)) {
@@ -192,7 +196,7 @@ impl FaultInjector {
     }
 }
 
-/// Makes a mistake that is its own inverse, and returns it as the repair.
+/// Applies an operator error that is undone by applying it again, and returns that function as the repair.
 fn twice(mistake: impl Fn() + Send + 'static) -> Repair {
     mistake();
     Box::new(mistake)

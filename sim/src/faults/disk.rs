@@ -15,7 +15,7 @@ pub enum DiskVerb {
     Read,
     Write,
     Sync,
-    /// Most syncs are those of a journal, so those of segments need a fault of their own.
+    /// An fsync of a segment. Most fsyncs are for the journal, so segments need a separate fault.
     SegmentSync,
     Meta,
 }

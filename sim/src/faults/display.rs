@@ -1,4 +1,4 @@
-//! Faults as text for people.
+//! Formats faults as human-readable text.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use norn_clients::broker_name;
 use super::Fault;
 
 impl Fault {
-    /// The text of a fault that strikes the source of a mirror.
+    /// Formats a fault that is injected into the source cluster of a mirror.
     pub fn at_source(&self) -> String {
         crate::tape::mirror::at_source(&format!("{self} (at the source)"))
     }

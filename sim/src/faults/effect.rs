@@ -1,4 +1,5 @@
-//! What a fault strikes directly, and how hard. A fault that this file does not know is an outage of its node.
+//! Describes which parts of the cluster each fault affects directly, and how severely. A fault that is not listed here counts as
+//! an outage of its node.
 
 use std::time::Duration;
 
@@ -13,17 +14,18 @@ use crate::world::BrokerHost;
 
 /// How many steps of one request a stall or a sleep may delay.
 pub const DELAYED_STEPS: u32 = 4;
-/// A longer step may reach a timeout of the brokers.
+/// The longest step that cannot trigger one of the brokers' timeouts.
 const STEP_MAX: Duration = Duration::from_millis(300);
-/// The longest pause before a node dials another one again.
+/// The longest backoff before a node reconnects to a peer.
 pub const REDIALS_WITHIN: Duration = Duration::from_millis(500);
-/// How long a timer that a fault has started may run on in a cluster that seems to have recovered.
+/// How long a timer that a fault started may keep running after the cluster appears to have recovered.
 const ECHO: Duration = Duration::from_secs(5);
-/// The longest pause before a node opens a log again that has found no space, or asks a store again that has failed.
+/// The longest backoff before a node reopens a log that ran out of space, or retries a failed object store.
 const RETRIES_WITHIN: Duration = Duration::from_secs(5);
-/// The pauses and timeouts of one recovery, beside a session: those of a link, of an offline replica, and of a change of its ISR.
+/// The total backoffs and timeouts of one recovery, excluding the session timeout: for a connection, an offline replica and an
+/// ISR change.
 const RECOVERY_PAUSES: Duration = Duration::from_secs(12);
-/// How many of the world's slowest responses a recovery may take. A start may read thousands of segments.
+/// The length of a recovery, as a multiple of the world's slowest response. Startup may read thousands of segments.
 const RECOVERY_STEPS: u32 = 25;
 /// The time that each idle partition may take to open.
 const OPENED_WITHIN: Duration = Duration::from_millis(15);
@@ -36,11 +38,11 @@ pub const LATE_POINTS: [&str; 5] = [
     "verification is late",
 ];
 
-/// A part of a cluster that may be slow or out. Nodes are named by the indexes of their hosts.
+/// A part of a cluster that may be slow or unavailable. Nodes are identified by their host index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
     Node(usize),
-    /// The work of a node that no client waits for.
+    /// A node's background work, which no client waits for.
     Background(usize),
     /// The link between two nodes, the lower one first.
     Peers(usize, usize),
@@ -56,10 +58,10 @@ pub enum Part {
     Logs,
     /// A node's access to the object store.
     Store(usize),
-    /// The copying from a mirror's source.
+    /// Replication from a mirror's source cluster.
     Source,
     Clock(usize),
-    /// The slowest of all parts but the links to clients and the source.
+    /// The slowest of all parts, except the links to clients and a mirror's source.
     Cluster,
     /// The slowest of all parts.
     Anything,
@@ -71,41 +73,41 @@ impl Part {
     }
 }
 
-/// What the outages of a cause may cost clients.
+/// The effects that clients may observe during an outage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Felt {
     Not,
-    /// Errors until something new is ready.
+    /// Errors until a new resource, such as a topic, is ready.
     AtFirst,
-    /// Errors, also later from a former leader.
+    /// Errors, including later ones from a former leader.
     Errors,
-    /// Errors and time.
+    /// Errors and delays.
     Delays,
 }
 
-/// What a fault, or another cause of trouble, does.
+/// The effects of a fault or of another disruption.
 #[derive(Clone, Debug)]
 pub struct Effect {
     pub parts: Vec<Part>,
-    /// A topic whose partitions are out too, under any id.
+    /// A topic whose partitions are also unavailable, whatever its topic id.
     pub topic: Option<String>,
-    /// What each part adds to the time of a request.
+    /// The delay that each affected part adds to a request.
     pub delay: Duration,
     /// How long the last delayed step may outlast the cause.
     pub outlasts: Duration,
-    /// The name of a fail point, which does nothing between its strikes, and the longest time of a strike.
+    /// The name of a fail point, which has no effect between its triggers, and the longest duration of one trigger.
     pub fail_point: Option<(String, Duration)>,
     pub felt: Felt,
-    /// The only client that feels the cause; `None` stands for all.
+    /// The only affected client. `None` means all clients.
     pub client: Option<u32>,
-    /// Whether leaders, ISRs and the controller may change, and nodes be fenced.
+    /// Whether leaders, ISRs and the controller may change, and nodes may be fenced.
     pub is_rough: bool,
-    /// How long such a change may follow after the cluster seems to have recovered.
+    /// How long such changes may still occur after the cluster appears to have recovered.
     pub echo: Duration,
 }
 
 impl Effect {
-    /// An outage that changes nothing in the cluster.
+    /// Returns an outage that causes no leader, ISR or controller change.
     pub fn outage(parts: Vec<Part>, felt: Felt) -> Self {
         Self {
             parts,
@@ -120,7 +122,7 @@ impl Effect {
         }
     }
 
-    /// A cause of changes in the cluster that strikes no part directly.
+    /// Returns an effect that may change leaders and ISRs, but makes no part slow or unavailable directly.
     pub fn rough(felt: Felt) -> Self {
         Self { is_rough: true, ..Self::outage(vec![], felt) }
     }
@@ -145,7 +147,7 @@ impl Effect {
             Fault::FailPoint { point, delay_ms, .. } if point != NO_HIGH_WATERMARK => {
                 effect.fail_point = Some((point.clone(), Duration::from_millis(*delay_ms)));
             }
-            // Replicas compare their disks over the time of the stall timeout, and leave one that is much slower.
+            // Replicas compare their disk latencies over the stall timeout, and move away from a much slower disk.
             Fault::DiskSlow { .. } => {
                 effect.is_rough = true;
                 effect.echo += hosts.iter().map(BrokerHost::stall_timeout).max().unwrap_or_default();
@@ -156,7 +158,8 @@ impl Effect {
     }
 }
 
-/// How long after the end of a fault clients are usually judged again. A schedule leaves this time, and more, before its next fault.
+/// Returns how long after a fault the strict checks of clients usually resume. A schedule waits longer than this before its next
+/// fault.
 pub fn settles_within(fault: &Fault, world: &World) -> Duration {
     let reconnects = REDIALS_WITHIN + world.latency_max().min(world.net.retransmit.end);
     match fault {
@@ -171,7 +174,7 @@ pub fn settles_within(fault: &Fault, world: &World) -> Duration {
     }
 }
 
-/// How long a cluster may take to be whole again, from the time at which it has noticed all that a fault has done.
+/// Returns how long a cluster may take to recover fully, once it has detected all effects of a fault.
 pub fn recovers_within(tape: &Tape, hosts: &[BrokerHost]) -> Duration {
     let session = hosts.iter().map(BrokerHost::silence_timeout).max().unwrap_or_default();
     RECOVERY_PAUSES + session + tape.world.latency_max() * RECOVERY_STEPS + idle_logs_open_within(tape)
@@ -181,7 +184,7 @@ pub fn idle_logs_open_within(tape: &Tape) -> Duration {
     OPENED_WITHIN * tape.clients.idle_partitions.unsigned_abs()
 }
 
-/// What the fault may add to the time of a request.
+/// Returns the delay that the fault may add to a request.
 fn delay(fault: &Fault, world: &World, hosts: &[BrokerHost]) -> Duration {
     let stall = |ms: u64| Duration::from_millis(ms) * DELAYED_STEPS;
     let delay = match *fault {
@@ -237,7 +240,7 @@ fn parts(fault: &Fault, host_count: usize) -> Vec<Part> {
         (Fault::PeerReset { broker, other }, _) => vec![Part::Node(*broker), Part::Node(*other)],
         (Fault::LostMajority { .. }, _) => (0..host_count).map(Part::Node).collect(),
         (Fault::Recreate { .. }, _) => vec![Part::Metadata],
-        // Kafka's rates limit only replicas that are not in sync.
+        // Kafka's throttle rates limit only replicas that are not in sync.
         _ => broker.map(Part::Node).into_iter().collect(),
     }
 }

@@ -1,5 +1,5 @@
-//! Faults at one step of a broker's code. A fault of a link delays or loses all messages on it. Some bugs need one request to be late
-//! while all others are in time.
+//! Faults at a single step of the broker's code. A link fault delays or drops all messages on the link, but some bugs need one
+//! request to be late while all others are on time.
 
 use std::time::Duration;
 
@@ -12,16 +12,16 @@ use super::Fault;
 /// A `fail_point!` of the broker, and the faults that suit it.
 pub struct FailPoint {
     pub name: &'static str,
-    /// The shares of its passes at which a fault may strike.
+    /// The possible percentages of passes through the fail point at which the fault triggers.
     percents: &'static [u32],
-    /// The most strikes of one fault, and their longest time.
+    /// The maximum number of triggers of one fault, and the longest duration of each.
     count: u64,
     delay_ms: u64,
 }
 
-/// A leader sends a high watermark once on each connection. So this fault ends with new connections.
+/// A leader sends each high watermark only once per connection, so this fault ends by resetting the connections.
 pub const NO_HIGH_WATERMARK: &str = "followers get no high watermark";
-/// The log goes on meanwhile: it is truncated, repaired or deleted, or loses its oldest segments.
+/// While the cleaner pauses, the log may be truncated, repaired or deleted, or lose its oldest segments.
 pub const LATE_SWAP: &str = "cleaner pauses before a swap";
 const SOME: &[u32] = &[20, 50, 90];
 
@@ -40,7 +40,7 @@ pub const FAIL_POINTS: [FailPoint; 11] = [
     FailPoint { name: "snapshot is lost", percents: SOME, count: 3, delay_ms: 300 },
 ];
 
-/// The fail points that only worlds with transactions reach, and so draw.
+/// The fail points that only worlds with transactions can reach. Only those worlds enable them.
 pub const OF_TRANSACTIONS: [FailPoint; 2] = [
     FailPoint { name: "marker is late", percents: SOME, count: 20, delay_ms: 1_500 },
     FailPoint { name: "verification is late", percents: &[90], count: 50, delay_ms: 400 },
@@ -52,7 +52,7 @@ pub const OF_MIRRORS: [FailPoint; 2] = [
     FailPoint { name: "mirror round is late", percents: &[50, 90], count: 10, delay_ms: 4_000 },
 ];
 
-/// A leader has put a manifest, and may be replaced before it asks for the commit.
+/// A leader has uploaded a manifest, and may be replaced before it requests the commit.
 pub const LATE_COMMIT: FailPoint =
     FailPoint { name: "tier commit is late", percents: SOME, count: 100, delay_ms: 3_000 };
 

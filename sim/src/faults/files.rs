@@ -1,5 +1,5 @@
-//! Damages the files beside the records while no process runs. The broker must rebuild each from the records, so this fault excuses
-//! nothing but errors in the log that name the file.
+//! Corrupts or removes a log's auxiliary files while the broker is stopped. The broker must rebuild each file from the records,
+//! so the checks tolerate only logged errors that name the file.
 
 use norn_env::clock;
 use norn_env::sim::disk::DiskFile;
@@ -13,7 +13,7 @@ use super::Fault;
 
 const HEAD_LEN: u64 = 64;
 
-/// The files beside a log's records.
+/// The kinds of auxiliary files, which contain no records of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::VariantArray)]
 #[serde(rename_all = "kebab-case")]
 pub enum FileKind {
@@ -28,9 +28,10 @@ pub enum FileKind {
 impl FileKind {
     pub const ALL: &[Self] = <Self as strum::VariantArray>::VARIANTS;
 
-    /// Whether a file is of this kind, and the other files have all that it tells.
+    /// Returns whether a file is of this kind, and can be rebuilt from the other files.
     fn is_redundant(self, path: &str) -> bool {
-        // Only records that are never deleted tell all about their producers, and only a name that is used once tells its topic.
+        // Producer state can be rebuilt only if no records were deleted, and a topic id only if the topic's name was never
+        // reused.
         let is_of_kept_topic = path.contains("/t0-");
         match self {
             Self::Index => path.ends_with(".index"),
@@ -60,8 +61,8 @@ impl FaultInjector {
         }
         host.kill();
 
-        // After a loss of power or a failed write, the journal may have the only copy of records. A corrupt batch can be told from a
-        // torn one only by the flushed offset, which journal and marker record.
+        // After a power loss or a failed write, the journal may have the only copy of some records. Only the flushed offset,
+        // which the journal and the marker record, distinguishes a corrupt batch from a torn write.
         let fault_log = self.fault_log();
         let is_whole =
             fault_log.corrupted.is_empty() && fault_log.losses.len() == losses && !host.met_failing_disk();
@@ -69,7 +70,7 @@ impl FaultInjector {
         let mut files = disks.files(host.key);
         files.retain(|file| kind.is_redundant(&file.path) && protected_len(host.key, file) > 0);
 
-        // Only a snapshot has the producers of records that were left to the store.
+        // For records that remain only in the object store, only a snapshot has the producer state.
         let has_all_batches =
             fault_log.newest.image().topic_by_name("t0").is_none_or(|topic| !topic.is_tiered());
         if !is_whole || (kind == FileKind::ProducerSnapshot && !has_all_batches) {
@@ -85,7 +86,7 @@ impl FaultInjector {
                 disks.flip_bit(host.key, &file.path, (choice >> 16) % len, (choice >> 9) as u8 % 8)
             };
             disks.sync_all(host.key);
-            tracing::info!(target: "norn_sim::fault", "{} is damaged", file.path);
+            tracing::info!(target: "norn_sim::fault", "corrupted {}", file.path);
             self.count(fault);
         }
         self.wait_ms(down_ms).await;

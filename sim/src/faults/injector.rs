@@ -1,4 +1,4 @@
-//! Applies the faults of a tape at their times, and ends them.
+//! Injects the faults of a tape at their scheduled times, and ends them.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -22,18 +22,19 @@ use crate::world::{BrokerHost, Clients, Newest, Presence};
 pub struct FaultLog {
     /// The faults in order, without those that had no effect.
     pub applied: Vec<Fault>,
-    /// When unsynced bytes may have been lost, with the index of the broker.
+    /// The periods in which unsynced bytes may have been lost, each with the broker's index.
     pub losses: Vec<(usize, RangeInclusive<Duration>)>,
-    /// When the check `failover` took the power from all brokers. It has only a copy of this record.
+    /// When the check `failover` cut the power of all brokers. The field is shared because that check has only a clone of this
+    /// log.
     pub blackout: Arc<OnceLock<Duration>>,
     pub unclean: Unclean,
     pub declared_losses: Vec<DeclaredLoss>,
-    /// The nodes in `norn_env::sim` of the hosts, and those on which copies have run.
+    /// The node keys in `norn_env::sim` of the hosts, and of the nodes on which clones have run.
     pub host_keys: Vec<u64>,
     pub copies: Vec<u64>,
-    /// The highest offset up to which any replica of each partition has cleaned. Others may have copied that.
+    /// The highest offset up to which any replica of each partition has compacted. Other replicas may have copied the result.
     pub cleaned: BTreeMap<(String, i32), i64>,
-    /// The topics in which a loss of unsynced bytes may take the marker of a transaction.
+    /// The topics in which losing unsynced bytes may lose a transaction marker.
     pub async_txn_topics: Vec<String>,
     /// Whether topics without a setting of their own have `flush.mode=async`.
     pub is_async_by_default: bool,
@@ -45,23 +46,24 @@ pub struct FaultLog {
     pub damaged_logs: Vec<(String, i32)>,
     /// When each replica first truncated its log: the index of its broker, its node in `norn_env::sim`, and its partition.
     pub truncations: BTreeMap<(usize, u64, String, i32), Duration>,
-    /// The nodes in `norn_env::sim` whose metadata log was harmed, and when.
+    /// The node keys in `norn_env::sim` whose metadata log was corrupted, with the time.
     pub damaged_metadata: Vec<(u64, Duration)>,
-    /// The snapshots in which a bit was flipped after their broker had ceased to lead: its index, and the file's name.
+    /// The snapshots in which a bit was flipped after their broker stopped leading: the broker's index and the file name.
     pub flipped_in_followers: Vec<(usize, String)>,
-    /// When each broker lacked metadata that another one had applied, for longer than a few messages take.
+    /// The periods in which a broker's metadata lagged behind another broker's by more than a few message delays.
     pub metadata_lags: Vec<(usize, RangeInclusive<Duration>)>,
     /// When the cluster had recovered from the faults.
     pub aftermath: crate::world::Aftermath,
-    /// What the faults excuse, also in a copy of this record.
+    /// The disruptions that the checks tolerate. Clones of this log share the value.
     pub troubles: crate::world::TroubleLog,
-    /// The records that the replicas have left to the store.
+    /// The records that the replicas have offloaded to the object store.
     pub tiers: crate::world::tier::TierLog,
-    /// When partitions had a reason to wait for the store.
+    /// The periods in which partitions legitimately waited for the object store.
     pub store_waits: crate::world::tier::waits::WaitLog,
-    /// The cluster as it is now, also in a copy of this record.
+    /// The current metadata of the cluster. Clones of this log share the value.
     pub newest: Newest,
-    /// Whether the operator has changed the voters from or to fewer than three. None may lose its metadata log any more.
+    /// Whether the operator has changed a quorum from or to fewer than three voters. If so, no voter may lose its metadata log
+    /// any more.
     pub needs_all_voters: bool,
     /// The fault log of the source cluster of a mirror.
     pub source: Option<Arc<Mutex<FaultLog>>>,
@@ -113,7 +115,7 @@ impl FaultLog {
         counts
     }
 
-    /// Whether the cluster has yet to recover from a fault of one of these kinds.
+    /// Returns whether the cluster is still recovering from a fault of one of these kinds.
     pub fn is_recovering_from(&self, kinds: &[&str]) -> bool {
         let mut periods = self.periods.iter().filter(|period| kinds.contains(&period.fault.kind()));
         periods.any(|period| self.aftermath.recovered_from(*period.span.end()) == Duration::MAX)
@@ -133,18 +135,18 @@ pub struct FaultPeriod {
 }
 
 impl FaultPeriod {
-    /// Whether the fault was active at any time between the two.
+    /// Returns whether the fault was active at any time in this range.
     pub fn meets(&self, from: Duration, to: Duration) -> bool {
         *self.span.start() <= to && *self.span.end() >= from
     }
 }
 
-/// Applies faults. Clones share the record.
+/// Injects faults. Clones share the fault log.
 #[derive(Clone)]
 pub struct FaultInjector {
     pub(super) brokers: Arc<Vec<BrokerHost>>,
     pub(super) clients: Clients,
-    /// The nodes that mirror this cluster. They take the place of clients in the faults of links.
+    /// The nodes that mirror this cluster. Link faults treat them as the clients.
     pub(super) mirroring: Vec<u64>,
     /// When all faults end.
     pub(super) end: Instant,
@@ -188,7 +190,7 @@ impl FaultInjector {
         Self { end, ..self.clone() }
     }
 
-    /// An injector whose `disk-error` and `disk-full` strike only this data directory.
+    /// Returns an injector whose `disk-error` and `disk-full` faults affect only this data directory.
     pub fn confined_to(&self, only_dir: Option<usize>) -> Self {
         Self { only_dir, ..self.clone() }
     }
@@ -201,7 +203,7 @@ impl FaultInjector {
         }
     }
 
-    /// Applies `faults`, whose times count from now, without the changes. Returns when the last one has ended.
+    /// Injects `faults`, except for operator actions. Their times count from now. Returns when the last fault has ended.
     pub async fn run(&self, faults: Vec<Timed>) {
         let start = clock::now();
         let mut running = Tasks::new();
@@ -218,8 +220,8 @@ impl FaultInjector {
                 }
             });
         }
-        // Tasks are joined only at the end. Joining wakes this task, so that a fault would otherwise influence the
-        // schedule depending on the faults after it.
+        // Tasks are joined only at the end. A join wakes this task, so joining earlier would make the schedule depend on later
+        // faults.
         clock::sleep_until(self.end).await;
         while running.join_next().await.is_some() {}
     }
@@ -237,7 +239,7 @@ impl FaultInjector {
         self.log(|log| log.healed = sim::world().elapsed());
     }
 
-    /// The record so far.
+    /// Returns a copy of the fault log so far.
     pub fn fault_log(&self) -> FaultLog {
         self.log(|log| log.clone())
     }
@@ -246,13 +248,14 @@ impl FaultInjector {
         f(&mut self.fault_log.lock())
     }
 
-    /// Whether all members serve, and none has trouble.
+    /// Returns whether all members are serving, and none is disrupted.
     pub(super) fn is_calm(&self) -> bool {
         let mut members = self.brokers.iter().filter(|host| host.is_member());
         members.all(|host| host.monitor().is_some()) && self.log(|log| log.troubles.is_calm())
     }
 
-    /// Whether the host may lose its metadata log, as far as the changes of the cluster go. A leaving node would rejoin.
+    /// Returns whether the cluster's membership changes allow this host to lose its metadata log. A node that is being removed
+    /// would rejoin.
     pub(super) fn may_forget_votes(&self, host: &BrokerHost) -> bool {
         host.presence() == Presence::Member && !self.log(|log| log.needs_all_voters)
     }
@@ -283,7 +286,7 @@ impl FaultInjector {
         self.log(|log| log.losses.push((broker, span)));
     }
 
-    /// The instant after this time, at the latest the end of all faults.
+    /// Returns the instant `ms` from now, or the end of all faults if that is earlier.
     pub(super) fn after_ms(&self, ms: u64) -> Instant {
         (clock::now() + Duration::from_millis(ms)).min(self.end)
     }
@@ -317,7 +320,8 @@ impl FaultInjector {
     /// Applies a fault, and records when it was active.
     pub async fn inject(&self, fault: Fault) {
         let Some(fault) = self.aim(fault).await else { return };
-        // A host that is no member has nothing to lose, so its faults excuse nothing. It may join while a link is slow or cut.
+        // A host that is not a member affects nothing, so its faults are not tolerated as causes. It may join while a link is
+        // slow or cut.
         let is_absent = fault.broker().is_some_and(|broker| !self.brokers[broker].is_member());
         if is_absent && !fault.kind().starts_with("peer-") {
             return;

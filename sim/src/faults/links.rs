@@ -20,7 +20,7 @@ pub enum Direction {
 impl FaultInjector {
     /// Applies a fault to the links of a broker with another one, with one client, or with all clients.
     pub(super) async fn link_fault(&self, fault: &Fault) {
-        let broker = self.brokers[fault.broker().expect("a link ends at a broker")].key;
+        let broker = self.brokers[fault.broker().expect("one end of a link is a broker")].key;
         let peers = match (fault.number("other"), fault.client()) {
             (Some(other), _) => {
                 self.brokers.get(other as usize).map(|host| host.key).into_iter().collect::<Vec<_>>()
@@ -49,7 +49,7 @@ impl FaultInjector {
             // The lowest rate is the strongest fault.
             Fault::PeerThrottle { bytes_per_s, .. } => (ways(Throttle, ToBroker), u32::MAX - bytes_per_s),
             Fault::LinkReset { .. } | Fault::PeerReset { .. } => return self.reset(fault, broker, &peers),
-            _ => unreachable!("{fault:?} is no fault of a link"),
+            _ => unreachable!("{fault:?} is not a link fault"),
         };
         if !targets.is_empty() {
             self.note(fault);
@@ -80,7 +80,7 @@ impl FaultInjector {
     }
 }
 
-/// Gives one direction of a link the strength of its strongest fault.
+/// Applies the strongest active fault to one direction of a link.
 fn set_strength(target: Target, strength: Option<u32>) {
     let net = NetCtl::current();
     match (target, strength) {
@@ -90,6 +90,6 @@ fn set_strength(target: Target, strength: Option<u32>) {
         (Cut(from, to), None) => net.heal(from, to),
         (Throttle(from, to), Some(strength)) => net.throttle(from, to, (u32::MAX - strength).into()),
         (Throttle(from, to), None) => net.unthrottle(from, to),
-        _ => unreachable!("{target:?} is no link"),
+        _ => unreachable!("{target:?} is not a link"),
     }
 }

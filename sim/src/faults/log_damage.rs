@@ -1,5 +1,5 @@
-//! What an operator may do to the files of a replica while its broker is stopped. Another replica is intact, so the fault excuses
-//! nothing but errors in the broker's log that name the partition.
+//! Simulates an operator who corrupts or removes a replica's files while its broker is stopped. Another replica is intact, so the
+//! checks tolerate only logged errors that name the partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use super::injector::FaultInjector;
 use super::{Fault, FileKind};
 use crate::world::{metadata_logs, topic_id, BrokerHost};
 
-/// The files of a log that are damaged, around one that is drawn from all files of the broker.
+/// Which files of a log are corrupted, relative to one file that is chosen at random from all files of the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Scope {
@@ -30,7 +30,7 @@ pub enum Scope {
     Directory,
 }
 
-/// What happens to each damaged file.
+/// The kind of corruption that is applied to each selected file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Harm {
@@ -128,7 +128,7 @@ impl FaultInjector {
                 let is_aimed = choice >> 8 & 1 == 0 && logs.iter().any(is_kept);
                 files.retain(|path, _| logs.contains(dir_of(path)) && (!is_aimed || is_kept(path)));
                 if let Some(dir) = damage(host, &files, &older, scope, harm, choice) {
-                    tracing::info!(target: "norn_sim::fault", "{dir} is damaged");
+                    tracing::info!(target: "norn_sim::fault", "corrupted the log in {dir}");
                     self.count(fault);
                     let damaged = log_of(&dir).map(|(topic, partition)| (topic.to_owned(), partition));
                     self.log(|log| log.damaged_logs.extend(damaged));
@@ -138,7 +138,7 @@ impl FaultInjector {
         host.allow_start();
     }
 
-    /// Whether the broker's journal tells what its logs had, and all other replicas are valid.
+    /// Returns whether the broker's journal still shows what its logs contained, and all other replicas are valid.
     fn keeps_evidence(&self, broker: usize) -> bool {
         let fault_log = self.fault_log();
         let is_of_journal =
@@ -160,13 +160,13 @@ impl FaultInjector {
             None => self.brokers.iter().all(is_sync_by_default),
         };
 
-        // A replica that leaves the ISR stays electable only if too few are left.
+        // A replica that leaves the ISR stays electable only if the ISR becomes too small.
         let keeps_two = match topic.configs.get("min.insync.replicas") {
             Some(count) => count != "1",
             None => image.brokers().all(|broker| broker.min_insync_replicas > 1),
         };
         let electable = partition.isr.len() + partition.elr.len();
-        // A move may end with this replica alone, before the controller hears of the damage.
+        // A reassignment may leave only this replica, before the controller learns of the corruption.
         let has_other = electable > 1 && partition.target().len() > 1 && partition.original().len() > 1;
         !partition.is_electable(NodeId(broker as i32 + 1)) || (is_sync && keeps_two && has_other)
     }
@@ -211,7 +211,7 @@ fn damage(
                 now.map(|bytes| bytes.slice(..(choice >> 16) as usize % bytes.len().max(1)))
             }
         };
-        // Without this file, only a name that is used once tells the topic.
+        // Without this file, the topic can be identified only if its name was never reused.
         let is_only_identity = (scope != Scope::Directory || harm == Harm::Truncate)
             && path.ends_with("/partition.metadata")
             && !path.contains("/t0-");

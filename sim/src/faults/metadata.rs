@@ -1,5 +1,5 @@
-//! What operators and disks do to the files of the metadata log, in a cluster whose other voters can replace it. Nobody repairs
-//! anything: the node must notice the loss, and must not take part as its former self.
+//! Corrupts or removes the files of the metadata log, in a cluster whose other voters can restore it. Nobody repairs the files:
+//! the node must detect the loss, and must not rejoin with its old identity.
 
 use std::time::Duration;
 
@@ -19,12 +19,12 @@ use crate::report::Finding;
 use crate::world::{metadata_logs, BrokerHost};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a bit stays flipped in the snapshot of a running node, in which time the follower asks for it.
+/// How long a bit stays flipped in a running node's snapshot. The follower requests the snapshot during this time.
 const FLIPPED_FOR_MS: u64 = 3_000;
-/// The number of entries that may wait in the leader's queue for a follower that is down, which then needs no snapshot for them.
+/// The number of entries that the leader may queue for a follower that is down. The follower needs no snapshot for those entries.
 const QUEUED_ENTRIES_MAX: u64 = 32;
 
-/// What happens to a metadata log.
+/// A kind of corruption or loss of a metadata log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MetadataHarm {
@@ -39,7 +39,7 @@ pub enum MetadataHarm {
 }
 
 impl MetadataHarm {
-    /// The harms to the stopped node's own files.
+    /// The kinds that affect the stopped node's own files.
     pub const OWN: [Self; 6] = [
         Self::RemoveFile,
         Self::EmptyFile,
@@ -82,8 +82,10 @@ impl FaultInjector {
         self.wait_ms(down_ms).await;
         host.allow_start();
         if is_loss && self.comes_true(self.end, || host.serves()).await && meta_properties(host) == identity {
-            let detail =
-                format!("{} takes part as its former self in spite of {harm:?}", broker_name(broker));
+            let detail = format!(
+                "{} rejoined the cluster with its old identity despite the metadata loss {harm:?}",
+                broker_name(broker)
+            );
             self.log(|log| log.findings.push(Finding::new("start-refused", detail)));
         }
     }
@@ -109,8 +111,8 @@ impl FaultInjector {
         }
     }
 
-    /// Flips a bit in each snapshot that the node has in the next moments, unless it has the name of the last one. Returns whether
-    /// there was any.
+    /// Flips a bit in each snapshot that the node has in the next moments, unless it has the same name as the last one. Returns
+    /// whether any bit was flipped.
     async fn flip_new_snapshots(&self, host: &BrokerHost, choice: u64) -> bool {
         let disks = DiskCtl::current();
         let until = self.after_ms(FLIPPED_FOR_MS);
@@ -131,7 +133,7 @@ impl FaultInjector {
 
             let is_new = |file: &DiskFile| last.as_ref().is_none_or(|(last, _)| last.path != file.path);
             if let Some(file) = snapshots(host).pop().filter(is_new).filter(flip) {
-                tracing::info!(target: "norn_sim::fault", "a bit of the leader's {} is flipped", file.path);
+                tracing::info!(target: "norn_sim::fault", "flipped a bit in the leader's {}", file.path);
                 self.note_damaged_metadata(host);
                 if !host.is_controller() {
                     let name = file.path.rsplit('/').next().unwrap_or_default().to_owned();
@@ -158,7 +160,7 @@ impl FaultInjector {
         self.log(|log| log.damaged_metadata.push(damage));
     }
 
-    /// Whether the condition holds before the deadline.
+    /// Waits for the condition, and returns whether it became true before the deadline.
     pub(super) async fn comes_true(&self, deadline: clock::Instant, condition: impl Fn() -> bool) -> bool {
         while clock::now() < deadline {
             if condition() {
@@ -170,7 +172,7 @@ impl FaultInjector {
     }
 }
 
-/// Harms the log of a stopped node. Returns whether it has certainly lost something that the node needs.
+/// Corrupts the metadata log of a stopped node. Returns whether the node has certainly lost data that it needs.
 fn inflict(host: &BrokerHost, harm: MetadataHarm, choice: u64) -> bool {
     let disks = DiskCtl::current();
     let files = log_files(host);
@@ -192,9 +194,9 @@ fn inflict(host: &BrokerHost, harm: MetadataHarm, choice: u64) -> bool {
             }
             return true;
         }
-        MetadataHarm::FlipLeaderSnapshot => unreachable!("it concerns another node"),
+        MetadataHarm::FlipLeaderSnapshot => unreachable!("this fault targets the Raft leader, not this node"),
     };
-    tracing::info!(target: "norn_sim::fault", "{} is damaged", file.path);
+    tracing::info!(target: "norn_sim::fault", "corrupted {}", file.path);
     harmed && is_loss
 }
 
@@ -234,7 +236,7 @@ fn snapshots(host: &BrokerHost) -> Vec<DiskFile> {
     log_files(host).into_iter().filter(|file| file.path.contains("/snapshot-")).collect()
 }
 
-/// The file with the id under which the node takes part.
+/// Returns the content of the file that holds the node's identity.
 fn meta_properties(host: &BrokerHost) -> Bytes {
     DiskCtl::current().read_cached(host.key, &format!("{}/meta.properties", host.data_dirs()[0]), 0, 1 << 10)
 }

@@ -1,7 +1,7 @@
 //! The faults of a world, as data ([`Fault`]) and as actions ([`injector`]).
 //!
-//! A schedule keeps the conditions that the broker relies on: all faults except flipped bits end with the chaos
-//! phase. The changes that the [`operator`] makes stand among them.
+//! A schedule respects the broker's assumptions: all faults except bit flips end with the chaos phase. The actions of the
+//! [`operator`] are listed among the faults.
 
 mod active;
 mod aimed;
@@ -81,8 +81,7 @@ pub enum Fault {
         #[serde(default)]
         stays_ms: u64,
     },
-    /// The disk has only this free space. Later the operator frees space and does no more: the broker has to recover without a
-    /// restart.
+    /// The disk has only this much free space. Later the operator frees space, and the broker must recover without a restart.
     DiskFull { broker: usize, room_bytes: u64, for_ms: u64 },
     /// The process is killed, and the disk of one data directory is replaced by an empty one before it starts again, if no partition
     /// counts the broker as in sync by then.
@@ -101,12 +100,12 @@ pub enum Fault {
         /// The bit is one of the base offset, length or magic, if the batch permits that. No CRC covers these either.
         #[serde(default)]
         in_frame: bool,
-        /// How long the fault waits for any broker to have a batch that the replicas do not hold alike. It prefers such a batch.
+        /// How long the fault waits for a batch that differs between the replicas. The fault prefers such a batch.
         #[serde(default)]
         within_ms: u64,
     },
-    /// The process is killed, and a segment's file is gone before the next one starts, if other replicas have all its records. `file`
-    /// selects it among those of `log`, of the offsets topic, or of the topics that keep all records or the last of each key.
+    /// The process is killed, and a segment file is deleted before the restart, if other replicas have all its records. `file`
+    /// selects the segment among those of `log`, of the offsets topic, or of the topics that keep all records or are compacted.
     SegmentLoss {
         broker: usize,
         of_offsets: bool,
@@ -115,8 +114,8 @@ pub enum Fault {
         #[serde(default)]
         log: Option<String>,
     },
-    /// The process ends, and after `down_ms` some files of one replica are damaged, if another replica is intact. `choice` selects them. An
-    /// older copy is made `age_ms` before.
+    /// The process stops. After `down_ms`, some files of one replica are corrupted, if another replica is intact. `choice`
+    /// selects the files. If they are replaced by an older copy, that copy is made `age_ms` earlier.
     LogDamage {
         broker: usize,
         scope: Scope,
@@ -128,7 +127,7 @@ pub enum Fault {
     },
     /// The links between a broker and one client, or all, are slower.
     LinkSlow { broker: usize, client: Option<usize>, factor: u32, for_ms: u64 },
-    /// Segments are lost and retransmitted.
+    /// TCP segments are lost and retransmitted.
     LinkLoss { broker: usize, client: Option<usize>, percent: u32, for_ms: u64 },
     /// No bytes arrive, in one direction or both.
     LinkCut { broker: usize, client: Option<usize>, cut: Direction, for_ms: u64 },
@@ -136,23 +135,23 @@ pub enum Fault {
     LinkReset { broker: usize, client: Option<usize> },
     /// The link between two brokers is slower.
     PeerSlow { broker: usize, other: usize, factor: u32, for_ms: u64 },
-    /// Segments between two brokers are lost and retransmitted.
+    /// TCP segments between two brokers are lost and retransmitted.
     PeerLoss { broker: usize, other: usize, percent: u32, for_ms: u64 },
     /// No bytes arrive from one broker at another, in one direction or both.
     PeerCut { broker: usize, other: usize, cut: Direction, for_ms: u64 },
     /// Each connection from the other broker to this one carries only `bytes_per_s` bytes a second.
     PeerThrottle { broker: usize, other: usize, bytes_per_s: u32, for_ms: u64 },
-    /// The broker's lookups of names take this long.
+    /// The broker's DNS lookups take this long.
     SlowResolver { broker: usize, delay_ms: u64, for_ms: u64 },
-    /// The broker's name has a first address at which nothing answers.
+    /// The broker's name resolves first to an address that does not respond.
     DeadAddress { broker: usize, for_ms: u64 },
     /// The connections between two brokers are reset.
     PeerReset { broker: usize, other: usize },
     /// For one broker, the name of another resolves to the address of the broker `to`, as when containers have swapped addresses. The
     /// connections between the first two are reset.
     PeerMisresolved { broker: usize, other: usize, to: usize, for_ms: u64 },
-    /// The broker restarts with another port for clients, and one that is no voter also with another for its peers. Later it restarts with
-    /// the former ones.
+    /// The broker restarts with a different client port, and a non-voter also with a different peer port. Later it restarts with
+    /// the original ports.
     AddressChange { broker: usize, for_ms: u64 },
     /// A client's process is killed and restarted later.
     ClientCrash { client: usize, down_ms: u64 },
@@ -162,53 +161,54 @@ pub enum Fault {
     ClockDrift { broker: usize, ppm: i64 },
     /// Only writes hang, in one data directory.
     WriteStall { broker: usize, dir: usize, for_ms: u64 },
-    /// The process ends, and before the next one starts a file loses a bit, or is lost. The broker can do without each of these
-    /// files. `choice` selects file and bit.
+    /// The process stops, and an auxiliary file gets a bit flip or is deleted before the restart. The broker can rebuild each of
+    /// these files. `choice` selects the file and the bit.
     FileDamage { broker: usize, file: FileKind, is_lost: bool, choice: u64, down_ms: u64 },
-    /// The process is killed, and its metadata log is harmed before the next one starts, if the other voters can replace it. `choice`
-    /// selects file and position.
+    /// The process is killed, and its metadata log is corrupted before the restart, if the other voters can restore it. `choice`
+    /// selects the file and the position.
     MetadataDamage { broker: usize, harm: MetadataHarm, choice: u64, down_ms: u64 },
-    /// The broker is restarted with something wrong, and may refuse to start. Later the operator repairs it and restarts the broker.
-    /// `choice` selects a corrupt byte.
+    /// The broker is restarted after an operator error, and may refuse to start. Later the operator fixes the error and restarts
+    /// the broker. `choice` selects a corrupt byte.
     BadStart { broker: usize, mistake: Mistake, choice: u64, for_ms: u64 },
     /// A data directory is copied. After `age_ms` the process is killed, and if no partition counts the broker as in sync after
     /// `down_ms`, the copy takes the directory's place.
     DiskRestore { broker: usize, dir: usize, age_ms: u64, down_ms: u64 },
-    /// The broker cannot accept connections, as without a free descriptor.
+    /// The broker cannot accept connections, as if it had run out of file descriptors.
     AcceptError { broker: usize, for_ms: u64 },
-    /// A client's process is suspended, and then goes on with what it knew before.
+    /// A client's process is suspended, and then resumes with its stale state.
     ClientPause { client: usize, for_ms: u64 },
-    /// The first broker that reaches this probe within `within_ms` is struck `after_us` later, in the middle of what it does.
+    /// The first broker that hits this probe within `within_ms` gets a fault `after_us` later, in the middle of its operation.
     AtProbe { probe: String, within_ms: u64, after_us: u64, strike: Strike, for_ms: u64 },
-    /// The first broker that leaves a change of a directory unsynced for `after_us` loses power, within `within_ms`. `choice` selects
-    /// the kinds of changes that count.
+    /// The first broker that leaves a directory change unsynced for `after_us` loses power, if that happens within `within_ms`.
+    /// `choice` selects the kinds of changes that count.
     AtUnsynced { choice: u64, within_ms: u64, after_us: u64, down_ms: u64 },
-    /// A `fail_point!` of the broker strikes at this share of its passes, `count` times at most, each time for up to `delay_ms`.
+    /// A `fail_point!` of the broker triggers on this percentage of its passes, at most `count` times, each time for up to
+    /// `delay_ms`.
     FailPoint { broker: usize, point: String, percent: u32, count: u64, delay_ms: u64, for_ms: u64 },
     /// A spare host starts its first process.
     Join { broker: usize },
-    /// The node gets a vote.
+    /// The node becomes a voter.
     Promote { broker: usize },
-    /// The node loses its vote.
+    /// The node stops being a voter.
     Demote { broker: usize },
-    /// The node leaves the cluster. With `is_dead` it is killed first, and returns only if the others cannot do without it. A
-    /// `cancel_after_ms` other than 0 cancels the removal of a living node.
+    /// The node is removed from the cluster. With `is_dead` it is killed first, and returns only if the cluster needs it. A
+    /// non-zero `cancel_after_ms` cancels the removal of a live node.
     Remove { broker: usize, is_dead: bool, cancel_after_ms: u64 },
     /// The feature level is raised as far as the builds of all nodes permit.
     Upgrade,
     /// Some partitions of the topic move to `replicas` brokers. `choice` selects both.
     Reassign { topic: String, replicas: usize, choice: u64, cancel_after_ms: u64 },
-    /// The controller evens out the replicas.
+    /// The controller balances the replicas across the brokers.
     Balance { cancel_after_ms: u64 },
-    /// A rate limits the replicas that moves add. Kafka's rates limit all that are not in sync.
+    /// A throttle limits the replicas that reassignments add. Kafka's throttle settings limit all replicas that are not in sync.
     Throttle { is_kafkas: bool, bytes_per_s: u64, for_ms: u64 },
-    /// A topic has another setting for some time.
+    /// A setting of a topic has a different value for some time.
     Configure { topic: String, name: String, value: String, for_ms: u64 },
     /// All but `kept` records of the partition are deleted.
     Trim { topic: String, partition: i32, kept: i64 },
     /// The topic is deleted, and created again.
     Recreate { topic: String },
-    /// The operator asks for something that the cluster must refuse.
+    /// The operator sends an unsafe request that the cluster must reject.
     Blunder { broker: usize, blunder: Blunder },
     /// The operator sends `count` rounds of a few administrative requests, with pauses of `every_ms`. `choice` selects them.
     Requests { choice: u64, count: u64, every_ms: u64 },
@@ -216,7 +216,8 @@ pub enum Fault {
     UncleanElection { topic: String, partition: i32, lag_ms: u64, down_ms: u64 },
     /// All nodes are killed, and one is recovered as the only voter. The others return with their records or with empty disks.
     LostMajority { broker: usize, is_wiped: bool },
-    /// `count` nodes from `broker` on are copied, while all run or are stopped. The copies run on other hosts, and get records.
+    /// `count` nodes, starting at `broker`, are cloned while all are running or all are stopped. The clones run on other hosts,
+    /// and receive records.
     Copies { broker: usize, count: usize, is_stopped: bool, for_ms: u64 },
     /// All brokers and clients get new certificates, from the same authority or from its successor.
     TlsRotation { is_new_authority: bool },
@@ -224,11 +225,11 @@ pub enum Fault {
     TlsExpiry { broker: usize, for_ms: u64 },
     /// The broker's key files are half written. `choice` selects how far.
     TlsFileDamage { broker: usize, harm: KeyHarm, choice: u64, for_ms: u64 },
-    /// Another host begins `count` handshakes, and continues none.
+    /// Another host begins `count` TLS handshakes, and never completes them.
     TlsStall { broker: usize, at_peer_port: bool, count: u64, for_ms: u64 },
     /// Another host tries a port with wrong credentials.
     TlsStranger { broker: usize, at_peer_port: bool, stranger: Stranger },
-    /// The world has begun without its security, and gets it in two rolling restarts.
+    /// The cluster starts without security, and enables it in two rolling restarts.
     SecureCluster,
     /// Each request of the broker to the object store takes up to `delay_ms` longer.
     StoreSlow { broker: usize, delay_ms: u64, for_ms: u64 },
@@ -238,15 +239,16 @@ pub enum Fault {
     StoreError { broker: usize, percent: u32, takes_effect: bool, for_ms: u64 },
     /// Some of the broker's reads from the store return a flipped bit. The objects stay valid.
     StoreCorruption { broker: usize, percent: u32, for_ms: u64 },
-    /// Some of the broker's puts get no answer, and take effect up to `delay_ms` after their timeout.
+    /// Some of the broker's PUT requests get no response, and take effect up to `delay_ms` after their timeout.
     StoreLatePut { broker: usize, percent: u32, delay_ms: u64, for_ms: u64 },
     /// The topic's tiering has this mode for some time, and is on afterwards.
     SwitchTier { topic: String, mode: TierMode, for_ms: u64 },
-    /// The store takes no put of any broker.
+    /// The store rejects all PUT requests of all brokers.
     StoreFull { for_ms: u64 },
-    /// Some reads of all brokers miss an object that exists. A second look finds it.
+    /// Some reads of all brokers report that an existing object is missing. A retry finds the object.
     StoreFalseMiss { percent: u32, for_ms: u64 },
-    /// The next upload within `for_ms` is harmed in the store, if the disks are certain to keep its records. `choice` selects the byte.
+    /// The next upload within `for_ms` is corrupted in the store, if the disks are certain to keep its records. `choice` selects
+    /// the byte.
     StoreDamage { harm: ObjectHarm, choice: u64, for_ms: u64 },
 }
 
@@ -268,7 +270,7 @@ impl Fault {
         self.into()
     }
 
-    /// Whether the fault concerns only tiered storage. It then delays no producer, and costs no leader its place.
+    /// Returns whether the fault affects only tiered storage. Such a fault delays no producer, and causes no leader change.
     pub fn needs_store(&self) -> bool {
         match self {
             Self::FailPoint { point, .. } => point == fail_points::LATE_COMMIT.name,
@@ -302,7 +304,7 @@ impl Fault {
         self.broker().map(broker_name).or(self.client().map(|client| format!("client-{client}")))
     }
 
-    /// The brokers that may not hear meanwhile that others have taken their place.
+    /// Returns the brokers that may not learn during the fault that they have been replaced.
     pub fn isolated(&self) -> Vec<usize> {
         match self {
             Self::Pause { broker, .. }

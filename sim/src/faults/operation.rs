@@ -1,10 +1,10 @@
-//! The kinds of disk operations at which a lasting fault can begin.
+//! The kinds of disk operations at which a permanent fault can begin.
 
 use norn_env::sim::disk::{self, DiskCall};
 use serde::{Deserialize, Serialize};
 use strum::VariantArray;
 
-/// What a broker does on its disk. Most kinds consist of several calls.
+/// A kind of disk operation of a broker. Most kinds consist of several system calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, VariantArray)]
 #[serde(rename_all = "kebab-case")]
 pub enum Operation {

@@ -32,7 +32,7 @@ impl FaultInjector {
         self.note(fault);
         let process = host.incarnation();
         let set = |_, paused: Option<u32>| match paused {
-            // The process has died, and its successor has pauses of its own.
+            // The paused process has died, so there is nothing to resume.
             _ if host.incarnation() != process => {}
             Some(_) => Handle::current().pause(host.id),
             None => Handle::current().resume(host.id),
@@ -63,7 +63,7 @@ impl FaultInjector {
         let mut usual = host.spec.config.clone();
         usual.retain(|name, _| name.ends_with("listeners"));
 
-        // The addresses of the founding voters are in the settings of other nodes.
+        // The addresses of the initial voters are in the settings of other nodes.
         let peer_port = if host.spec.is_voter() { ":5001" } else { ":5002" };
         let mut moved = usual.clone();
         for value in moved.values_mut() {

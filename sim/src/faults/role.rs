@@ -1,4 +1,4 @@
-//! Faults that strike whichever node has a role at their time.
+//! Faults that target whichever node has a given role when they are injected.
 
 use norn_log::LogId;
 use norn_protocol::types::PartitionIndex;
@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::injector::FaultInjector;
 use super::Fault;
 
-/// The node with this role takes the place of broker 0 in a fault, and broker 0 takes its place. A partition is named as its log is.
+/// A role that selects a fault's target. The node with this role and broker 0 swap places in the fault. A partition is named like
+/// its log directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
@@ -18,7 +19,7 @@ pub enum Role {
 }
 
 impl FaultInjector {
-    /// The fault for the cluster as it is now. Without a node in the role, it stays as it is.
+    /// Resolves the role against the current cluster. If no node has the role, returns the fault unchanged.
     pub(super) fn cast(&self, fault: Fault, role: Option<&Role>) -> Fault {
         let holder = role.and_then(|role| self.holder(role)).filter(|index| *index < self.brokers.len());
         let (Some(holder), Ok(mut fields)) = (holder, serde_json::to_value(&fault)) else { return fault };

@@ -1,4 +1,4 @@
-//! Faults under which brokers still reach each other, but later than a deadline for a whole step would allow.
+//! Faults under which brokers still reach each other, but too slowly for a deadline that covers a whole step.
 
 use std::time::Duration;
 

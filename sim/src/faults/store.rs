@@ -1,5 +1,5 @@
-//! Faults of the object store. A fault that one broker meets excuses only that broker's reads of records which its disks lack, and
-//! prolongs its waits for the store. The faults of the whole store excuse nothing.
+//! Faults of the object store. If a fault affects one broker, the checks tolerate only failed or slow remote reads and longer
+//! waits for the store on that broker. For a fault of the whole store they tolerate nothing.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::world::tier::store;
 /// The prefix of the names of all faults of the store.
 pub const PREFIX: &str = "store-";
 
-/// What happens to an object.
+/// A kind of corruption of a stored object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, VariantArray)]
 #[serde(rename_all = "kebab-case")]
 pub enum ObjectHarm {
@@ -38,7 +38,7 @@ pub fn draw(kind: &str, rng: &Stream, broker: usize, for_ms: u64) -> Fault {
         "store-damage" => {
             Fault::StoreDamage { harm: *rng.pick(ObjectHarm::VARIANTS), choice: rng.u64(), for_ms }
         }
-        other => unreachable!("{other} is no fault of the store"),
+        other => unreachable!("{other} is not an object store fault"),
     }
 }
 
@@ -66,7 +66,7 @@ impl FaultInjector {
         update();
     }
 
-    /// Gives the store all its own faults that have not ended yet.
+    /// Applies all store-wide faults that are still active.
     fn update_whole_store(&self) {
         let now = world().elapsed();
         let mut is_full = false;
@@ -84,7 +84,7 @@ impl FaultInjector {
         store().set_false_misses(f64::from(missed_percent) / 100.0);
     }
 
-    /// Gives the broker all faults that have not ended yet.
+    /// Applies all of the broker's store faults that are still active.
     fn update_store(&self, broker: usize) {
         let now = world().elapsed();
         let mut all = ObjectFaults::default();

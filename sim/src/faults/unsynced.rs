@@ -1,5 +1,5 @@
-//! A power loss that waits for a change of a directory, and strikes while that change is not synced. It needs no probe in the broker,
-//! so it also reaches the places at which nobody has expected a crash to matter.
+//! A power loss that occurs between a directory change and its fsync. It needs no probe in the broker, so it also reaches places
+//! where nobody expected a crash to matter.
 //!
 //! # Not covered
 //!
@@ -20,8 +20,8 @@ const KINDS_ONE_IN: u64 = 3;
 const WITHIN_MS: u64 = 8_000;
 const DOWN_MS_MAX: u64 = 2_000;
 
-/// A fault that strikes between the next few operations of a disk like that of `node`, or much later. By then only a change without a
-/// sync is left, and the broker has begun to rely on it.
+/// Generates a fault that occurs within the next few operations of a disk like that of `node`, or much later. By then only a
+/// change that is never fsynced remains, and the broker has begun to rely on it.
 pub fn draw(rng: &Stream, node: &BrokerNode, for_ms: u64) -> Fault {
     let after_us_max = *rng.pick(&[3 * node.disk.meta_us.end, 2 * node.disk.sync_us.end, 100_000, 3_000_000]);
     let choice = rng.u64();
@@ -57,7 +57,7 @@ impl FaultInjector {
         let found = clock::timeout_at(self.after_ms(within_ms), unsynced).await;
         let Ok(Some((change, path))) = found else { return None };
         let broker = self.brokers.iter().position(|host| host.key == change.node)?;
-        tracing::info!(target: "norn_sim::fault", "{fault}: the {} of {path} is not synced", change.operation());
+        tracing::info!(target: "norn_sim::fault", "{fault}: the {} of {path} has not been fsynced yet", change.operation());
         self.count(fault);
         Some(Fault::PowerLoss { broker, down_ms })
     }

@@ -1,6 +1,7 @@
 //! `partition-reload`: a replica has the leader epochs, producers and transactions that a replay of its log gives.
 //!
-//! An epoch and an offset name one batch for ever. So the check replays what the leaders have written, and no damaged file misleads it.
+//! A leader epoch and an offset identify one batch permanently. The check therefore replays what the leaders wrote, so a corrupt
+//! file cannot mislead it.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ const CHECK: &str = "partition-reload";
 
 type Written = (BatchHeader, Option<EndMarker>);
 
-/// What the leaders of one partition have written.
+/// The batches that the leaders of one partition have written.
 #[derive(Default)]
 pub(super) struct DerivedCheck {
     /// The batches of each epoch, and the end of the log that they continue.
@@ -51,7 +52,10 @@ impl DerivedCheck {
                     let offset = header.base_offset;
                     let epoch = header.leader_epoch;
                     ensure(epochs.epoch_at(offset) == Some(epoch), CHECK, || {
-                        format!("offset {offset} was written in epoch {epoch}\n  the replica has {epochs:?}")
+                        format!(
+                            "offset {offset} was written in epoch {epoch}, but the replica's epoch cache \
+                             disagrees\n  the replica has {epochs:?}"
+                        )
                     })?;
                 }
 
@@ -73,7 +77,8 @@ impl DerivedCheck {
         Ok(())
     }
 
-    /// The batches from `start` on of the log that ends with `last`, in runs of one epoch. `log-matching` judges a log that no leader wrote.
+    /// Returns the batches from `start` on of the log that ends with `last`, grouped by epoch. `log-matching` reports a log that
+    /// no leader wrote.
     fn log(&self, start: Offset, mut last: EpochEnd) -> Vec<&[Written]> {
         let mut runs = vec![];
         while let Some((after, written)) = self.epochs.get(&last.epoch) {

@@ -1,5 +1,5 @@
-//! `flushed-durable`: under `flush.mode=sync`, each flushed append is on the disk itself, in its segment or in a frame of the journal
-//! that a start would replay. That is checked when a ticket resolves, and again when the journal gives up frames.
+//! `flushed-durable`: with `flush.mode=sync`, each flushed append is durable, either in its segment or in a journal frame that
+//! recovery would replay. The check runs when a flush future resolves, and again when the journal discards frames.
 //!
 //! # Not covered
 //!
@@ -22,7 +22,7 @@ use super::{ensure, Checked};
 #[derive(Default)]
 pub(super) struct DurableCheck(BTreeMap<u64, BTreeMap<PathBuf, Directory>>);
 
-/// What one process has written to a data directory.
+/// The data that one process has written to a data directory.
 #[derive(Default)]
 struct Directory {
     logs: BTreeMap<PartitionId, Log>,
@@ -180,11 +180,14 @@ impl Append {
     fn check_segment(&self, host: u64, journal: &str) -> Checked {
         let Extent { path, position, .. } = &self.extent;
         let end = self.end;
-        // Other checks judge whether retention, the cleaner or the tier may remove a segment.
+        // Other checks verify whether retention, the cleaner or tiered storage may remove a segment.
         let holds =
             self.extent.is_durable(host) || DiskCtl::current().read_cached(host, path, 0, 1).is_empty();
         ensure(holds, "flushed-durable", || {
-            format!("{path} on host {host} counts as flushed up to offset {end}, the disk lacks the append at byte {position}, and the journal {journal}")
+            format!(
+                "{path} on host {host} is reported as flushed up to offset {end}, but the append at byte \
+                 {position} is not durable in the segment, and the journal {journal}"
+            )
         })
     }
 }
@@ -210,7 +213,8 @@ impl Extent {
         rest.is_some_and(|rest| rest.starts_with(&self.bytes[..]))
     }
 
-    /// Whether the disk has the bytes without its page cache. Each bit that a fault has flipped on the host excuses one byte.
+    /// Returns whether the bytes are on the disk itself, not only in the page cache. One wrong byte is tolerated for each bit
+    /// flip on the host.
     fn is_durable(&self, host: u64) -> bool {
         let disks = DiskCtl::current();
         let found = disks.read_raw(host, &self.path, self.position, self.bytes.len());

@@ -1,8 +1,8 @@
-//! `acked-electable`, for groups: a coordinator acknowledges a commit, a deletion of offsets or that of a group only after its records are
-//! committed. `committed-prefix` checks that each electable replica has those.
+//! `acked-electable`, for groups: a coordinator acknowledges an offset commit, an offset deletion or a group deletion only after
+//! its records are committed. `committed-prefix` checks that each electable replica has those records.
 //!
-//! `one-coordinator`: a coordinator ends when its replica has moved away (KAFKA-13198). Otherwise it would keep members that never hear
-//! of the generations of its successor.
+//! `one-coordinator`: a coordinator stops when its replica has moved away (KAFKA-13198). Otherwise it would keep members that
+//! never learn of its successor's generations.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::{ensure, Checked, Process};
 /// How long a coordinator may outlast its replica when no fault delays it.
 const ENDS_WITHIN: Duration = Duration::from_secs(10);
 
-/// What the present coordinator of one partition has done on one node.
+/// The actions of one partition's current coordinator on one node.
 #[derive(Default)]
 pub(super) struct GroupCheck {
     /// The appends of each unanswered request.
@@ -24,7 +24,7 @@ pub(super) struct GroupCheck {
     appends: BTreeMap<u64, Option<Offset>>,
     /// The process in which the coordinator runs.
     incarnation: Option<u64>,
-    /// Since when the metadata of that process give it no replica.
+    /// The time since which that process's metadata assigns it no replica of the partition.
     left_at: Option<Duration>,
 }
 
@@ -61,8 +61,11 @@ impl GroupCheck {
                         "acked-electable",
                         || {
                             let place = first
-                                .map_or("are not written".to_owned(), |first| format!("begin at {first}"));
-                            format!("node {node} acknowledges a change of a group whose records {place}, and only those up to {committed} are committed")
+                                .map_or("were not written".to_owned(), |first| format!("begin at {first}"));
+                            format!(
+                                "node {node} acknowledged a group change whose records {place}, but only \
+                                 records up to {committed} are committed"
+                            )
                         },
                     )?;
                 }
@@ -79,7 +82,7 @@ impl GroupCheck {
         let outlasted = now - *self.left_at.get_or_insert(now);
         ensure(outlasted <= ENDS_WITHIN, "one-coordinator", || {
             format!(
-                "the coordinator on node {} runs {outlasted:.1?} after its replica has left",
+                "the coordinator on node {} was still running {outlasted:.1?} after its replica was removed",
                 process.node
             )
         })

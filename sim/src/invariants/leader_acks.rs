@@ -1,9 +1,10 @@
-//! What `acks=1` promises in a cluster.
+//! Checks the guarantees of `acks=1` in a cluster.
 //!
-//! - `leader-acked`: a leader begins without an acknowledged record only if a fault explains that. No fault explains it after a
-//!   *handover*, which is a shutdown, a preferred election or the replacement of a leader without the store, unless the leader has
-//!   waited for its followers in vain. A preferred election needs a drain, even if no record is at risk.
-//! - `isolated-leader`: a replaced leader without any link to another broker stops to acknowledge when its session is over.
+//! - `leader-acked`: a new leader lacks an acknowledged record only if a fault explains the loss. A *handover* is a planned
+//!   leader change: a shutdown, a preferred election, or replacing a leader that cannot reach the object store. After a handover
+//!   no loss is tolerated, unless the leader timed out waiting for its followers. A preferred election requires the leader to
+//!   drain its writes, even if no record is at risk.
+//! - `isolated-leader`: a replaced leader that cannot reach any other broker stops acknowledging when its session expires.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,9 +43,10 @@ pub(super) struct LeaderAckCheck {
     assignment: Option<Arc<Partition>>,
     /// The epochs that began with a handover.
     planned: BTreeSet<LeaderEpoch>,
-    /// Whether a leader has confirmed a drain, or there was none to ask. An election may arrive late, so this lasts.
+    /// Whether a leader has confirmed a drain, or there was no leader to ask. The flag stays set, because an election may arrive
+    /// late.
     may_elect: bool,
-    /// The epoch that began with a preferred election before that.
+    /// The epoch that began with a preferred election before a drain was confirmed.
     undrained: Option<LeaderEpoch>,
     /// The last record that the leader of each epoch began with.
     inherited: BTreeMap<LeaderEpoch, EpochEnd>,
@@ -119,7 +121,7 @@ impl LeaderAckCheck {
         if let Entry::Vacant(inherited) = self.inherited.entry(epoch) {
             inherited.insert(state.last);
             let lost = self.uncommitted.extract_if(.., |ack| ack.epoch < epoch && ack.is_lost(state.last));
-            // The oldest shows how long its leader has waited.
+            // The oldest lost batch shows how long its leader waited.
             if let Some(oldest) = lost.collect::<Vec<_>>().first() {
                 checked = self.check_loss(oldest, epoch, moment);
             }
@@ -127,7 +129,10 @@ impl LeaderAckCheck {
         self.uncommitted.retain(|ack| ack.epoch > epoch || ack.first >= state.high_watermark);
         checked?;
         ensure(self.undrained != Some(epoch), "leader-acked", || {
-            format!("node {node} is elected as the preferred leader in epoch {epoch}, and no leader has confirmed a drain")
+            format!(
+                "node {node} was elected as preferred leader in epoch {epoch}, but no previous leader \
+                 confirmed that it had drained its writes"
+            )
         })
     }
 
@@ -156,9 +161,11 @@ impl LeaderAckCheck {
         let has_fault = faults.any(|period| may_lose_records(&period.fault, ack.node));
         let has_waited = moment.now - ack.at >= DRAINS_FOR;
         ensure(has_fault && (!is_handover || has_waited), "leader-acked", || {
-            let cause = if is_handover { "after a handover" } else { "without any fault" };
+            let cause =
+                if is_handover { "after a planned leader change" } else { "although no fault was injected" };
             format!(
-                "node {} has acknowledged offset {} for acks=1 in epoch {}, and the leader of epoch {later} lacks it {cause}",
+                "node {} acknowledged offset {} with acks=1 in epoch {}, but the leader of epoch {later} \
+                 does not have that record {cause}",
                 ack.node, ack.first, ack.epoch
             )
         })
@@ -180,14 +187,16 @@ impl LeaderAckCheck {
         let was_suspended = periods.any(|period| matches!(period.fault.kind(), "pause" | "at-probe"));
         ensure(isolated_for <= allowed || was_suspended, "isolated-leader", || {
             format!(
-                "node {} acknowledges offset {} in epoch {}, which is over, after {isolated_for:?} without a link to any broker",
+                "node {} acknowledged offset {} in the stale leader epoch {}, after being isolated from \
+                 all brokers for {isolated_for:?}",
                 ack.node, ack.first, ack.epoch
             )
         })
     }
 }
 
-/// Whether the fault may take the leadership from this node unasked, or keep a successor behind. Its own clean stop does neither.
+/// Returns whether the fault may force this node to lose leadership, or keep a successor behind. The node's own clean shutdown
+/// does neither.
 fn may_lose_records(fault: &Fault, leader: NodeId) -> bool {
     match fault {
         Fault::GracefulStop { broker, .. } | Fault::Reconfigure { broker, .. } => {

@@ -1,6 +1,6 @@
-//! `feature-level`: until the level is raised, a build that knows only the first can read each entry, each snapshot (KAFKA-16583) and
-//! the members of the quorum. All nodes of a world run one build, which reads more. So this check has a decoder of its own.
-//! A snapshot at level 6 has no record of level 7.
+//! `feature-level`: until the level is raised, a build that supports only level 1 can read each entry, each snapshot
+//! (KAFKA-16583) and the quorum's membership. All nodes of a world run the current build, which reads newer formats too, so this
+//! check has its own decoder. A snapshot at level 6 has no record of level 7.
 //!
 //! # Not covered
 //!
@@ -53,7 +53,10 @@ impl LevelCheck {
         let setting = records.iter().find(is_of_rate).map(|record| format!("{record:?}"));
         let new = first_new(command.get(FORMAT_LEN..).unwrap_or_default()).or(setting);
         ensure(self.is_raised || new.is_none(), CHECKER, || {
-            format!("an entry at the first level has {}", new.unwrap_or_default())
+            format!(
+                "a metadata entry at feature level 1 contains data of a later level: {}",
+                new.unwrap_or_default()
+            )
         })
     }
 
@@ -70,7 +73,9 @@ impl LevelCheck {
                         )
                     )
             });
-            return ensure(new.is_none(), CHECKER, || format!("a snapshot at level 6 has {new:?}"));
+            return ensure(new.is_none(), CHECKER, || {
+                format!("a metadata snapshot at feature level 6 contains data of a later level: {new:?}")
+            });
         }
         if state.image().feature_level().0 > 1 {
             return Ok(());
@@ -79,18 +84,23 @@ impl LevelCheck {
             .snapshot(1 << 20)
             .find_map(|chunk| first_new(&chunk[FORMAT_LEN..chunk.len() - CHECKSUM_LEN]));
         ensure(new.is_none(), CHECKER, || {
-            format!("a snapshot at the first level has {}", new.unwrap_or_default())
+            format!(
+                "a metadata snapshot at feature level 1 contains data of a later level: {}",
+                new.unwrap_or_default()
+            )
         })
     }
 
     pub fn members(&self, members: &Members) -> Checked {
         let has_address = members.raft_ids().any(|raft_id| members.address(raft_id).is_some());
         let is_old = !has_address && members.voting_nodes().iter().eq(members.founders().keys());
-        ensure(self.is_raised || is_old, CHECKER, || format!("the quorum has {members:?} at the first level"))
+        ensure(self.is_raised || is_old, CHECKER, || {
+            format!("the quorum's membership requires a feature level above 1: {members:?}")
+        })
     }
 }
 
-/// Describes the first kind, version or field that the first level lacks.
+/// Describes the first record kind, version or field that feature level 1 does not support.
 fn first_new(mut records: &[u8]) -> Option<String> {
     while !records.is_empty() {
         let kind = varint(&mut records);

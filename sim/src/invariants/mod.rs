@@ -1,8 +1,8 @@
 //! Invariants of a cluster, checked at the moment of each change.
 //!
-//! Clients see a replica that is in sync without the committed records only if it is elected before it has caught up. Such second
-//! failures are rare in a seed, and certain in a fleet. So brokers show their steps with `observe!`, and these checks fail at the
-//! first one. Each keeps its own account of the cluster, and takes no decision of a broker for granted.
+//! Clients notice an in-sync replica that lacks committed records only if it is elected before it catches up. Such a second
+//! failure is rare in a seed, but certain in a fleet. Brokers therefore report their steps with `observe!`, and these checks fail
+//! at the first wrong step. Each check keeps its own model of the cluster, and trusts no broker's decision.
 
 mod derived;
 mod durable;
@@ -57,14 +57,14 @@ use crate::world::{BrokerHost, Exit};
 /// How long after its isolation a broker may still lead.
 const HEARD_WITHIN: Duration = Duration::from_secs(5);
 
-/// The faults that take flushed records from a disk.
+/// The faults that destroy flushed records on a disk.
 const DAMAGES: [&str; 6] =
     ["bit-flip", "disk-replace", "disk-restore", "file-damage", "log-damage", "segment-loss"];
 
 /// A broken invariant is an error.
 ///
-/// A check also updates its own account. Where it must do so even after another has failed, the caller runs all checks first, and
-/// then joins the results with `and`, which keeps the first finding.
+/// A check also updates its own model. If it must do so even after another check has failed, the caller runs all checks first,
+/// and then combines the results with `and`, which keeps the first finding.
 type Checked = Result<(), Finding>;
 
 fn ensure(holds: bool, checker: &str, detail: impl FnOnce() -> String) -> Checked {
@@ -217,7 +217,7 @@ impl Cluster {
             Some(Observation::Coordinator(..) | Observation::Derived(..)) => return,
             Some(observation) if self.broker_count == 1 => {
                 let checked = self.check_broker(process, observation, |_| false);
-                // A single broker goes on with whatever a fault has left of its logs.
+                // A single broker continues with whatever a fault has left of its logs.
                 if checked.is_err() && fault_log.lock().any(&DAMAGES) {
                     Ok(())
                 } else {
@@ -263,7 +263,7 @@ impl Cluster {
         self.broken.notify_one();
     }
 
-    /// Notes what excuses later findings.
+    /// Records the events that make later violations tolerable.
     fn note_causes(&mut self, host: &BrokerHost, observation: &Observation, fault_log: &Mutex<FaultLog>) {
         let (log, observation) = match observation {
             Observation::Image(image) => return self.note_lag(host, image.applied(), fault_log),
@@ -305,7 +305,7 @@ impl Cluster {
                 let cleaned = fault_log.cleaned.entry((log.topic.to_string(), log.partition)).or_default();
                 *cleaned = end.0.max(*cleaned);
             }
-            // The checkpoint file of a log start is its only evidence.
+            // The checkpoint file is the only record of a log start offset.
             ReplicaObservation::Opened
                 if fault_log.damaged_logs.contains(&(log.topic.to_string(), log.partition)) =>
             {
@@ -321,7 +321,8 @@ impl Cluster {
         }
     }
 
-    /// Notes how long the node has lacked entries up to this index. Meanwhile it may have answered for a partition that another one led.
+    /// Records how long the node lacked the entries up to this index. Meanwhile it may have served a partition that another node
+    /// led.
     fn note_lag(&mut self, host: &BrokerHost, index: u64, fault_log: &Mutex<FaultLog>) {
         let now = world().elapsed();
         let known = self.applied.entry(host.node()).or_default();
@@ -435,7 +436,8 @@ impl Cluster {
         let mut checked = self.removals.follow(&self.image, &image);
         for broker in delta.brokers.iter().filter_map(|node| image.broker(*node)) {
             let is_ready = broker.fenced || self.listening.contains(&broker.epoch);
-            let detail = || format!("node {} is unfenced before it listens for clients", broker.node);
+            let detail =
+                || format!("node {} was unfenced before it started listening for clients", broker.node);
             let listens = ensure(is_ready, "unfenced-listens", detail);
             checked = checked.and(listens);
         }
@@ -480,7 +482,7 @@ fn in_partition(partition: impl std::fmt::Display, finding: Finding) -> Finding 
     Finding { detail: format!("{partition}: {}", finding.detail), ..finding }
 }
 
-/// Until when the former leader may commit after an unclean election. It goes on until it hears of its successor.
+/// Returns until when the former leader may commit after an unclean election. It continues until it learns of its successor.
 fn former_leader_stops_at(fault_log: &FaultLog, now: Duration) -> Duration {
     if fault_log.unclean != Unclean::BySetting {
         return now;

@@ -1,5 +1,5 @@
-//! `move-complete`: a move ends only when the partition is as safe on its target as it was before (KAFKA-15665), and each removal of a
-//! replica begins a leader epoch.
+//! `move-complete`: a reassignment completes only when the partition is as safe on its target replicas as it was before
+//! (KAFKA-15665). Each removal of a replica starts a new leader epoch.
 
 use norn_core::metadata::Partition;
 use norn_protocol::types::NodeId;
@@ -8,15 +8,18 @@ use super::{ensure, Checked};
 
 const CHECKER: &str = "move-complete";
 
-/// Checks two states of a partition, between which there may have been others. `min_isr` is the lowest that has held meanwhile.
+/// Checks two states of a partition, between which there may have been others. `min_isr` is the lowest value in effect in
+/// between.
 pub(super) fn check(former: &Partition, next: &Partition, min_isr: usize) -> Checked {
     let stray =
         next.isr.iter().chain(&next.elr).chain(&next.leader).find(|node| !next.replicas.contains(node));
-    ensure(stray.is_none(), CHECKER, || format!("{stray:?} may be elected, and is no replica of {next:?}"))?;
+    ensure(stray.is_none(), CHECKER, || {
+        format!("{stray:?} is the leader or electable, but is not a replica of {next:?}")
+    })?;
     let removed: Vec<_> =
         former.replicas.iter().copied().filter(|node| !next.replicas.contains(node)).collect();
     ensure(removed.is_empty() || next.leader_epoch > former.leader_epoch, CHECKER, || {
-        format!("the replicas {removed:?} are removed within leader epoch {}", next.leader_epoch)
+        format!("the replicas {removed:?} were removed without a bump of leader epoch {}", next.leader_epoch)
     })?;
     if next.partition_epoch.0 != former.partition_epoch.0 + 1 {
         return Ok(());
@@ -26,20 +29,26 @@ pub(super) fn check(former: &Partition, next: &Partition, min_isr: usize) -> Che
     let has_counted = removed.iter().any(|node| original.contains(node) || former.is_electable(*node));
     if next.reassignment.is_some() {
         return ensure(!has_counted, CHECKER, || {
-            format!("{removed:?} go before the end of the move of {former:?}")
+            format!("the replicas {removed:?} were removed before the reassignment completed: {former:?}")
         });
     }
 
     let lagging = next.replicas.iter().find(|node| !original.contains(node) && !next.isr.contains(node));
-    ensure(lagging.is_none(), CHECKER, || format!("a move ends as {next:?}, without {lagging:?} in sync"))?;
-    // The change that completes the move may also have taken originals from the ISR, unless it is a leader's request for a larger one.
+    ensure(lagging.is_none(), CHECKER, || {
+        format!("a reassignment completed as {next:?}, but the new replica {lagging:?} is not in the ISR")
+    })?;
+    // The change that completes the reassignment may also have removed original replicas from the ISR, unless it is a leader's
+    // request to expand the ISR.
     let has_shrunk = former.isr.iter().any(|node| next.replicas.contains(node) && !next.isr.contains(node));
     let has_grown = former.leader == next.leader && !next.isr.is_subset(&former.isr) && !has_shrunk;
     let is_in_sync = |node: &&NodeId| has_grown && former.isr.contains(node);
     let originals_in_sync = original.iter().filter(is_in_sync).count();
     let needed = min_isr.max(originals_in_sync).min(next.replicas.len());
     ensure(!has_counted || (next.leader.is_some() && next.isr.len() >= needed), CHECKER, || {
-        format!("a move removes {removed:?} and ends as {next:?}, although {needed} replicas must be in sync")
+        format!(
+            "a reassignment removed {removed:?} and completed as {next:?}, although it needs a leader \
+             and {needed} in-sync replicas"
+        )
     })
 }
 

@@ -2,13 +2,14 @@
 //!
 //! - `one-leader-per-epoch`: one process leads in a leader epoch, and no replica returns to an older state of the partition.
 //! - `log-matching`: a leader only appends, and each replica ends with a record that the leader of its epoch has written.
-//! - `committed-prefix`: each replica that the controller may elect has flushed all committed records (KIP-497, KIP-966), and no
-//!   follower takes more for committed than a leader has. `acks=all` is acknowledged only for committed records. Under `flush.mode=async`,
-//!   a replica that has lost committed records with its power stays electable only if no other one is.
+//! - `committed-prefix`: each electable replica has flushed all committed records (KIP-497, KIP-966), and no follower's high
+//!   watermark exceeds the leaders'. `acks=all` is acknowledged only for committed records. With `flush.mode=async`, a replica
+//!   that lost committed records in a power loss stays electable only if no other replica is.
 //! - `acked-electable`: each replica that the controller may elect has deleted the records whose deletion was acknowledged.
-//! - `isr-membership`: a replica joins the ISR only for what its present incarnation has acknowledged (KIP-903).
-//! - `compaction`: only committed records replace others (KAFKA-13194), and none does below the feature level of compaction.
-//! - `one-coordinator`: once a group coordinator loads the log, no earlier one adds to it.
+//! - `isr-membership`: a replica joins the ISR only based on records that its current incarnation acknowledged (KIP-903).
+//! - `compaction`: only committed records replace others (KAFKA-13194), and nothing is compacted below the required feature
+//!   level.
+//! - `one-coordinator`: once a group coordinator loads the log, no earlier coordinator appends to it.
 //!
 //! # Not covered
 //!
@@ -29,7 +30,7 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 
 use super::{ensure, Checked, Process};
 
-/// What has happened to one partition.
+/// The history of one partition, as far as the checks need it.
 #[derive(Default)]
 pub(super) struct PartitionCheck {
     /// The partition's state in the newest image.
@@ -68,7 +69,7 @@ struct Replica {
     log_start: Option<Offset>,
     /// The end of the committed records that the replica is known to have.
     kept: Offset,
-    /// The process that has shown `state`.
+    /// The process that reported `state`.
     incarnation: u64,
     /// The newest partition epoch that the replica's present task has applied.
     partition_epoch: Option<PartitionEpoch>,
@@ -99,7 +100,7 @@ impl PartitionCheck {
                 let has_restarted = replica.incarnation != process.incarnation;
                 let former = if has_restarted { replica.state } else { None };
                 replica.incarnation = process.incarnation;
-                // A former leader truncates what an unclean one lacks.
+                // A former leader truncates the records that an uncleanly elected leader lacks.
                 if matches!(self.unclean, Some((_, true))) {
                     replica.kept = replica.kept.min(state.flushed);
                 }
@@ -138,7 +139,10 @@ impl PartitionCheck {
                 let node = process.node;
                 let newest = replica.coordinator;
                 return ensure(*number >= newest, "one-coordinator", || {
-                    format!("node {node} appends for coordinator {number}, which its successor {newest} does not load")
+                    format!(
+                        "node {node} appended records of the stale coordinator {number} after its \
+                         successor {newest} began loading the log"
+                    )
                 });
             }
         }
@@ -163,7 +167,7 @@ impl PartitionCheck {
             && (state.last.epoch == LeaderEpoch::NONE || Some(state.last.epoch) >= newest);
         let kept = self.replicas.get(&node).map_or(Offset::ZERO, |replica| replica.kept.min(shared));
 
-        // What the replica had on a sound disk must remain, whatever its log says now.
+        // Records that the replica had on an intact disk must remain, whatever its log reports now.
         let remaining = if self.may_lose || is_damaged() { kept.min(state.last.end) } else { kept };
         let first = if has_all { committed } else { remaining };
         self.unclean = Some((epoch, true));
@@ -212,7 +216,7 @@ impl PartitionCheck {
             self.unclean = Some((next.last_unclean_epoch, false));
         }
 
-        // What a replica has flushed goes with it.
+        // A replica that is moved away takes its flushed records with it.
         let moved_away = self.replicas.iter_mut().filter(|(node, _)| !next.replicas.contains(node));
         for (_, replica) in moved_away {
             replica.state = None;
@@ -240,7 +244,10 @@ impl PartitionCheck {
         for node in next.isr.difference(&former.isr) {
             let is_requested = self.joiners(former, image).any(|joiner| joiner == *node);
             ensure(is_requested, "isr-membership", || {
-                format!("node {node} has joined the ISR, and its leader has not asked for its present incarnation")
+                format!(
+                    "node {node} joined the ISR, but the leader did not request that for the node's \
+                     current incarnation"
+                )
             })?;
         }
         Ok(())
@@ -281,11 +288,12 @@ impl PartitionCheck {
                 end: last.end,
             });
             ensure(epoch.leader == process, "one-leader-per-epoch", || {
-                format!("{:?} and {process:?} lead in epoch {number}", epoch.leader)
+                format!("both {:?} and {process:?} are leader in epoch {number}", epoch.leader)
             })?;
             ensure(last.end >= epoch.end, "log-matching", || {
                 format!(
-                    "node {node} leads in epoch {number}, and has truncated its log from {} to {}",
+                    "node {node} truncated its log while it was leader in epoch {number}, from offset {} \
+                     to {}",
                     epoch.end, last.end
                 )
             })?;
@@ -295,7 +303,8 @@ impl PartitionCheck {
         let is_written = written.as_ref().is_some_and(|written| written.contains(&(last.end.0 - 1)));
         ensure(is_written || last.epoch == LeaderEpoch::NONE || state.is_repairing, "log-matching", || {
             format!(
-                "the log of node {node} ends at {} in epoch {}, whose leader wrote {written:?}",
+                "the log of node {node} ends at offset {} in epoch {}, but the leader of that epoch \
+                 wrote only {written:?}",
                 last.end, last.epoch
             )
         })
@@ -317,7 +326,10 @@ impl PartitionCheck {
             return Ok(());
         }
         ensure(state.leads_in.is_some(), "committed-prefix", || {
-            format!("node {node} follows with the high watermark {high_watermark}, and no leader has one above {committed}")
+            format!(
+                "node {node} is a follower with high watermark {high_watermark}, but no leader's high \
+                 watermark has exceeded {committed}"
+            )
         })?;
 
         let own_epoch = state
@@ -327,12 +339,15 @@ impl PartitionCheck {
         Ok(())
     }
 
-    /// Checks that an acknowledged record is committed.
-    /// Clients lose a record that is acknowledged too early only if its few replicas fail before the others have it.
+    /// Checks that an acknowledged record is committed. Clients would notice an early acknowledgement only if the few replicas
+    /// with the record failed before the others copied it.
     fn check_acknowledged(&self, node: NodeId, first: Offset) -> Checked {
         let committed = self.committed();
         ensure(first < committed, "committed-prefix", || {
-            format!("node {node} acknowledges offset {first} for acks=all, and only the records up to {committed} are committed")
+            format!(
+                "node {node} acknowledged offset {first} with acks=all, but only records up to \
+                 {committed} are committed"
+            )
         })
     }
 
@@ -340,7 +355,10 @@ impl PartitionCheck {
         let committed = self.committed();
         let level = image.feature_level();
         ensure(end <= committed && level >= FeatureLevel::EXACTLY_ONCE, "compaction", || {
-            format!("node {node} cleans up to {end} at feature level {level}, and the records up to {committed} are committed")
+            format!(
+                "node {node} compacted uncommitted records, or at too low a feature level: it compacted \
+                 up to offset {end} at level {level}, and records up to {committed} are committed"
+            )
         })
     }
 
@@ -354,7 +372,10 @@ impl PartitionCheck {
         let has = state.last.end;
         let is_rival = electable().any(|other| *other == node) && electable().any(|other| *other != node);
         ensure(!is_async || has >= had || !is_rival, "committed-prefix", || {
-            format!("node {node} had committed records up to {had}, has started with those up to {has}, and is as electable as others")
+            format!(
+                "node {node} had committed records up to {had} but restarted with records only up to \
+                 {has}, and is still in the ISR or ELR with other replicas"
+            )
         })
     }
 
@@ -373,7 +394,10 @@ impl PartitionCheck {
                 state.map_or((Offset::ZERO, LeaderEpoch::NONE), |state| (state.flushed, state.last.epoch));
             let has_all = flushed >= committed && (last == LeaderEpoch::NONE || Some(last) >= epoch);
             ensure(has_all, "committed-prefix", || {
-                format!("node {node} {role} with records up to {flushed} in epoch {last}, and those up to {committed} are committed")
+                format!(
+                    "node {node} {role} with records flushed up to {flushed} in epoch {last}, but lacks \
+                     some of the committed records up to {committed}"
+                )
             })?;
             self.check_deleted(node, role)?;
         }
@@ -384,7 +408,10 @@ impl PartitionCheck {
         let start = self.replicas.get(&node).and_then(|replica| replica.log_start).unwrap_or(Offset::ZERO);
         let deleted = self.deleted.unwrap_or(Offset::ZERO);
         ensure(start >= deleted, "acked-electable", || {
-            format!("node {node} {role} with records from {start} on, and the deletion of those before {deleted} is acknowledged")
+            format!(
+                "node {node} {role} with log start offset {start}, but the deletion of the records \
+                 before {deleted} was acknowledged"
+            )
         })
     }
 }
@@ -397,7 +424,7 @@ impl Replica {
         self.kept = self.kept.max(durably_committed);
         let [before, now] = [before, state.partition_epoch].map(|epoch| epoch.map_or(-1, |epoch| epoch.0));
         ensure(now >= before, "one-leader-per-epoch", || {
-            format!("node {node} has returned from partition epoch {before} to {now}")
+            format!("the partition epoch on node {node} decreased from {before} to {now}")
         })
     }
 }

@@ -1,10 +1,10 @@
 //! The invariants of the metadata quorum across its nodes.
 //!
-//! - `raft-safety`: a term has one leader, and all nodes apply the same entry at an index. A controller knows all that earlier terms
-//!   have committed, and its decisions take effect in its own term only. One cluster is founded, by all voters, and a Raft id belongs
-//!   to one data directory.
-//!   A linearizable read returns all that any node knew to be committed when the read began.
-//! - `check-quorum`: a leader that the majority has replaced resigns soon, also if it hears nothing of that (KAFKA-15489).
+//! - `raft-safety`: a term has one leader, and all nodes apply the same entry at an index. A controller has applied everything
+//!   that earlier terms committed, and its decisions take effect only in its own term. All voters bootstrap a single cluster, and
+//!   a Raft id belongs to one data directory. A linearizable read returns everything that any node knew to be committed when the
+//!   read began.
+//! - `check-quorum`: a leader that the majority has replaced resigns soon, even if no message tells it so (KAFKA-15489).
 //! - `snapshot-installed`: a node is not sent the same snapshot again and again.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ const RESIGNS_WITHIN: Duration = Duration::from_secs(3);
 /// How often a process may get one snapshot. A leader sends it again if the confirmation is lost.
 const SAME_SNAPSHOT_MAX: u32 = 8;
 
-/// What has happened in the quorum.
+/// The history of the quorum, as far as the checks need it.
 #[derive(Default)]
 pub(super) struct QuorumCheck {
     /// The node ids of the configured voters.
@@ -33,7 +33,7 @@ pub(super) struct QuorumCheck {
     raft_ids: BTreeMap<u64, Member>,
     /// By term: its leader, and when that began to lead.
     leaders: BTreeMap<u64, (Process, Duration)>,
-    /// The processes that lead as far as they know, with their terms.
+    /// The processes that believe they are the leader, with their terms.
     leading: BTreeMap<Process, u64>,
     /// By term: the highest index that a node in that term knew to be committed.
     committed: BTreeMap<u64, u64>,
@@ -52,8 +52,7 @@ impl QuorumCheck {
         Self { voters, ..Self::default() }
     }
 
-    /// Checks one step of a node.
-    /// `is_delayed` says whether a fault since a given time excuses a leader that resigns late.
+    /// Checks one step of a node. `is_delayed` returns whether a fault since a given time justifies a late resignation.
     pub fn observe(
         &mut self,
         process: Process,
@@ -78,7 +77,7 @@ impl QuorumCheck {
                 let count = self.snapshots.entry((process, *index)).or_default();
                 *count += 1;
                 ensure(*count <= SAME_SNAPSHOT_MAX, "snapshot-installed", || {
-                    format!("node {node} has got the snapshot at entry {index} {count} times")
+                    format!("node {node} received the same metadata snapshot (entry {index}) {count} times")
                 })
             }
         }
@@ -94,7 +93,10 @@ impl QuorumCheck {
     pub fn controller_elected(&self, node: NodeId, term: u64, applied: u64) -> Checked {
         let committed = self.committed.range(..term).map(|(_, index)| *index).max().unwrap_or_default();
         ensure(applied >= committed, "raft-safety", || {
-            format!("node {node} decides in term {term} on the metadata of entry {applied}, and {committed} was committed before")
+            format!(
+                "node {node} became controller in term {term} with metadata applied up to entry \
+                 {applied}, but entry {committed} was already committed"
+            )
         })
     }
 
@@ -109,7 +111,10 @@ impl QuorumCheck {
             ReadStep::Answered { deadline, index } => {
                 let committed = self.reads.get(&(node, deadline)).copied().unwrap_or_default();
                 ensure(index >= committed, "raft-safety", || {
-                    format!("a linearizable read on node {node} returns entry {index}, and {committed} was committed before it began")
+                    format!(
+                        "a linearizable read on node {node} returned entry {index}, but entry \
+                         {committed} was committed before the read began"
+                    )
                 })
             }
             _ => Ok(()),
@@ -125,7 +130,7 @@ impl QuorumCheck {
         self.leading.insert(process, status.term);
         let (first, _) = *self.leaders.entry(status.term).or_insert((process, now));
         ensure(first == process, "raft-safety", || {
-            format!("{first:?} and {process:?} lead in term {}", status.term)
+            format!("both {first:?} and {process:?} are Raft leader in term {}", status.term)
         })
     }
 
@@ -146,20 +151,29 @@ impl QuorumCheck {
         let Some(replaced_at) = replaced_at else { return Ok(()) };
         let outlasted = now - replaced_at;
         ensure(outlasted <= RESIGNS_WITHIN || is_delayed(replaced_at), "check-quorum", || {
-            format!("node {} has led in term {term} for {outlasted:.1?} beside its successor", process.node)
+            format!(
+                "node {} still acted as Raft leader of term {term} for {outlasted:.1?} after a successor \
+                 was elected",
+                process.node
+            )
         })
     }
 
     fn check_entry(&mut self, node: NodeId, index: u64, term: u64, hash: u64) -> Checked {
         let first = *self.entries.entry(index).or_insert((term, hash));
         ensure(first == (term, hash), "raft-safety", || {
-            format!("node {node} applies an entry {index} of term {term}, and another one of term {} was applied before", first.0)
+            format!(
+                "node {node} applied entry {index} of term {term}, but a different entry of term {} was \
+                 applied at that index before",
+                first.0
+            )
         })?;
         let Some(terms) = self.proposed.get(&hash) else { return Ok(()) };
         ensure(terms.contains(&None) || terms.contains(&Some(term)), "raft-safety", || {
             let terms: Vec<_> = terms.iter().flatten().collect();
             format!(
-                "entry {index} takes effect in term {term}, and a controller has decided on it in {terms:?}"
+                "entry {index} was applied with term {term}, but a controller proposed it in the terms \
+                 {terms:?}"
             )
         })
     }
@@ -168,19 +182,23 @@ impl QuorumCheck {
         let founders = members.founders();
         ensure(founders.keys().eq(&self.voters), "raft-safety", || {
             format!(
-                "node {node} is in a cluster that {:?} have founded, and the voters are {:?}",
+                "node {node} is in a cluster that was bootstrapped by {:?}, but the configured voters \
+                 are {:?}",
                 founders.keys(),
                 self.voters
             )
         })?;
         let first = self.founders.get_or_insert_with(|| founders.clone());
-        ensure(first == founders, "raft-safety", || format!("node {node} is in a second cluster"))?;
+        ensure(first == founders, "raft-safety", || {
+            format!("node {node} belongs to a second, separately bootstrapped cluster")
+        })?;
         for id in members.raft_ids() {
             let Some(member) = members.get(id) else { continue };
             let first = self.raft_ids.entry(id).or_insert_with(|| member.clone());
             ensure(first == member, "raft-safety", || {
                 format!(
-                    "Raft id {id} was given to a data directory of node {}, and to another one of node {}",
+                    "Raft id {id} was assigned twice: to a data directory of node {}, and to another one \
+                     of node {}",
                     first.node, member.node
                 )
             })?;

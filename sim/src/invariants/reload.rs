@@ -1,5 +1,5 @@
-//! `group-reload`, `txn-reload`, `share-reload`: a coordinator without pending changes has the state that its records give, however a
-//! cleaner has left them.
+//! `group-reload`, `txn-reload`, `share-reload`: a coordinator without pending changes has the same state that a reload of its
+//! records would give, however they were compacted.
 //!
 //! A state that differs from its log harms clients only after the next failover, so these checks compare the
 //! two during the run. The comparisons are in `crates/core/src/reload/`.
@@ -27,7 +27,7 @@ const RECENT_RECORDS: usize = 60;
 /// The records that may be loaded for each appended one.
 const LOADS_PER_RECORD: usize = 8;
 
-/// The key of a host, and a partition.
+/// Identifies a coordinator: the key of its host, and its partition.
 type Seat = (u64, TopicId, i32);
 
 pub(super) struct ReloadCheck {
@@ -41,7 +41,7 @@ struct Coordinator {
     topic: &'static str,
     /// The records that the coordinator has loaded and appended.
     log: Vec<Logged>,
-    /// The records that may be loaded now.
+    /// The remaining budget of records that comparisons may load.
     credit: usize,
 }
 
@@ -52,8 +52,8 @@ impl Default for ReloadCheck {
 }
 
 impl ReloadCheck {
-    /// Follows one step of a coordinator.
-    /// `is_damaged` tells whether a partition may have lost records, after which a load guesses.
+    /// Follows one step of a coordinator. `is_damaged` returns whether a partition may have lost records, in which case a reload
+    /// cannot be exact.
     pub fn observe(&mut self, host: u64, value: &dyn Any, is_damaged: impl Fn(&str, i32) -> bool) -> Checked {
         match value.downcast_ref() {
             Some(Observation::Coordinator(topic_id, index, observation)) => {
@@ -90,7 +90,8 @@ impl ReloadCheck {
     }
 
     fn compare(&mut self, seat: Seat, core: &dyn Any, is_damaged: impl Fn(&str, i32) -> bool) -> Checked {
-        let Coordinator { topic, log, credit } = self.coordinators.get_mut(&seat).expect("it has loaded");
+        let Coordinator { topic, log, credit } =
+            self.coordinators.get_mut(&seat).expect("the coordinator has loaded its log");
         // A change that was never written shows even if no record follows.
         *credit += 1;
         if *credit <= log.len() || is_damaged(topic, seat.2) {
@@ -101,7 +102,8 @@ impl ReloadCheck {
             core.downcast_ref::<group::Coordinator>().map(|core| ("group-reload", core as &dyn Reload));
         let ids = core.downcast_ref::<txn::Coordinator>().map(|core| ("txn-reload", core as _));
         let shares = core.downcast_ref::<share_state::Coordinator>().map(|core| ("share-reload", core as _));
-        let (check, core) = groups.or(ids).or(shares).expect("a core follows");
+        let (check, core) =
+            groups.or(ids).or(shares).expect("the core is a group, transaction or share coordinator");
         *log = compacted(log, 0..log.len().saturating_sub(RECENT_RECORDS));
         *credit = 0;
 

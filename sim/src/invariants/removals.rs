@@ -1,4 +1,4 @@
-//! `removal-lasts`: a node that has left stays out, also after snapshots and restarts (KAFKA-19850). No world reuses its id.
+//! `removal-lasts`: a removed node stays removed, even after snapshots and restarts (KAFKA-19850). No world reuses its node id.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ impl RemovalCheck {
             let is_out =
                 members.has_ended(member) && members.raft_id(member.node, member.directory).is_none();
             ensure(is_out, CHECKER, || {
-                format!("node {node} has forgotten that node {} has left the quorum", member.node)
+                format!("node {node} no longer records that node {} was removed from the quorum", member.node)
             })?;
         }
         Ok(())
@@ -45,16 +45,18 @@ impl RemovalCheck {
         let back = self.unregistered.iter().copied().find(|node| next.broker(*node).is_some());
         let gone = former.registrations().map(|node| node.node).filter(|node| next.broker(*node).is_none());
         self.unregistered.extend(gone);
-        ensure(back.is_none(), CHECKER, || format!("{back:?} was removed, and is registered again"))
+        ensure(back.is_none(), CHECKER, || {
+            format!("{back:?} was removed from the cluster, but is registered again")
+        })
     }
 
-    /// Compares what two nodes know at the same index. One may have restored it from a snapshot, whose checksum shows nothing that the
-    /// snapshot lacks.
+    /// Compares the state of two nodes at the same index. One may have restored it from a snapshot, whose checksum cannot reveal
+    /// omitted data.
     pub fn compare(node: NodeId, first: &Image, own: &Image) -> Checked {
         let expected = first.node_changes();
         let found = own.node_changes();
         ensure(expected == found, CHECKER, || {
-            format!("node {node} has {found:?}, and another one {expected:?}")
+            format!("the node changes differ: node {node} has {found:?}, but another node has {expected:?}")
         })
     }
 }

@@ -1,7 +1,8 @@
 //! `hw-monotonic`: a replica keeps its high watermark across a clean shutdown.
 //!
-//! Clients hardly notice one that forgets it, since the next leader raises it again at once. But a leader with too few replicas in sync
-//! cannot, and then hides committed records. The replica also no longer refuses to truncate them.
+//! Clients hardly notice a replica that forgets its high watermark, because the next leader raises it again at once. But a leader
+//! with too few in-sync replicas cannot, and then hides committed records. The replica also no longer refuses to truncate those
+//! records.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,7 @@ pub(super) struct RestartCheck {
     removals: BTreeMap<(NodeId, PartitionId), PartitionEpoch>,
 }
 
-/// What a replica has shown last.
+/// The last state that a replica reported.
 struct Replica {
     incarnation: u64,
     state: ReplicaState,
@@ -84,7 +85,8 @@ impl RestartCheck {
         let was_removed = self.removals.get(&id).copied() > former.state.partition_epoch;
         ensure(has >= former.kept || was_removed || !is_intact(former.incarnation), "hw-monotonic", || {
             format!(
-                "node {node} has shut down with the high watermark {}, and has started with {has}",
+                "node {node} shut down with high watermark {}, but restarted with the lower high \
+                 watermark {has}",
                 former.kept
             )
         })

@@ -1,5 +1,5 @@
-//! `share-acked`: when a leader confirms an acceptance or a rejection, its last completed write has those records as finished.
-//! Clients see a breach only if the leader fails before its next write.
+//! `share-acked`: when a leader confirms that records were accepted or rejected, its last completed state write marks them as
+//! finished. Clients would notice a violation only if the leader failed before its next write.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -26,7 +26,8 @@ impl ShareCheck {
                 let written = self.0.entry(*task).or_default();
                 let Some((offsets, kind)) = first_unstored(acks, written) else { return Ok(()) };
                 let detail = format!(
-                    "the leader of {key} confirms {kind:?} for {offsets:?}, and has stored {written:?}"
+                    "the leader of {key} confirmed the acknowledgement {kind:?} for {offsets:?}, but has \
+                     persisted only {written:?}"
                 );
                 Err(Finding::new("share-acked", detail))
             }
@@ -35,7 +36,7 @@ impl ShareCheck {
     }
 }
 
-/// The first range that `acks` finish, and of which a successor would deliver records again.
+/// Returns the first range that `acks` finish, but whose records a new leader would deliver again.
 fn first_unstored(acks: &Acks, written: &Progress) -> Option<(Offsets, AckType)> {
     acks.iter().find(|(offsets, kind)| *kind != AckType::Release && written.lag(offsets) != Some(0))
 }

@@ -17,10 +17,10 @@ use crate::report::{Finding, Report, RunId, Verdict};
 use crate::sweep::child::Job;
 use crate::sweep::determinism;
 
-/// The seeds without faults of which the mutant must pass one, beside the one that detected it.
+/// The seeds to run without faults, besides the detecting seed. The mutant must pass one of them.
 const CALM_SEEDS: std::ops::Range<u64> = 1..9;
 
-/// What all searches share.
+/// The state that all searches share.
 pub struct Hunter {
     pub builds: Builds,
     /// The identity of the shared build.
@@ -127,7 +127,7 @@ fn reaches(control: &Report, mutant: &Mutant) -> bool {
     control.verdict != Verdict::Pass || control.reached.contains(&mutant.id)
 }
 
-/// Whether a run has failed by more than insufficient checks.
+/// Returns whether a run failed a check other than those that the header lists as insufficient.
 fn suffices(mutant: &Mutant, report: &Report) -> bool {
     let not_enough = |finding: &Finding| mutant.also.contains(&finding.checker);
     report.verdict != Verdict::Pass && !report.findings.iter().all(not_enough)

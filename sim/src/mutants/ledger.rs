@@ -1,4 +1,5 @@
-//! The runs with mutants as lines of JSON. The board is computed from them, and a later call goes on where they end.
+//! Stores the runs with mutants as JSON lines. The result table is computed from this file, and a later invocation resumes from
+//! it.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::report::RunId;
 
-/// What a run says about its mutant.
+/// The result of a run for its mutant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "kebab-case")]
 pub enum Outcome {
@@ -18,7 +19,7 @@ pub enum Outcome {
     Detected { check: String, finding: String },
     /// Only checks have failed that the header does not list.
     Unlisted { check: String },
-    /// The mutant fails without faults too, so it proves nothing.
+    /// The mutant also fails without faults, so the detection proves nothing.
     Blunt { check: String },
     /// The run fails without the mutant too.
     FailsAnyway,
@@ -32,7 +33,7 @@ pub struct Trial {
     pub mutant: String,
     #[serde(flatten)]
     pub run: RunId,
-    /// Whether the run counts on the board. A stored seed does not, since it is known to detect the mutant.
+    /// Whether the run counts in the result table. A stored seed does not, because it is known to detect the mutant.
     pub is_counted: bool,
     #[serde(flatten)]
     pub outcome: Outcome,

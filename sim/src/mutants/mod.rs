@@ -48,19 +48,19 @@ const ROTATION: usize = 10;
 /// The largest budget that `--quick` spends. Of a rarer mutant it runs only the stored seed.
 const QUICK_BUDGET_MAX: u64 = 40;
 
-/// Selects mutants, and the effort to detect them.
+/// Selects mutants, and limits the effort to detect them.
 #[derive(Debug, Args)]
 pub struct MutantsArgs {
-    /// Only these mutants.
+    /// The mutants to test, by the names of their patches in sim/mutants. By default, all that need no regression tape.
     #[arg(value_name = "ID", group = "selection")]
     only: Vec<String>,
-    /// The number of seeds for each mutant, instead of the one in its header.
+    /// The number of seeds to try for each mutant. Overrides the budget in the mutant's header.
     #[arg(long)]
     budget: Option<u64>,
-    /// Search from this seed on, and ignore a mutant's stored seed. Several, with commas, make as many searches.
+    /// Start the search at this seed, and ignore the mutant's stored seed. A comma-separated list runs one search per seed.
     #[arg(long, value_name = "SEED", value_delimiter = ',')]
     first_seed: Vec<u64>,
-    /// Go on until K seeds have detected each mutant. Its stored seed does not count.
+    /// Continue until K seeds have detected each mutant. The mutant's stored seed does not count.
     #[arg(long, value_name = "K", default_value_t = 0)]
     detections: usize,
     /// Start no more seeds after this many minutes. The mutants share the time evenly.
@@ -72,36 +72,37 @@ pub struct MutantsArgs {
     /// Only check that all patches apply and compile.
     #[arg(long)]
     check: bool,
-    /// Test the mutants marked as quick, and the tenth that the commit selects; only compile the others.
+    /// Test only the mutants marked as quick, plus a tenth of the others, chosen by the commit hash. The rest are only compiled.
     #[arg(long)]
     quick: bool,
     /// Build the named mutants only, as target/mutants/lean/bin/norn-sim. This compiles only the crates that they change, with less
     /// optimisation. With --random, it only lowers the optimisation.
     #[arg(long, requires = "selection", conflicts_with = "build")]
     lean: bool,
-    /// Cargo's profile to build with.
+    /// The Cargo profile to build with.
     #[arg(long, default_value = "release")]
     profile: String,
-    /// Build nothing, and use this build with mutants.
+    /// Use this norn-sim binary, which already contains the mutants, instead of building one.
     #[arg(long, value_name = "FILE", conflicts_with = "check")]
     build: Option<PathBuf>,
     /// The limit on a seed's real time, in seconds.
     #[arg(long, default_value_t = 120)]
     wall_limit: u64,
-    /// The limit on real time without progress of virtual time, in seconds.
+    /// Report a hang if virtual time does not advance for this many seconds of real time.
     #[arg(long, default_value_t = 10)]
     stall_limit: u64,
-    /// Add a line of JSON for each run. The runs of this build that the file already has are not repeated.
+    /// Append a JSON line for each run to this file. Runs of this build that are already in the file are not repeated.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Search through the runs that `sweep --json` has written with the mutants' build (target/mutants/bin/norn-sim), guided or not.
-    /// One that does not reach a mutant there is counted without a run. The later seeds follow, as far as a budget goes.
+    /// Search the runs in this file, which `sweep --json` wrote with the mutants' build (target/mutants/bin/norn-sim), guided or
+    /// not. A run that never reached a mutant's code is counted without being repeated. The search then continues with later
+    /// seeds, up to the budget.
     #[arg(long, value_name = "FILE")]
     controls: Option<PathBuf>,
     /// Store the lowest seed that has detected each mutant in target/mutants/seeds. The next search tries it first.
     #[arg(long)]
     update: bool,
-    /// Test nothing: print the last build's runs in a file of `--json` as a table in Markdown, or compare two.
+    /// Run no tests. Print the last build's results from a `--json` file as a Markdown table, or compare two such files.
     #[arg(long, value_name = "FILE", num_args = 1..=2, exclusive = true)]
     table: Vec<PathBuf>,
     #[command(flatten)]
@@ -131,13 +132,13 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict> {
             let tree = Tree::here()?;
             tree.check(all.iter())?;
             let (together, mut alone) = tree.combine(&all)?;
-            println!("{} mutants apply, {} share a build", all.len(), together.len());
+            println!("{} mutant patches apply, and {} of them share one build", all.len(), together.len());
             alone.retain(|mutant| args.check || args.quick || wanted.contains(mutant));
             build_all(&tree, &together, alone.into_iter(), &args.profile)?
         }
     };
     if args.check {
-        println!("all compile");
+        println!("all mutants compile");
         return Ok(Verdict::Pass);
     }
 
@@ -167,7 +168,7 @@ fn load_all<'a>(ids: impl Iterator<Item = &'a str>) -> Result<Vec<Mutant>> {
     Ok(all)
 }
 
-/// Prints the board of a ledger, or compares it with a second one.
+/// Prints the result table of a results file, or compares it with a second file.
 fn print_table(first: &Path, second: Option<&PathBuf>) -> Result<Verdict> {
     let read = |path: &Path| ledger::read(path).map(ledger::of_last_build).map_err(in_file(path));
     let first = read(first)?;
@@ -236,7 +237,7 @@ fn prepare<'a>(
     Ok((hunter, searches))
 }
 
-/// The runs of the controls, and then the seeds after theirs; none before `first_seed`.
+/// Returns the runs of the control sweep, followed by later seeds, starting at `first_seed`.
 fn runs(controls: &[Report], first_seed: u64) -> impl Iterator<Item = RunId> + '_ {
     let last = controls.iter().map(|report| report.seed).max().unwrap_or_default();
     let controls = controls.iter().filter(move |report| report.seed >= first_seed);
@@ -291,7 +292,10 @@ fn controls(path: &Path, exe: &Path, build: &str) -> Result<Vec<Report>> {
     let is_ours = !reports.is_empty() && of_others == 0;
     let path = path.display();
     let exe = exe.display();
-    ensure!(is_ours, "{path} is no sweep of this build: make one with `{exe} sweep --json {path}`");
+    ensure!(
+        is_ours,
+        "{path} does not contain a sweep of this build: create one with `{exe} sweep --json {path}`"
+    );
     Ok(reports)
 }
 
@@ -330,9 +334,9 @@ fn print_board(hunter: &Hunter, searches: &[Search<'_>]) {
         for Trial { run, outcome, .. } in search.first_detection().into_iter().chain(others) {
             match outcome {
                 Outcome::Undetected => {}
-                Outcome::FailsAnyway => println!("    {run} fails without it too"),
+                Outcome::FailsAnyway => println!("    {run} also fails without the mutant"),
                 Outcome::Unlisted { check } => {
-                    println!("    {run} fails by a check that is not listed: {check}")
+                    println!("    {run} fails a check that the mutant's header does not list: {check}")
                 }
                 Outcome::Detected { check, .. } | Outcome::Blunt { check } => {
                     println!("    {check}: {}", hunter.again(mutant, check, run))

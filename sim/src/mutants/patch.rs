@@ -79,15 +79,18 @@ impl Mutant {
     }
 
     pub(super) fn parse(path: &Path, text: &str) -> Result<Self, String> {
-        let (header, diff) = split(text).ok_or("there is no diff in it")?;
+        let (header, diff) = split(text).ok_or("the file contains no diff")?;
         let changed = diff.lines().filter(|line| is_change(line)).count();
         if changed > CHANGED_MAX {
-            return Err(format!("it changes {changed} lines; a mutant has {CHANGED_MAX} at most"));
+            return Err(format!(
+                "the patch changes {changed} lines, but a mutant may change at most {CHANGED_MAX}"
+            ));
         }
 
         let mut mutant = Self { budget: BUDGET, path: path.to_owned(), ..Self::default() };
         for line in header.lines().filter(|line| !line.trim().is_empty()) {
-            let (key, value) = line.split_once(':').ok_or_else(|| format!("not `key: value`: {line}"))?;
+            let (key, value) =
+                line.split_once(':').ok_or_else(|| format!("expected `key: value`, found: {line}"))?;
             let value = value.trim();
             match key.trim() {
                 "mutant" => mutant.id = value.to_owned(),
@@ -108,14 +111,14 @@ impl Mutant {
                 "budget" => mutant.budget = value.parse().map_err(|error| format!("budget: {error}"))?,
                 "seed" => mutant.seed = Some(value.parse().map_err(|error| format!("seed: {error}"))?),
                 "build" if value == "own" => mutant.own_build = true,
-                _ => return Err(format!("it does not understand: {line}")),
+                _ => return Err(format!("invalid header line: {line}")),
             }
         }
         if path.file_stem().is_none_or(|stem| stem != mutant.id.as_str()) {
             return Err(format!("the file is not named after its mutant {:?}", mutant.id));
         }
         if mutant.symptom.is_empty() || mutant.fires.is_empty() {
-            return Err("symptom and fires are missing".to_owned());
+            return Err("the header must have both `symptom` and `fires`".to_owned());
         }
         Ok(mutant)
     }

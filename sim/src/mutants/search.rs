@@ -1,4 +1,4 @@
-//! Decides which runs a mutant needs, and what they add up to. Pure.
+//! Decides which runs a mutant needs, and derives its status from their results. This module performs no I/O.
 //!
 //! The mutant's stored seed comes first, if it has one. The counted runs follow. They go on until the mutant is found or
 //! its budget is spent, and until there are as many detections as were asked for.
@@ -122,7 +122,8 @@ impl<'a> Search<'a> {
         self.spent_s += wall_s;
     }
 
-    /// The search with the lowest rank runs next. So a limit on the time cuts off the further detections of rare mutants, and not the last mutants.
+    /// Returns the search's priority: the lowest rank runs next. A time limit therefore cuts off extra detections of rare
+    /// mutants, not the last mutants in the list.
     pub fn rank(&self) -> (usize, f64) {
         let under_way = self.begun.len().saturating_sub(self.trials.len());
         let weight = match (self.first_detection(), self.counted_detections()) {
@@ -133,7 +134,7 @@ impl<'a> Search<'a> {
         (under_way, self.spent_s / weight)
     }
 
-    /// A seed and its forks count once, as on the board.
+    /// Counts the detections. A seed and its forks count once, as in the result table.
     fn counted_detections(&self) -> usize {
         let detections = self.trials.iter().filter(|trial| trial.is_counted && trial.detection().is_some());
         detections.map(|trial| trial.run.seed).collect::<BTreeSet<_>>().len()
@@ -144,7 +145,7 @@ impl<'a> Search<'a> {
         self.trials.iter().filter(|trial| trial.detection().is_some()).min_by_key(|trial| &trial.run)
     }
 
-    /// What the trials so far add up to.
+    /// Returns the status that follows from the trials so far.
     pub fn status(&self) -> Status {
         if self.trials.iter().any(|trial| matches!(trial.outcome, Outcome::Blunt { .. })) {
             return Status::Blunt;

@@ -44,7 +44,7 @@ fn is_found(trials: &[&Trial]) -> bool {
 pub fn summary(trials: &[Trial]) -> String {
     let all = by_mutant(trials);
     let found = all.values().filter(|trials| is_found(trials)).count();
-    format!("{found} of the {} mutants that have run are found.\n", all.len())
+    format!("{found} of the {} tested mutants were detected.\n", all.len())
 }
 
 /// A row for each mutant.
@@ -109,7 +109,7 @@ mod tests {
         let stored = Trial { is_counted: false, ..trial(7, true) };
         let trials = [stored, Trial { mutant: "a".to_owned(), ..trial(1, false) }];
         assert_eq!(board(&trials).lines().last(), Some("| `m` | order | 0 of 0 | 0 | 7 \\| late |"));
-        assert_eq!(summary(&trials), "1 of the 2 mutants that have run are found.\n");
+        assert_eq!(summary(&trials), "1 of the 2 tested mutants were detected.\n");
     }
 
     #[test]

@@ -218,7 +218,10 @@ impl Tree {
 pub fn root() -> Result<PathBuf> {
     let here = std::env::current_dir().map_err(in_file(Path::new(".")))?;
     let root = here.ancestors().find(|dir| dir.join("sim/mutants").is_dir()).map(Path::to_owned);
-    root.context("there is no sim/mutants here or above: run this within Norn's source tree")
+    root.context(
+        "cannot find sim/mutants in this directory or its parents: run this command inside Norn's source \
+         tree",
+    )
 }
 
 /// Copies the compiled libraries of this binary's build to a new build directory, so that only changed crates and those above them are

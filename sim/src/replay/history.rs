@@ -40,10 +40,7 @@ impl RecordPosition {
             teller.take(event);
         }
         if teller.lines.is_empty() {
-            return vec![format!(
-                "no client saw anything of {}-{}@{}",
-                self.topic, self.partition, self.offset
-            )];
+            return vec![format!("no client observed {}-{}@{}", self.topic, self.partition, self.offset)];
         }
         teller.lines
     }
@@ -104,10 +101,10 @@ impl Narrator<'_> {
                 self.bounds(*start, *hw, span.done);
             }
             Event::DeleteTopicAsked { topic, .. } if **topic == self.target.topic => {
-                self.line(self.now, "somebody asks to delete the topic");
+                self.line(self.now, "a client requests the deletion of the topic");
             }
             Event::TopicMissing { topic, at } if **topic == self.target.topic => {
-                self.line(*at, "the topic is not there any more");
+                self.line(*at, "the topic no longer exists");
             }
             Event::Healed { at } => self.line(*at, "the faults have stopped"),
             _ => {
@@ -118,12 +115,12 @@ impl Narrator<'_> {
         }
     }
 
-    /// When and what the event says about a write of the record.
+    /// Describes the event, with its time, if it concerns a write of the record.
     fn written(&self, event: &Event) -> Option<(Duration, String)> {
         Some(match event {
             Event::Produced { tp, first, count, idempotent, at } if self.target.is_of(tp) => {
                 let record = self.among(first, u64::from(*count))?;
-                let how = if *idempotent { "with sequences" } else { "without sequences" };
+                let how = if *idempotent { "with sequence numbers" } else { "without sequence numbers" };
                 let last = first.counter + u64::from(*count) - 1;
                 (*at, format!("{record} is sent {how}, among records {}..={last}{}", first.counter, id(tp)))
             }
@@ -132,14 +129,20 @@ impl Narrator<'_> {
                 let place = match base.map(|base| base..base + i64::from(*count)) {
                     Some(at) if at.contains(&self.target.offset) => format!("here, in the batch at {at:?}"),
                     Some(at) => format!("ELSEWHERE, in the batch at {at:?}"),
-                    None => "as known already".to_owned(),
+                    None => "as a duplicate".to_owned(),
                 };
                 (span.done, format!("{record} is acknowledged {place}{}{}", sent(*span), id(tp)))
             }
             Event::SequenceRejected { tp, first, error, at, .. } if self.target.is_of(tp) => {
                 let record = self.among(first, u64::MAX)?;
                 let error = names::with_names(error);
-                (*at, format!("{record}, or one before it, is rejected for its sequence: {error}"))
+                (
+                    *at,
+                    format!(
+                        "{record}, or an earlier record of its batch, is rejected because of its sequence \
+                     number: {error}"
+                    ),
+                )
             }
             _ => return None,
         })
@@ -161,7 +164,10 @@ impl Narrator<'_> {
             let got = format!("{}..={}", first.unwrap_or_default(), last.unwrap_or_default());
             self.line(
                 span.done,
-                &format!("{who} reads PAST it: from {position} on, got {got} without it{}", sent(*span)),
+                &format!(
+                    "{who} SKIPS this offset: a fetch from {position} returned {got} without it{}",
+                    sent(*span)
+                ),
             );
         }
     }
@@ -184,7 +190,7 @@ impl Narrator<'_> {
         }
     }
 
-    /// What the event says about the record's absence.
+    /// Describes the event, with its time, if it shows that the record is missing.
     fn gone(&self, event: &Event) -> Option<(Duration, String)> {
         let is_here =
             |tp: &TopicPartition, offset: &i64| self.target.is_of(tp) && *offset == self.target.offset;
@@ -196,18 +202,18 @@ impl Narrator<'_> {
                 (*at, format!("the final reader has read {start}..{end}"))
             }
             Event::BadBytes { reader, tp, offset, detail, span } if is_here(tp, offset) => {
-                gets(reader, span, &format!("bytes that nobody wrote: {detail}"))
+                gets(reader, span, &format!("bytes that no producer wrote: {detail}"))
             }
             Event::Corrupt { reader, tp, offset, span } if is_here(tp, offset) => {
-                gets(reader, span, "an error: it is corrupt")
+                gets(reader, span, "an error: the record is corrupt")
             }
             Event::OutOfRange { reader, tp, position, span, .. } if is_here(tp, position) => {
-                gets(reader, span, "an error: it is out of range")
+                gets(reader, span, "an error: the offset is out of range")
             }
             Event::DeleteRecordsAsked { tp, before }
                 if self.target.is_of(tp) && *before > self.target.offset =>
             {
-                (self.now, format!("somebody asks to delete all records before {before}"))
+                (self.now, format!("a client requests the deletion of all records before {before}"))
             }
             _ => return None,
         })
@@ -215,7 +221,7 @@ impl Narrator<'_> {
 }
 
 fn sent(span: Span) -> String {
-    format!(" (asked at {:.6} s)", span.sent.as_secs_f64())
+    format!(" (request sent at {:.6} s)", span.sent.as_secs_f64())
 }
 
 /// The topic's id, if several topics may have its name.
@@ -302,12 +308,12 @@ mod tests {
         let lines = RecordPosition::parse("t0-2@7").unwrap().describe(&events);
         let expected = [
             "the faults have stopped",
-            "client 3 stream 1 record 7 is sent with sequences, among records 6..=9",
-            "client 3 stream 1 record 7 is acknowledged here, in the batch at 6..10 (asked at 2.000000 s)",
+            "client 3 stream 1 record 7 is sent with sequence numbers, among records 6..=9",
+            "client 3 stream 1 record 7 is acknowledged here, in the batch at 6..10 (request sent at 2.000000 s)",
             "the high watermark is above it: 9",
-            "client 5 (pass 1) reads client 3 stream 1 record 7, leader epoch 5, high watermark 9 (asked at 5.000000 s)",
-            "client 5 (pass 1) reads PAST it: from 4 on, got 4..=8 without it (asked at 6.000000 s)",
-            "the final reader gets an error: it is corrupt (asked at 8.000000 s)",
+            "client 5 (pass 1) reads client 3 stream 1 record 7, leader epoch 5, high watermark 9 (request sent at 5.000000 s)",
+            "client 5 (pass 1) SKIPS this offset: a fetch from 4 returned 4..=8 without it (request sent at 6.000000 s)",
+            "the final reader gets an error: the record is corrupt (request sent at 8.000000 s)",
         ];
         let words: Vec<&str> = lines.iter().map(|line| line.split_once("s ").unwrap().1).collect();
         assert_eq!(words, expected);

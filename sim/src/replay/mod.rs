@@ -16,7 +16,7 @@ use crate::run::{run, RunOptions};
 /// The default filter for log lines.
 const PHASES_AND_FAULTS: &str = "off,norn_sim=info";
 
-/// Selects a world, and what to show of it.
+/// Selects a scenario, and what to print.
 #[derive(Debug, Args)]
 pub struct ReplayArgs {
     #[command(flatten)]
@@ -24,12 +24,11 @@ pub struct ReplayArgs {
     /// Stop at this virtual time, in seconds, without running the checkers.
     #[arg(long, value_name = "SECONDS")]
     until: Option<f64>,
-    /// Report a hang, with its stack, after this many seconds of real time without progress of virtual time. 0:
-    /// never.
+    /// Report a hang, with its stack, if virtual time does not advance for this many seconds of real time. 0 disables the limit.
     #[arg(long, value_name = "SECONDS", default_value_t = STALL_LIMIT_S)]
     stall_limit: u64,
-    /// Print the log lines that match this filter (as RUST_LOG: norn_broker=debug,norn_log=trace). Phases and faults
-    /// are always printed.
+    /// Print the log lines that match this filter, in RUST_LOG syntax: norn_broker=debug,norn_log=trace. Phases and faults are
+    /// always printed.
     #[arg(long, value_name = "FILTER")]
     trace: Option<String>,
     /// Print what clients observed at one offset: writes, acknowledgements, reads, truncations.

@@ -16,7 +16,7 @@ const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
 const TRANSACTIONS_FACTOR: &str = "transaction.state.log.replication.factor";
 const SHARES_FACTOR: &str = "share.coordinator.state.topic.replication.factor";
 
-/// Checks the settings of one host, since parsing them is dear.
+/// Checks the settings of only one host, because parsing them is expensive.
 pub async fn check(seed: u64, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) {
     clock::sleep(CHECKED_AFTER).await;
     let host = &hosts[seed as usize % hosts.len()];

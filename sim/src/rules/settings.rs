@@ -1,4 +1,4 @@
-//! `settings`: a node takes its settings as they are stated, warns exactly of those that need it, and refuses a mistake among them.
+//! `settings`: a node applies its settings as stated, warns about exactly those that need a warning, and rejects invalid ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +29,8 @@ const MISTAKES: &[(&str, &str)] = &[
     ("super.users", "alice"),
 ];
 
-/// What is wrong with the reading of `all` settings of a node. The tape has chosen those in `of_tape`, and the world's security the rest.
+/// Describes the first error in how a node parses `all` its settings. The tape chose those in `of_tape`, and the world's security
+/// setup chose the rest.
 pub fn flaw(seed: u64, all: &Settings, of_tape: &Settings) -> Option<String> {
     let (config, warnings) = parse(all).ok()?;
     let (name, value) = MISTAKES[seed as usize % MISTAKES.len()];
@@ -55,7 +56,10 @@ fn wrong_value(config: &Config, all: &Settings) -> Option<String> {
     if millis(config.sessions.silence_timeout)
         != silence.unwrap_or(2_000).min(millis(config.sessions.timeout))
     {
-        return Some(format!("the silence timeout is {:?}", config.sessions.silence_timeout));
+        return Some(format!(
+            "the silence timeout does not match the settings: it is {:?}",
+            config.sessions.silence_timeout
+        ));
     }
 
     let fields = [
@@ -106,14 +110,14 @@ fn wrong_warning(
             warning;
         // An edited tape may have any setting that deserves a warning.
         if !needs_warning(config, all, name).unwrap_or(of_tape.contains_key(name)) {
-            return Some(format!("a warning has no cause: {warning}"));
+            return Some(format!("unexpected warning: {warning}"));
         }
         warned.insert(name);
     }
 
     let silent =
         all.keys().find(|name| !warned.contains(name) && needs_warning(config, all, name) == Some(true))?;
-    Some(format!("no warning names {silent}"))
+    Some(format!("expected a warning about {silent}, but there is none"))
 }
 
 /// `None` if this rule does not know.
@@ -162,11 +166,13 @@ fn wrong_refusal(all: &Settings, name: &str, value: &str) -> Option<String> {
     // `broker.id` can only contradict a stated id.
     mistaken.entry("node.id".to_owned()).or_insert_with(|| "1".to_owned());
     mistaken.insert(name.to_owned(), value.to_owned());
-    let Err(errors) = parse(&mistaken) else { return Some(format!("{name}={value} is accepted")) };
+    let Err(errors) = parse(&mistaken) else {
+        return Some(format!("the invalid setting {name}={value} was accepted"));
+    };
     errors
         .iter()
         .any(|error| error.to_string().contains(SECRET))
-        .then(|| format!("an error shows the secret {name}"))
+        .then(|| format!("an error message reveals the secret value of {name}"))
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ pub fn judge(errors: &[Logged], fault_log: &FaultLog) -> Vec<Finding> {
     unexplained(errors, fault_log).into_iter().map(finding).collect()
 }
 
-/// Judges all errors again at the end of a run, when the true ends of its faults are known.
+/// Checks all errors again at the end of a run, when the actual end times of its faults are known.
 pub fn judge_all(outcome: &mut Outcome) {
     if outcome.judged {
         let is_early = |finding: &Finding| finding.detail.starts_with(UNEXPLAINED);
@@ -54,7 +54,7 @@ pub fn judge_exit(exit: &Exit, fault_log: &FaultLog) -> Option<Finding> {
     let error = Logged {
         at,
         node: fault_log.host_keys[broker],
-        line: exit.error.as_deref().unwrap_or("it returned").to_owned(),
+        line: exit.error.as_deref().unwrap_or("no error was returned").to_owned(),
         code: exit.code.to_owned(),
         file: exit.file.clone(),
         ..Logged::default()
@@ -62,7 +62,8 @@ pub fn judge_exit(exit: &Exit, fault_log: &FaultLog) -> Option<Finding> {
     if exit.explained || is_explained(&error, fault_log) {
         return None;
     }
-    let detail = format!("the broker ended on its own: {} ({}, at {at:?})", error.line, broker_name(broker));
+    let detail =
+        format!("the broker exited unexpectedly: {} ({}, at {at:?})", error.line, broker_name(broker));
     Some(Finding::new(CHECK, detail))
 }
 

@@ -18,8 +18,8 @@ const BEAT: Duration = Duration::from_millis(500);
 /// The shared form of [`crate::report::Report::moments`]: when each probe was first hit during chaos.
 pub type Moments = Arc<Mutex<BTreeMap<String, u64>>>;
 
-/// Feeds the watchdog, reseeds the world at the times of its tape, judges new error lines, and notes when probes are hit.
-/// Beats until the task is dropped.
+/// Feeds the watchdog, reseeds the world at the times in its tape, checks new error lines, and records when probes are hit. Runs
+/// until the task is dropped.
 pub async fn run(tape: Tape, pulse: Pulse, moments: Moments, fault_log: Arc<Mutex<FaultLog>>) {
     let chaos_ms = tape.world.phases.chaos();
     let mut reseeds = tape.reseeds;

@@ -1,4 +1,5 @@
-//! Collects the error lines in the world's log for the report, and all lines for a page. Prints log lines on demand, with virtual times.
+//! Collects the logged errors for the report, and all log lines for the HTML report. Prints log lines on demand, with virtual
+//! times.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -22,7 +23,7 @@ use tracing_subscriber::EnvFilter;
 
 use super::secrets::{self, Search};
 
-/// The most errors of one code that are kept. A limit for all codes would let excused errors hide another one.
+/// The maximum number of errors that are kept per code. A shared limit would let tolerated errors hide an unexplained one.
 const ERRORS_MAX: usize = 1_000;
 
 /// An error line, or the error with which a process has ended.
@@ -73,8 +74,8 @@ impl Visit for Logged {
 
 /// The target of lines that name the world's phases.
 pub const PHASES: &str = "norn_sim::phase";
-/// The target of the line with which the check `failover` takes a `broker` away.
-/// One without the field `broker` says that the broker is started again.
+/// The log target of the line that the check `failover` writes when it takes a `broker` down. A line without the field `broker`
+/// means that the broker is restarted.
 pub const LOSSES: &str = "norn_sim::fault::failover";
 
 /// A line of a recorded run.

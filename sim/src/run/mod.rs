@@ -85,7 +85,7 @@ pub fn run(tape: Tape, run_options: RunOptions) -> Report {
         Ok(report) => report,
         Err(Stopped::Stuck { stack, node }) => hang(seed, &stack, node, shared, run_options),
         Err(Stopped::Panicked) => {
-            let finding = Finding::new("no-panic", "the simulator panicked outside of the world");
+            let finding = Finding::new("no-panic", "the simulator panicked outside the simulation");
             Report::bare(seed, Verdict::Crash, finding)
         }
     };
@@ -157,7 +157,7 @@ fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWor
     if let Some(started) = started {
         started.complete(&mut report, &run_options);
     }
-    // The runtime is not dropped: the destructors of the world prove nothing, and may panic after a panic.
+    // The runtime is not dropped: running its destructors would test nothing, and they may panic again after a panic.
     std::mem::forget(rt);
     report
 }
@@ -287,7 +287,7 @@ pub fn seconds(usage: &libc::rusage) -> f64 {
 
 /// Whether the addresses of this process are randomised.
 pub fn aslr() -> bool {
-    // SAFETY: this argument only asks.
+    // SAFETY: this argument only queries the current personality.
     let persona = unsafe { libc::personality(ASK_PERSONA) };
     persona & libc::ADDR_NO_RANDOMIZE == 0
 }

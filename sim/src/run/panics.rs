@@ -32,7 +32,7 @@ pub fn record() {
             let stack = own_frames(&Backtrace::force_capture().to_string());
             let checker = "no-panic".to_owned();
             let detail = format!("{message} at {location}\n{stack}");
-            // Other code also runs between tasks, where a question for the node would panic again.
+            // Other code also runs between tasks, where querying the current node would panic again.
             let is_in_task = location.starts_with("crates/") && !location.starts_with("crates/env/");
             let node = is_in_task.then(|| node::name(node::current()));
             *first = Some(Finding { checker, detail, at_ms: None, node });
@@ -50,12 +50,21 @@ fn without_registry(location: &str) -> &str {
 pub fn last() -> (Verdict, Finding) {
     let first = FIRST.lock().take();
     let Some(finding) = first else {
-        return (Verdict::Crash, Finding::new("no-panic", "a panic without a trace"));
+        return (
+            Verdict::Crash,
+            Finding::new("no-panic", "a panic occurred, but its details were not recorded"),
+        );
     };
     if finding.detail.contains("all tasks will block forever") {
-        (Verdict::Liveness, Finding::new("liveness", "every task waits and nothing is to come"))
+        (
+            Verdict::Liveness,
+            Finding::new("liveness", "deadlock: all tasks are blocked, and no timer is pending"),
+        )
     } else if finding.detail.contains("time limit exceeded") {
-        (Verdict::Harness, Finding::new("harness", "the world did not end within the limit of virtual time"))
+        (
+            Verdict::Harness,
+            Finding::new("harness", "the simulation did not finish within its limit of virtual time"),
+        )
     } else {
         (Verdict::Crash, finding)
     }

@@ -11,7 +11,7 @@ use super::logs::Line;
 use crate::report::Finding;
 
 thread_local! {
-    /// What each secret of the world on this thread is, and its text.
+    /// The name and the text of each secret of the world on this thread.
     static SECRETS: RefCell<Vec<(String, String)>> = const { RefCell::new(vec![]) };
     /// The first line with one of them.
     static LEAK: RefCell<Option<String>> = const { RefCell::new(None) };
@@ -51,7 +51,7 @@ impl<S: Subscriber> Layer<S> for Search {
             secrets.iter().find(|(_, text)| line.0.contains(text.as_str())).map(|(name, _)| name.clone())
         });
         if let Some(name) = leaked {
-            let detail = format!("{} has logged {name}:{}", event.metadata().target(), line.0);
+            let detail = format!("{} logged the secret \"{name}\":{}", event.metadata().target(), line.0);
             LEAK.with_borrow_mut(|leak| {
                 leak.get_or_insert(detail);
             });

@@ -1,4 +1,4 @@
-//! The wait-for report of a world: how nodes wait for each other, and what each task waits for.
+//! The wait-for report of a world: which nodes wait for each other, and what each task waits for.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -100,7 +100,7 @@ fn chains(waits: &[TaskWait]) -> Vec<String> {
     let edges = held_up
         .flat_map(|wait| wait.on_nodes.iter().map(move |id| Edge { wait, to: broker_of(&wait.node, id) }));
     let mut edges: Vec<Edge> = edges.filter(|edge| edge.to != edge.wait.node).collect();
-    // A chain begins best at a client, for which nobody waits.
+    // A chain preferably starts at a client, because no node waits for a client.
     edges.sort_by_key(|edge| (edge.wait.node.starts_with("broker-"), Reverse(edge.wait.age)));
 
     let mut lines = vec![];

@@ -25,11 +25,11 @@ const LOOK: Duration = Duration::from_millis(100);
 /// The time limit for obtaining the stack. A thread may be blocked where signals do not reach it.
 const STACK_MAX: Duration = Duration::from_secs(5);
 
-/// What the signal handler has found. A process ends after its first hang.
+/// The stack that the signal handler captured. A process ends after its first hang.
 static STACK: OnceLock<String> = OnceLock::new();
 static NODE: OnceLock<Option<u64>> = OnceLock::new();
 
-/// The sign of life of a watched thread.
+/// The heartbeat counter of a watched thread.
 #[derive(Clone, Default)]
 pub struct Pulse(Arc<AtomicU64>);
 
@@ -81,7 +81,8 @@ pub enum Stopped {
     },
 }
 
-/// Runs `work` on a new thread with this name. Gives up on it after `limit` without a beat of its pulse, by its [`ThreadClock`].
+/// Runs `work` on a new thread with this name. Gives up after `limit` without a heartbeat, as measured by the thread's
+/// [`ThreadClock`].
 pub fn watch<T: Send + 'static>(
     name: String,
     limit: Option<Duration>,
@@ -96,7 +97,7 @@ pub fn watch<T: Send + 'static>(
         own_clock.attach_to_current_thread();
         let _ = done.send(work(pulse));
     });
-    let thread = thread.expect("the system has a thread for us");
+    let thread = thread.expect("the operating system can create a thread");
     let mut last = 0;
     let mut since = clock.now();
     loop {
@@ -115,7 +116,7 @@ pub fn watch<T: Send + 'static>(
     }
 }
 
-/// Asks a thread where it is.
+/// Obtains the stack of a thread.
 fn examine(thread: libc::pthread_t, clock: &ThreadClock) -> Stopped {
     // SAFETY: the handler is a function of the right type, and the caller has neither joined nor detached the thread.
     unsafe {
@@ -126,7 +127,7 @@ fn examine(thread: libc::pthread_t, clock: &ThreadClock) -> Stopped {
     while NODE.get().is_none() && clock.now() < deadline {
         std::thread::sleep(LOOK / 10);
     }
-    let stack = STACK.get().map_or("a thread that does not take signals", String::as_str);
+    let stack = STACK.get().map_or("a thread that did not respond to the stack dump signal", String::as_str);
     Stopped::Stuck { stack: stack.to_owned(), node: NODE.get().copied().flatten() }
 }
 

@@ -5,8 +5,9 @@
 ///
 /// No single remaining item can be removed, provided that `first_failing` is deterministic.
 ///
-/// Unlike the paper's, a pass goes on after a removal instead of beginning again, so its cost is linear. It begins with the last
-/// items: without late faults a run is the same up to their time, so even a failure that needs an exact schedule stays.
+/// Unlike in the paper, a pass continues after a removal instead of starting over, so its cost is linear. A pass starts with the
+/// last items: removing late faults leaves the run unchanged up to their time, so even a failure that needs an exact schedule is
+/// preserved.
 pub fn minimise(count: usize, mut first_failing: impl FnMut(&[Vec<usize>]) -> Option<usize>) -> Vec<usize> {
     let mut kept: Vec<usize> = (0..count).collect();
     let mut size = count;

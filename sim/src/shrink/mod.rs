@@ -36,27 +36,27 @@ use crate::sweep::child::Job;
 use crate::sweep::{interrupt, jobs};
 use crate::tape::Tape;
 
-/// Selects a failure, and the effort to minimise it.
+/// Selects a failing scenario, and limits the effort to minimise it.
 #[derive(Debug, Args)]
 pub struct ShrinkArgs {
     #[command(flatten)]
     which: Which,
-    /// The file for the reduced tape; by default shrunk-SEED.json. It is rewritten after each progress.
+    /// The file for the minimised tape; by default shrunk-SEED.json. It is rewritten whenever a smaller tape is found.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     /// Number of parallel processes; by default the number of cores.
     #[arg(long)]
     jobs: Option<usize>,
-    /// Stop after this many minutes. Ctrl-C stops at once; the current result is kept, and --tape with it goes on.
+    /// Stop after this many minutes. Ctrl-C stops at once. The smallest tape so far is kept; pass it to --tape to continue.
     #[arg(long)]
     minutes: Option<u64>,
-    /// Accept any message of the same check. By default the signature must stay: the message without its numbers and names.
+    /// Accept any failure of the same check. By default the message must stay the same, apart from its numbers and names.
     #[arg(long)]
     any_message: bool,
     /// The limit on a run's real time, in seconds.
     #[arg(long, default_value_t = 120)]
     wall_limit: u64,
-    /// The limit on real time without progress of virtual time, in seconds.
+    /// Report a hang if virtual time does not advance for this many seconds of real time.
     #[arg(long, default_value_t = 10)]
     stall_limit: u64,
 }
@@ -80,11 +80,11 @@ pub fn run(args: &ShrinkArgs) -> Result<Verdict> {
     let early = search.run(&tape);
     if symptom.shows_in(&early) {
         println!(
-            "each run ends at its first finding: this one at {:.0} s of {:.0} s",
+            "each run stops at its first finding: this run stops at {:.0} s instead of {:.0} s",
             early.virtual_s, first.virtual_s
         );
     } else {
-        println!("each run goes through all phases, since another finding comes before this one");
+        println!("each run executes all phases, because a different finding occurs before this one");
         search.ends_early = false;
     }
 
@@ -102,7 +102,7 @@ fn finding(report: &Report, symptom: &Symptom) -> String {
 }
 
 fn summarise(before: &Tape, small: &Tape, search: &Search, symptom: &Symptom, last: &Report) {
-    let ended = if search.is_over() { ", ended before it was through" } else { "" };
+    let ended = if search.is_over() { ", stopped before the search finished" } else { "" };
     println!("\n{} runs in {:.0} s{ended}", search.runs(), search.elapsed_s());
     for part in Part::ALL {
         println!("  {:<20} {:>4} of {:<4} left", part.name(), part.count(small), part.count(before));
@@ -112,7 +112,7 @@ fn summarise(before: &Tape, small: &Tape, search: &Search, symptom: &Symptom, la
     println!("  {:<20} {:.1} s of {:.1} s", "chaos", chaos_s(small), chaos_s(before));
     println!("removed: {}", removed(before, small));
     if !search.simplified.is_empty() {
-        println!("it also fails with: {}", search.simplified.join(", "));
+        println!("it still fails after these simplifications: {}", search.simplified.join(", "));
     }
     println!("left:");
     for timed in &small.faults {

@@ -1,7 +1,7 @@
 //! Removes operations of clients from a tape.
 //!
-//! A client draws each operation after the response to the last, so a tape cannot list them. They are removed by their time instead: the
-//! time until the faults end is cut into slices, and a client begins nothing in a slice that is removed.
+//! A client generates each operation after the previous response, so a tape cannot list the operations. They are removed by time
+//! instead: the time until the faults end is divided into slices, and a client starts no operation in a removed slice.
 
 use std::ops::Range;
 

@@ -67,9 +67,9 @@ impl Part {
 
     pub fn name(self) -> &'static str {
         match self {
-            Self::Kinds => "kinds of faults",
+            Self::Kinds => "fault kinds",
             Self::Faults => "faults",
-            Self::SourceFaults => "faults of the source",
+            Self::SourceFaults => "mirror source faults",
             Self::Clients => "clients",
             Self::Topics => "topics",
             Self::Operations => "slices of operations",

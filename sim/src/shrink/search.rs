@@ -23,7 +23,8 @@ use crate::tape::{Reseed, Tape};
 /// The limit on real time without progress, once the place of a hang is known. A run that is merely slow stops at another place.
 const KNOWN_HANG_AFTER: Duration = Duration::from_secs(1);
 
-/// The other schedules with which a large removal is tried. It may have lost only the timing of the failure.
+/// The number of other schedules with which a large removal is tried. The removal may have changed only the timing of the
+/// failure.
 const OTHER_SCHEDULES: u64 = 2;
 
 /// A search with its results so far.

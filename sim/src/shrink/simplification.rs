@@ -1,10 +1,10 @@
-//! Makes what is left of a tape simpler: fewer brokers and partitions, default settings, right clocks, whole numbers.
+//! Simplifies the remainder of a tape: fewer brokers and partitions, default settings, accurate clocks and round numbers.
 
 use std::rc::Rc;
 
 use crate::tape::{Onset, Tape, STORE_URL};
 
-/// Settings that say who a broker is, or on which the plan or the end of a world relies.
+/// Settings that identify a broker, or that the client plan or the final checks rely on.
 const NEEDED: [&str; 27] = [
     "advertised.listeners",
     "cleanup.policy",
@@ -48,7 +48,7 @@ fn step(name: impl ToString, change: impl Fn(&mut Tape) + 'static) -> Simplifica
 }
 
 impl Simplification {
-    /// Removes all that follows the final read. A run that fails earlier keeps its schedule.
+    /// Removes everything that follows the final read. A run that fails earlier keeps its schedule.
     pub fn no_final_checks() -> Self {
         step("no experiments or scenarios", |tape| {
             tape.experiments = Some(vec![]);
@@ -70,13 +70,13 @@ impl Simplification {
             step("no scenarios", |tape| tape.clients.scenarios.clear()),
             step("no idle partitions", |tape| tape.clients.idle_partitions = 0),
             step("no mirror", |tape| tape.remove_mirrored(crate::tape::mirror::PREFIX)),
-            step("no acts of the mirror", |tape| {
+            step("no operator actions on the mirror", |tape| {
                 if let Some(mirror) = &mut tape.mirror {
                     mirror.acts = crate::tape::mirror::Acts::default();
                 }
             }),
             step("no tiering", Tape::remove_tiering),
-            step("no experiments with the store", remove_store_experiments),
+            step("no object store experiments", remove_store_experiments),
             step("no TLS", |tape| tape.world.security.tls = None),
             step("no logins", |tape| tape.world.security.auth = None),
         ];
@@ -95,24 +95,24 @@ impl Simplification {
         let topics = &tape.clients.topics;
         let mut all = Self::large(tape);
         all.extend([
-            step("the random choices of its seed", |tape| tape.reseeds.clear()),
-            step("one node with the lasting fault", |tape| {
+            step("no forks of the seed", |tape| tape.reseeds.clear()),
+            step("the permanent fault on only one node", |tape| {
                 if let Some(phase) = &mut tape.liveness {
                     phase.nodes_max = 1;
                 }
             }),
-            step("a lasting fault that begins at once", |tape| {
+            step("a permanent fault that begins immediately", |tape| {
                 if let Some(phase) = &mut tape.liveness {
                     phase.onset = Onset::Timed { after_ms: 0 };
                 }
             }),
             step("no duplicates", |tape| tape.manners.repeat_percent = 0),
             step("no lost responses", |tape| tape.manners.loss_percent = 0),
-            step("no fickle members", |tape| tape.manners.has_fickle_members = false),
-            step("no rare branches", |tape| tape.world.buggify = false),
-            step("the usual limits", |tape| tape.world.small_limits = false),
+            step("no misbehaving group members", |tape| tape.manners.has_fickle_members = false),
+            step("no buggify branches", |tape| tape.world.buggify = false),
+            step("default limits", |tape| tape.world.small_limits = false),
             step("a reliable network", |tape| tape.world.net.heal()),
-            step("right clocks", |tape| {
+            step("accurate clocks", |tape| {
                 for broker in &mut tape.world.brokers {
                     broker.clock_offset_ms = 0;
                     broker.clock_drift_ppm = 0;
@@ -133,7 +133,8 @@ impl Simplification {
         }));
 
         let settings = brokers[0].config.keys().chain(topics.iter().flat_map(|topic| topic.configs.keys()));
-        // The timeouts of share groups are valid only together with their bounds. With the default times of a store, no run would see it tidy.
+        // The timeouts of share groups are valid only together with their bounds. With the store's default intervals, no run
+        // would last until its cleanup.
         let is_needed = |name: &str| {
             NEEDED.contains(&name)
                 || name.starts_with("group.share.")

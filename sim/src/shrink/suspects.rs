@@ -1,7 +1,7 @@
 //! Guesses which few faults cause a failure.
 //!
-//! The removal of a fault changes the schedule from its time on, and most failures show in only some schedules. Delta debugging
-//! then needs luck at each of its many steps. A guess removes many faults at once, and has a schedule of its own.
+//! Removing a fault changes the schedule from its time on, and most failures occur in only some schedules. Delta debugging then
+//! needs luck at each of its many steps. A guess instead removes many faults at once, and has its own schedule.
 
 use anyhow::Result;
 use norn_env::sim::Stream;
@@ -53,7 +53,7 @@ pub fn isolate(mut best: Tape, count: usize, first_failing: FirstFailing<'_>) ->
 /// The guess with this `number`, for a tape with more than `count` faults whose last one is needed.
 fn guess(tape: &Tape, count: usize, number: u64) -> Tape {
     let rng = Stream::detached(number, "shrink/guess");
-    // A bold guess seldom keeps all of three or four faults that are needed together.
+    // An aggressive guess seldom keeps all of three or four faults that are needed together.
     let is_bold = number < BOLD_GUESSES || number.is_multiple_of(3);
     let count = if is_bold { count } else { count.max(tape.faults.len() * 2 / 3) };
     let mut guess = Part::Faults.keep(tape, &suspects(tape, count, number, &rng));
@@ -61,7 +61,7 @@ fn guess(tape: &Tape, count: usize, number: u64) -> Tape {
     if is_bold && number.is_multiple_of(2) {
         move_forward(&mut guess);
     }
-    // The start stays the same, and with it the leaders that the faults strike.
+    // The startup stays the same, and so do the leaders that the faults hit.
     let at_ms = tape.world.phases.chaos().start;
     guess.reseeds.retain(|reseed| reseed.at_ms < at_ms);
     guess.reseeds.push(Reseed { at_ms, salt: number });
@@ -76,11 +76,11 @@ fn suspects(tape: &Tape, count: usize, number: u64, rng: &Stream) -> Vec<usize> 
         match number % 5 {
             // The last steps of a sequence.
             0 => {}
-            // Several chances for the same strike.
+            // Several faults of the same kind as the last one.
             1 => earlier.sort_by_key(|index| kind(*index) != kind(*last)),
             // An early fault may have left damage that the last one exposes.
             2 => earlier.sort_by_cached_key(|index| rng.below(100 * (3 + *last - *index) as u64)),
-            // Whole kinds, since in another schedule another of their strikes may meet the right node.
+            // Whole kinds, because in another schedule a different fault of that kind may hit the right node.
             _ => earlier.sort_by_cached_key(|index| Stream::detached(number, kind(*index)).u64()),
         }
     }
@@ -89,7 +89,8 @@ fn suspects(tape: &Tape, count: usize, number: u64, rng: &Stream) -> Vec<usize> 
     ranked
 }
 
-/// Removes the calm before the first fault and after the last. A mirror has times of its own, so its tape stays.
+/// Removes the quiet periods before the first fault and after the last. A tape with a mirror is unchanged, because the mirror has
+/// its own times.
 fn move_forward(tape: &mut Tape) {
     if tape.mirror.is_some() {
         return;

@@ -34,7 +34,8 @@ impl Symptom {
         report.verdict == self.verdict && report.findings.iter().any(|finding| self.describes(finding))
     }
 
-    /// Whether the finding is of this symptom. It need not be the first, since one bug has its effects in any order.
+    /// Returns whether the finding matches this symptom. It need not be the first finding, because one bug's effects can appear
+    /// in any order.
     pub fn describes(&self, finding: &Finding) -> bool {
         let is_same = self.signature.as_ref().is_none_or(|signature| *signature == masked(&finding.detail));
         finding.checker == self.checker && is_same

@@ -1,7 +1,7 @@
 //! The command that repeats a failed run.
 //!
-//! A developer's own sweep names its binary, which is ready and also has any uncommitted changes. The binary of CI is gone
-//! with its machine, so there the command checks out the commit and builds the simulator.
+//! For a local sweep, the command uses the sweep's binary, which is already built and includes any uncommitted changes. CI's
+//! binary disappears with its machine, so there the command checks out the commit and builds the simulator.
 
 use std::path::{Path, PathBuf};
 

@@ -265,7 +265,7 @@ fn reap(child: &Child, options: libc::c_int) -> Option<(ExitStatus, f64)> {
 /// A report for a child that ended without one.
 fn died(seed: u64, status: ExitStatus, stderr: &str) -> Report {
     let how = match status.signal() {
-        Some(signal) => format!("the process died of signal {signal}"),
+        Some(signal) => format!("the process was killed by signal {signal}"),
         None => format!("the process ended with {status} and no report"),
     };
     let tail = &stderr[stderr.ceil_char_boundary(stderr.len().saturating_sub(TAIL_MAX))..];

@@ -28,7 +28,9 @@ pub fn run(job: &Job) -> Report {
         Compared::Same => first,
         Compared::SecondHung => second,
         Compared::NotRandomised => {
-            let detail = "addresses were random in neither run: that the traces are the same proves nothing";
+            let detail =
+                "address randomisation was off in both runs, so their identical traces do not prove \
+                 determinism";
             first.verdict = Verdict::Harness;
             first.findings.insert(0, Finding::new("harness", detail));
             first
@@ -73,8 +75,8 @@ fn difference(job: &Job, first: &Report, second: &Report) -> String {
     let found = FirstDifference::find([job, &Job { aslr: true, ..job.clone() }], [first, second]);
     let [a, b] = found.differing().map(|event| event.map_or("(none)", String::as_str));
     format!(
-        "two runs differ after event {}; the first event that does, when both were run again:\n\
-         without address randomisation: {a}\nwith: {b}\n{said}",
+        "two runs of the seed differ after event {}; the first differing event when both were \
+         repeated:\nwithout address randomisation: {a}\nwith address randomisation: {b}\n{said}",
         found.from
     )
 }

@@ -1,4 +1,4 @@
-//! Finds the first event at which two runs part.
+//! Finds the first event at which two runs differ.
 
 use norn_env::sim::trace::CHAIN_EVERY;
 
@@ -11,7 +11,7 @@ pub struct FirstDifference {
     pub from: u64,
     /// How many events from there on are the same.
     pub common: usize,
-    /// What each run does from there on.
+    /// The events of each run from that point on.
     pub events: [Vec<String>; 2],
 }
 

@@ -1,7 +1,7 @@
-//! Chooses the runs of a guided sweep from the probes that its earlier runs have met. Pure.
+//! Chooses the runs of a guided sweep from the probes that its earlier runs hit. This module performs no I/O.
 //!
-//! A probe that few runs meet marks code that the sweep has hardly tested. The guide forks passed runs just before such
-//! a probe, and gives new seeds more faults under a lighter load. It knows nothing of mutants.
+//! A probe that few runs hit marks code that the sweep has hardly tested. The guide forks passed runs just before such a probe,
+//! and gives new seeds more faults under a lighter load. It knows nothing of mutants.
 //!
 //! The choice of runs depends on the order in which earlier runs end, but each run is reproducible from its
 //! seed and fork. No fork runs twice to compare traces, and only the plain seeds count towards the sweep's

@@ -39,7 +39,11 @@ pub fn write(
     let status = if summary.harness.is_empty() {
         TestCaseStatus::success()
     } else {
-        failed(Verdict::Harness, "the sweep proves too little".to_owned(), summary.harness.join("\n"))
+        failed(
+            Verdict::Harness,
+            "the sweep did not meet its minimum coverage".to_owned(),
+            summary.harness.join("\n"),
+        )
     };
     suite.add_test_case(TestCase::new("harness", status));
 

@@ -42,13 +42,13 @@ use crate::tape::{is_dense, MIXED_FROM};
 /// The seed of the idle world, which makes hardly any random choices.
 const IDLE_SEED: u64 = 1;
 
-/// Selects seeds, and how to run them.
+/// Selects the seeds, and how to run them.
 #[derive(Debug, Args)]
 pub struct SweepArgs {
-    /// The seeds to run, without the second number.
+    /// The range of seeds to run. B is excluded.
     #[arg(long, value_name = "A..B", value_parser = crate::cli::range)]
     pub seeds: Option<Range<u64>>,
-    /// Run only this share of the seeds: the I-th of N machines. `norn-sim merge` adds up their results.
+    /// Run only shard I of N, to split a sweep across N machines. `norn-sim merge` combines the results.
     #[arg(long, value_name = "I/N", default_value = "1/1")]
     pub shard: Shard,
     /// Start no more seeds after this many minutes.
@@ -57,7 +57,7 @@ pub struct SweepArgs {
     /// Number of parallel processes; by default the number of cores.
     #[arg(long)]
     pub jobs: Option<usize>,
-    /// Write a line of JSON for each seed, and one for the summary.
+    /// Write a JSON line for each seed, and one for the summary, to this file.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
     /// Skip seeds that this build has already passed according to the JSON file, and append to it.
@@ -66,41 +66,42 @@ pub struct SweepArgs {
     /// Write JUnit XML.
     #[arg(long, value_name = "FILE")]
     pub junit: Option<PathBuf>,
-    /// Write the verdict and the number of seeds as JSON for a badge (an endpoint of shields.io).
+    /// Write the verdict and the number of seeds to this file, as JSON for a shields.io endpoint badge.
     #[arg(long, value_name = "FILE")]
     pub badge: Option<PathBuf>,
-    /// Give most seeds a focus or more faults, and fork passed runs just before rare probes.
+    /// Steer the sweep towards rarely reached code: add faults to most seeds, and rerun passed seeds with different random
+    /// choices from just before rarely hit probes.
     #[arg(long, conflicts_with = "no_faults")]
     pub guided: bool,
     /// The limit on a seed's real time, in seconds.
     #[arg(long, default_value_t = 180)]
     pub wall_limit: u64,
-    /// The limit on real time without progress of virtual time, in seconds.
+    /// Report a hang if virtual time does not advance for this many seconds of real time.
     #[arg(long, default_value_t = 20)]
     pub stall_limit: u64,
-    /// Run one in N seeds, and always the first, twice, with and without address randomisation, and compare the
-    /// traces. 0: none.
+    /// Check determinism: run the first seed and one in N seeds twice, with and without address randomisation, and compare the
+    /// traces. 0 disables the check.
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub twice_one_in: u64,
     /// Run without faults.
     #[arg(long)]
     pub no_faults: bool,
-    /// Run without the liveness phase, in which a fault lasts.
+    /// Skip the liveness phase, which tests the cluster under a permanent fault.
     #[arg(long, conflicts_with = "no_faults")]
     pub no_liveness: bool,
-    /// Leave out the seeds whose world has a single broker.
+    /// Run only the seeds that have more than one broker.
     #[arg(long)]
     pub clusters: bool,
-    /// Leave out the seeds whose world has no tiered storage.
+    /// Run only the seeds that have tiered storage.
     #[arg(long)]
     pub tiered: bool,
-    /// Leave out the seeds whose world has no mirror.
+    /// Run only the seeds that have a mirror.
     #[arg(long)]
     pub mirrored: bool,
-    /// Leave out the seeds whose world is broad. All seeds below 10000 are.
+    /// Run only dense seeds: small clusters with a fault about every second. No seed below 10000 is dense.
     #[arg(long)]
     pub dense: bool,
-    /// Leave out the seeds whose world is dense.
+    /// Run only broad seeds, which combine many features and have quiet periods between faults.
     #[arg(long, conflicts_with = "dense")]
     pub broad: bool,
     /// Stop after the first failure.
@@ -114,7 +115,7 @@ impl SweepArgs {
         match (&self.seeds, self.minutes) {
             (Some(seeds), _) => Ok(seeds.clone()),
             (None, Some(_)) => Ok(MIXED_FROM..u64::MAX),
-            (None, None) => bail!("say which seeds: --seeds A..B, or --minutes M"),
+            (None, None) => bail!("select the seeds to run with --seeds A..B or --minutes M"),
         }
     }
 
@@ -143,7 +144,9 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
     let began = Instant::now();
     let seeds = args.range()?;
     if args.dense && seeds.end <= MIXED_FROM {
-        bail!("no seed below {MIXED_FROM} has a dense world: give --seeds from there on");
+        bail!(
+            "no seed below {MIXED_FROM} has a dense world: pass a --seeds range that includes higher seeds"
+        );
     }
     let own = Job::own(IDLE_SEED, args.wall_limit, args.stall_limit)?;
     let own_build = build::id(&own.exe).map_err(in_file(&own.exe))?;
@@ -237,7 +240,7 @@ struct Runs<'a> {
 }
 
 impl<'a> Runs<'a> {
-    /// The runs after the `earlier` ones. Only in a guided sweep does a fork stand for its seed.
+    /// Returns the runs that remain after the `earlier` ones. A fork counts for its seed only in a guided sweep.
     fn new(args: &'a SweepArgs, seeds: Range<u64>, earlier: &[Report]) -> Self {
         let mut failed: BTreeSet<_> = earlier.iter().map(Report::id).collect();
         for passed in earlier.iter().filter(|report| report.verdict == Verdict::Pass) {
@@ -318,7 +321,9 @@ pub fn jobs(asked: Option<usize>) -> usize {
 fn resume(path: &Path, seeds: &Range<u64>, build: &str) -> Vec<Report> {
     let (earlier, aside) = resumed(path, seeds, build);
     let passed = earlier.iter().filter(|report| report.verdict == Verdict::Pass).count();
-    println!("{passed} seeds are done; {aside} results of other seeds or builds are left aside");
+    println!(
+        "resuming: {passed} seeds have already passed; ignoring {aside} results of other seeds or builds"
+    );
     earlier
 }
 

@@ -1,8 +1,8 @@
-//! The least that a sweep must do to prove anything. Pure.
+//! The minimum coverage that a sweep must reach to pass. This module performs no I/O.
 //!
-//! Seeds are random, so a healthy simulator falls short of any fixed count now and then. Each requirement is therefore a share of all
-//! broad seeds, and a sweep fails only if a one-sided binomial test rejects that share. So a small sweep notices only the loss of something
-//! common, and one of 2,000 seeds notices each kind of fault and each probe that is out of reach.
+//! Seeds are random, so a healthy simulator occasionally misses any fixed count. Each requirement is therefore a share of all
+//! broad seeds, and a sweep fails only if a one-sided binomial test rejects that share. A small sweep thus detects only the loss
+//! of something common. A sweep of 2,000 seeds detects each fault kind and each probe that has become unreachable.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,8 @@ pub(super) const ACKED_MEDIAN_MIN: u64 = 250;
 pub(super) const FAULTS_MEDIAN_MIN: u64 = 5;
 /// The least share of seeds that apply a kind of fault. Tapes aim at 3 % and more.
 const KIND_SHARE: f64 = 0.02;
-/// The share of seeds by which a probe that none has met is tested. One that some have met needs half of it. Tapes aim at 1 %.
+/// The share of seeds against which a probe without any hit is tested. A probe with some hits needs half of this share. Tapes aim
+/// at 1 %.
 const RARE_SHARE: f64 = 0.005;
 /// The least share of seeds for a fault or probe that is common.
 const COMMON_SHARE: f64 = 0.05;
@@ -38,7 +39,7 @@ const COMMON_KINDS: [&str; 12] = [
 /// One probe in this number may be rare. Probes on one path are missed together, so their misses are not independent.
 const RARE_PROBES_ONE_IN: usize = 5;
 
-/// Whether so few `hits` in `seeds` are no longer chance, if each seed hits with the probability `share`.
+/// Returns whether `hits` in `seeds` are too few to be chance, if each seed hits with the probability `share`.
 fn is_too_few(hits: u64, seeds: usize, share: f64) -> bool {
     let seeds = seeds as f64;
     if hits as f64 >= share * seeds {
@@ -54,7 +55,7 @@ fn is_too_few(hits: u64, seeds: usize, share: f64) -> bool {
     at_most < SIGNIFICANCE
 }
 
-/// Whether the median of all seeds is below `min`, judged by the `values` of some.
+/// Returns whether the median of all seeds is below `min`, estimated from the sample `values`.
 pub(super) fn is_median_below(values: &[u64], min: u64) -> bool {
     is_too_few(values.iter().filter(|value| **value >= min).count() as u64, values.len(), 0.5)
 }
@@ -66,7 +67,7 @@ pub(super) fn lacking_kinds(faults: &BTreeMap<String, FaultCount>, seeds: usize)
     counts.filter(|(kind, hits)| is_too_few(*hits, seeds, share(kind))).collect()
 }
 
-/// The probes that no seed has met, unless chance explains them.
+/// Returns the probes that no seed hit, unless chance explains that.
 pub(super) fn lacking_probes(probes: &BTreeMap<String, u64>, seeds: usize) -> Vec<&str> {
     let unmet: Vec<_> =
         probes.iter().filter(|(_, hits)| **hits == 0).map(|(name, _)| name.as_str()).collect();
@@ -78,7 +79,7 @@ pub(super) fn lacking_probes(probes: &BTreeMap<String, u64>, seeds: usize) -> Ve
     }
 }
 
-/// The probes that some seeds have met, but too few. `met_in` has the number of these seeds.
+/// Returns the probes that too few seeds hit. `met_in` has the number of seeds that hit each probe.
 pub(super) fn scarce_probes(met_in: &BTreeMap<String, u64>, seeds: usize) -> Vec<(&str, u64)> {
     let counts = met_in.iter().map(|(name, hits)| (name.as_str(), *hits));
     counts.filter(|(_, hits)| is_too_few(*hits, seeds, RARE_SHARE / 2.0)).collect()

@@ -1,4 +1,4 @@
-//! A sweep that is split over several machines: each runs its share of the seeds, and `merge` adds up their results.
+//! Splits a sweep across several machines: each runs one shard of the seeds, and `merge` combines their results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -18,7 +18,7 @@ use super::summary::Summary;
 use crate::cli::in_file;
 use crate::report::{Report, RunId, Verdict};
 
-/// The share of one machine: every seed whose remainder by `count` is `index - 1`.
+/// The seeds of one machine: every seed whose remainder by `count` is `index - 1`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Shard {
     index: u64,
@@ -56,13 +56,13 @@ impl FromStr for Shard {
     }
 }
 
-/// Adds up the results of sweeps of one commit.
+/// Combines the results of sweeps of one commit.
 #[derive(Debug, Args)]
 pub struct MergeArgs {
-    /// What the sweeps have written with --json.
+    /// The result files that the sweeps wrote with --json.
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// Write the verdict and the number of seeds as JSON for a badge (an endpoint of shields.io).
+    /// Write the verdict and the number of seeds to this file, as JSON for a shields.io endpoint badge.
     #[arg(long, value_name = "FILE")]
     badge: Option<PathBuf>,
 }
@@ -100,7 +100,7 @@ pub fn merge(args: &MergeArgs) -> Result<Verdict> {
     Ok(summary.verdict())
 }
 
-/// A share of the same sweeps that is not among these. Its machine may have been lost with a failed seed.
+/// Returns a shard of the same sweep that is missing from `shards`. Its machine may have been lost together with a failed seed.
 fn missing(shards: &[Shard]) -> Option<Shard> {
     let counts: BTreeSet<_> = shards.iter().map(|shard| shard.count).collect();
     let mut all = counts.into_iter().flat_map(|count| (1..=count).map(move |index| Shard { index, count }));
@@ -117,17 +117,18 @@ fn summary_of(files: &[PathBuf], is_ci: bool) -> Result<Summary> {
         let found = lines.iter().filter_map(|line| serde_json::from_str::<Report>(line).ok());
         reports.extend(found.map(|report| (report.id(), report)));
         let end = lines.iter().rev().find_map(|line| serde_json::from_str(line).ok());
-        let why = "its sweep has not ended, or was one of an older norn-sim";
+        let why = "the sweep did not finish, or an older norn-sim wrote the file";
         ends.push(end.with_context(|| format!("{} has no summary: {why}", path.display()))?);
     }
 
     let commit = &ends[0].commit;
     if let Some(End { commit: other, .. }) = ends.iter().find(|end| end.commit != *commit) {
-        bail!("the sweeps were of two commits, {commit} and {other}: run the seeds again with one of them");
+        bail!("the sweeps ran on different commits, {commit} and {other}: run all seeds on the same commit");
     }
     if let Some(Shard { index, count }) = missing(&ends.iter().map(|end| end.shard).collect::<Vec<_>>()) {
         bail!(
-            "no file has the share {index}/{count}: sweep it with --shard {index}/{count}, and merge again"
+            "no file contains shard {index}/{count}: run a sweep with --shard {index}/{count}, and merge \
+             again"
         );
     }
 
@@ -198,7 +199,9 @@ mod tests {
         let summary = |other: &PathBuf| summary_of(&[first.clone(), other.clone()], false);
         let merged = summary(&second).unwrap();
         assert_eq!((merged.seeds, merged.passed, merged.twice), (2, 1, 2));
-        for (file, error) in [(&open, "has no summary"), (&other, "two commits"), (&first, "the share 2/2")] {
+        for (file, error) in
+            [(&open, "has no summary"), (&other, "different commits"), (&first, "contains shard 2/2")]
+        {
             assert!(summary(file).unwrap_err().to_string().contains(error), "{error}");
         }
     }

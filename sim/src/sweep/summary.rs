@@ -34,7 +34,7 @@ pub struct Idle {
     pub virtual_per_cpu: f64,
 }
 
-/// The Raft terms that clusters have spent.
+/// The number of Raft terms that the clusters used.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct TermsSpent {
     /// By term: the number of clusters that had their first leader in it.
@@ -60,7 +60,8 @@ impl TermsSpent {
         let firsts: Vec<_> = first_leader.iter().map(|(term, seeds)| format!("{term} in {seeds}")).collect();
         if !firsts.is_empty() {
             println!(
-                "Raft terms: {median} in the median cluster, {most} at most; term of the first leader: {}",
+                "Raft terms per run: median {median}, maximum {most}; term of the first leader (term in \
+                 number of seeds): {}",
                 firsts.join(", ")
             );
         }
@@ -78,14 +79,14 @@ pub struct Summary {
     /// The number of seeds whose address randomisation could not be disabled.
     pub aslr_forced: usize,
     pub failures: Vec<Group>,
-    /// Why the sweep proves too little, if it does.
+    /// The minimum coverage requirements that the sweep did not meet.
     pub harness: Vec<String>,
     pub acked_median: f64,
     pub fetched_median: f64,
     pub commits_median: f64,
     pub faults_median: f64,
     pub judged_median: f64,
-    /// The judged percentage that nine seeds in ten reach.
+    /// The strictly checked percentage of the chaos phase that 90 % of the seeds reach.
     pub judged_decile: u64,
     pub cpu_median: f64,
     pub terms: TermsSpent,
@@ -103,7 +104,7 @@ pub struct Summary {
     pub wall_s: f64,
     pub faults: BTreeMap<String, FaultCount>,
     pub probes: BTreeMap<String, u64>,
-    /// The number of seeds that have met each probe, if any has.
+    /// The number of seeds that hit each probe, for probes with at least one hit.
     pub probe_seeds: BTreeMap<String, u64>,
 }
 
@@ -177,7 +178,7 @@ impl Summary {
         }
     }
 
-    /// The kinds of faults that no seed has applied, and the probes that none has met. A small sweep passes nevertheless.
+    /// Returns the fault kinds that no seed injected, and the probes that no seed hit. A small sweep passes nevertheless.
     fn unreached(&self) -> Vec<&str> {
         let kinds = self.faults.iter().filter(|(_, count)| count.seeds == 0).map(|(kind, _)| kind);
         let probes = self.probes.iter().filter(|(_, hits)| **hits == 0).map(|(name, _)| name);
@@ -208,11 +209,15 @@ impl Summary {
 
         let Self { acked_median, fetched_median, commits_median, faults_median, .. } = self;
         println!("median seed: {acked_median} records acknowledged, {fetched_median} fetched, {commits_median} offset commits, {faults_median} faults");
-        println!("median seed: {} % judged, {:.2} CPU s", self.judged_median, self.cpu_median);
-        println!("nine seeds in ten: at least {} % judged", self.judged_decile);
+        println!(
+            "median seed: {} % of the chaos phase checked strictly (`judged`), {:.2} CPU s",
+            self.judged_median, self.cpu_median
+        );
+        println!("90 % of seeds: at least {} % of the chaos phase checked strictly", self.judged_decile);
         self.terms.print();
         println!(
-            "loaded: {:.0} virtual s in {:.0} CPU s: {:.0} virtual s per CPU s (median seed {:.0})",
+            "speed under load: {:.0} virtual s in {:.0} CPU s: {:.0} virtual s per CPU s (median seed \
+             {:.0})",
             self.virtual_s, self.cpu_s, self.virtual_per_cpu, self.virtual_per_cpu_median
         );
         for (kind, Cost { seeds, cpu_s, .. }) in &self.kinds {
@@ -220,7 +225,7 @@ impl Summary {
             let percent = 100.0 * cpu_s / self.cpu_s.max(1e-9);
             println!("{kind} worlds: {seeds} seeds, {each:.2} CPU s each, {percent:.0} % of the CPU time");
         }
-        println!("by class:");
+        println!("by world class:");
         for (kind, Cost { seeds, virtual_s, cpu_s }) in &self.worlds {
             let each = cpu_s / f64::from(*seeds);
             let speed = virtual_s / cpu_s.max(1e-9);
@@ -229,12 +234,13 @@ impl Summary {
 
         let Idle { virtual_s, cpu_s, virtual_per_cpu } = self.idle;
         println!(
-            "idle: {virtual_s:.0} virtual s in {cpu_s:.2} CPU s: {virtual_per_cpu:.0} virtual s per CPU s"
+            "speed when idle: {virtual_s:.0} virtual s in {cpu_s:.2} CPU s: {virtual_per_cpu:.0} virtual \
+             s per CPU s"
         );
         println!("{:.0} s of real time", self.wall_s);
         let faults =
             self.faults.iter().map(|(kind, count)| format!("{kind} {} in {}", count.applied, count.seeds));
-        println!("faults (applied, in how many seeds): {}", faults.collect::<Vec<_>>().join(", "));
+        println!("faults (times injected, in how many seeds): {}", faults.collect::<Vec<_>>().join(", "));
         println!("probes:");
         for (name, hits) in &self.probes {
             println!("  {hits:>9}  {name}");
@@ -243,12 +249,12 @@ impl Summary {
         let rare = self.probe_seeds.iter().filter(|(_, seeds)| **seeds * 100 < self.seeds as u64);
         let rare: Vec<_> = rare.map(|(name, seeds)| format!("{name} ({seeds})")).collect();
         if !rare.is_empty() {
-            println!("met in less than 1 % of the seeds: {}", rare.join("; "));
+            println!("probes hit in less than 1 % of the seeds: {}", rare.join("; "));
         }
 
         let unreached = self.unreached();
         if !unreached.is_empty() {
-            println!("never applied or met: {}", unreached.join("; "));
+            println!("faults never injected and probes never hit: {}", unreached.join("; "));
         }
         for finding in self.findings() {
             println!("harness: {}", finding.detail);
@@ -267,32 +273,37 @@ impl Summary {
     }
 }
 
-/// The minimum requirements that the broad worlds have not met. They grow with the number of `unforked` runs, since they are
-/// made for what seeds draw: a guide leaves out faults and load on purpose.
+/// Returns the minimum requirements that the broad worlds did not meet. The requirements grow with the number of `unforked` runs
+/// only, because a guided sweep omits faults and load on purpose.
 fn too_little(mut tally: Tally, unforked: &[&Report]) -> Vec<String> {
     let mut missing = vec![];
     let acked: Vec<_> = unforked.iter().map(|report| report.acked_records).collect();
     if requirements::is_median_below(&acked, ACKED_MEDIAN_MIN) {
         let acked = median(acked.iter().map(|count| *count as f64));
-        missing.push(format!("the median broad seed acknowledges {acked} records, not {ACKED_MEDIAN_MIN}"));
+        missing.push(format!(
+            "the median broad seed acknowledged {acked} records, but at least {ACKED_MEDIAN_MIN} are \
+             required"
+        ));
     }
 
     let faults: Vec<_> = unforked.iter().map(|report| report.faults.values().sum::<u64>()).collect();
     if requirements::is_median_below(&faults, FAULTS_MEDIAN_MIN) {
         let faults = median(faults.iter().map(|count| *count as f64));
-        missing.push(format!("the median broad seed has {faults} faults, not {FAULTS_MEDIAN_MIN}"));
+        missing.push(format!(
+            "the median broad seed had {faults} faults, but at least {FAULTS_MEDIAN_MIN} are required"
+        ));
     }
 
     let seeds = tally.runs;
     for (kind, applied_in) in requirements::lacking_kinds(&tally.faults, unforked.len()) {
-        missing.push(format!("{kind} was applied in {applied_in} of {seeds} seeds only"));
+        missing.push(format!("{kind} was injected in only {applied_in} of {seeds} seeds"));
     }
     for name in requirements::lacking_probes(&tally.probes, unforked.len()) {
-        missing.push(format!("the probe {name:?} was never met"));
+        missing.push(format!("the probe {name:?} was never hit"));
     }
     tally.probe_seeds.retain(|name, _| !name.starts_with(RARE_PREFIX));
     for (name, met_in) in requirements::scarce_probes(&tally.probe_seeds, unforked.len()) {
-        missing.push(format!("the probe {name:?} was met in {met_in} of {seeds} seeds only"));
+        missing.push(format!("the probe {name:?} was hit in only {met_in} of {seeds} seeds"));
     }
     missing
 }
@@ -428,8 +439,8 @@ mod tests {
         report.probes.remove(probe);
         let [small, large] = [200, 2_000].map(|seeds| Summary::of(&vec![report.clone(); seeds], true, again));
         assert_eq!((small.verdict(), small.unreached()), (Verdict::Pass, vec!["bit-flip", probe]));
-        let unmet = format!("the probe {probe:?} was never met");
-        assert_eq!(large.harness, ["bit-flip was applied in 0 of 2000 seeds only", unmet.as_str()]);
+        let unmet = format!("the probe {probe:?} was never hit");
+        assert_eq!(large.harness, ["bit-flip was injected in only 0 of 2000 seeds", unmet.as_str()]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Adds up what runs have applied, met and cost. Pure.
+//! Sums the injected faults, the probe hits and the costs of runs. This module performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub(super) struct Tally {
     pub faults: BTreeMap<String, FaultCount>,
     /// The hits of each probe.
     pub probes: BTreeMap<String, u64>,
-    /// The number of runs that have met each probe, if any has.
+    /// The number of runs that hit each probe, for probes with at least one hit.
     pub probe_seeds: BTreeMap<String, u64>,
 }
 
@@ -49,7 +49,7 @@ impl Tally {
     }
 }
 
-/// What the seeds of one class or kind of worlds have cost.
+/// The cost of the seeds of one class or kind of worlds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Cost {
     pub seeds: u32,

@@ -1,4 +1,4 @@
-//! Worlds with logins, ACLs and quotas, and the clients that meet them.
+//! Generates worlds with authentication, ACLs and quotas, and the clients that test them.
 
 use norn_clients::check::ProviderPlan;
 use norn_clients::client::sasl::{Framing, Mechanism};

@@ -1,5 +1,5 @@
-//! Lets clients work in bursts around the faults, and slowly in calm. Few requests in calm meet anything new, and a steady stream of them
-//! would hide a lost wake-up.
+//! Makes clients work in bursts around the faults, and slowly in quiet periods. Few requests in a quiet period reach anything
+//! new, and a steady stream of them would hide a lost wake-up.
 
 use std::ops::Range;
 
@@ -17,11 +17,11 @@ const BEFORE_MS: u64 = 300;
 const AFTER_MS: u64 = 600;
 /// How long a burst goes on during a fault.
 const DURING_MS: u64 = 1_000;
-/// The longest time between the starts of two bursts. Clients also race each other where no fault excuses anything.
+/// The longest time between the starts of two bursts. Clients must also race each other while no fault is tolerated.
 const EVERY_MS: u64 = 11_000;
 /// The length of the parts of a burst, each of which a client joins or skips.
 const PART_MS: u64 = 1_500;
-/// The pauses of a client in calm. A member of a share group must keep its session.
+/// The pauses of a client in a quiet period. A member of a share group must keep its session.
 const PAUSE_MS: Range<u64> = 1_500..7_000;
 const MEMBER_PAUSE_MS: Range<u64> = 500..900;
 /// The time between two pauses, in which a client begins an operation or two.
@@ -64,7 +64,7 @@ impl Tape {
                     calm_from = chaos.start + part.end;
                 }
             }
-            // The end of the phase meets requests in flight.
+            // Requests should be in flight when the phase ends.
             client.idle_ms.extend(pauses(rng, calm_from..chaos.end - BEFORE_MS, &pause_ms));
         }
     }
@@ -102,7 +102,7 @@ fn parts(burst: &Range<u64>) -> Vec<Range<u64>> {
     burst.clone().step_by(PART_MS as usize).map(|start| start..burst.end.min(start + PART_MS)).collect()
 }
 
-/// Fills a time of calm with pauses, between which the client wakes.
+/// Fills a quiet period with pauses, between which the client wakes.
 fn pauses(rng: &Stream, calm_ms: Range<u64>, pause_ms: &Range<u64>) -> Vec<Range<u64>> {
     let mut pauses = vec![];
     let mut start = calm_ms.start;

@@ -1,5 +1,5 @@
-//! Lets calm follow the faults, while the clients still work. A fault excuses delays, so only calm shows a job that has stalled or a
-//! wake-up that was lost.
+//! Adds a quiet period after the faults, while the clients still work. Delays are tolerated during a fault, so only a quiet
+//! period reveals a stalled job or a lost wake-up.
 
 use std::ops::Range;
 
@@ -8,15 +8,15 @@ use super::sequence::Weather;
 use super::{Tape, Timed, World};
 use crate::faults::{effect, Fault};
 
-/// The calm after the last outage. The shortest exceeds the bounds of most background jobs.
+/// The quiet period after the last outage. Its minimum exceeds the bounds of most background jobs.
 const FINAL_CALM_MS: Range<u64> = 10_000..22_000;
-/// The calm after a storm.
+/// The quiet period after a storm of overlapping faults.
 const STORM_CALM_MS: u64 = 11_500;
-/// How much calm a world should have for each millisecond of an outage.
+/// The milliseconds of quiet time that a world should have per millisecond of outage.
 const CALM_PER_OUTAGE: u64 = 3;
-/// The budget for the final calm, summed over all hosts. Idle nodes still send heartbeats.
+/// The budget for the final quiet period, summed over all hosts. Idle nodes still send heartbeats.
 const HOSTS_CALM_MS: u64 = 80_000;
-/// About how long an act or a wait takes whose duration the tape does not state.
+/// The estimated duration of an operation or a wait whose duration the tape does not state.
 const UNSTATED_MS: u64 = 2_000;
 
 impl Timed {
@@ -32,11 +32,11 @@ impl Timed {
         self.at_ms..self.at_ms + self.fault.lasts_ms() + unstated_ms
     }
 
-    /// About when the fault excuses requests, if it does.
+    /// Returns the approximate period in which the checks tolerate failed requests because of this fault, if any.
     fn outage_ms(&self, world: &World) -> Option<Range<u64>> {
         let aftermath_ms = match self.fault {
             Fault::Throttle { .. } => return None,
-            // These acts stop nodes through faults of their own.
+            // These operations stop nodes by injecting their own faults.
             Fault::UncleanElection { .. } | Fault::SecureCluster => UNSTATED_MS,
             _ if self.fault.affected_client() != Some(None) => return None,
             _ => effect::settles_within(&self.fault, world).as_millis() as u64,
@@ -46,7 +46,8 @@ impl Timed {
 }
 
 impl Tape {
-    /// Lengthens the chaos phase until it ends in calm. All that was drawn for the shorter phase keeps its time.
+    /// Lengthens the chaos phase until it ends with a quiet period. Everything that was generated for the shorter phase keeps its
+    /// time.
     pub(super) fn add_calm(&mut self, weather: Weather) {
         let outages = merged(self.faults.iter().filter_map(|timed| timed.outage_ms(&self.world)).collect());
         let calm_end_ms = match weather {
@@ -66,7 +67,7 @@ impl Tape {
     }
 }
 
-/// When the calm after these ordered outages may end, in a world that can afford `affordable_ms` of it.
+/// Returns when the quiet period after these ordered outages may end, in a world that can afford `affordable_ms` of it.
 fn end_of_calm(outages: &[Range<u64>], affordable_ms: u64) -> u64 {
     let Some(last) = outages.last() else { return 0 };
     let wanted_ms = (total_ms(outages) * (1 + CALM_PER_OUTAGE)).saturating_sub(last.end);

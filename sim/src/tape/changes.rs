@@ -1,4 +1,5 @@
-//! Generates clusters that change: their spare hosts, dedicated controllers and old builds, and what the operator does to them.
+//! Generates clusters whose membership changes: their spare hosts, dedicated controllers and old builds, and the operator's
+//! actions.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use crate::faults::Fault;
 pub const BOOTSTRAP_SERVERS: &str = "controller.quorum.bootstrap.servers";
 pub(super) const ROLES: &str = "process.roles";
 
-/// The share that replaces all founders, among the changing clusters with three brokers at most.
+/// The share of the changing clusters with at most three brokers that replace all their initial nodes.
 const REPLACED: f64 = 0.3;
 /// The share of these small clusters that has dedicated controllers.
 const DEDICATED: f64 = 0.3;
@@ -61,7 +62,8 @@ impl Shape {
         }
     }
 
-    /// Gives the founders their roles and builds, and adds the spares. `host` draws the clock and disk of the one with an index.
+    /// Assigns roles and builds to the initial nodes, and adds the spare hosts. `host` generates the clock and disk for a host
+    /// index.
     pub fn complete(self, rng: &Stream, hosts: &mut Vec<BrokerNode>, host: impl Fn(usize) -> BrokerNode) {
         if self.controllers > 0 {
             for (index, founder) in hosts.iter_mut().enumerate() {
@@ -73,7 +75,7 @@ impl Shape {
         let founders = hosts.len();
         let all = hosts.len() + self.spares;
         for index in founders..all {
-            // A spare shares the rack of a founder.
+            // A spare host shares the rack of an initial node.
             let founding_brokers = founders - self.controllers;
             let like = self.controllers + (index - founders) % founding_brokers;
             let mut config = newcomer_config(hosts[like].config.clone(), index, all);
@@ -109,7 +111,8 @@ impl Shape {
         add_last_spare(&mut tape.world.brokers);
     }
 
-    /// The changes of nodes, in order. No node gets a vote after it has lost one, which a late request could take again.
+    /// Generates the membership changes, in order. No node is promoted after a demotion, because a late request could demote it
+    /// again.
     fn draw_node_changes(self, rng: &Stream, world: &World) -> Vec<Fault> {
         let hosts = &world.brokers;
         let mut changes = vec![];
@@ -197,7 +200,7 @@ pub(super) fn reassign(rng: &Stream, topic: &str) -> Fault {
     Fault::Reassign { topic: topic.to_owned(), replicas, choice, cancel_after_ms: cancel_after_ms(rng) }
 }
 
-/// Adds the act `requests` to any kind of world: once at any time, and once just before a fault or a change.
+/// Adds the operation `requests` to any kind of world: once at a random time, and once just before a fault or an operator action.
 pub(super) fn add_requests(rng: &Stream, tape: &mut Tape) {
     if tape.clients.idle_partitions > 0 || !rng.chance(WITH_REQUESTS) {
         return;
@@ -233,7 +236,7 @@ fn cancel_after_ms(rng: &Stream) -> u64 {
     }
 }
 
-/// Adds a host that no fault strikes, and that only the final checks start.
+/// Adds a host that gets no faults, and that only the final checks start.
 fn add_last_spare(hosts: &mut Vec<BrokerNode>) {
     let Some(like) = hosts.iter().find(|host| host.is_newcomer() && host.is_broker()).cloned() else {
         return;

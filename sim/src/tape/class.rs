@@ -9,7 +9,7 @@ use norn_env::sim::Stream;
 use super::Experiment::{Failover, IdleEmpty, SlowDisks, SlowNetwork, Throttle, Tls};
 use super::Tape;
 
-/// What the worlds of one size have.
+/// The parameters of the worlds of one size.
 pub struct Class {
     pub name: &'static str,
     /// The share of the broad worlds.
@@ -17,7 +17,7 @@ pub struct Class {
     /// The numbers of brokers with which a world may begin.
     brokers: &'static [usize],
     pub(super) steady_ms: Range<u64>,
-    /// The time over which faults are drawn. The calm after them may lengthen the phase.
+    /// The period in which faults are generated. The quiet period after them may lengthen the phase.
     pub(super) chaos_ms: Range<u64>,
     pub(super) features_max: &'static [u64],
     /// The probability that a world keeps the clients of a role, beside its first producer and consumer.
@@ -71,8 +71,8 @@ pub(super) const DENSE: Class = Class {
     ..SMALL
 };
 
-/// The settings of brokers and topics that shrink with the time of the faults, each with its least value. So segments, journals and
-/// snapshots turn over in a short world as often as in a long one.
+/// The broker and topic settings that are scaled down with the chaos phase, each with its minimum. Segments, journals and
+/// snapshots then roll as often in a short world as in a long one.
 const TURNOVER: [(&str, u64); 16] = [
     ("broker.session.timeout.ms", 1_500),
     ("replica.lag.time.max.ms", 300),
@@ -108,7 +108,8 @@ impl Class {
         *Stream::detached(seed, "tape/size").pick(self.brokers)
     }
 
-    /// Removes partitions and clients. Those of one role stay or go together, since members and contenders need their rivals.
+    /// Removes partitions and clients. The clients of one role are kept or removed together, because they need to compete with
+    /// each other.
     pub(super) fn reduce(&self, rng: &Stream, plan: &mut Plan) {
         for topic in &mut plan.topics {
             topic.partitions = topic.partitions.min(self.partitions_max);

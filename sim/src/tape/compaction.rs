@@ -1,4 +1,4 @@
-//! Worlds with a prompt cleaner: its settings, and a compacted topic.
+//! Generates worlds with a frequently running log cleaner: its settings, and a compacted topic.
 
 use std::collections::BTreeMap;
 

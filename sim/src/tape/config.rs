@@ -39,7 +39,7 @@ fn some_of(rng: &Stream, probability: f64, settings: &[(&str, &str)]) -> BTreeMa
     drawn.map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-/// Limits that correct clients stay within. A broker that leaks what a limit counts locks them out.
+/// Generates limits that correct clients stay within. A broker that leaks the limited resource locks the clients out.
 fn limits(rng: &Stream) -> BTreeMap<String, String> {
     let all = [
         ("max.connections.per.ip", "30"),
@@ -57,7 +57,7 @@ fn limits(rng: &Stream) -> BTreeMap<String, String> {
     some_of(rng, 0.2, &all)
 }
 
-/// Limits that no healthy world reaches, unless the broker takes them in a wrong unit or in too few bits.
+/// Generates limits that no healthy world reaches, unless the broker reads them in a wrong unit or with too few bits.
 pub fn distant_limits(rng: &Stream) -> BTreeMap<String, String> {
     let all = [
         ("log.retention.ms", "4294967297"),

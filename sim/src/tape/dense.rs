@@ -29,13 +29,14 @@ const FAST: f64 = 0.7;
 const FAULT_EVERY_MS: u64 = 1_000;
 /// The number of kinds of faults in one world.
 const KIND_COUNT: Range<u64> = 3..8;
-/// The kinds among which a world selects; one that stands twice is twice as likely. None of them waits for a quiet period.
+/// The fault kinds from which a world selects. A kind that is listed twice is twice as likely. None of them waits for a quiet
+/// period.
 const KINDS: &str = "kill kill kill restart graceful-stop graceful-stop reconfigure power-loss power-loss power-loss pause pause \
     peer-cut peer-cut peer-cut peer-cut peer-slow peer-slow peer-reset peer-loss peer-throttle \
     disk-slow disk-slow disk-stall log-stall write-stall write-stall disk-error disk-error disk-full \
     at-probe at-probe at-probe at-probe at-unsynced at-unsynced \
     metadata-damage metadata-damage disk-replace disk-replace disk-restore file-damage log-damage bit-flip segment-loss";
-/// The number of subjects among which a step looks for one that permits it.
+/// The number of targets that a step tries until it finds one that permits it.
 const SUBJECTS_TRIED: usize = 16;
 /// The longest pause of the clients of a feature.
 const FEATURE_THINK_MS: u64 = 200;
@@ -207,7 +208,7 @@ fn add_trimmed_topic(rng: &Stream, tape: &mut Tape) {
     }
 }
 
-/// Lets journals, segments and metadata snapshots turn over within seconds, and timeouts expire within a fault.
+/// Makes journals, segments and metadata snapshots roll within seconds, and timeouts expire within a fault.
 fn shorten_cycles(rng: &Stream, tape: &mut Tape) {
     let settings = [
         ("internal.journal.file.bytes", 32 << 10),

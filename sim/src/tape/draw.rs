@@ -36,7 +36,7 @@ impl Tape {
             features.push(Feature::Tiering);
         }
         let changes = Shape::draw(&stream("tape/changing"), count, &features);
-        // Nothing then excuses what a change of the cluster costs the clients.
+        // Without faults, the checks tolerate no effect of a membership change on the clients.
         let has_faults = !stream("tape/quiet").chance(if features.contains(&Feature::Changes) {
             QUIET_CHANGING
         } else {
@@ -158,8 +158,8 @@ impl Tape {
         }
     }
 
-    /// Adapts the brokers' timeouts to the world.
-    /// A timeout below the world's latency would strike at any time, and so excuse everything.
+    /// Adapts the brokers' timeouts to the world. A timeout below the world's latency could expire at any time, so the checks
+    /// would have to tolerate everything.
     pub(super) fn fit_timeouts(&mut self, only_delays: bool) {
         let least_ms = self.world.latency_max().as_millis() as u64 + if only_delays { 2_000 } else { 100 };
         for settings in self.settings_mut() {
@@ -201,7 +201,7 @@ const QUIET_CHANGING: f64 = 0.12;
 const QUIET: f64 = 0.02;
 /// The share of the clusters without restarts that are fast, and whose faults only delay.
 const ONLY_DELAYS: f64 = 0.25;
-/// The share of the other worlds whose faults leave no calm between them.
+/// The share of the other worlds that have no quiet periods between their faults.
 const STORMY: f64 = 0.27;
 /// The choices for [`World::splits_one_in`]. Each piece of a write costs several events, so most worlds split few.
 const SPLITS_ONE_IN: [u64; 16] = [1, 4, 4, 16, 16, 16, 16, 16, 16, 16, 16, 16, 16, 16, 16, 16];
@@ -273,7 +273,7 @@ fn brokers(seed: u64, count: usize, changes: Shape, is_fast: bool) -> Vec<Broker
 }
 
 fn weather(rng: &Stream, world: &World, only_delays: bool) -> Weather {
-    // A world that is too slow to be judged has little to gain from calm.
+    // A world that is too slow for strict checks gains little from quiet periods.
     let is_stormy = rng.chance(STORMY) || world.latency_max() > Duration::from_millis(1_800);
     if only_delays {
         Weather::Delays

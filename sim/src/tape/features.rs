@@ -1,4 +1,4 @@
-//! The features of a world. Each seed draws a random subset, so that any feature meets any other.
+//! The features of a world. Each seed enables a random subset, so that any two features can occur together.
 //!
 //! A test generates 5,000 tapes, and fails if two features never meet, unless this module excludes the pair.
 
@@ -40,7 +40,7 @@ const SHARES: [(Feature, f64); 9] = [
     (IdlePartitions, 0.02),
 ];
 const TIERED: f64 = 0.2;
-/// The pairs that never meet. The first feature displaces the second.
+/// The pairs of features that are never combined. The first feature displaces the second.
 const EXCLUDED: [(Feature, Feature); 4] = [
     // Moving thousands of logs outlasts the time limit of a removal.
     (IdlePartitions, Changes),

@@ -1,5 +1,5 @@
-//! A run that equals that of its seed up to some time, and then goes another way. The simulator cannot copy a world, but a replay
-//! reaches the same moment.
+//! A fork is a run that equals its seed's run up to some time, and then makes different random choices. The simulator cannot copy
+//! a world, but a replay reaches the same moment.
 
 use std::fmt;
 use std::ops::Range;
@@ -26,8 +26,8 @@ const LIGHT: &str = "light";
 /// The longest pause of a client under a light load. Seeds draw the same for a quarter of all clients, and less for the others.
 const LIGHT_THINK_MS: u64 = 400;
 
-/// A change of a tape. As text it is `MS/SALT`, `MS/SALT/PROBE` with dashes between the words of the probe, or `MS/SALT/KIND+KIND`
-/// with kinds of faults. If MS is 0, a focus and `light` may stand among these.
+/// A change to a tape. Its text form is `MS/SALT`, `MS/SALT/PROBE` with dashes between the words of the probe, or
+/// `MS/SALT/KIND+KIND` with fault kinds. If MS is 0, the list may also contain a focus and `light`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Fork {
@@ -38,12 +38,12 @@ pub struct Fork {
 /// The faults that a fork adds from its reseed on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Aim {
-    /// Faults strike the broker that hits this probe.
+    /// Faults are injected into the broker that hits this probe.
     Probe(String),
     More(More),
 }
 
-/// More of some faults, as far as the world permits them. A focus and a light load change a run from its start.
+/// Additional faults of some kinds, as far as the world permits them. A focus and a light load apply from the start of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct More {
     /// The name of a focus, which stands for its kinds.
@@ -166,7 +166,7 @@ impl FromStr for Fork {
         let aim = parts.next().map(str::parse).transpose()?;
         if at_ms > 0 && matches!(&aim, Some(Aim::More(more)) if more.is_light || more.focus.is_some()) {
             return Err(format!(
-                "a focus or `{LIGHT}` changes a run from its start: write 0 instead of {at_ms}"
+                "a focus or `{LIGHT}` applies from the start of a run: use the time 0 instead of {at_ms}"
             ));
         }
         Ok(Self { reseed: Reseed { at_ms, salt }, aim })
@@ -185,11 +185,14 @@ impl FromStr for Aim {
             match (Fault::KINDS.iter().copied().find(|kind| *kind == word), focus::named(word)) {
                 (Some(kind), _) => more.kinds.push(kind),
                 (None, Some(focus)) if more.focus.is_none() => more.focus = Some(focus.name),
-                (None, Some(_)) => return Err(format!("a fork has one focus, and {word} is a second")),
+                (None, Some(_)) => {
+                    return Err(format!("a fork can have only one focus, but {word} is a second one"))
+                }
                 (None, None) if word == LIGHT => more.is_light = true,
                 (None, None) => {
                     return Err(format!(
-                        "no probe, focus or kind of fault is called {word}: the summary of a sweep lists the probes and kinds"
+                        "unknown probe, focus or fault kind {word}: a sweep's summary lists the probes \
+                         and fault kinds"
                     ))
                 }
             }

@@ -78,7 +78,7 @@ impl Tape {
     }
 }
 
-/// One broker on the default network, without rare branches or small limits.
+/// Returns a world with one broker on the default network, without `buggify!` branches or small limits.
 fn calm_world(broker: BrokerNode, phases: Phases) -> World {
     World {
         brokers: vec![broker],

@@ -41,8 +41,8 @@ pub(super) fn has_old_tiers(world: &World) -> bool {
     cap.is_some_and(|level| level >= FeatureLevel::TIERS_AND_MIRRORS.0)
 }
 
-/// Restarts the founders with the new build, in some clusters back and forth. Before the last has it, an upgrade must be refused.
-/// Returns the time of the end (ms), and lets the faults last beyond it.
+/// Restarts the initial nodes with the new build, in some clusters with rollbacks. Until the last node has the new build, an
+/// upgrade must be rejected. Returns the end time (ms), and extends the chaos phase beyond it.
 pub(super) fn roll(rng: &Stream, world: &mut World, changes: &mut Vec<Timed>) -> u64 {
     let founders = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
     let old = &world.brokers[0].config[LEVEL_MAX];

@@ -1,4 +1,4 @@
-//! The liveness phase as data: a fault that lasts until the end of the run, the nodes that it strikes, and its onset.
+//! Describes the liveness phase: a fault that lasts until the end of the run, the nodes that it affects, and when it begins.
 
 use norn_env::sim::Stream;
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ pub struct Liveness {
     pub choice: u64,
 }
 
-/// A fault that can last.
+/// A fault that can be permanent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum LastingFault {

@@ -1,4 +1,5 @@
-//! Worlds whose clients repeat requests, lose responses, or keep a transaction open throughout the faults.
+//! Generates worlds with misbehaving clients, which repeat requests, drop responses, or keep a transaction open throughout the
+//! faults.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ const IMPOLITE_WITH_EPOCHS: f64 = 0.7;
 const IMPOLITE: f64 = 0.35;
 /// The share of the worlds with consumer groups whose members stay.
 const STEADY_GROUPS: f64 = 0.2;
-/// The share of the worlds with groups that also have fickle members.
+/// The share of the worlds with groups that also have misbehaving members.
 const FICKLE_MEMBERS: f64 = 0.4;
 /// The share of the suitable worlds in which a transaction outlasts the faults.
 const LASTING: f64 = 0.4;
@@ -21,7 +22,7 @@ const LASTING: f64 = 0.4;
 const FORGETFUL: [&str; 7] =
     ["unclean-election", "lost-majority", "recreate", "trim", "bit-flip", "segment-loss", "clock-jump"];
 
-/// Draws the manners of a world whose faults and settings are complete.
+/// Generates the clients' misbehaviour for a world whose faults and settings are complete.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     let plan = &tape.clients;
     let has_epochs = plan.transactions.is_some() || plan.groups.is_some() || !plan.share_groups().is_empty();
@@ -49,7 +50,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
 }
 
 impl Tape {
-    /// The manners, with the times that follow from the phases and the faults.
+    /// Returns the clients' misbehaviour, with the times that follow from the phases and the faults.
     pub fn timed_manners(&self) -> Manners {
         let chaos = self.world.phases.chaos();
         // With this setting, any fault may lead to an unclean election.

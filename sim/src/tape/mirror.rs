@@ -18,18 +18,19 @@ pub const CONFIG_DIR: &str = "/etc/mirrors";
 pub const LOGIN_PORT: u16 = 9094;
 pub const PASSWORD: &str = "s3cret-of-the-mirror";
 
-/// The kinds of faults that strike a source. Its `link-` faults strike the links to the brokers that mirror it.
+/// The fault kinds that can be injected into a source. Its `link-` faults affect the links to the brokers that mirror it.
 const SOURCE_KINDS: &str = "kill restart graceful-stop power-loss pause disk-slow disk-stall log-stall write-stall disk-error \
     disk-full disk-replace bit-flip peer-cut peer-slow peer-reset peer-loss link-slow link-loss link-cut link-reset accept-error \
     fail-point clock-jump reassign configure trim recreate unclean-election";
-/// The steps in which a source differs from any cluster. Each source gets some of them beside its sequences.
+/// The fault kinds that matter especially for a source. Each source gets some of them in addition to its sequences.
 const OWN_KINDS: [&str; 7] =
     ["link-cut", "link-cut", "link-slow", "link-reset", "trim", "recreate", "unclean-election"];
 /// The share of sources with three nodes. They cost far more than one node, but only they can diverge.
 const REPLICATED: f64 = 0.35;
 /// The share of replicated sources with faults that lose copied records on purpose.
 const DIVERGING: f64 = 0.65;
-/// The share of those losses that strike a topic without compaction, retention or tiers. Each of these can hide a missed divergence.
+/// The share of those losses that affect a topic without compaction, retention or tiering. Each of these features can hide a
+/// missed divergence.
 const KEEPS_RECORDS: f64 = 0.7;
 /// The share of the sources without a divergence that lose power instead of having sequences. A fetch then outlasts its leader's epoch.
 const FALLS_SILENT: f64 = 0.3;
@@ -53,7 +54,7 @@ pub struct Mirror {
     pub dialect: Dialect,
 }
 
-/// How the source answers the mirror.
+/// The kind of broker that the source imitates in its responses to the mirror.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Dialect {
@@ -65,7 +66,7 @@ pub enum Dialect {
     OldKafka,
 }
 
-/// What happens beside the move of the topics.
+/// The events that occur in addition to the migration of the topics.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Acts {
@@ -79,7 +80,7 @@ pub struct Acts {
     pub has_share_group: bool,
 }
 
-/// A topic of the source, and its way to the mirror.
+/// A topic of the source, and the plan for its migration.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MirroredTopic {
     pub plan: TopicPlan,
@@ -143,14 +144,17 @@ impl Mirror {
         let mut found = self.source_tape(of).contradictions();
         let kinds: BTreeSet<_> = self.faults.iter().map(|timed| timed.fault.kind()).collect();
         found.extend(
-            kinds.iter().filter(|kind| !strikes_source(kind)).map(|kind| format!("{kind} strikes no source")),
+            kinds
+                .iter()
+                .filter(|kind| !strikes_source(kind))
+                .map(|kind| format!("{kind} cannot be injected into a mirror's source")),
         );
         let misnamed =
             self.topics.iter().map(|topic| &topic.plan.name).filter(|name| !name.starts_with(PREFIX));
         found.extend(misnamed.map(|name| format!("the name {name} does not begin with {PREFIX}")));
         if !self.source.iter().all(BrokerNode::is_source) {
             found.push(format!(
-                "the source's brokers do not listen at {} and the next addresses",
+                "the source's brokers must listen on consecutive addresses starting at {}",
                 source_ip(0)
             ));
         }
@@ -235,7 +239,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
             sequence::add_step(rng, &mut source, kind);
         }
     }
-    // Corrupt records excuse a copy that stays behind, so few sources have any.
+    // The checks tolerate a lagging mirror if the source has corrupt records, so few sources have any.
     if rng.chance(0.8) {
         source.faults.retain(|timed| timed.fault.kind() != "bit-flip");
     }
@@ -298,7 +302,7 @@ fn draw_dialect(rng: &Stream, mirror: &mut Mirror) {
     }
 }
 
-/// Gives the world's mirror its acts and its dialect, if it has one.
+/// Generates the additional events and the source's dialect, if the world has a mirror.
 pub(super) fn draw_acts(rng: &Stream, tape: &mut Tape) {
     let Some(mirror) = &mut tape.mirror else { return };
     let end_ms = tape.world.phases.chaos().end;
@@ -439,7 +443,10 @@ mod tests {
             vec![Timed::new(0, Fault::Restart { broker: 3 }), Timed::new(0, Fault::Upgrade)];
         assert_eq!(
             tape.contradictions(),
-            ["mirror: faults[0]: there is no broker 3", "mirror: upgrade strikes no source"]
+            [
+                "mirror: faults[0]: there is no broker 3",
+                "mirror: upgrade cannot be injected into a mirror's source"
+            ]
         );
         tape.remove_mirrored(PREFIX);
         assert!(tape.mirror.is_none() && tape.contradictions().is_empty());

@@ -1,4 +1,5 @@
-//! A run as data: the world, the faults with their times, and the clients. A seed generates it, a run executes it.
+//! A tape describes a run as data: the world, the faults with their times, and the clients. A seed generates a tape, and a run
+//! executes it.
 //!
 //! Each part has its own random stream, so that a change of one part does not affect the others.
 
@@ -86,7 +87,7 @@ pub struct Tape {
     pub reseeds: Vec<Reseed>,
 }
 
-/// A long check of the healed cluster. It does nothing in a world that lacks what it needs.
+/// A long-running check of the cluster after the faults. It does nothing in a world that lacks its prerequisites.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Experiment {
@@ -103,7 +104,7 @@ pub enum Experiment {
 pub struct Reseed {
     /// Virtual time since the start of the run.
     pub at_ms: u64,
-    /// The number of the other choices.
+    /// The number that selects the new random choices.
     pub salt: u64,
 }
 
@@ -217,7 +218,7 @@ impl BrokerNode {
         usize::from(is_needed)..self.dir_count()
     }
 
-    /// Whether the node is one of the voters that found the cluster.
+    /// Returns whether the node is one of the initial voters, which bootstrap the cluster.
     pub fn is_voter(&self) -> bool {
         self.config.get("node.id").is_some_and(|own| self.voters().contains(&own.as_str()))
     }

@@ -26,9 +26,9 @@ impl World {
             "segment-loss" | "log-damage" | "fail-point" | "address-change" => is_cluster,
             "reassign" | "balance" | "throttle" | "unclean-election" => is_cluster,
             "configure" | "trim" | "recreate" | "requests" => true,
-            // What these ask for may be legal by the time at which a changing cluster gets it.
+            // In a changing cluster, these requests may have become legal by the time they arrive.
             "blunder" | "lost-majority" => is_cluster && !self.is_changing() && !self.may_lack_level(),
-            // The copies would need certificates of their own.
+            // The clones would need their own certificates.
             "copies" => is_cluster && self.security.tls.is_none(),
             kind if kind.starts_with(store::PREFIX) || kind == "switch-tier" => self.store.is_some(),
             kind if operator::is_change(kind) => self.is_changing(),
@@ -86,7 +86,7 @@ fn slowdown(rng: &Stream, world: &World) -> u32 {
     factor as u32
 }
 
-/// A mistake that an operator can make at this node.
+/// Generates an operator error that is possible on this node.
 fn mistake(rng: &Stream, node: &BrokerNode) -> Mistake {
     let mut mistakes = Mistake::ALL.to_vec();
     if node.can_lose_metadata() {
@@ -134,7 +134,7 @@ fn peer_fault(kind: &str, rng: &Stream, broker: usize, other: usize, for_ms: u64
     }
 }
 
-/// A fault of a kind that needs no subject. It strikes `broker` or `client` for at most `for_ms`.
+/// Generates a fault of a kind that needs no target partition. It affects `broker` or `client` for at most `for_ms`.
 pub(super) fn fault(
     kind: &str,
     rng: &Stream,
@@ -223,7 +223,8 @@ pub(super) fn fault(
     }
 }
 
-/// A fault that waits for a probe, and strikes at once or within the next few operations of a disk like that of `node`.
+/// Generates a fault that waits for a probe, and is injected at once or within the next few operations of a disk like that of
+/// `node`.
 pub(super) fn at_probe(probe: String, within_ms: u64, rng: &Stream, node: &BrokerNode, for_ms: u64) -> Fault {
     let after_us_max = *rng.pick(&[0, 3 * node.disk.meta_us.end, 2 * node.disk.sync_us.end]);
     let after_us = rng.range(0..after_us_max);

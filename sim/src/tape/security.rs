@@ -1,4 +1,4 @@
-//! What protects the ports of a world. The brokers' settings follow from it when their processes start, so one field turns it off.
+//! The security setup of a world's ports. The brokers' settings are derived from it at each startup, so one field disables it.
 
 use norn_clients::workload::access_plan::AccessPlan;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ impl Security {
 }
 
 impl Tape {
-    /// Whether the world begins without its security, and gets it among the faults.
+    /// Returns whether the world starts without security, and enables it during the chaos phase.
     pub fn is_secured_later(&self) -> bool {
         self.world.security.tls.is_some()
             && self.faults.iter().any(|fault| fault.fault == Fault::SecureCluster)

@@ -1,5 +1,6 @@
-//! Generates the faults of a tape. Independent faults rarely meet in the order that a bug needs. So a seed draws a subject and a short
-//! sequence of steps around it, and repeats that with new timings. Any kind of step may follow any other, for any subject.
+//! Generates the faults of a tape. Independent faults rarely occur in the order that a bug needs. A seed therefore picks a
+//! *subject* (a partition and a node) and a short sequence of faults around it, and repeats that sequence with new timings. Any
+//! kind of step may follow any other, for any subject.
 //!
 //! A seed has one to four sequences of two to five steps. A step hits the subject's node, a leader, a
 //! follower, the controller, a rack, or several nodes. It lasts up to 1.5 s, or in a third of the cases until
@@ -18,7 +19,8 @@ use super::subject::Subject;
 use super::{Tape, Timed};
 use crate::faults::{operator, store, Direction, Fault, Role};
 
-/// The classes of steps with their weights, which are high for those that few subjects or worlds permit. A kind that stands twice is twice as likely.
+/// The classes of steps with their weights, which are high for classes that few subjects or worlds permit. A kind that is listed
+/// twice is twice as likely.
 const CLASSES: [(u64, &str); 11] = [
     (18, "kill kill kill restart graceful-stop reconfigure power-loss power-loss power-loss pause address-change"),
     (13, "disk-slow disk-slow disk-stall log-stall write-stall disk-error disk-full"),
@@ -32,17 +34,18 @@ const CLASSES: [(u64, &str); 11] = [
     (8, "unclean-election unclean-election unclean-election lost-majority lost-majority copies copies"),
     (45, "tls-rotation tls-expiry tls-file-damage tls-stall tls-stranger"),
 ];
-/// What a world with a store has beside those. The faults of the first class delay nothing local, so they also stand among the delays.
-/// The second class holds up a copier or hands its partition over, and the third is for subjects that are tiered.
+/// The additional classes of a world with an object store. The faults of the first class delay no local work, so they also suit
+/// worlds that only have delays. The second class blocks an upload or changes its partition's leader. The third is for tiered
+/// subjects.
 const OF_TIERS: [(u64, &str); 3] = [
     (45, "store-slow store-stall store-error store-error store-corruption store-late-put"),
     (45, "graceful-stop graceful-stop disk-stall disk-stall write-stall write-stall peer-slow pause"),
     (45, "switch-tier switch-tier switch-tier trim trim recreate recreate reassign at-probe at-probe unclean-election lost-majority"),
 ];
-/// The kinds of a world whose faults only delay. A wait cycle turns such a delay into a whole timeout.
+/// The fault kinds of a world whose faults only cause delays. A wait cycle turns such a delay into a full timeout.
 const DELAYS: [(u64, &str); 1] =
     [(1, "disk-slow disk-stall log-stall write-stall peer-slow link-slow fail-point fail-point fail-point")];
-/// The kinds that leave work half done. A crash in their midst finds it.
+/// The fault kinds that leave work half done, so that a crash during them tests its recovery.
 const INTERRUPTED: [&str; 11] = [
     "store-slow",
     "store-late-put",
@@ -56,27 +59,27 @@ const INTERRUPTED: [&str; 11] = [
     "fail-point",
     "pause",
 ];
-/// Most faults are brief, since no time of an outage is judged.
+/// Most faults are brief, because the checks are relaxed during an outage.
 const BRIEF_MS_MAX: u64 = 1_500;
-/// About how long a cluster takes to recover. A calm period follows, in which the whole cluster is judged.
+/// The approximate time that a cluster takes to recover. A quiet period follows, in which the whole cluster is checked strictly.
 pub(super) const RECOVERS_MS: u64 = 1_500;
 /// A storm has one independent fault for this much of the chaos phase. Every second one waits for a probe.
 const STORM_EVERY_MS: u64 = 2_000;
 /// A storm's sequences and faults begin after this share of their drawn delays, so that they overlap.
 const STORM_DELAY_PERCENT: u64 = 40;
 
-/// How hard the faults of a seed are.
+/// The intensity of a seed's faults.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Weather {
     /// The faults only delay.
     Delays,
-    /// The cluster is calm for most of the time, so that a slow recovery shows.
+    /// The cluster is undisturbed for most of the time, so that a slow recovery is detected.
     Showers,
     /// Sequences overlap each other and independent faults, for about a third of the time.
     Storm,
 }
 
-/// The nodes that a step strikes.
+/// The nodes that a step affects.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Target {
     /// The subject's node, in each step and repetition.
@@ -102,9 +105,9 @@ enum Next {
 struct Step {
     kind: &'static str,
     target: Target,
-    /// How often the step strikes in a row, like a link that flaps.
+    /// How many times in a row the fault is injected, like a link that flaps.
     times: u64,
-    /// Whether the fault lasts until a timeout has noticed it.
+    /// Whether the fault lasts until a timeout has detected it.
     outlasts: bool,
     next: Next,
 }
@@ -197,7 +200,7 @@ impl Step {
         steps
     }
 
-    /// How long one strike lasts.
+    /// Returns how long one injection lasts.
     fn lasts_ms(&self, rng: &Stream, tape: &Tape) -> u64 {
         let setting = |name: &str, default_ms| {
             tape.world.brokers[0].config.get(name).and_then(|ms| ms.parse().ok()).unwrap_or(default_ms)
@@ -207,7 +210,7 @@ impl Step {
         let timeout_ms = match self.kind {
             _ if self.times > 1 || self.target == Target::InTurn => return rng.range(50..700),
             "fail-point" => rng.range(500..3_000),
-            // These faults excuse so little that they need not be brief.
+            // These faults relax so few checks that they need not be brief.
             kind if kind.starts_with(store::PREFIX) || kind == "switch-tier" => rng.range(200..4_000),
             _ if !self.outlasts => return lasts_ms(rng) % BRIEF_MS_MAX + 20,
             // The timeout of a session in a group, a transaction or a lock.
@@ -218,7 +221,7 @@ impl Step {
         (timeout_ms + rng.range(300..1_000)).min(tape.world.phases.chaos_ms / 2)
     }
 
-    /// Adds the faults of one strike that begins at `at_ms`, and returns its end.
+    /// Adds the faults of one injection that begins at `at_ms`, and returns its end time.
     fn strike(&self, rng: &Stream, tape: &mut Tape, subject: &Subject, mut at_ms: u64, for_ms: u64) -> u64 {
         let count = tape.world.brokers.len();
         let log = subject.log();
@@ -292,13 +295,13 @@ pub(super) fn add_step(rng: &Stream, tape: &mut Tape, kind: &'static str) {
     }
 }
 
-/// Adds one step of this kind at `at_ms`. It strikes once, and may strike several nodes.
+/// Adds one step of this kind at `at_ms`. It is injected once, and may affect several nodes.
 pub(super) fn add_step_at(rng: &Stream, tape: &mut Tape, subject: &Subject, kind: &'static str, at_ms: u64) {
     let step = Step { times: 1, ..Step::of_kind(kind, rng, tape, subject) };
     play(rng, tape, subject, &[step], at_ms);
 }
 
-/// Adds one strike of this kind at `at_ms`, and returns its end. Only a fault of the store may strike several nodes.
+/// Adds one injection of this kind at `at_ms`, and returns its end time. Only an object store fault may affect several nodes.
 pub(super) fn strike_once(
     rng: &Stream,
     tape: &mut Tape,

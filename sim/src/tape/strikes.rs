@@ -1,5 +1,6 @@
-//! Gives single faults to a tape, beside its sequences. Sequences choose among dozens of kinds, so each is rare, and many of their steps
-//! find a node that is down already. So a seed also enables a few kinds and fail points, and each strikes once.
+//! Adds single faults to a tape, in addition to its sequences. Sequences choose among dozens of kinds, so each kind is rare, and
+//! many of their steps target a node that is already down. A seed therefore also enables a few kinds and fail points, and injects
+//! each once.
 
 use std::ops::Range;
 
@@ -19,7 +20,7 @@ use crate::probes::KNOWN;
 const ENABLED: f64 = 0.025;
 /// The probability that a dense world enables a fail point, or a failed sync after a probe.
 const ENABLED_IF_DENSE: f64 = 0.3;
-/// These kinds take data only from a healthy cluster. They come first, and the sequences meet their repair.
+/// These kinds destroy data only in a healthy cluster. They come first, so that the sequences overlap their repair.
 const FIRST: [&str; 3] = ["disk-restore", "disk-replace", "metadata-damage"];
 /// These kinds need a node that serves, and the files that it has written in some time.
 const LAST: [&str; 2] = ["file-damage", "bad-start"];
@@ -27,14 +28,14 @@ const LAST: [&str; 2] = ["file-damage", "bad-start"];
 const OF_KEYS: [&str; 3] = ["tls-file-damage", "tls-expiry", "tls-rotation"];
 /// These kinds disturb no client, so they also suit a world whose faults only delay.
 const HARMLESS: [&str; 4] = ["tls-file-damage", "tls-rotation", "tls-stall", "tls-stranger"];
-/// The number of subjects among which a strike looks for one that permits it.
+/// The number of subjects that an injection tries until it finds one that permits it.
 const SUBJECTS_TRIED: usize = 8;
 /// How long a fail point waits for the sequences to lead a broker to it.
 const ARMED_MS: Range<u64> = 3_000..9_000;
-/// How long a fail point is armed that brokers pass all the time. Its strikes follow each other, and leave no moment to be judged.
+/// How long a frequently passed fail point is armed. Its triggers follow each other, and leave no time for strict checks.
 const BUSY_ARMED_MS: u64 = 2_000;
 const BUSY_POINTS: [&str; 3] = ["coordinator has a short timeout", "leader resigns", NO_HIGH_WATERMARK];
-/// How the names of the probes end that a write and its sync follow.
+/// The name suffixes of the probes that are followed by a write and its fsync.
 const BEFORE_SYNC: [&str; 2] = ["before it is durable", "before its record"];
 /// The longest stall timeout that the clients' burst at the start of a fault outlasts.
 const SHORT_STALL_TIMEOUT_MS: u64 = 1_000;
@@ -152,8 +153,8 @@ fn arm_fail_points(tape: &mut Tape, weather: Weather, burst_ms: &Range<u64>) {
     }
 }
 
-/// Lets the sync fail that follows an enabled probe. The next process then recovers a complete write that is not durable. A fault at
-/// a random time hardly ever leaves that in a file that is seldom written.
+/// Fails the fsync that follows an enabled probe. The next process then recovers a complete write that is not durable. A fault at
+/// a random time hardly ever causes that in a rarely written file.
 fn arm_sync_errors(tape: &mut Tape, weather: Weather, at_ms: u64) {
     if weather == Weather::Delays || tape.world.is_source() {
         return;

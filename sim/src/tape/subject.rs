@@ -1,4 +1,4 @@
-//! What the steps of a sequence are about: a partition, with the probes, fail points and clients of its feature, and a node.
+//! The target of a fault sequence: a node, and a partition with the probes, fail points and clients of its feature.
 
 use norn_clients::workload::{share_plan, txn_plan, Role, TrimPlan, COMPACTED_TOPIC};
 use norn_core::share_state::SHARE_STATE_TOPIC;
@@ -129,7 +129,7 @@ impl Subject {
         tape.tiers(&self.topic)
     }
 
-    /// Whether the checkers can follow a step of this kind.
+    /// Returns whether the checkers support a step of this kind for this subject.
     pub fn permits(&self, kind: &str, tape: &Tape) -> bool {
         let of_transactions = txn_plan::TOPICS.contains(&self.topic.as_str());
         match kind {
@@ -170,7 +170,8 @@ impl Subject {
         }
     }
 
-    /// Half of the other probes stand before or between the steps of an operation on files, which their names tell.
+    /// Picks a probe. Half of the probes outside the subject's feature lie before or between the steps of a file operation, as
+    /// their names show.
     fn probe(&self, rng: &Stream, tape: &Tape) -> String {
         let parts: &[&str] = match self.feature {
             Feature::Cleaner if rng.chance(OWN) => &["cleaned", "cleaner", "cleaning"],
@@ -218,8 +219,8 @@ impl Subject {
         }
     }
 
-    /// A fault of this kind, or at the fail point with this name. It strikes `broker` for at most `for_ms`, as far as its kind has a
-    /// broker and a duration.
+    /// Generates a fault of this kind, or at the fail point with this name. It affects `broker` for at most `for_ms`, if its kind
+    /// has a broker and a duration.
     pub fn fault(&self, kind: &str, rng: &Stream, tape: &Tape, broker: usize, for_ms: u64) -> Fault {
         let topic = self.topic.clone();
         let partition = self.partition;

@@ -36,7 +36,7 @@ const PARTITIONS_MAX: i32 = 4;
 const LATE_PUTS_MS: u64 = 6_000;
 /// About how long the operator takes to see that a switch has taken effect.
 const CONFIRMED_MS: u64 = 200;
-/// The probability that a world ends with an act.
+/// The probability that a world ends with a disaster recovery scenario.
 const ACT: f64 = 0.5;
 /// The faults of the whole store, each with the probability that a world has it.
 const MISHAPS: [(&str, f64); 3] = [("store-full", 0.22), ("store-false-miss", 0.22), ("store-damage", 1.0)];
@@ -52,12 +52,12 @@ pub struct Store {
     pub has_drill: bool,
     /// Whether the store hangs during the final failovers and the shutdown.
     pub ends_dead: bool,
-    /// What further clusters go through after the shutdown.
+    /// The scenario that additional clusters run after the shutdown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub act: Option<Act>,
 }
 
-/// A mistake of an operator or of the store, with the way out of it.
+/// A scenario with an operator error or a store failure, and the recovery from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, VariantArray)]
 #[serde(rename_all = "kebab-case")]
 pub enum Act {
@@ -87,7 +87,7 @@ impl Tape {
         self.clients.is_tiered(topic) || self.faults.iter().any(is_switched)
     }
 
-    /// Leaves all records on the disks.
+    /// Disables tiered storage, so that all records stay on the disks.
     pub fn remove_tiering(&mut self) {
         self.world.store = None;
         self.liveness.take_if(|phase| phase.fault.is_of_store());
@@ -201,7 +201,7 @@ fn deletes_records(tape: &Tape) -> bool {
     tape.clients.topics.iter().any(|topic| topic.name == TRIMMED_TOPIC && topic.trim == TrimPlan::Records)
 }
 
-/// Switches the trimmed topic's tiering off, mostly for longer than the deletion of its objects is delayed.
+/// Switches the trimmed topic's tiering off, usually for longer than the deletion delay of its objects.
 fn switch_off(rng: &Stream, tape: &mut Tape) {
     if deletes_records(tape) && tape.clients.is_tiered(TRIMMED_TOPIC) && rng.chance(SWITCHED_OFF) {
         let for_ms = DELETE_DELAY_MS_MAX + rng.below(2_000);
@@ -211,7 +211,8 @@ fn switch_off(rng: &Stream, tape: &mut Tape) {
     }
 }
 
-/// Lets each switch of the trimmed topic's tiering meet a deletion, which a short stall of the leader's log keeps in progress.
+/// Makes each switch of the trimmed topic's tiering overlap a DeleteRecords request, which a short stall of the leader's log
+/// keeps in progress.
 fn trim_before_switches(rng: &Stream, tape: &mut Tape) {
     if !deletes_records(tape) {
         return;
@@ -307,7 +308,7 @@ fn broker_settings(rng: &Stream, chaos_ms: u64) -> BTreeMap<String, String> {
         ("internal.remote.log.object.bytes", 1 << rng.range(11..16)),
         ("internal.remote.log.chunk.bytes", 1 << rng.range(8..13)),
         ("internal.remote.log.sweep.interval.ms", rng.range(4_000..10_000)),
-        // Like the default, this grace outlasts each fault after which a former leader may still put an object.
+        // Like the default, this grace period outlasts each fault after which a former leader may still upload an object.
         ("internal.remote.log.deletion.grace.ms", chaos_ms / 2 + LATE_PUTS_MS),
     ];
     let rates =

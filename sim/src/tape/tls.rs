@@ -11,7 +11,7 @@ use crate::faults::Fault;
 
 /// The share of small worlds with TLS that begin without it.
 const SECURED_LATER: f64 = 0.55;
-/// The most founders of a world that gets TLS later. More are not restarted twice in time.
+/// The maximum number of initial nodes in a world that enables TLS later. More nodes cannot be restarted twice in time.
 const FOUNDERS_MAX: usize = 5;
 /// How long a broker may need to read and decode its files.
 const LOADED_WITHIN_MS: u64 = 500;
@@ -80,7 +80,7 @@ pub(super) fn fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_
         }
         "tls-stall" => Fault::TlsStall { broker, at_peer_port, count: rng.range(1..16), for_ms },
         "tls-stranger" => Fault::TlsStranger { broker, at_peer_port, stranger: *rng.pick(&Stranger::ALL) },
-        other => unreachable!("{other} is not drawn on its own"),
+        other => unreachable!("{other} is never generated on its own"),
     }
 }
 

@@ -50,7 +50,7 @@ impl Tape {
         for (i, client) in self.clients.clients.iter().enumerate() {
             let at = format!("clients.clients[{i}]");
             if !numbers.insert(client.number) {
-                found.push(format!("{at}: another client has the number {}", client.number));
+                found.push(format!("{at}: another client already has the number {}", client.number));
             }
             if matches!(client.role, Role::Transactional(_))
                 && self.clients.txn_topics().iter().all(|topic| topic.partitions < 1)
@@ -68,7 +68,7 @@ impl Tape {
         for topic in topics {
             let is_new = names.insert(&topic.name);
             if !is_new {
-                found.push(format!("clients.topics: {} is there twice", topic.name));
+                found.push(format!("clients.topics: {} is listed twice", topic.name));
             }
         }
 
@@ -76,7 +76,7 @@ impl Tape {
         let has_url = |host: &BrokerNode| host.config.get(STORE_URL.0).is_some_and(|url| url == STORE_URL.1);
         if self.world.brokers.iter().any(|host| has_url(host) != has_store) {
             found.push(format!(
-                "world.store goes together with {}={} on all brokers",
+                "world.store requires {}={} on all brokers, and vice versa",
                 STORE_URL.0, STORE_URL.1
             ));
         }
@@ -84,13 +84,13 @@ impl Tape {
             found.push("liveness: world.store is missing".to_owned());
         }
         if self.world.brokers.is_empty() {
-            found.push("world.brokers: there is none".to_owned());
+            found.push("world.brokers: at least one broker is required".to_owned());
         }
         found
     }
 
-    /// The probes and fail points that faults name and this build lacks. Such a fault never strikes. The tape stays valid, since it may
-    /// have been written by another release.
+    /// Returns the probes and fail points that faults name but this build lacks. Such a fault is never injected. The tape stays
+    /// valid, because another release may have written it.
     pub fn unknown_probes(&self) -> BTreeSet<&str> {
         let of_source = self.mirror.iter().flat_map(|mirror| &mirror.faults);
         let named = self.faults.iter().chain(of_source).filter_map(|timed| match &timed.fault {
@@ -167,16 +167,16 @@ impl Tape {
                 _ => false,
             };
             if is_too_small {
-                found.push(format!("{at}: its number is too small"));
+                found.push(format!("{at}: a numeric parameter of the fault is too small"));
             }
             if timed.fault.needs_store() && self.world.store.is_none() {
                 found.push(format!("{at}: world.store is missing"));
             }
             if timed.at_ms < before {
-                found.push(format!("{at}: it is earlier than the previous fault"));
+                found.push(format!("{at}: the fault is earlier than the previous fault"));
             }
             if timed.at_ms >= self.world.phases.chaos_ms {
-                found.push(format!("{at}: it is after the end of chaos"));
+                found.push(format!("{at}: the fault is after the end of the chaos phase"));
             }
             before = timed.at_ms;
         }
@@ -239,11 +239,11 @@ mod tests {
         for what in [
             "faults[0]: there is no broker 7",
             "faults[1]: there is no client 99",
-            "faults[1]: it is earlier than the previous fault",
+            "faults[1]: the fault is earlier than the previous fault",
             "faults[2]: the broker has no data directory 9",
             "faults[3]: there is no partition nope-0",
-            "faults[4]: it is after the end of chaos",
-            "clients.clients[1]: another client has the number 0",
+            "faults[4]: the fault is after the end of the chaos phase",
+            "clients.clients[1]: another client already has the number 0",
             "clients.clients[0]: there is no topic 0",
         ] {
             assert!(problems.iter().any(|line| line == what), "{what} is not in {problems:#?}");

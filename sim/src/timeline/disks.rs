@@ -1,4 +1,4 @@
-//! The use of the disks.
+//! Collects the disk operations for the timeline.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub fn uses(recorded: &[(Duration, Recorded)], lanes: &Lanes) -> Vec<DiskUse> {
             let ended = match ended {
                 DiskEnd::Done => "",
                 DiskEnd::Failed => "failed",
-                DiskEnd::Abandoned => "nobody waited for its end",
+                DiskEnd::Abandoned => "abandoned by its caller",
             };
             let op = format!("{op:?} {path}").to_lowercase();
             Some((lanes.of_node(*node), us(at.saturating_sub(*took)), us(*at), op, ended))

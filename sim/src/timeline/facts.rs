@@ -1,31 +1,31 @@
-//! What clients learned, as text. The checkers judge by the same events.
+//! Formats the clients' observations as text. The checkers examine the same events.
 
 use std::time::Duration;
 
 use norn_clients::check::{Event, Reader, Span};
 use norn_clients::workload::names::with_names;
 
-/// The client that learned something, when, and what. `None` for what no client learned.
+/// Returns the client, the time and the text of an observation. `None` for an event that no client observed.
 pub fn of(event: &Event) -> Option<(u32, Duration, String)> {
-    let asked = |span: &Span| format!(" (asked at {:.6} s)", span.sent.as_secs_f64());
+    let asked = |span: &Span| format!(" (request sent at {:.6} s)", span.sent.as_secs_f64());
     Some(match event {
         Event::Produced { tp, first, count, at, .. } => {
-            (first.client, *at, format!("sends {count} records to {tp}, from {first} on"))
+            (first.client, *at, format!("sends {count} records to {tp}, starting with {first}"))
         }
         Event::Acked { tp, first, count, base, span, .. } => {
             let place = match base {
                 Some(base) => format!("at offsets {base}..{}", base + i64::from(*count)),
-                None => "as known already".to_owned(),
+                None => "as duplicates".to_owned(),
             };
-            let text = format!("{count} records of {tp} are acknowledged {place}, from {first} on");
+            let text = format!("{count} records of {tp} are acknowledged {place}, starting with {first}");
             (first.client, span.done, text + &asked(span))
         }
         Event::Rejected { tp, first, count, error, at } => {
             let error = with_names(&format!("error {error}"));
-            (first.client, *at, format!("{tp} rejects {count} records from {first} on, with {error}"))
+            (first.client, *at, format!("{tp} rejects {count} records starting with {first}: {error}"))
         }
         Event::SequenceRejected { tp, first, error, at, .. } => {
-            (first.client, *at, format!("{tp} rejects the sequence of {first}: {}", with_names(error)))
+            (first.client, *at, format!("{tp} rejects the sequence number of {first}: {}", with_names(error)))
         }
         Event::Read { reader: Reader { client, .. }, tp, position, hw, records, span } => {
             let got = match records.first().zip(records.last()) {
@@ -43,20 +43,22 @@ pub fn of(event: &Event) -> Option<(u32, Duration, String)> {
         Event::OutOfRange { reader, tp, position, span, .. } => {
             (reader.client, span.done, format!("{tp} has no offset {position}{}", asked(span)))
         }
-        Event::BadBytes { reader, tp, offset, detail, span } => {
-            (reader.client, span.done, format!("{tp} has bytes at {offset} that nobody wrote: {detail}"))
-        }
+        Event::BadBytes { reader, tp, offset, detail, span } => (
+            reader.client,
+            span.done,
+            format!("{tp} has bytes at offset {offset} that no producer wrote: {detail}"),
+        ),
         Event::Bounds { client, tp, start, hw, span } => {
             let start = start.map(|start| format!("begins at {start}, ")).unwrap_or_default();
             (*client, span.done, format!("{tp} {start}has the high watermark {hw}{}", asked(span)))
         }
         Event::TimedOut { client, what, span, .. } => {
-            (*client, span.done, format!("gives up on {what}{}", asked(span)))
+            (*client, span.done, format!("times out waiting for {what}{}", asked(span)))
         }
         Event::Late { client, what, allowed, span, .. } => (
             *client,
             span.done,
-            format!("the answer to {what} is late: {allowed:?} were allowed{}", asked(span)),
+            format!("the response to {what} is late: the limit was {allowed:?}{}", asked(span)),
         ),
         Event::Malformed { client, detail, at } => (*client, *at, format!("an invalid response: {detail}")),
         _ => return None,

@@ -50,18 +50,18 @@ const SCRIPT: [&str; 5] = [
     include_str!("page/controls.js"),
 ];
 
-/// Selects a world, and where to write its page.
+/// Selects a scenario, and where to write its report.
 #[derive(Debug, Args)]
 pub struct ReportArgs {
     #[command(flatten)]
     which: Which,
-    /// The page.
+    /// The file to write the HTML report to.
     #[arg(long, short, value_name = "FILE", default_value = "report.html")]
     out: PathBuf,
     /// Stop at this virtual time, in seconds, without running the checkers.
     #[arg(long, value_name = "SECONDS")]
     until: Option<f64>,
-    /// Report a hang after this many seconds of real time without progress of virtual time. 0: never.
+    /// Report a hang if virtual time does not advance for this many seconds of real time. 0 disables the limit.
     #[arg(long, value_name = "SECONDS", default_value_t = STALL_LIMIT_S)]
     stall_limit: u64,
 }
@@ -93,7 +93,10 @@ fn library() -> Result<String> {
     let places: Vec<_> = [std::env::current_exe(), std::env::current_dir()].into_iter().flatten().collect();
     let mut roots = places.iter().flat_map(|place| place.ancestors());
     roots.find_map(|root| fs::read_to_string(root.join(LIBRARY)).ok()).with_context(|| {
-        format!("a page needs {LIBRARY}: in Norn's source tree, run `make chart` (needs npm), and then this command")
+        format!(
+            "the report needs {LIBRARY}: run `make chart` (needs npm) in Norn's source tree, and then \
+             repeat this command"
+        )
     })
 }
 
@@ -113,7 +116,7 @@ fn page(report: &Report, line: String, library: &str) -> String {
         .replacen("{{title}}", &format!("seed {}: {}", report.seed, report.verdict), 1)
 }
 
-/// What the page's script gets.
+/// The data that the page's script receives.
 #[derive(Serialize)]
 struct Data<'a> {
     line: String,
@@ -125,7 +128,7 @@ struct Data<'a> {
     timeline: Option<&'a Timeline>,
 }
 
-/// What happened in a run. Times are virtual, in microseconds. Lanes are indexes of `lanes`.
+/// The events of a run. Times are virtual, in microseconds. A lane is a node's row in the chart, given as an index into `lanes`.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Timeline {
     end: u64,
@@ -133,7 +136,7 @@ pub struct Timeline {
     lanes: Vec<String>,
     phases: Vec<(u64, String)>,
     faults: Vec<FaultShown>,
-    /// The brokers that the check `failover` takes away, after the faults of the tape.
+    /// The brokers that the check `failover` takes down, after the faults of the tape.
     losses: Vec<FaultShown>,
     requests: Vec<RequestShown>,
     lines: Vec<Line>,
@@ -159,12 +162,12 @@ type RequestShown = (usize, u64, u64, String, String, Option<usize>);
 /// A time, the lane, the level (`FACT` for what a client learned), the module, and the text.
 type Line = (u64, usize, &'static str, String, String);
 
-/// What a run was recorded with.
+/// The recorded data of a run.
 pub struct Recording<'a> {
     pub world: &'a World,
     pub lines: Vec<LogLine>,
     pub faults: &'a FaultLog,
-    /// What the clients learned, with times from `history_began` on.
+    /// The clients' observations, with times from `history_began` on.
     pub history: &'a [Event],
     pub history_began: Duration,
 }

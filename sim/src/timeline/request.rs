@@ -1,4 +1,4 @@
-//! One request of a client on its way through the nodes.
+//! Follows one client request through the nodes.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,8 @@ impl Timeline {
     /// The events from the send of a request to its end, in lines that begin with their times. The request is the one of the node
     /// `client` that is under way at `at_us`, and was sent nearest to it. `None` if there is none.
     ///
-    /// Brokers do not log which request they work for. So the lines have all that the asked broker does meanwhile, and what the other
-    /// brokers do with the logs that it appends to.
+    /// Brokers do not log which request they are working on. The lines therefore include everything that the receiving broker
+    /// does meanwhile, and what the other brokers do with the logs that it appends to.
     pub fn request(&self, client: &str, at_us: u64) -> Option<Vec<String>> {
         let own = self.lanes.iter().position(|lane| lane == client)?;
         let under_way = self.requests.iter().filter(|(lane, sent, done, ..)| {

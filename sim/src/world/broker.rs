@@ -40,7 +40,7 @@ enum Process {
 pub struct Exit {
     pub broker: usize,
     pub incarnation: u64,
-    /// Whether the process had finished its start.
+    /// Whether the process had completed its startup.
     pub served: bool,
     pub at: Duration,
     /// The process's error; `None` after a clean shutdown.
@@ -66,7 +66,7 @@ struct State {
     /// The number of the current process, from 1.
     incarnation: u64,
     trigger: Option<ShutdownTrigger>,
-    /// Access to the process's state, after its start.
+    /// Access to the process's state, once it has started.
     monitor: Option<Monitor>,
     told_to_stop: bool,
     /// Whether the process has started completely.
@@ -107,7 +107,7 @@ pub struct BrokerHost {
 
 /// The broker rejects the tape's configuration.
 #[derive(Debug, thiserror::Error)]
-#[error("the broker's settings are rejected: {0}")]
+#[error("the broker's settings are invalid: {0}")]
 pub struct ConfigRejected(String);
 
 /// Whether a broker accepts these settings, or why not.
@@ -311,7 +311,7 @@ impl BrokerHost {
         });
     }
 
-    /// Notes that the disk is full: from here the process may end on its own.
+    /// Records that the disk is full. From now on the process may exit on its own.
     pub fn disk_is_full(&self) {
         self.with(|state| {
             state.full += 1;
@@ -372,7 +372,7 @@ impl BrokerHost {
 
     /// The configuration of a process that starts now.
     pub fn config(&self) -> norn_broker::config::Config {
-        process::config(&self.secured_settings()).expect("the broker has started with these")
+        process::config(&self.secured_settings()).expect("the broker has already started with these settings")
     }
 
     /// A setting of the next process.
@@ -457,7 +457,8 @@ impl BrokerHost {
         self.with(|state| state.restarts.clone())
     }
 
-    /// When the next process after `at` had started completely, or else when the node was removed; `Duration::MAX` if neither was.
+    /// Returns when the next process after `at` completed its startup, or else when the node was removed. `Duration::MAX` if
+    /// neither happened.
     pub fn served_since(&self, at: Duration) -> Duration {
         let start = self.with(|state| state.starts.iter().copied().find(|start| *start >= at));
         start.or(self.with(|state| state.removed_at)).map_or(Duration::MAX, |since| since.max(at))

@@ -1,7 +1,8 @@
-//! The final checks of a cluster that changes. The changes of a tape meet faults, which excuse a slow one. These meet none.
+//! The final checks of a cluster whose membership changes. The changes in a tape overlap faults, so slowness is tolerated there.
+//! These checks run without faults.
 //!
-//! - `throttle`: a tiny rate slows a move, and no replica that is in sync (KAFKA-4313). The move is then cancelled, and `disk-equal`
-//!   looks for its files (KAFKA-13972).
+//! - `throttle`: a very low rate slows a reassignment, but no in-sync replica (KAFKA-4313). The reassignment is then cancelled,
+//!   and `disk-equal` looks for leftover files (KAFKA-13972).
 //! - `changes-end`: while a broker is down, its partition moves, and another node joins and leaves (KAFKA-19975).
 //! - `removal-lasts`: the removed nodes are started with their data, and do not serve.
 
@@ -109,14 +110,17 @@ impl Moved {
         for _ in 0..BATCHES {
             let acked = self.tools.produce(self.name, BATCH_BYTES);
             if clock::timeout_at(clock::now() + ACKED_WITHIN, acked).await.is_err() {
-                return Err(format!("a throttle delays an acknowledgement by more than {ACKED_WITHIN:?}"));
+                return Err(format!(
+                    "a reassignment throttle delayed an acknowledgement by more than {ACKED_WITHIN:?}"
+                ));
             }
             clock::sleep(KNOWN_WITHIN / 4).await;
             let isr =
                 self.partition().map(|partition| partition.isr.iter().map(|node| node.0).collect::<Vec<_>>());
             if isr.as_deref() != Some(&nodes[..2]) {
                 return Err(format!(
-                    "the ISR is {isr:?} while node {} is added at {BYTES_PER_S} bytes a second",
+                    "unexpected ISR {isr:?} while node {} is being added with a throttle of \
+                     {BYTES_PER_S} bytes per second",
                     nodes[2]
                 ));
             }
@@ -160,7 +164,7 @@ async fn run(
 ) -> Option<Finding> {
     let in_time = async move { clock::timeout_at(clock::now() + LASTS_MAX, script).await };
     let ended = on_host(checker, number, in_time).await?;
-    let overdue = |_| Err(format!("a move or a removal does not end within {LASTS_MAX:?}"));
+    let overdue = |_| Err(format!("a reassignment or a node removal did not finish within {LASTS_MAX:?}"));
     Some(Finding::new(checker, ended.unwrap_or_else(overdue).err()?))
 }
 
@@ -202,5 +206,8 @@ pub async fn check_returns(hosts: &[BrokerHost], troubles: &TroubleLog) -> Optio
     for host in &removed {
         host.set_presence(Presence::Removed);
     }
-    Some(Finding::new("removal-lasts", format!("{} serves after its removal", serving?)))
+    Some(Finding::new(
+        "removal-lasts",
+        format!("{} served clients after it was removed from the cluster", serving?),
+    ))
 }

@@ -76,7 +76,7 @@ pub async fn drive(workload: Workload, manners: Manners, brokers: Arc<Vec<Broker
     gauges::record(&plan, &brokers, &history, &mut former_files);
 }
 
-/// Runs a client outside the plan on a host that no fault strikes. `number` distinguishes the addresses of such hosts.
+/// Runs a client that is not in the plan, on a host without faults. `number` distinguishes the addresses of such hosts.
 pub async fn on_host<T: Send + 'static>(
     name: &'static str,
     number: u8,
@@ -112,7 +112,9 @@ pub async fn run_scenarios(Workload { plan, bootstrap, .. }: Workload) -> Option
     let all = async move {
         for scenario in &plan.scenarios {
             let wrong = clock::timeout_at(deadline, scenario.run(plan.seed, bootstrap.clone())).await;
-            if let Some(detail) = wrong.unwrap_or_else(|_| Some(format!("{scenario:?} does not end"))) {
+            if let Some(detail) =
+                wrong.unwrap_or_else(|_| Some(format!("the scenario {scenario:?} did not finish")))
+            {
                 return Some(Finding::new("conformance", detail));
             }
         }
@@ -126,7 +128,7 @@ async fn record_unfinished_clients(plan: &Plan, finished: &FinishedClients, hist
     let left = plan.clients.iter().filter(|client| !finished.lock().contains(&client.number));
     let open: Vec<_> = left
         .map(|client| {
-            history.begin(client.number as u32, format!("end the work of a client ({:?})", client.role))
+            history.begin(client.number as u32, format!("finish a client's workload ({:?})", client.role))
         })
         .collect();
     history.record_overdue(waits::lines().await);

@@ -20,7 +20,7 @@ use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
 
-/// What the clients know of one partition.
+/// The clients' observations of one partition.
 #[derive(Default)]
 struct Observed {
     /// The log start of the final read.
@@ -96,7 +96,7 @@ fn judge(
         let key = one.keys().chain(other.keys()).find(|key| one.get(*key) != other.get(*key))?;
         let [one, other] = [one, other]
             .map(|values| values.get(key).map_or("none".to_owned(), |at| format!("the one at offset {at}")));
-        Some(format!("the last value of key {key:?} is {one} on {first}, and {other} on {second}"))
+        Some(format!("the last value of key {key:?} is {one} on {first}, but {other} on {second}"))
     });
     if let Some(detail) = different {
         return Some(Finding::new("compaction", detail));
@@ -164,13 +164,17 @@ fn forgotten_producer(log: &StoredLog, observed: &Observed, start: i64) -> Optio
         let offset = offset.filter(|offset| *offset >= start)?;
         let is_kept =
             log.batches.iter().any(|(header, _)| header.base_offset.0 == offset && header.producer_id.0 >= 0);
-        (!is_kept)
-            .then(|| format!("the last batch of its producer, {first} at offset {offset}, has no sequence"))
+        (!is_kept).then(|| {
+            format!(
+                "a producer's last batch, {first} at offset {offset}, is no longer stored with its \
+                 sequence number"
+            )
+        })
     })
 }
 
-/// A record that the cleaner should have removed, if the topic's settings leave it no choice. All replicas have closed segments for the
-/// offsets `everywhere`.
+/// Describes a record that the cleaner should have removed, if the topic's settings require that. All replicas have closed
+/// segments for the offsets `everywhere`.
 fn unfinished(
     plan: &TopicPlan,
     log: &StoredLog,
@@ -194,11 +198,13 @@ fn unfinished(
     for (offset, record) in closed {
         // The last record of a log stays, so that consumers reach its end.
         if expires && record.value.is_none() && everywhere.contains(&offset) && offset + 1 < log.end {
-            return Some(format!("the tombstone at offset {offset} stays"));
+            return Some(format!("the tombstone at offset {offset} was not removed"));
         }
         let is_first_of_key = keys.insert(record.key);
         if !is_first_of_key {
-            return Some(format!("the record at offset {offset} has not replaced the one before it"));
+            return Some(format!(
+                "the record at offset {offset} did not replace the earlier record with the same key"
+            ));
         }
     }
     None

@@ -1,4 +1,5 @@
-//! What one degraded node of three costs: a peer that is dead, slow or behind a black hole, and a disk that is a hundred times slower.
+//! Measures the effect of one degraded node out of three: a peer that is dead, slow or unreachable, or a disk that is a hundred
+//! times slower.
 //!
 //! The world is fixed and has little jitter, since these tests compare latencies. With much jitter a quorum of two is slower than the
 //! faster two of three, whatever the brokers do.
@@ -89,7 +90,7 @@ fn broker(index: usize, settings: &[(&str, &str)]) -> BrokerHost {
     BrokerHost::build(index, spec).unwrap()
 }
 
-/// Clients take turns: otherwise a p99 would tell how often their requests meet at a disk.
+/// Clients take turns. Otherwise the p99 would measure how often their requests collide at a disk.
 async fn await_turn(turn: u64) {
     let since_ms = (world().elapsed().as_millis() as u64 - turn * PERIOD_MS / TURNS) % PERIOD_MS;
     clock::sleep(Duration::from_millis(PERIOD_MS - since_ms)).await;
@@ -192,7 +193,7 @@ impl World {
     }
 }
 
-/// Compares a healthy cluster with one in which `strike` has met the third broker, and each link from and to it.
+/// Compares a healthy cluster with one in which `strike` was applied to the third broker, and to each link from and to it.
 fn costs_the_others_nothing(strike: fn(&BrokerHost, (u64, u64))) {
     in_world(&[], move |world| async move {
         let World { controller, second, third, .. } = world;

@@ -1,5 +1,5 @@
-//! When a run ends. After a failure each later phase may last until its time limit, which is many times the length of a passing run.
-//! `shrink` needs only the first finding of its hundreds of runs.
+//! Decides when a run ends. After a failure, each later phase may last until its time limit, which is many times the length of a
+//! passing run. `shrink` needs only the first finding of its hundreds of runs.
 
 use std::future::Future;
 use std::time::Duration;

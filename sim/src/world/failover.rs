@@ -1,11 +1,13 @@
-//! `failover`: a healthy cluster loses a broker, and producers and administrators go on without it in time.
+//! `failover`: after a healthy cluster loses a broker, producers and admin clients resume within a time limit.
 //!
-//! Many worlds with three or more brokers end with this, after all other checks, while a client produces to each partition: a process is
-//! killed, stopped or suspended, or its disks hang, or it returns at once with an empty disk, or all brokers lose power and one of them
-//! does not return. Nothing else bounds the time without an acknowledgement: a cluster that notices a dead process only by a timeout heals too.
+//! Many worlds with three or more brokers run this check last, while a client produces to each partition. A process is killed,
+//! stopped or suspended, or its disks hang, or it restarts at once with an empty disk, or all brokers lose power and one does not
+//! return. No other check bounds the time without an acknowledgement, because a cluster that detects a dead process only by a
+//! timeout also recovers eventually.
 //!
-//! While a process that was killed or stopped is down, a topic must be created, grown and filled. The process is then started again, and
-//! must return to its ISRs while clients produce. The other phases let it wait for the end of the load.
+//! While a killed or stopped process is down, clients must be able to create a topic, add partitions and produce to it. The
+//! process is then restarted, and must rejoin its ISRs while clients produce. In the other phases it could wait for the load to
+//! end.
 //!
 //! For a process that has exited, the time limit follows from the world's disks and network. It is at most
 //! one second, or two for a controller on hard disks. In half of the kills, the process's last frame reaches
@@ -36,7 +38,7 @@ use crate::report::Finding;
 use crate::run::{logs, waits};
 use crate::tape::Tape;
 
-/// The fewest voters that can do without one of them.
+/// The smallest number of voters that tolerates the loss of one.
 const VOTERS_MIN: usize = 3;
 /// How long the producers run before the loss.
 const WHOLE_FOR: Duration = Duration::from_millis(500);
@@ -44,7 +46,7 @@ const WHOLE_FOR: Duration = Duration::from_millis(500);
 const NOTICED_WITHIN: Duration = Duration::from_millis(150);
 /// The probability that the last frame of a killed process arrives after the end of its other connections.
 const LATE_FRAME: f64 = 0.5;
-/// How much later the controller may then be sure of the end: it pauses, and dials once more.
+/// How much later the controller may then be sure that the process has ended: it backs off, and reconnects once more.
 const LATE_FRAME_DELAY: Duration = Duration::from_millis(150);
 /// How many of the world's slowest responses a failover may take in addition: an election, and the request that is repeated.
 const RESPONSES: u32 = 2;
@@ -54,7 +56,7 @@ const GAP_MAX: Duration = Duration::from_millis(1_000);
 /// The longest gap when a process loses power and its successor starts at once. That ends the session before its timeout.
 const SUCCEEDED_GAP_MAX: Duration = Duration::from_secs(7);
 const SUCCEEDED_GAP_WITH_HARD_DISKS_MAX: Duration = Duration::from_secs(14);
-/// How long clients may need to find the new leaders once a suspended process counts as silent: two unanswered requests.
+/// How long clients may need to find the new leaders once a suspended process counts as unresponsive: two unanswered requests.
 const SUSPENDED_GAP_MARGIN: Duration = Duration::from_secs(5);
 /// How long a partition may be without an acknowledgement when the disks of the controller hang. Its next write to the metadata log may
 /// come only after 9 s, when followers have left an ISR. The log waits for the disk for 10 s, then its quorum elects another
@@ -90,11 +92,11 @@ enum Loss {
     Killed,
     Stopped,
     Suspended,
-    /// The disks do nothing any more.
+    /// The disks hang.
     Hung,
     /// The broker loses power, and returns with one empty disk while it is still in every ISR.
     Wiped,
-    /// All brokers lose power, and only this one stays without.
+    /// All brokers lose power, and all but this one regain it.
     LeftDark,
 }
 
@@ -132,8 +134,8 @@ impl Loss {
     }
 }
 
-/// Loses one of the brokers, and reports if clients were without an acknowledgement for too long. If they do not go on at all, `waits`
-/// gets the wait-for report.
+/// Takes down one broker, and reports if clients waited too long for an acknowledgement. If they never resume, `waits` gets the
+/// wait-for report.
 pub async fn check(
     tape: &Tape,
     hosts: &[BrokerHost],
@@ -192,7 +194,10 @@ pub async fn check(
 
     // After an outage the only broker of a rack may still be fenced.
     if !had_outage && metadata_logs::is_in_one_rack(brokers, failover::TOPIC).await {
-        return vec![Finding::new("failover", "all replicas of a new partition are in one of two racks")];
+        return vec![Finding::new(
+            "failover",
+            "all replicas of a new partition are in the same rack, although there are two racks",
+        )];
     }
 
     let when = occasion(lost, loss, lost_at);
@@ -211,12 +216,12 @@ pub async fn check(
         Some((gap_max, Ok(Some(true)))) => {
             format!("{partition}: no acknowledgement for {gap:?} {when}; the limit is {gap_max:?}")
         }
-        _ => format!("{partition}: clients do not go on within {LASTS_MAX:?} {when}"),
+        _ => format!("{partition}: clients did not resume within {LASTS_MAX:?} {when}"),
     };
     vec![Finding::new("failover", detail)]
 }
 
-/// Lets the controller hear once more from the process that ends next.
+/// Delays the last frame from the next process that ends, so that the controller receives it late.
 fn delay_last_frame(brokers: &[BrokerHost]) {
     for controller in brokers.iter().filter(|host| host.is_controller()) {
         probes::add_fail_rule(FailRule {
@@ -230,7 +235,8 @@ fn delay_last_frame(brokers: &[BrokerHost]) {
     }
 }
 
-/// Whether the cluster has enough brokers and voters. The defaults of one that began with two brokers promise less.
+/// Returns whether the cluster has enough brokers and voters to lose one. The defaults of a cluster that began with two brokers
+/// guarantee less.
 fn can_lose_one(tape: &Tape, brokers: usize, fault_log: &FaultLog) -> bool {
     let needed = failover::REPLICATION_FACTOR;
     let has_replicas =
@@ -276,14 +282,20 @@ async fn go_on(
         let down = Down { node: lost.node().0, was_stopped: loss == Loss::Stopped };
         let work = node_down::administer(seed, others.collect(), down);
         let done = in_time(on_host("node-down", 20, work), waits).await.flatten();
-        let overdue = || Err(format!("no topic is created, grown and filled within {LASTS_MAX:?}"));
+        let overdue = || {
+            Err(format!(
+                "creating a topic, adding partitions and producing to it did not finish within {LASTS_MAX:?}"
+            ))
+        };
         done.unwrap_or_else(overdue).map_err(failed)?;
     }
     if let Some(finding) = changes::check_without(seed, hosts, &fault_log.newest, lost).await {
         return Err(finding);
     }
     let back = in_time(bring_back(seed, &brokers, lost), waits).await;
-    back.ok_or_else(|| failed(format!("a restarted broker is not in sync within {LASTS_MAX:?} under load")))
+    back.ok_or_else(|| {
+        failed(format!("a restarted broker did not rejoin the ISRs within {LASTS_MAX:?} under load"))
+    })
 }
 
 /// Starts a node again, and waits until it serves and is in the ISRs of the producers' topic and of the one created without it.
@@ -298,7 +310,7 @@ async fn bring_back(seed: u64, brokers: &[BrokerHost], lost: &BrokerHost) {
     }
 }
 
-/// Lets a broker that is suspended or hung go on, so that it can be stopped.
+/// Resumes a suspended or hung broker, so that it can be stopped.
 fn release(broker: &BrokerHost, loss: Loss) {
     match loss {
         Loss::Suspended => Handle::current().resume(broker.id),
@@ -307,13 +319,13 @@ fn release(broker: &BrokerHost, loss: Loss) {
     }
 }
 
-/// The end of a finding. The page of the run opens with the two times in view.
+/// Returns the last part of a finding's message. The HTML report opens with its two times in view.
 fn occasion(lost: &BrokerHost, loss: Loss, lost_at: Option<Duration>) -> String {
     let broker = lost.name();
     let now_s = norn_env::sim::world().elapsed().as_secs_f64();
     match lost_at.map(|at| at.as_secs_f64()) {
         Some(at_s) => format!("when {broker} was {loss:?} at {at_s:.3} s (checked at {now_s:.3} s)"),
-        None => format!("even before {broker} is {loss:?} (checked at {now_s:.3} s)"),
+        None => format!("even before {broker} was {loss:?} (checked at {now_s:.3} s)"),
     }
 }
 
@@ -343,8 +355,8 @@ fn without_vote(brokers: &[BrokerHost], fault_log: &FaultLog) -> Option<usize> {
     })
 }
 
-/// Parts the broker from the others for some time, with or without a reset of its connections, and returns some time later. It must not
-/// be fenced while its session lasts.
+/// Isolates the broker for some time, with or without resetting its connections, and returns some time later. The broker must not
+/// be fenced before its session times out.
 async fn part(brokers: &[BrokerHost], index: usize, rng: &Stream, latency: Duration) -> Option<Finding> {
     let outage = Duration::from_millis(rng.range(OUTAGE_FOR_MS));
     let resets = rng.chance(0.5);
@@ -370,8 +382,10 @@ async fn part(brokers: &[BrokerHost], index: usize, rng: &Stream, latency: Durat
     }
     clock::sleep(OUTAGE_AGO).await;
 
-    let detail =
-        format!("a broker is fenced after {outage:?} without network, and a session lasts {session:?}");
+    let detail = format!(
+        "a broker was fenced after only {outage:?} without network, although the session timeout is \
+             {session:?}"
+    );
     is_early.then(|| Finding::new("stable", detail))
 }
 

@@ -1,4 +1,4 @@
-//! Waits until tables of pending work have been empty. Brokers show their tables with `norn_env::pending::PendingWork`.
+//! Waits until each table of pending work has been empty once. Brokers expose their tables with `norn_env::pending::PendingWork`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use norn_env::clock;
 use norn_env::sim::pending::{self, Table};
 
-/// The tables that were not empty at any look so far. Periodic work fills a table only for moments.
+/// The tables that were not empty in any sample so far. Periodic work fills a table only briefly.
 pub(super) struct Busy(BTreeMap<Table, usize>);
 
 impl Busy {

@@ -37,7 +37,7 @@ struct StoredLog {
     without_vote: Vec<u64>,
 }
 
-/// Waits until all logs agree, and reports what differs. What contradicts Raft's promises is reported at once.
+/// Waits until all logs agree, and reports the remaining differences. A violation of Raft's safety is reported at once.
 pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Finding> {
     if brokers.len() < 2 {
         return vec![];
@@ -75,9 +75,9 @@ fn other_members(hosts: &[BrokerHost], index: usize) -> impl Iterator<Item = &Br
     hosts.iter().filter(move |host| host.index != index && host.is_member())
 }
 
-/// Whether the others can do without what the broker has on its disks: their metadata logs list it in no ISR, so that no
-/// replica there may be the last one with all records, and all of them vote that should. False if one of them cannot be read: it may
-/// have the newest entries.
+/// Returns whether the cluster can afford to lose the broker's disks. The other nodes' metadata logs must list it in no ISR, so
+/// that it cannot have the last complete replica, and all configured voters among them must have their votes. Returns false if
+/// one of the logs cannot be read, because it may have the newest entries.
 ///
 /// The broker may be in an ELR only if the controller `learns_of_loss`, as it does from the new id of a data directory. Under
 /// `flush.mode=async` not even then: if the others lose power first, the controller counts on this replica alone.
@@ -138,7 +138,7 @@ pub async fn others_vote(brokers: &[BrokerHost], broker: usize) -> bool {
             return false;
         }
     }
-    // Another fault may have stopped one of them meanwhile, to harm its log too.
+    // Another fault may have stopped one of them meanwhile, to corrupt its log too.
     !before.contains(&None) && processes() == before
 }
 
@@ -213,12 +213,13 @@ async fn read_stored<T: Send + 'static>(
     let reading = node.spawn(async move {
         let disk = Disk::open(Path::new(&dir)).map_err(|error| error.to_string())?;
         let stored = StoredMetadata::read(&disk).await.map_err(|error| error.to_string())?;
-        evaluate(stored.ok_or("there is none")?)
+        evaluate(stored.ok_or("the node has no stored metadata")?)
     });
-    reading.await.unwrap_or_else(|_| Err("its node has ended".to_owned()))
+    reading.await.unwrap_or_else(|_| Err("the node stopped during the read".to_owned()))
 }
 
-/// Two logs that Raft rules out: a term has one leader, which writes one entry at an index, and what is committed stays.
+/// Describes two logs that violate Raft: a term has one leader, which writes one entry per index, and committed entries never
+/// change.
 fn contradiction(logs: &[StoredLog]) -> Option<String> {
     pairs(logs).find_map(|(one, other)| {
         let both = one.entries.values().filter_map(|entry| Some((entry, other.entries.get(&entry.index)?)));
@@ -227,18 +228,18 @@ fn contradiction(logs: &[StoredLog]) -> Option<String> {
             both.filter(|(here, there)| (here.term, &here.records) != (there.term, &there.records));
         let (here, there) =
             differing.find(|(here, there)| here.term == there.term || here.index <= committed)?;
-        Some(format!("{} and {} have {here:?} and {there:?}", one.broker, other.broker))
+        Some(format!("{} and {} have conflicting entries: {here:?} and {there:?}", one.broker, other.broker))
     })
 }
 
-/// Logs that do not end alike, or metadata that differ.
+/// Describes logs that end at different indexes, or yield different metadata.
 fn difference(logs: &[StoredLog]) -> Option<String> {
     let (one, other) =
         pairs(logs).find(|(one, other)| (one.last, one.digest) != (other.last, other.digest))?;
     let [one, other] = [one, other].map(|StoredLog { broker, last, digest, .. }| {
-        format!("those of {broker} after entry {last} have checksum {digest:08x}")
+        format!("{broker} has checksum {digest:08x} after entry {last}")
     });
-    Some(format!("the metadata differ: {one}, {other}"))
+    Some(format!("the metadata differs between nodes: {one}, {other}"))
 }
 
 fn partitions_out_of_sync(image: &Image) -> Vec<(TopicName, i32)> {
@@ -250,18 +251,19 @@ fn partitions_out_of_sync(image: &Image) -> Vec<(TopicName, i32)> {
     image.topics().flat_map(of_topic).collect()
 }
 
-/// A partition that nothing excuses. Where a bit was flipped, nobody may have records that another replica needs.
+/// Describes an under-replicated partition that no fault explains. After a bit flip, no replica may have the records that another
+/// one needs.
 fn under_replicated(logs: &[StoredLog], fault_log: &FaultLog) -> Option<String> {
     let lacking = logs.first()?.under_replicated.iter();
     let mut found = lacking.filter(|(topic, index)| !fault_log.has_flipped(topic, *index));
     let (topic, index) = found.next()?;
     let others = found.count();
-    Some(format!("not all replicas of {topic}-{index} are in sync, nor of {others} other partitions"))
+    Some(format!("{topic}-{index} and {others} other partitions are still under-replicated"))
 }
 
 fn without_vote(logs: &[StoredLog]) -> Option<String> {
     let node = logs.iter().find_map(|log| log.without_vote.first())?;
-    Some(format!("node {node} has a new disk, and its former one still has the vote"))
+    Some(format!("node {node} has a new disk, but the vote still belongs to its old disk"))
 }
 
 #[cfg(test)]

@@ -83,7 +83,7 @@ pub struct Outcome {
     /// Empty if no check failed.
     pub findings: Vec<Finding>,
     pub fault_log: FaultLog,
-    /// What the checkers knew beside the history.
+    /// The context that the checkers had in addition to the history.
     pub context: CheckContext,
     pub stats: Stats,
     /// `None` for a single broker.
@@ -125,7 +125,7 @@ pub async fn execute(
     let mut outcome = ending.run(run, &invariants, &fault_log).await;
     drop(managers);
 
-    // A broken invariant is nearer to the cause than what clients have seen of it.
+    // A broken invariant is closer to the cause than its effects on clients.
     let mut findings = invariants.findings();
     for finding in outcome.findings.iter().chain(&log().findings) {
         if !findings.contains(finding) {
@@ -161,7 +161,8 @@ fn start_cluster(
     Ok((brokers, invariants))
 }
 
-/// Adds an observer of these hosts, and unless they are the source of a mirror, of the simulator. Copies of nodes show a cluster of their own.
+/// Adds an observer of these hosts, and of the simulator unless the hosts are a mirror's source. Clones of nodes are not
+/// observed, because they form a separate cluster.
 pub fn observe(hosts: &[BrokerHost], observer: impl Fn(&dyn Any) + Send + Sync + 'static) {
     let first = hosts.first().filter(|host| host.spec.is_source()).map_or(0, |host| host.key);
     let last = hosts.iter().map(|host| host.key).max().unwrap_or_default();
@@ -217,7 +218,8 @@ async fn run_phases(
     let bound = clock::now() + ms(phases.heal_ms_max);
     if clock::timeout_at(bound, &mut drive).await.is_err() {
         waits = waits::lines().await;
-        let detail = format!("clients did not end within {} s after the faults", phases.heal_ms_max / 1000);
+        let detail =
+            format!("clients did not finish within {} s after the faults ended", phases.heal_ms_max / 1000);
         findings.push(Finding::new("liveness", detail));
     }
     findings.extend(changes.await);
@@ -242,7 +244,7 @@ async fn run_phases(
     conclude(tape, &brokers, &history, began, so_far, ending, &injector).await
 }
 
-/// Starts the operator, if the tape has changes. The future ends with those that the cluster has not completed.
+/// Starts the operator, if the tape has operator actions. The future returns findings for the actions that did not complete.
 fn start_operator(
     tape: &Tape,
     injector: &FaultInjector,
@@ -266,7 +268,7 @@ async fn read_back(workload: &Workload, ms_max: u64, waits: &mut Vec<String>) ->
     if waits.is_empty() {
         *waits = waits::lines().await;
     }
-    Some(Finding::new("liveness", format!("the read-back did not end within {} s", ms_max / 1000)))
+    Some(Finding::new("liveness", format!("the final read did not finish within {} s", ms_max / 1000)))
 }
 
 /// Whether neither the faults nor the checkers have a finding so far.
@@ -304,7 +306,7 @@ async fn conclude(
         findings.extend(liveness::check(tape, brokers, injector, &mut waits).await);
     }
     if tape.liveness.is_some() {
-        // The lasting fault explains errors. It is no fault of the healthy nodes, whose shutdown is checked as without it.
+        // The permanent fault explains errors. It does not affect the healthy nodes, whose shutdown is checked as usual.
         fault_log = FaultLog { applied: fault_log.applied, ..injector.fault_log() };
     }
     if !ending.at_first_finding || findings.is_empty() {
@@ -416,7 +418,7 @@ async fn stop_brokers(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Findi
     findings
 }
 
-/// What [`CheckContext::transfer_of_mib_max`] is in this world: each window of a connection takes a round trip.
+/// Computes [`CheckContext::transfer_of_mib_max`] for this world: each window of a connection takes a round trip.
 fn transfer_of_mib_max(tape: &Tape) -> Duration {
     const MIB: u64 = 1 << 20;
     let net = &tape.world.net;
@@ -424,7 +426,7 @@ fn transfer_of_mib_max(tape: &Tape) -> Duration {
     sending + 2 * net.latency.end * (MIB / net.window.start.max(1)) as u32
 }
 
-/// What [`CheckContext::clock_max_ms`] is for a history that `began` at this virtual time.
+/// Computes [`CheckContext::clock_max_ms`] for a history that `began` at this virtual time.
 fn clock_max_ms(began: Duration) -> i64 {
     let began_ms = clock::wall_ms() - (world().elapsed() - began).as_millis() as i64;
     // Each of the three times is rounded down.

@@ -1,4 +1,4 @@
-//! `disk-equal`: after the faults, a broker has one log for each replica that the metadata give it, and no file that nobody owns.
+//! `disk-equal`: after the faults, a broker has one log for each replica that the metadata assigns to it, and no orphaned file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +48,7 @@ fn compare(broker: &BrokerHost, mut replicas: BTreeMap<String, String>) -> Resul
         let log = dir.rsplit('/').next().unwrap_or_default();
         let is_log = LogId::parse_dir_name(log).is_some() && !log.starts_with("__cluster_metadata");
         if log.ends_with("-delete") || (is_log && replicas.remove(log) != Some(topic_id(broker.key, dir))) {
-            return Err(format!("{dir} belongs to no replica"));
+            return Err(format!("{dir} is orphaned: it belongs to no assigned replica"));
         }
         let is_orphan = |name: &&&str| match name.rsplit_once('.') {
             Some((base, "index")) => !names.contains(format!("{base}.log").as_str()),
@@ -58,11 +58,11 @@ fn compare(broker: &BrokerHost, mut replicas: BTreeMap<String, String>) -> Resul
             _ => is_log && !OTHER_FILES_OF_A_LOG.contains(name),
         };
         if let Some(name) = names.iter().find(is_orphan) {
-            return Err(format!("nothing owns {dir}/{name}"));
+            return Err(format!("{dir}/{name} is an orphaned file"));
         }
     }
     match replicas.into_keys().next() {
-        Some(log) => Err(format!("the replica {log} has no log")),
+        Some(log) => Err(format!("the assigned replica {log} has no log directory")),
         None => Ok(()),
     }
 }

@@ -1,6 +1,8 @@
-//! Sees when a cluster has recovered, which ends the windows of its faults early, and what it lacks when they have ended.
+//! Detects when a cluster has recovered, which ends the grace periods of its faults early. Also reports what is still unhealthy
+//! after those periods.
 //!
-//! A cluster has recovered when it is whole, the network has drained, and each table of pending work has been empty since.
+//! A cluster has recovered when it is fully healthy, the network has drained, and each table of pending work has been empty since
+//! then.
 //!
 //! The cluster is *whole* when all of these hold:
 //!
@@ -24,13 +26,13 @@ use super::idle::Busy;
 use super::{tier, BrokerHost};
 use crate::faults::injector::FaultLog;
 
-/// The time between two looks at a cluster that should be whole.
+/// The interval between health checks of a cluster that should be fully healthy.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node may report a failure that has ended.
 const REPORTED_FOR: Duration = Duration::from_secs(3);
 /// How long a node may take to load its repaired key files.
 const KEYS_LOADED_WITHIN: Duration = Duration::from_secs(10);
-/// Parts of the sentences by which health reports nodes, links and disks.
+/// Substrings of the health messages about nodes, links and disks.
 const OF_MACHINES: [&str; 6] = [
     "is fenced:",
     "is unreachable for",
@@ -45,17 +47,17 @@ const OF_CONNECTIONS: [&str; 4] =
 /// The tables that must be empty at the moment of a recovery. A coordinator that gives up empties its own tables, and fills these.
 const OF_RESTARTS: [&str; 2] = ["coordinators to start again", "loads"];
 
-/// When the cluster was seen to have recovered. This may end an excuse, but is none.
+/// The times at which the cluster was seen to have recovered. A recovery can end a grace period, but never starts one.
 #[derive(Clone, Debug, Default)]
 pub struct Aftermath {
-    /// The recoveries, in order. The cluster has recovered at the end of each from all that had ended at its start.
+    /// The recoveries, in order. At the end of each, the cluster had recovered from all disruptions that had ended by its start.
     recoveries: Vec<RangeInclusive<Duration>>,
     /// Whether the cluster has yet to recover from anything.
     pub is_recovering: bool,
 }
 
 impl Aftermath {
-    /// When the cluster had recovered from what ended at this time; `Duration::MAX` if it never has.
+    /// Returns when the cluster had recovered from a disruption that ended at this time. `Duration::MAX` if it never did.
     pub fn recovered_from(&self, end: Duration) -> Duration {
         let next = self.recoveries.partition_point(|recovery| *recovery.start() <= end);
         self.recoveries.get(next).map_or(Duration::MAX, |recovery| *recovery.end())
@@ -75,7 +77,7 @@ pub(super) fn own_failure(monitor: &Monitor) -> Option<String> {
         .find(|failure| !tier::is_of_store(failure) && !failure.contains("OAUTHBEARER"))
 }
 
-/// What keeps a cluster from being whole.
+/// A reason why a cluster is not fully healthy.
 enum Flaw {
     Absent(usize),
     Controllers(usize),
@@ -90,15 +92,15 @@ pub struct Watcher {
     applied: Arc<Mutex<BTreeMap<u64, u64>>>,
     attempt: Option<Attempt>,
     looked_at: Duration,
-    /// Since when each look outside the windows has found a flaw.
+    /// The time since which each sample outside the grace periods has found the cluster unhealthy.
     flawed_since: Option<Duration>,
 }
 
-/// One attempt to see the cluster recovered.
+/// One attempt to confirm that the cluster has recovered.
 struct Attempt {
     began: Duration,
     drained_by: clock::Instant,
-    /// `None` until the network has drained, since what it delivers makes new work.
+    /// `None` until the network has drained, because delivered messages create new work.
     busy: Option<Busy>,
 }
 
@@ -122,7 +124,7 @@ impl Watcher {
         }
     }
 
-    /// The kind and the details of a flaw that has lasted outside the windows for longer than `grace`.
+    /// Returns the kind and details of a health problem that has lasted outside the grace periods for longer than `grace`.
     pub fn lasting_flaw(
         &mut self,
         log: &FaultLog,
@@ -147,8 +149,11 @@ impl Watcher {
         }
 
         let (kind, detail) = match flaw {
-            Flaw::Absent(host) => ("a node does not serve", self.brokers[host].name()),
-            Flaw::Controllers(count) => ("no single node is the controller", format!("{count} claim to be")),
+            Flaw::Absent(host) => ("a node is not serving clients", self.brokers[host].name()),
+            Flaw::Controllers(count) => (
+                "the cluster does not have exactly one controller",
+                format!("{count} nodes claim to be the controller"),
+            ),
             Flaw::Partition(topic, index) => (
                 "a partition lacks a replica",
                 format!("{}-{index} is {:?}", topic.name, topic.partition(index)?),
@@ -172,7 +177,7 @@ impl Watcher {
 
         let busy = attempt.busy.get_or_insert_with(|| {
             Busy::now(|table| {
-                // Work on the store holds up no client of the disks.
+                // Work on the object store blocks no client that uses only the local disks.
                 !table.owner.starts_with("tier")
                     && !OF_CONNECTIONS.contains(&&*table.owner)
                     && self.brokers.iter().any(|broker| broker.key == table.node)
@@ -210,11 +215,11 @@ impl Watcher {
     }
 }
 
-/// Waits until the cluster is whole, or `stable` has had the time to report its flaw. A flaw keeps the last windows open until their
-/// deadlines, so the end of the run, or an experiment that restarts the node, would hide it.
+/// Waits until the cluster is fully healthy, or `stable` has had time to report the problem. A problem keeps the last grace
+/// periods open until their deadlines, so the end of the run, or an experiment that restarts the node, would hide it.
 pub(super) async fn await_verdict(hosts: &[BrokerHost], log: &FaultLog) {
     let deadline = clock::now() + log.troubles.flaw_excused_max() + REPORTED_FOR + 2 * LOOK_INTERVAL;
-    // The window of such a node has no deadline.
+    // The grace period of such a node has no deadline.
     let is_out = |host: &BrokerHost| host.is_member() && (!host.is_running() || host.met_failing_disk());
     let is_undecided = || !hosts.iter().any(is_out) && has_flaw(hosts, log);
     while clock::now() < deadline && is_undecided() {
@@ -227,7 +232,7 @@ pub(super) fn has_flaw(hosts: &[BrokerHost], log: &FaultLog) -> bool {
     judged_flaw(hosts, log, world().elapsed()).is_some()
 }
 
-/// A flaw that no lasting damage explains.
+/// Returns a health problem that no permanent corruption explains.
 fn judged_flaw(brokers: &[BrokerHost], log: &FaultLog, now: Duration) -> Option<Flaw> {
     let image = log.newest.image();
     match flaw(brokers, &image, |topic, index| log.has_flipped(&topic.name, index.0))? {
@@ -276,7 +281,7 @@ fn failure_of_machine(host: &BrokerHost) -> Option<Flaw> {
     Some(Flaw::Ill(host.index, failure))
 }
 
-/// Whether a fault may have taken records, which nodes rightly report to their operator.
+/// Returns whether a fault may have destroyed records, which nodes correctly report to their operator.
 fn may_lack_records(log: &FaultLog) -> bool {
     let has_async_loss =
         !log.losses.is_empty() && (log.is_async_by_default || !log.async_txn_topics.is_empty());

@@ -32,7 +32,8 @@ struct Batches {
 }
 
 impl Batches {
-    /// The batches as a replica gets them that begins at `start`: its leader shortens an empty batch which spans that offset.
+    /// Returns the batches as a replica that starts at `start` receives them: its leader shortens an empty batch that spans that
+    /// offset.
     fn shortened_at(&self, start: i64) -> Batches {
         let mut batches = self.batches.clone();
         for batch in &mut batches {
@@ -57,7 +58,7 @@ pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Option
     Some(Finding::new("log-matching", format!("{} partitions differ: {named}", different.len())))
 }
 
-/// Looks until nothing is wrong any more. Returns what is still wrong at the deadline.
+/// Polls until nothing is wrong. Returns what is still wrong at the deadline.
 pub(super) async fn lasting<T, F: Future<Output = Option<T>>>(
     deadline: Instant,
     look: impl Fn() -> F,
@@ -114,7 +115,7 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
     different
 }
 
-/// Where the batches of a log do not follow each other. The cleaner leaves empty batches for the offsets that it removes.
+/// Describes a gap between the batches of a log. The cleaner leaves empty batches for the offsets that it removes.
 fn hole(log: &StoredLog) -> Option<String> {
     // The headers would hide a gap that looks like a flipped bit.
     let altered = log.batches.iter().find(|(header, bytes)| BatchHeader::parse(bytes).ok() != Some(*header));
@@ -125,7 +126,7 @@ fn hole(log: &StoredLog) -> Option<String> {
     let bases = log.batches.iter().skip(1).map(|(header, _)| header.base_offset.0).chain([log.end]);
     let mut steps = log.batches.iter().map(|(header, _)| header.next_offset().0).zip(bases);
     let (next, base) = steps.find(|(next, base)| next != base)?;
-    Some(format!("it goes on at {base} after a batch that ends at {next}"))
+    Some(format!("the log continues at offset {base} after a batch that ends at {next}"))
 }
 
 /// How two cleaned logs differ in the leader epoch of an offset, or in a record that both have.
@@ -139,7 +140,7 @@ fn cleaned_difference(one: &StoredLog, other: &StoredLog) -> Option<String> {
         let offset = header.base_offset;
         let Some(ours) = epoch_at(one, offset) else { continue };
         if epoch_at(other, offset).is_some_and(|theirs| theirs != ours) {
-            return Some(format!("offset {offset} has two leader epochs"));
+            return Some(format!("the replicas have different leader epochs at offset {offset}"));
         }
     }
 
@@ -164,7 +165,8 @@ fn difference(one: &Batches, other: &Batches) -> Option<String> {
 /// How two logs differ in where they begin.
 fn other_start(one: &Batches, other: &Batches) -> Option<String> {
     let [one, other] = [one, other].map(|log| log.batches.first().map_or(log.end, |batch| batch.base_offset));
-    (one != other).then(|| format!("they begin at {one} and {other}, and nothing deletes their records"))
+    (one != other)
+        .then(|| format!("the logs start at {one} and {other}, although nothing deletes their records"))
 }
 
 /// How two logs differ in the offsets that both cover, except for corrupted batches. Those are repaired only when they are read, and may

@@ -1,7 +1,8 @@
-//! `retention`, on the disks: a log from which `retention.bytes` has removed segments still has that size. What clients see does not tell
-//! it: they take whatever is gone for expired. The leader of a tiered partition applies the local limits in the same way.
+//! `retention`, on the disks: a log from which `retention.bytes` has removed segments still has at least that size. Clients
+//! cannot check this, because they treat any missing record as expired. The leader of a tiered partition applies the local limits
+//! in the same way.
 //!
-//! `keeps-up` checks that expired segments go.
+//! `keeps-up` checks that expired segments are deleted.
 
 use norn_clients::workload::{TopicPlan, TrimPlan};
 use norn_env::sim::disk::DiskFile;
@@ -24,7 +25,7 @@ struct RetainedLog<'a> {
 
 /// Inspects the logs of these topics on the disks.
 pub fn check(topics: &[TopicPlan], brokers: &[BrokerHost], fault_log: &FaultLog) -> Option<Finding> {
-    // Retention counts records at the end too, which a loss of power or another leader may take away.
+    // Retention also counts the newest records, which a power loss or a leader change may remove.
     let ([broker], []) = (brokers, &fault_log.losses[..]) else { return None };
     let detail = retained_logs(topics, broker, fault_log).iter().find_map(RetainedLog::keeps_too_little)?;
     Some(Finding::new("retention", detail))
@@ -79,7 +80,10 @@ impl RetainedLog<'_> {
             || self.setting("retention.ms").is_some();
         let has_removed = segment_name(oldest)?.base.0 > 0 && !has_other_cause;
         if has_removed && left < kept {
-            return Some(format!("{left} bytes are left from {oldest} on, with retention.bytes={kept}"));
+            return Some(format!(
+                "retention deleted too much: {left} bytes remain from {oldest} on, but \
+                 retention.bytes={kept}"
+            ));
         }
         None
     }

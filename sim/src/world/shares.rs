@@ -1,4 +1,5 @@
-//! Adds to the history what no share consumer can see: when leaders load and drop a state, and the last deliveries in lost responses.
+//! Adds to the history what no share consumer can observe: when leaders load and drop a state, and the last deliveries in lost
+//! responses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
 //! `failover` on slow disks: while each sync on each node takes up to a second, a cluster that loses its controller elects another one,
 //! changes its metadata, and acknowledges records.
 //!
-//! Some worlds with three or more voters end with this. One load saturates the disks of all nodes at once, and a quorum whose timeouts
-//! are shorter than a sync then has no leader. During the faults of a tape nothing shows that, since it heals with the disks.
+//! Some worlds with three or more voters end with this check. A heavy load saturates the disks of all nodes at once, and a quorum
+//! whose timeouts are shorter than an fsync then has no leader. The faults of a tape cannot reveal that, because the quorum
+//! recovers when the disks do.
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ const SYNC_MS: std::ops::Range<u64> = 700..1_000;
 /// Under lower limits for a disk or a follower, replicas leave their ISRs as the settings demand.
 const REPLICA_LIMIT_MIN: Duration = Duration::from_secs(8);
 
-/// Reports a cluster that does not go on. Then `waits` gets the wait-for report.
+/// Reports a cluster that does not resume. In that case `waits` gets the wait-for report.
 pub async fn check(
     tape: &Tape,
     brokers: &[BrokerHost],
@@ -48,7 +49,7 @@ pub async fn check(
     let lost = &brokers[index];
     let name = brokers[index].name();
     let sync = Duration::from_millis(rng.range(SYNC_MS));
-    tracing::info!(target: logs::LOSSES, broker = %name, "{name} is Killed by the check `failover`, and all syncs take {sync:?}");
+    tracing::info!(target: logs::LOSSES, broker = %name, "{name} is Killed by the check `failover`, and all fsyncs take {sync:?}");
     let _act = fault_log.troubles.declare("all disks are slow", &[Scope::Anything]);
     for broker in brokers {
         let latency =
@@ -63,7 +64,7 @@ pub async fn check(
     let has_topic = fault_log.newest.image().topic_by_name(failover::TOPIC).is_some();
     let produces = has_topic && brokers.iter().all(|broker| limit(broker) >= REPLICA_LIMIT_MIN);
     let client = client_hosts::on_host("slow-disks", 17, go_on(tape.seed, others, produces));
-    let mut failure = in_time(client, waits).await.is_none().then_some("clients do not go on");
+    let mut failure = in_time(client, waits).await.is_none().then_some("clients did not resume");
     for broker in brokers {
         DiskCtl::current().set_latency(broker.key, broker.spec.disk.latency(1));
     }
@@ -73,10 +74,10 @@ pub async fn check(
     let deadline = clock::now() + LASTS_MAX;
     while failure.is_none() && !lost.served() {
         clock::sleep(Duration::from_millis(100)).await;
-        failure = (clock::now() >= deadline).then_some("the former controller does not return");
+        failure = (clock::now() >= deadline).then_some("the former controller did not resume serving");
     }
 
     let detail =
-        format!("{} within {LASTS_MAX:?} when {name} was Killed, and all syncs took {sync:?}", failure?);
+        format!("{} within {LASTS_MAX:?} when {name} was Killed, and every fsync took {sync:?}", failure?);
     Some(Finding::new("failover", detail))
 }

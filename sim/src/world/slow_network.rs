@@ -1,8 +1,8 @@
 //! `slow-network`: brokers that can reach each other only slowly still connect and replicate.
 //!
-//! The faults of a tape end, and a cluster that takes slow for dead heals with them. So some healed clusters get one such condition
-//! that lasts: a link on which one batch takes many seconds, name servers that answer after the deadline of a connection, or names whose
-//! first address is dead. Their connections are reset, and a follower has to copy a batch.
+//! The faults of a tape end, so a cluster that mistakes a slow peer for a dead one recovers with them. Some clusters therefore
+//! get one lasting slow condition after the faults: a link on which one batch takes many seconds, DNS that answers after the
+//! connection timeout, or names whose first address is dead. Their connections are reset, and a follower must replicate a batch.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -27,10 +27,10 @@ const SHORT_BATCH_BYTES: usize = 1_000;
 /// The time limit: an election, the creation of a topic on slow disks, and the transfer.
 const COPIED_WITHIN: Duration = Duration::from_secs(45);
 const POLL_PAUSE: Duration = Duration::from_millis(500);
-/// How long the cluster is left alone afterwards.
+/// How long the cluster is left to recover afterwards.
 const RECOVERS_FOR: Duration = Duration::from_secs(2);
 
-/// What is slow.
+/// The slow condition that a cluster gets.
 #[derive(Clone, Copy, Debug)]
 enum Slowness {
     Link { bytes_per_s: u64, transfer_s: u64 },
@@ -70,12 +70,13 @@ pub async fn check(
     clock::sleep(RECOVERS_FOR).await;
 
     let [leader, follower] = replicas.map(|index| brokers[index].name());
-    let detail =
-        format!("{follower} has not copied a batch of {leader} within {COPIED_WITHIN:?}, with {slowness:?}");
+    let detail = format!(
+        "{follower} did not replicate a batch from {leader} within {COPIED_WITHIN:?}, with {slowness:?}"
+    );
     copied.is_err().then(|| Finding::new("slow-network", detail))
 }
 
-/// Makes the network slow, and returns when the second of the replicas has what the first has got.
+/// Slows the network, and returns once the second replica has the batch that the first one received.
 async fn copy(
     seed: u64,
     brokers: &[BrokerHost],

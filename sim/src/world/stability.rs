@@ -1,8 +1,8 @@
 //! `stable`: a healthy cluster keeps its controller, and no replica leaves an ISR, even if the connections between brokers are reset.
 //! A broker without network is not fenced before its session has ended.
 //!
-//! Clients hardly notice a cluster that elects or shrinks without a reason, since it heals at once. Its operators get alerts, and a
-//! real failure at such a moment is the second one.
+//! Clients hardly notice an unnecessary election or ISR shrink, because the cluster recovers at once. But operators get alerts,
+//! and a real failure at that moment would be a double failure.
 //!
 //! Outside the grace periods of faults, an absent node, a missing replica or a health failure may last for
 //! 3 s plus twice the latency limit. Planned changes always pass: new topics, reassignments, preferred

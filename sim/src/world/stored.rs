@@ -15,12 +15,12 @@ use super::{disks, BrokerHost};
 /// The key of a marker that commits.
 const COMMIT: [u8; 4] = [0, 0, 0, 1];
 
-/// What the name of a segment's file says; `None` for any other file.
+/// Parses the name of a segment file. Returns `None` for any other file.
 pub fn segment_name(path: &str) -> Option<SegmentName> {
     SegmentName::parse(path.rsplit('/').next()?)
 }
 
-/// What two replicas of a batch have in common.
+/// The properties of a batch that must be equal on all replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct BatchKey {
     pub base_offset: i64,

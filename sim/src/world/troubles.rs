@@ -96,7 +96,8 @@ use crate::tape::Tape;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// What some work depends on, or what an act disturbs. Nodes are named by the indexes of their hosts.
+/// The resources that some work depends on, or that an action of the simulator disrupts. Nodes are identified by their host
+/// index.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
     /// A process and its disks.
@@ -105,7 +106,7 @@ pub enum Scope {
     Peers(usize, usize),
     /// A node and its links to clients.
     Clients(usize),
-    /// What the clients of a partition need.
+    /// The resources that the clients of a partition need.
     Partition(PartitionId),
     /// A partition, with the nodes and links of all its replicas, also outside the ISR.
     Replicas(PartitionId),
@@ -120,7 +121,7 @@ pub enum Scope {
     Anything,
 }
 
-/// What is known of the troubles of one cluster. Clones share the state, and stay current.
+/// The record of one cluster's disruptions: the periods in which a fault made a part slow or unavailable. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct TroubleLog(Arc<Mutex<State>>);
 
@@ -130,7 +131,7 @@ struct State {
     windows: Vec<Window>,
     courses: Courses,
     known_until: Duration,
-    /// When the simulator began to fail or stop nodes for good.
+    /// When the simulator began to fail or stop nodes permanently.
     stopped_at: Option<Duration>,
     source: Option<TroubleLog>,
     /// The names of the sampled topics. Idle topics are not sampled.
@@ -140,16 +141,16 @@ struct State {
     /// The positions among [`FaultLog::periods`] of the faults that the injector is still applying.
     applying: BTreeSet<usize>,
     is_calm: bool,
-    /// How long the world alone may prolong a flaw of the cluster outside the windows.
+    /// How long the world's own slowness may keep the cluster unhealthy outside the grace periods.
     grace: Duration,
     /// The number of samples of partitions during the faults.
     samples: u64,
-    /// The number of these samples that were judged.
+    /// The number of these samples in which the partition was checked strictly.
     judged_samples: u64,
 }
 
-/// An act of the simulator that lasts until this value is dropped. Its aftermath is that of a fault.
-#[must_use = "the act ends when this value is dropped"]
+/// A disruptive action of the simulator, which lasts until this value is dropped. It gets the same grace period as a fault.
+#[must_use = "the simulator's action ends when this value is dropped"]
 pub struct Act {
     troubles: TroubleLog,
     window: usize,
@@ -164,7 +165,8 @@ impl Drop for Act {
 }
 
 impl TroubleLog {
-    /// The longest delay that is excused within the span: zero if it was calm, and [`OUTAGE`] if anything may have failed.
+    /// Returns the longest tolerated delay within the span: zero if there was no disruption, and [`OUTAGE`] if anything may have
+    /// failed.
     pub fn delay(&self, scope: &Scope, span: RangeInclusive<Duration>) -> Duration {
         let state = self.0.lock();
         if state.stopped_at.is_some_and(|at| at <= *span.end()) {
@@ -180,7 +182,7 @@ impl TroubleLog {
         }
     }
 
-    /// The answers for spans that end by this time are final.
+    /// Returns the time up to which disruptions are known. Results for spans that end by then are final.
     pub fn known_until(&self) -> Duration {
         let state = self.0.lock();
         // A mirror's source is sampled at other moments.
@@ -188,7 +190,7 @@ impl TroubleLog {
         state.known_until.saturating_sub(lag)
     }
 
-    /// The longest time for which causes that have ended may still excuse a flaw of the cluster.
+    /// Returns the longest time for which an unhealthy cluster is still tolerated because of causes that have ended.
     pub(super) fn flaw_excused_max(&self) -> Duration {
         let state = self.0.lock();
         let rough = state.windows.iter().filter(|window| window.effect.is_rough);
@@ -200,7 +202,7 @@ impl TroubleLog {
         self.0.lock().host_count > 0
     }
 
-    /// Describes the last trouble of the scope before this time, and its likely cause.
+    /// Describes the last disruption of the scope before this time, and its likely cause.
     pub fn nearest(&self, scope: &Scope, at: Duration) -> String {
         let state = self.0.lock();
         match (scope, &state.source) {
@@ -211,23 +213,23 @@ impl TroubleLog {
         }
     }
 
-    /// Declares an act like a fault: anything in these scopes may be late or fail. Links to clients and to the store are struck
-    /// without their nodes.
+    /// Declares an action that counts as a fault: anything in these scopes may be late or fail. Links to clients and to the store
+    /// are affected without their nodes.
     pub fn declare(&self, cause: &str, scopes: &[Scope]) -> Act {
         Act { troubles: self.clone(), window: self.open(cause, scopes, Felt::Delays) }
     }
 
-    /// Declares an act that lasts until the end of the run.
+    /// Declares a disruptive action that lasts until the end of the run.
     pub fn declare_lasting(&self, cause: &str, scopes: &[Scope]) {
         self.open(cause, scopes, Felt::Delays);
     }
 
-    /// Declares a planned change: leaders and ISRs may change, and clients may get errors within these scopes, but lose no time.
+    /// Declares a planned change: leaders and ISRs may change, and clients may get errors within these scopes, but no delays.
     pub fn plan(&self, cause: &str, scopes: &[Scope]) -> Act {
         Act { troubles: self.clone(), window: self.open(cause, scopes, Felt::Errors) }
     }
 
-    /// Declares that nodes fail or stop for good from now on.
+    /// Declares that nodes fail or stop permanently from now on.
     pub fn declare_stop(&self) {
         self.0.lock().stopped_at.get_or_insert(world().elapsed());
     }
@@ -256,7 +258,7 @@ impl TroubleLog {
         }
     }
 
-    /// Whether no node was out in the last sample.
+    /// Returns whether all nodes were available in the last sample.
     pub fn is_calm(&self) -> bool {
         self.0.lock().is_calm
     }
@@ -278,17 +280,17 @@ impl State {
 
     fn nearest(&self, scope: &Scope, at: Duration) -> String {
         let Some((part, span)) = self.courses.last_before(&self.sampled_scope(scope), at) else {
-            return "no trouble before".to_owned();
+            return "no earlier disruption".to_owned();
         };
         let [from, to] = [span.start(), span.end()].map(Duration::as_secs_f64);
         let mut earlier = self.windows.iter().filter(|window| window.from <= at.min(*span.end()));
         let cause = earlier.rfind(|window| window.effect.is_rough || window.effect.parts.contains(&part));
         let cause = cause.map_or_else(|| "no fault".to_owned(), Window::to_string);
-        format!("{part:?} had trouble from {from:.3} s to {to:.3} s, after {cause}")
+        format!("{part:?} was disrupted from {from:.3} s to {to:.3} s, after {cause}")
     }
 }
 
-/// The parts that an act on this scope strikes.
+/// Returns the parts that an action on this scope affects.
 fn struck_parts(scope: &Scope, host_count: usize) -> Vec<Part> {
     match *scope {
         Scope::Node(host) => vec![Part::Node(host)],

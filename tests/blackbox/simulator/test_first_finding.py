@@ -30,5 +30,5 @@ def test_shrink_ends_its_runs_at_the_first_finding(tmp_path):
     # No client has finished at the very moment when the faults end.
     tape = short_tape(tmp_path / "tape.json", heal_ms_max=0)
     output = sim("shrink", "--tape", tape, "--out", tmp_path / "small.json", "--jobs", "1")
-    assert "each run ends at its first finding" in output
-    assert "liveness: clients did not end" in output.splitlines()[-3]
+    assert "each run stops at its first finding" in output
+    assert "liveness: clients did not finish" in output.splitlines()[-3]

@@ -1,7 +1,8 @@
-//! `unsafe-refused`: a careless operator asks once for something harmful, without a look at the cluster. The refusals that
-//! `docs/operating/` promises must come. The request excuses nothing, so the other checks see whatever it has changed.
+//! `unsafe-refused`: a careless operator sends one harmful request without checking the cluster's state. The cluster must reject
+//! it as `docs/operating/` promises. The checks tolerate no effect of the request, so they detect anything that it changes.
 //!
-//! Seeds draw only the demotion, which may be legal and must then be undone. The act `requests` covers the others, which tapes may have.
+//! Seeds generate only the demotion, which may be legal and must then be undone. The operation `requests` covers the other kinds,
+//! which tapes may still contain.
 
 use std::time::Duration;
 
@@ -14,13 +15,13 @@ use crate::faults::Fault;
 use crate::report::Finding;
 use crate::world::BrokerHost;
 
-/// How much later than its session ends all nodes know that a voter is down.
+/// How long after a voter's session expires all nodes know that the voter is down.
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Blunder {
-    /// Unregisters a node that has a vote.
+    /// Unregisters a node that is a voter.
     Unregister,
     /// Removes a broker although topics need all brokers.
     Remove,
@@ -65,12 +66,15 @@ impl Operator {
         };
         if answer == Some(0) {
             self.log(|log| {
-                log.findings.push(Finding::new("unsafe-refused", format!("{change} is accepted")))
+                log.findings.push(Finding::new(
+                    "unsafe-refused",
+                    format!("the cluster accepted the unsafe request {change}"),
+                ))
             });
         }
     }
 
-    /// Asks to demote the host. Returns the answer only if another voter was down throughout.
+    /// Requests the host's demotion. Returns the response only if another voter was down the whole time.
     async fn demote_carelessly(&mut self, host: &BrokerHost) -> Option<i16> {
         let members = self.newest.members();
         let voters = self.newest.voters();

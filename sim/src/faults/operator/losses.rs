@@ -1,4 +1,5 @@
-//! The acts with which an operator gives up records. The invariants declare what each may take, when a leader begins without them.
+//! Operator actions that accept a loss of records. The invariants compute the expected loss when a leader starts without those
+//! records.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use super::{pause, Operator};
 use crate::faults::{Fault, Unclean};
 use crate::world::{members, BrokerHost, Presence};
 
-/// Shown to the invariants: the quorum is bootstrapped again, with this node as its only voter.
+/// Tells the invariants that the quorum is bootstrapped again, with this node as its only voter.
 pub struct Refounded(pub u64);
 
 impl Operator {
@@ -31,7 +32,7 @@ impl Operator {
         self.begin(change);
         self.log(|log| log.unclean = log.unclean.max(Unclean::OnRequest));
 
-        // The followers return just after their leader has ended.
+        // The followers restart just after their leader has stopped.
         let kill = |node: i32, down_ms| injector.inject(Fault::Kill { broker: node as usize - 1, down_ms });
         let lag = join_all(
             partition
@@ -101,7 +102,7 @@ impl Operator {
             host.set_presence(Presence::Lost);
         }
 
-        // The checks of the metadata know no losses, so the survivor has the newest.
+        // The metadata checks tolerate no loss, so the survivor must be the node with the newest metadata.
         let mut ranked = vec![];
         for host in &hosts {
             let last =
@@ -137,7 +138,8 @@ impl Operator {
     }
 }
 
-/// Runs `norn metadata recover` on a stopped node, with the reports of other survivors. Without a list it only makes its own.
+/// Runs `norn metadata recover` on a stopped node, with the reports of the other survivors. Without `others`, only creates this
+/// node's report.
 async fn recover(host: &BrokerHost, others: Option<Vec<Report>>) -> Report {
     loop {
         let config = host.config();
@@ -156,14 +158,14 @@ async fn recover(host: &BrokerHost, others: Option<Vec<Report>>) -> Report {
             report
         };
 
-        // The node of a host that is to have no process starts empty.
+        // Restart the simulated node without a broker process, so that the tool can run on it.
         Handle::current().kill(host.id);
         Handle::current().restart(host.id);
         let node = Handle::current().get_node(host.id).expect("a host has a node");
         match node.spawn(norn_env::task::supervised("norn metadata recover", command)).await {
             Ok(Ok(report)) if report.problems.is_empty() => return report,
             Ok(ended) => {
-                tracing::info!(target: "norn_sim::fault", "the recovery of {} is repeated: {:?}", host.name(), ended.map(|report| report.problems))
+                tracing::info!(target: "norn_sim::fault", "retrying the metadata recovery of {}: {:?}", host.name(), ended.map(|report| report.problems))
             }
             Err(_) => {}
         }

@@ -1,8 +1,8 @@
-//! The operator, who changes the cluster while faults strike: its nodes, voters and feature level, and the places of its replicas.
+//! The simulated operator, who changes the cluster during the faults: its nodes, voters, feature level and replica placement.
 //!
-//! A change is no fault. It explains new leaders and the errors that tell clients of them, but no delay and no loss. The operator
-//! repeats each until it has taken effect, also after the faults. Each change checks its own conditions, so that any others may be
-//! left out of a tape.
+//! An operator action is not a fault. It explains leader changes and the resulting client errors, but no delay and no loss. The
+//! operator retries each action until it takes effect, even after the faults. Each action checks its own preconditions, so any
+//! other action can be removed from a tape.
 //!
 //! # Not covered
 //!
@@ -42,7 +42,7 @@ use crate::report::Finding;
 use crate::tape::{Tape, Timed};
 use crate::world::{addresses, BrokerHost, Newest, Scope};
 
-/// The kinds of changes. Those of one row wait for each other.
+/// The kinds of operator actions. Actions in the same row run one after another.
 pub const KINDS: [&[&str]; 7] = [
     &["join", "promote", "demote", "remove", "upgrade", "blunder", "lost-majority"],
     &["reassign", "balance"],
@@ -52,18 +52,18 @@ pub const KINDS: [&[&str]; 7] = [
     &["unclean-election"],
     &[requests::KIND],
 ];
-/// The setting with which a node acts as a build that knows no higher feature level.
+/// The setting that caps a node's feature level, so that it behaves like an older build.
 pub const LEVEL_MAX: &str = "internal.feature.level.max";
 
 /// The time limit for a change, from its start or from the end of the faults.
 const ENDS_WITHIN: Duration = Duration::from_secs(120);
-/// How long a request may be under way after the faults.
+/// How long a request may still be in flight after the faults.
 const LATE_BY: Duration = Duration::from_secs(5);
 /// The operator abandons no request that is answered within this time.
 const PROMPT_MAX: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Whether this kind of fault is a change.
+/// Returns whether this kind of fault is an operator action.
 pub fn is_change(kind: &str) -> bool {
     KINDS.iter().any(|kinds| kinds.contains(&kind))
 }
@@ -73,7 +73,7 @@ pub fn level_max(host: &BrokerHost) -> u16 {
     host.setting(LEVEL_MAX).and_then(|level| level.parse().ok()).unwrap_or(FeatureLevel::HIGHEST.0)
 }
 
-/// Makes changes, one after the other.
+/// Performs operator actions, one after another.
 struct Operator {
     injector: FaultInjector,
     tools: Tools,
@@ -85,20 +85,21 @@ struct Operator {
     brokers_min: usize,
     /// Whether the tape removes nodes, which a partition with more replicas could prevent.
     removes_nodes: bool,
-    /// The place of the present change among the periods of the fault log.
+    /// The index of the current action among the periods of the fault log.
     period: Option<usize>,
-    /// The state of the act `requests`, for the operator of that row.
+    /// The state of the operation `requests`, if this operator runs it.
     desk: Option<requests::Desk>,
 }
 
-/// Whether nothing has held up a request for as long as one may be under way.
+/// Returns whether there was no disruption for as long as a request can be in flight.
 fn has_been_calm(injector: &FaultInjector, tape: &Tape) -> bool {
     let now = world().elapsed();
     let delay = injector.fault_log().troubles.delay(&Scope::Anything, now.saturating_sub(LATE_BY)..=now);
     delay.saturating_add(tape.world.latency_max()) < PROMPT_MAX
 }
 
-/// Makes the changes of the tape, whose times count from now. Returns when the cluster has completed them, or with those that it has not.
+/// Performs the tape's operator actions, whose times count from now. Returns once the cluster has completed them, or returns a
+/// finding for those that did not complete.
 pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<Finding> {
     let start = clock::now();
     let mut rows = Tasks::new();
@@ -129,7 +130,7 @@ pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<F
     if findings.is_empty()
         && clock::timeout_at(clock::now() + ENDS_WITHIN, operator.settle(&tape)).await.is_err()
     {
-        findings.push(operator.overdue("a move or a balance").await);
+        findings.push(operator.overdue("a reassignment or replica balancing").await);
     }
     findings
 }
@@ -175,7 +176,7 @@ impl Operator {
                 self.remove(&hosts[broker], is_dead, cancel_after_ms).await;
             }
             Fault::Upgrade => self.upgrade(change).await,
-            // The remaining changes concern the load, and end with it.
+            // The remaining actions concern the client load, and end with it.
             _ if !self.has_faults() => {}
             Fault::Reassign { .. } => self.reassign(change).await,
             Fault::Configure { .. } => self.configure(change).await,
@@ -190,7 +191,7 @@ impl Operator {
             Fault::Throttle { is_kafkas, bytes_per_s, for_ms } => {
                 self.throttle(change, is_kafkas, bytes_per_s, for_ms).await;
             }
-            _ => unreachable!("{change:?} is no change"),
+            _ => unreachable!("{change:?} is not an operator action"),
         }
     }
 
@@ -209,13 +210,14 @@ impl Operator {
         let moving =
             moving.map(|(topic, index, partition)| format!("; {}-{index} is {partition:?}", topic.name));
         let detail = format!(
-            "{what} does not end within {ENDS_WITHIN:?} after the faults; it waits for {waits}{}",
+            "{what} did not finish within {ENDS_WITHIN:?} after the faults ended; it is waiting for \
+             {waits}{}",
             moving.unwrap_or_default()
         );
         Finding::new("changes-end", detail)
     }
 
-    /// The tools, pointed at the brokers that serve.
+    /// Returns the admin tools, configured with the brokers that are serving.
     fn tools(&mut self) -> &mut Tools {
         let serves = |host: &&BrokerHost| host.is_broker() && host.monitor().is_some();
         self.tools.brokers = addresses(self.injector.brokers.iter().filter(serves));

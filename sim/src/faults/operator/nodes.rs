@@ -1,4 +1,4 @@
-//! Joins, votes, removals and the feature level.
+//! Operator actions on nodes: joins, voter changes, removals and feature level upgrades.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::report::Finding;
 use crate::tape::BOOTSTRAP_SERVERS;
 use crate::world::{metadata_logs, BrokerHost, Presence};
 
-/// The fewest voters that can do without one of them.
+/// The smallest number of voters that tolerates the loss of one.
 const TOLERANT_QUORUM: usize = 3;
 
 impl Operator {
@@ -32,7 +32,7 @@ impl Operator {
         }
     }
 
-    /// Gives the node a vote, or takes it.
+    /// Promotes the node to a voter, or demotes it.
     pub(super) async fn set_vote(&mut self, change: &Fault, host: &BrokerHost, votes: bool) {
         let node = host.node();
         let voters = self.newest.voters();
@@ -115,7 +115,8 @@ impl Operator {
         host.set_presence(Presence::Removed);
     }
 
-    /// Whether a partition can have no other leader. The operator then repairs the dead node, which leaves alive.
+    /// Returns whether some partition has no other possible leader. The operator then restarts the dead node, and removes it
+    /// while it runs.
     fn has_only_copy(&self, node: NodeId) -> bool {
         let is_only = |partition: &Arc<Partition>| {
             partition.leader.is_none() && partition.isr.union(&partition.elr).all(|other| *other == node)
@@ -123,7 +124,8 @@ impl Operator {
         self.newest.image().topics().any(|topic| topic.partitions().any(|(_, partition)| is_only(partition)))
     }
 
-    /// A founder that loses its metadata log needs a living member in its settings. Its list of voters serves as long as that has one.
+    /// An initial voter that loses its metadata log needs the address of a live member in its settings. Its voter list is enough
+    /// while it contains one.
     fn update_founders(&self, leaving: &BrokerHost) {
         let hosts = &self.injector.brokers;
         let staying = || hosts.iter().filter(|host| host.is_member() && host.key != leaving.key);
@@ -138,7 +140,7 @@ impl Operator {
         }
     }
 
-    /// Sends the request that the removal lacks, if any.
+    /// Sends the next request that the removal still needs, if any.
     async fn urge_removal(&mut self, host: &BrokerHost) {
         let node = host.node();
         let image = self.newest.image();
@@ -152,7 +154,7 @@ impl Operator {
         }
     }
 
-    /// Returns whether the removal is cancelled. One whose request may still be under way is not.
+    /// Returns whether the removal was cancelled. A removal whose request may still be in flight does not count as cancelled.
     async fn begin_and_cancel(&mut self, node: NodeId, after_ms: u64) -> bool {
         if self.tools().command("remove", Some(node.0)).await != Some(0) {
             return false;
@@ -184,8 +186,10 @@ impl Operator {
         if let Some(old) = objector {
             let is_raised = self.tools().raise_level(level as i16 + 1).await == Some(0);
             if is_raised && objects(&old) {
-                let detail =
-                    format!("the feature level is raised, although {} does not support it", old.name());
+                let detail = format!(
+                    "the feature level was raised although {} does not support the new level",
+                    old.name()
+                );
                 self.log(|log| log.findings.push(Finding::new("feature-level", detail)));
             }
             return;

@@ -1,4 +1,4 @@
-//! Reassignments, their throttles, and the balance.
+//! Operator actions on replicas: reassignments, throttles and balancing.
 
 use norn_clients::workload::tools::{Move, KAFKA_RATES, MOVE_RATE};
 use norn_core::metadata::{FeatureLevel, Image, Partition};
@@ -9,7 +9,7 @@ use crate::faults::Fault;
 use crate::tape::Tape;
 use crate::world::{BrokerHost, Presence};
 
-/// How often a request is sent whose outcome is unknown.
+/// The number of attempts for a request whose outcome is unknown.
 const ATTEMPTS: usize = 3;
 /// The share of a topic's partitions that a reassignment moves.
 const MOVED: f64 = 0.6;
@@ -88,7 +88,7 @@ impl Operator {
 
     pub(super) async fn throttle(&mut self, change: &Fault, is_kafkas: bool, bytes_per_s: u64, for_ms: u64) {
         let rates: &[&str] = if is_kafkas { &KAFKA_RATES } else { &[MOVE_RATE] };
-        // Below its level the request must change nothing, so it excuses nothing.
+        // Below the required feature level the request must change nothing, so the checks tolerate no effect.
         if self.newest.image().has_level(FeatureLevel::NODE_CHANGES) {
             self.begin(change);
         }
@@ -105,7 +105,7 @@ impl Operator {
         }
     }
 
-    /// Takes back what late requests have set, and waits until nothing moves any more.
+    /// Reverts the effects of late requests, and waits until no reassignment is in progress.
     pub(super) async fn settle(&mut self, tape: &Tape) {
         for timed in &tape.faults {
             if let Fault::Configure { topic, name, .. } = &timed.fault {

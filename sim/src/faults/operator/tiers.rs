@@ -1,4 +1,4 @@
-//! Switches the tiering of a topic under its clients (KIP-950). The checks go by the metadata, so a topic may end in any mode.
+//! Switches a topic's tiering while clients use it (KIP-950). The checks follow the metadata, so a topic may end in any mode.
 
 use norn_core::metadata::{Topic, TIERED_SETTING};
 use serde::{Deserialize, Serialize};
@@ -45,7 +45,7 @@ impl Operator {
             }
         };
 
-        // Without copies, the local limits must be the total ones.
+        // Without uploads, the local retention limits must equal the total limits.
         let limit = |name: &str| {
             if mode == TierMode::Paused {
                 Some("-2")

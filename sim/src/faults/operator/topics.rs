@@ -1,4 +1,4 @@
-//! Changes of a topic under its clients: of its settings, its log start, and its existence.
+//! Changes a topic while clients use it: alters its settings, deletes its records, or recreates it.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ impl Operator {
         self.reset(topic, name).await;
     }
 
-    /// Returns when the topic has the setting of its plan, if the topic exists.
+    /// Restores the setting to its value in the topic's plan, if the topic exists.
     pub(super) async fn reset(&mut self, topic: &str, name: &str) {
         let planned = self.plan_of(topic).and_then(|plan| plan.configs.get(name).cloned());
         while self

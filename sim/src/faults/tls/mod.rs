@@ -1,4 +1,4 @@
-//! Faults of worlds with TLS. Only an expired certificate excuses anything: clients must not notice the others.
+//! TLS faults. The checks tolerate effects only for an expired certificate: clients must not notice the other faults.
 
 mod securing;
 
@@ -64,7 +64,7 @@ impl FaultInjector {
         }
     }
 
-    /// Whether a fault that takes this long ends with the others.
+    /// Returns whether a fault of this duration would end before the chaos phase does.
     fn has_time_for(&self, time: Duration) -> bool {
         clock::now() + time <= self.end
     }

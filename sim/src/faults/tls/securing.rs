@@ -10,7 +10,7 @@ use crate::faults::Fault;
 use crate::world::security::{auth, Stage};
 
 const POLL_MS: u64 = 100;
-/// How often the operator looks whether a node serves, before the next one is restarted regardless. Other faults may hold it down.
+/// How often the operator polls a restarted node before restarting the next one regardless. Other faults may keep the node down.
 const POLLS_MAX: u32 = 40;
 /// How long a node then has to catch up.
 const CATCHES_UP_MS: u64 = 500;
@@ -18,8 +18,8 @@ const CATCHES_UP_MS: u64 = 500;
 const CHANGED_WITHIN: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(120)];
 
 impl FaultInjector {
-    /// Secures the running cluster.
-    /// Each step is a fault of its own, with its own excuses. What is left when the faults end follows without a pause.
+    /// Secures the running cluster. Each step counts as a separate fault, with its own tolerated effects. Steps that remain when
+    /// the faults end run without a pause.
     pub(in crate::faults) async fn secure_cluster(&self) {
         if self.security.stage() != Stage::Open {
             return;

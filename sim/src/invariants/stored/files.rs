@@ -1,4 +1,5 @@
-//! The exceptions to `sync-order`, by the names of files. A file that is not named here falls under all its rules. Pure.
+//! The exceptions to `sync-order`, by the names of files. A file that is not named here falls under all its rules.
+//! This module performs no I/O.
 
 use norn_env::disk::TEMPORARY_SUFFIX;
 use norn_env::sim::disk::ChangeKind::{self, Append, Creation, Overwrite, Removal, Renaming, Truncation};
@@ -12,14 +13,14 @@ pub(super) fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
 }
 
-/// Whether a start checks the file, and rebuilds, ignores or removes it.
+/// Returns whether recovery validates the file, and rebuilds, ignores or removes it.
 pub(super) fn is_disposable(name: &str) -> bool {
     name.ends_with(TEMPORARY_SUFFIX)
         || name.ends_with(".index")
         || [LOCK, ".metadata-log-end"].contains(&name)
 }
 
-/// Whether no start reads the directory any more.
+/// Returns whether recovery no longer reads the directory.
 pub(super) fn is_unused(dir: &str) -> bool {
     dir.ends_with("-delete") || dir.ends_with("-stray")
 }
@@ -33,14 +34,14 @@ pub(super) fn may_be_undone(dir: &str, name: &str, kind: ChangeKind) -> bool {
         return is_disposable(name);
     }
 
-    // An index is missing here: an old one could pass for that of other batches.
+    // Indexes are not listed here: a stale index could be mistaken for the index of other batches.
     let is_leftover = name.ends_with(TEMPORARY_SUFFIX) || name.starts_with("received-") || is_unused(name);
     let is_abandoned_recovery = dir.ends_with("-new") || name.ends_with("-new");
     is_leftover || is_abandoned_recovery || name == ".norn-reserve"
 }
 
-/// Whether one task changes both names in turn. That holds in all directories but three, in which several tasks work at once.
-/// The replay of the metadata log checks the order of its snapshots.
+/// Returns whether one task changes both names in sequence. That holds in all but three directories, in which several tasks work
+/// concurrently. The replay of the metadata log checks the order of its snapshots.
 fn are_in_sequence(dir: &str, one: &str, other: &str) -> bool {
     if dir.is_empty() {
         [one, other].iter().all(|name| name.starts_with(METADATA_DIR) || *name == "meta.properties")

@@ -1,5 +1,5 @@
-//! `log-files`: an open log has the segments, snapshots and checkpoints of its directory, and its indexes and epochs fit its batches.
-//! A replay of the journal would leave the log as it is, and a read returns as much as it may.
+//! `log-files`: an open log's segments, snapshots and checkpoints match its directory, and its indexes and epochs match its
+//! batches. Replaying the journal would not change the log, and a read returns as many bytes as its limits allow.
 //!
 //! # Not covered
 //!
@@ -36,7 +36,7 @@ pub(super) struct LogCheck {
 }
 
 impl LogCheck {
-    /// Makes a comparison due, which sees what the last stop and the recovery have left.
+    /// Schedules a comparison, which checks what the last shutdown and the recovery left behind.
     pub fn opens(&mut self, id: &LogId) {
         self.countdowns.remove(&id.partition_id());
         self.opened.insert(id.partition_id(), id.clone());
@@ -53,7 +53,7 @@ impl LogCheck {
 
     fn replay(&self, disk: DiskView<'_>, dir: &str, end: Offset) -> Option<Breach> {
         let how = self.journal.contradiction(dir, end, &|name| disk.read(dir, name))?;
-        Some(breach("a replay of the journal would not give the live log", format!("{dir}: {how}")))
+        Some(breach("replaying the journal would not reproduce the current log", format!("{dir}: {how}")))
     }
 
     /// Compares a log between two operations, if that is due.
@@ -80,7 +80,10 @@ impl LogCheck {
             let is_due = is_fresh || self.comparisons.is_multiple_of(COMPARISONS_PER_REPLAY);
             return if is_due { self.replay(disk, dir, log.end()) } else { None };
         };
-        Some(breach(&format!("a log differs from its files: {subject}"), format!("{dir}: {how}")))
+        Some(breach(
+            &format!("a log's state in memory differs from its files: {subject}"),
+            format!("{dir}: {how}"),
+        ))
     }
 }
 
@@ -106,10 +109,10 @@ pub(super) fn check_read(read: &Located, may_be_corrupt: impl Fn() -> bool) -> O
     let path = range.file.path();
     let detail =
         format!("{path}: a read from offset {} ends at byte {end}, before byte {end_min}", range.offset);
-    Some(breach("a read returns less than its limits allow", detail))
+    Some(breach("a read returned fewer bytes than its limits allow", detail))
 }
 
-/// Whether this process has met a disk error. A failed sync changes a file before its log hears of that.
+/// Returns whether this process has had a disk error. A failed fsync changes a file before its log learns of the failure.
 fn has_failed(disk: DiskView<'_>) -> bool {
     disk.interruptions.failed > disk.interruptions.died
 }

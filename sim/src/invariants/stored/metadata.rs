@@ -1,5 +1,5 @@
 //! `image-equal`: the metadata at an index are the same on all nodes, in the controller, and after a round trip through a snapshot.
-//! States are compared as values, so that includes each derived index and each future field. Pure.
+//! States are compared as values, so that includes each derived index and each future field. This module performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -37,10 +37,10 @@ impl MetadataCheck {
         self.skipped_until = index + 2 + state.image().bytes() as u64 / BYTES_PER_ENTRY;
         self.samples.insert(index, (node, state.clone()));
         match State::restore(state.snapshot(1 << 20)) {
-            Ok(restored) => compare(node, state, "their snapshot", &restored),
+            Ok(restored) => compare(node, state, "its snapshot", &restored),
             Err(error) => Some(Breach {
                 checker: CHECKER,
-                kind: "a snapshot of the metadata cannot be restored".to_owned(),
+                kind: "a metadata snapshot cannot be restored".to_owned(),
                 detail: format!("at entry {index}: {error}"),
             }),
         }
@@ -81,7 +81,7 @@ fn compare(node: NodeId, applied: &State, owner: &str, other: &State) -> Option<
     let index = applied.image().applied();
     Some(Breach {
         checker: CHECKER,
-        kind: format!("the applied metadata differ from those of {owner}"),
+        kind: format!("the applied metadata differs from the metadata of {owner}"),
         detail: format!("at entry {index}\n  node {node} has … {expected} …\n  {owner} has … {found} …"),
     })
 }

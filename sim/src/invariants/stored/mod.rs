@@ -1,7 +1,8 @@
-//! What is stored equals what is live, and is synced in its order.
+//! Checks that the state on disk matches the state in memory, and is fsynced in a safe order.
 //!
-//! A missing sync or a wrong file shows only if a crash follows at the right moment. These checks look at the disks instead, without
-//! waiting for a crash: [`order`] at all files, [`raft`] at the metadata log, [`metadata`] at snapshots, and [`logs`] at partitions.
+//! A missing fsync or a wrong file causes harm only if a crash follows at the right moment. These checks inspect the disks
+//! instead of waiting for a crash: [`order`] checks all files, [`raft`] the metadata log, [`metadata`] the snapshots, and
+//! [`logs`] the partitions.
 
 mod files;
 mod logs;
@@ -35,12 +36,12 @@ use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::world::{BrokerHost, Scope};
 
-/// How long a change may stay unsynced on a node without troubles.
+/// How long a change may stay unsynced on an undisrupted node.
 const SYNCED_WITHIN: Duration = Duration::from_secs(3);
 /// The least time between two searches of a node's disks for such changes.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A broken rule. Only the first of each kind is reported.
+/// A violation of an invariant. Only the first of each kind is reported.
 #[derive(Debug)]
 struct Breach {
     checker: &'static str,
@@ -118,7 +119,7 @@ impl StoredCheck {
                 let trouble = fault_log.lock().troubles.nearest(&Scope::Node(host.index), world().elapsed());
                 findings.push(Finding::new(
                     checker,
-                    format!("{kind}\n  on {}: {detail}\n  nearest trouble: {trouble}", host.name()),
+                    format!("{kind}\n  on {}: {detail}\n  last disruption: {trouble}", host.name()),
                 ));
             }
         }
@@ -206,7 +207,7 @@ impl HostCheck {
         Some(breaches)
     }
 
-    /// Searches the disks for changes that have outlasted a calm period, if a search is due.
+    /// Searches the disks for changes that stayed unsynced throughout a quiet period, if a search is due.
     fn search(&mut self, host: &BrokerHost, fault_log: &Mutex<FaultLog>) -> Vec<Breach> {
         let now = world().elapsed();
         if now < self.next_search {

@@ -1,12 +1,12 @@
-//! `sync-order`: the changes of a data directory are synced in their order. [`files`] has the exceptions.
+//! `sync-order`: the changes in a data directory are fsynced in a safe order. [`files`] lists the exceptions.
 //!
 //! - The content of a file is durable before it is renamed.
 //! - A change of a name is durable before the next change in its directory, and before any write or removal below it.
-//! - Nothing but appends to segments, which `flushed-durable` checks, is unsynced between two operations of a log, or for long.
-//! - Not even those are unsynced once a directory is recovered, or gets its clean-shutdown marker.
-//! - A process syncs what a killed one has left, before it relies on that.
+//! - Only appends to segments, which `flushed-durable` checks, may stay unsynced between two operations of a log, or for long.
+//! - Even those appends are durable once a directory is recovered, or gets its clean-shutdown marker.
+//! - A process fsyncs the data that a killed process left behind, before it relies on that data.
 //!
-//! A failed or cancelled operation excuses the changes that were unsynced on its node at that moment.
+//! After a failed or cancelled operation, the check tolerates the changes that were unsynced on that node at that moment.
 //!
 //! # Not covered
 //!
@@ -27,13 +27,13 @@ use super::files::{self, split, JOURNAL_DIR};
 use super::{Breach, SYNCED_WITHIN};
 
 const MARKER: &str = ".norn-clean-shutdown";
-/// A producer snapshot with this many newer ones is never read, so it may return.
+/// A producer snapshot with this many newer ones is never read, so it may reappear after a power loss.
 const SNAPSHOTS_KEPT: usize = 2;
 
 /// The rule for one data directory.
 #[derive(Default)]
 pub(super) struct OrderCheck {
-    /// The directories in which more than appends have happened since their logs last rested.
+    /// The directories that have had changes other than appends since their logs were last idle.
     touched: BTreeSet<String>,
     /// The paths of the producer snapshots that were removed as surplus.
     surplus: BTreeSet<String>,
@@ -66,7 +66,7 @@ impl OrderCheck {
         let removes_segment = step.kind == Removal && is_segment(name);
         let mut early = self.names_in(disk, dir);
         early.retain(|change| {
-            // Recovery may work on what a killed process has left, but not give up records for it.
+            // Recovery may use unsynced data of a killed process, but must not discard records because of it.
             let is_relied_on = change.path == step.path || (change.kind == Renaming && removes_segment);
             let (_, earlier) = split(&change.path);
             (is_own(disk, change) || is_relied_on)
@@ -86,7 +86,7 @@ impl OrderCheck {
         let mut found =
             breaches(disk, early, || format!("at the {:?} of {}", step.kind, files::kind_of(&step.path)));
         for breach in &mut found {
-            breach.detail = format!("{}, and keep that of {}", breach.detail, step.path);
+            breach.detail = format!("{}, but keep the change of {}", breach.detail, step.path);
         }
         found
     }
@@ -127,7 +127,7 @@ impl OrderCheck {
             let is_in_journal = change.path.starts_with(JOURNAL_DIR) && is_of_content(change);
             change.made < limit && is_own(disk, change) && !is_append_to_segment(change) && !is_in_journal
         });
-        breaches(disk, left, || format!("after {SYNCED_WITHIN:?} without troubles"))
+        breaches(disk, left, || format!("after {SYNCED_WITHIN:?} without faults"))
     }
 
     fn names_in(&self, disk: DiskView<'_>, dir: &str) -> Vec<Unsynced> {
@@ -174,7 +174,7 @@ fn is_in_log(change: &Unsynced) -> bool {
     LogId::parse_dir_name(dir).is_some()
 }
 
-/// Describes the changes that no interruption excuses.
+/// Describes the unsynced changes that no failed or cancelled operation explains.
 fn breaches(disk: DiskView<'_>, changes: Vec<Unsynced>, moment: impl Fn() -> String) -> Vec<Breach> {
     let Interruptions { failed, abandoned, .. } = disk.interruptions;
     let mut found = vec![];
@@ -190,7 +190,8 @@ fn breaches(disk: DiskView<'_>, changes: Vec<Unsynced>, moment: impl Fn() -> Str
         let age = clock::now() - *made;
         found.push(Breach {
             checker: "sync-order",
-            kind: format!("the {kind:?} of {} is unsynced {}", files::kind_of(path), moment()).to_lowercase(),
+            kind: format!("the {kind:?} of {} is not fsynced {}", files::kind_of(path), moment())
+                .to_lowercase(),
             detail: format!(
                 "a power loss could undo the change of {path} that {process} process made {age:.1?} ago"
             ),

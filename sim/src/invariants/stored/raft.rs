@@ -1,5 +1,6 @@
-//! `raft-safety`: a power loss at this moment would leave a metadata log from which its node starts, with each vote and entry that
-//! the node has promised. Without a write under way, that log equals the one in memory, and a new snapshot has replaced the older ones.
+//! `raft-safety`: after a power loss at this moment, the node could start from its metadata log, and would have each vote and
+//! entry that it promised. When no write is in progress, that log equals the one in memory, and a new snapshot has replaced the
+//! older ones.
 //!
 //! # Not covered
 //!
@@ -42,8 +43,9 @@ impl RaftCheck {
         DiskCtl::current().inspect(host.key, root, |disk| {
             advance(log, disk);
             if !log.keeps(promise) {
-                let kind = "a node relies on what its disk does not have".to_owned();
-                let detail = format!("the node promises {promise:?}, and a power loss would leave {log:?}");
+                let kind = "a node relies on Raft state that is not durable".to_owned();
+                let detail =
+                    format!("the node promised {promise:?}, but a power loss would leave only {log:?}");
                 return Some(Breach { checker: CHECKER, kind, detail });
             }
             if matches!(promise, Promise::Idle { .. }) && disk.interruptions.failed.is_none() {
@@ -52,14 +54,14 @@ impl RaftCheck {
                 }
             }
             if is_first {
-                check_start(log, disk, "the start of the quorum")
+                check_start(log, disk, "Raft startup")
             } else {
                 None
             }
         })?
     }
 
-    /// Checks a change of the disk. Only a renaming or a removal can take what a start needs.
+    /// Checks a change on the disk. Only a rename or a removal can destroy data that startup needs.
     pub fn step(&mut self, host: &BrokerHost, step: &DiskStep) -> Option<Breach> {
         let (dir, name) = files::split(&step.path);
         if dir != METADATA_DIR || !matches!(step.kind, ChangeKind::Renaming | ChangeKind::Removal) {
@@ -106,7 +108,7 @@ fn check_replaced(known: &mut Vec<String>, mut names: Vec<&str>) -> Option<Breac
     let kept = former.iter().find(|name| known.contains(name))?;
     Some(Breach {
         checker: CHECKER,
-        kind: "a snapshot of the metadata outlasts its successor".to_owned(),
+        kind: "a metadata snapshot was not deleted after it was replaced".to_owned(),
         detail: format!("{kept} is still among {known:?}"),
     })
 }
@@ -117,7 +119,7 @@ fn check_start(log: &DurableLog, disk: DiskView<'_>, after: &str) -> Option<Brea
     Some(Breach {
         checker: CHECKER,
         kind: format!("a node could not start after a power loss: {error}"),
-        detail: format!("after {after}, the durable files are {names:?}, which give {log:?}"),
+        detail: format!("after {after}, the durable files are {names:?}, from which recovery gets {log:?}"),
     })
 }
 

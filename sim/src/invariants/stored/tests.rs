@@ -160,7 +160,7 @@ fn a_rename_of_unsynced_content_is_found() {
         file.write_at(0, vec!["new".into()]).await.unwrap();
         disk().rename("note.tmp", "note").await.unwrap();
     });
-    assert_eq!(found, ["the append of note is unsynced at the renaming of note"]);
+    assert_eq!(found, ["the append of note is not fsynced at the renaming of note"]);
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn only_a_failure_excuses_an_operation_that_leaves_a_name_unsynced() {
         disk().open_file("t-0/note", Open::Create).await.unwrap();
         log.roll().await.unwrap();
     });
-    assert_eq!(found, ["the creation of note is unsynced between two operations of its log"]);
+    assert_eq!(found, ["the creation of note is not fsynced between two operations of its log"]);
 }
 
 #[test]
@@ -190,5 +190,5 @@ fn a_log_start_that_is_not_stored_is_found() {
             log.roll().await.unwrap();
         }
     });
-    assert_eq!(found[0], "a log differs from its files: log start offset");
+    assert_eq!(found[0], "a log's state in memory differs from its files: log start offset");
 }

@@ -1,11 +1,11 @@
-//! `tier-delay`: an object that was committed at feature level 7 goes only `remote.log.delete.delay.ms` after a manifest has listed
-//! it as deleted. Nobody purges the topics of the world's own cluster, so nothing shortens that time.
+//! `tier-delay`: an object that was committed at feature level 7 is deleted only `remote.log.delete.delay.ms` after a manifest
+//! listed it as deleted. Nobody purges the topics of the world's own cluster, so nothing shortens that delay.
 
 use std::collections::BTreeMap;
 
 use norn_core::tier::Ledger;
 
-/// What is known of a committed object. Times are Unix ms.
+/// The known times of a committed object, in Unix ms.
 struct Committed {
     /// The slowest clock of a broker at the commit.
     since_ms: i64,
@@ -34,14 +34,14 @@ impl Delays {
         }
     }
 
-    /// Notes a manifest that a broker is putting. Unless a clock has jumped, it cannot date a deletion before the commit.
+    /// Records a manifest that a broker is uploading. Unless a clock has jumped, its deletion times cannot precede the commit.
     pub fn written(&mut self, ledger: &Ledger, has_clock_jumped: bool) {
         let Ledger { manifest, annex, .. } = ledger;
         let mut listed: Vec<_> =
             annex.dropped.iter().map(|dropped| (dropped.object, dropped.at_ms)).collect();
         if let Some(deleted_ms) = annex.deleted_ms {
             listed.extend(manifest.objects.iter().map(|entry| (*entry, deleted_ms)));
-            // The whole folder goes by the tombstone's time, even if a faster clock has dated an earlier deletion.
+            // The tombstone's time applies to the whole folder, even if a faster clock timestamped an earlier deletion.
             listed.extend(annex.dropped.iter().map(|dropped| (dropped.object, deleted_ms)));
         }
 
@@ -52,13 +52,15 @@ impl Delays {
         }
     }
 
-    /// Why the object must not be deleted yet, if that is so.
+    /// Returns the reason why the object must not be deleted yet, if there is one.
     pub fn objection(&self, name: &str, fastest_clock_ms: i64) -> Option<String> {
         let Some(dropped_ms) = self.objects.get(name)?.dropped_ms else {
-            return Some(format!("{name} is deleted, and no manifest has listed it as waiting"));
+            return Some(format!("{name} was deleted, but no manifest listed it as pending deletion"));
         };
         let waited_ms = fastest_clock_ms - dropped_ms;
         let delay_ms = self.delay_ms;
-        (waited_ms < delay_ms).then(|| format!("{name} is deleted after {waited_ms} ms of its {delay_ms} ms"))
+        (waited_ms < delay_ms).then(|| {
+            format!("{name} was deleted after {waited_ms} ms, but the deletion delay is {delay_ms} ms")
+        })
     }
 }

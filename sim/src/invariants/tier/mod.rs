@@ -1,10 +1,13 @@
 //! The invariants of tiered storage, checked at each commit and at each change of the store, also on a single broker.
 //!
-//! - `tier-complete`: the objects of each committed manifest exist, and have what the leaders wrote. No replica deletes records that
-//!   they lack, or forgets their producers, and each later leader continues them. No name gets other bytes.
-//! - `tier-restore`: the newest manifest in the store, committed or not, yields all these records without the metadata.
+//! - `tier-complete`: the objects of each committed manifest exist, and contain what the leaders wrote. No replica deletes
+//!   records that the objects lack, or forgets their producers. Each later leader's log continues them. No object is overwritten
+//!   with different content.
+//! - `tier-restore`: the newest manifest in the store, committed or not, is enough to restore all these records without the
+//!   metadata.
 //! - `retention`: retention leaves at least `retention.bytes`, with each offset counted once.
-//! - `feature-level`: the metadata has no store below the level of tiered storage. Below level 7, neither has anything of that level.
+//! - `feature-level`: the metadata has no store below the feature level of tiered storage. Below level 7, neither the metadata
+//!   nor the store has data of that level.
 //! - `tier-owner` and `tier-delay` have their own modules.
 
 mod delay;
@@ -63,11 +66,12 @@ struct PartitionTier {
     verified: Verified,
     /// See [`Expected::exact_from`].
     exact_from: Offset,
-    /// A replica that has not heard of the switch yet applies retention by itself.
+    /// A replica that has not learned of the switch to tiering yet applies retention by itself.
     was_untiered: bool,
     /// The producers of the batches below this offset may be unknown for a good reason.
     forgotten_below: Offset,
-    /// Whether a manifest may lack its annex and its producers, since the partition was tiered below feature level 7.
+    /// Whether a manifest may lack its extension fields and producer state, because the partition was tiered below feature
+    /// level 7.
     was_unguarded: bool,
 }
 
@@ -115,16 +119,26 @@ impl TierCheck {
         let delta = ImageDelta::between(&self.image, image);
         self.image = image.clone();
         let is_allowed = image.tier_store().is_none() || image.has_level(FeatureLevel::TIERS_AND_MIRRORS);
-        let mut checked =
-            ensure(is_allowed, "feature-level", || format!("level {} has a store", image.feature_level()));
+        let mut checked = ensure(is_allowed, "feature-level", || {
+            format!(
+                "the metadata has an object store at feature level {}, which does not support one",
+                image.feature_level()
+            )
+        });
         let is_guarded = image.has_level(FeatureLevel::GUARDED_STORE);
         checked = checked.and(ensure(
             is_guarded || image.tier_owner() == TierOwner::default(),
             "feature-level",
-            || format!("level {} has an owner epoch", image.feature_level()),
+            || {
+                format!(
+                    "the metadata has an owner epoch at feature level {}, which does not support one",
+                    image.feature_level()
+                )
+            },
         ));
         checked = checked.and(ensure(!image.tier_owner().has_yielded, "tier-owner", || {
-            "the cluster has resigned its store, although no other has owned it".to_owned()
+            "the cluster gave up ownership of its object store, although no other cluster has owned it"
+                .to_owned()
         }));
         for topic in &delta.deleted {
             self.partitions.retain(|(id, _), _| *id != topic.id);
@@ -168,10 +182,10 @@ impl TierCheck {
         if let Some(content) = store().get(name) {
             self.requests.owners.stored(name, content, world().elapsed());
         }
-        // A repeated put mends a damaged object.
+        // A repeated upload repairs a corrupt object.
         let may_differ = faults.tiers.before_damage(name).is_some();
         ensure(*kind != ChangeKind::Overwritten || may_differ, COMPLETE, || {
-            format!("{name} has got other bytes")
+            format!("{name} was overwritten with different content")
         })?;
         let object = ObjectName::parse(name)
             .filter(|object| object.kind == ObjectKind::Manifest || *kind == ChangeKind::Deleted);
@@ -191,7 +205,9 @@ impl PartitionTier {
     fn check_commit(&self, topic: &Topic, former: &Tier, next: &Tier) -> Checked {
         // A node may apply a switch off and on at once.
         let has_risen = (next.start >= former.start && next.end >= former.end) || next.manifest.is_none();
-        ensure(has_risen, COMPLETE, || format!("the tier goes back from {former:?} to {next:?}"))?;
+        ensure(has_risen, COMPLETE, || {
+            format!("the tiered offset range moved backwards, from {former:?} to {next:?}")
+        })?;
         let limit = topic.configs.get("retention.bytes").and_then(|bytes| bytes.parse().ok());
         let Some(limit) = limit else { return Ok(()) };
         if next.start <= former.start || self.exact_from != Offset::ZERO {
@@ -200,13 +216,17 @@ impl PartitionTier {
 
         let left = self.written.bytes_max(next.start..Offset(i64::MAX));
         ensure(left >= limit, "retention", || {
-            format!("at most {left} bytes are left from {} on, with retention.bytes={limit}", next.start)
+            format!(
+                "retention deleted too much: at most {left} bytes remain from offset {} on, but \
+                 retention.bytes={limit}",
+                next.start
+            )
         })
     }
 
     fn check_store(&mut self, topic: &Topic, prefix: &Prefix, faults: &FaultLog) -> Checked {
         let Some(tier) = self.tier.filter(Tier::has_records) else { return Ok(()) };
-        // In a cluster another replica has what one has lost, unless the operator has given that up.
+        // In a cluster, another replica has the records that one replica lost, unless the operator accepted the loss.
         let may_be_lost = |offset: Offset| {
             let is_alone = faults.host_keys.len() == 1
                 || faults
@@ -232,7 +252,7 @@ impl PartitionTier {
                 self.verified.manifest(name, &expected).map_err(|detail| Finding::new(checker, detail))?;
             ensure(manifest.start <= start && tier.end <= manifest.end, checker, || {
                 format!(
-                    "{name} has the offsets {}..{}, and {}..{} are tiered",
+                    "{name} covers the offsets {}..{}, but the metadata says that {}..{} are tiered",
                     manifest.start, manifest.end, tier.start, tier.end
                 )
             })?;
@@ -256,12 +276,16 @@ impl PartitionTier {
         if self.was_unguarded && annex.producers.is_empty() {
             return Ok(());
         }
-        ensure(annex.store.is_some(), COMPLETE, || format!("the manifest {id} names no store"))?;
+        ensure(annex.store.is_some(), COMPLETE, || format!("manifest {id} has no store id"))?;
         let producers = StoredProducers::decode(&annex.producers).map_err(|error| {
-            Finding::new(COMPLETE, format!("the producers of the manifest {id}: {error}"))
+            Finding::new(COMPLETE, format!("cannot decode the producer state in manifest {id}: {error}"))
         })?;
         ensure(producers.end() == manifest.end, COMPLETE, || {
-            format!("the manifest {id} ends at {}, and its producers at {}", manifest.end, producers.end())
+            format!(
+                "manifest {id} ends at offset {}, but its producer state ends at {}",
+                manifest.end,
+                producers.end()
+            )
         })?;
 
         let had_full_disk = faults.periods.iter().any(|period| period.fault.kind() == "disk-full");
@@ -270,12 +294,12 @@ impl PartitionTier {
             return Ok(());
         }
         self.check_producers(manifest.end, &producers.table(Trust::All)).map_err(|finding| Finding {
-            detail: format!("by the manifest {id}, {}", finding.detail),
+            detail: format!("according to manifest {id}, {}", finding.detail),
             ..finding
         })
     }
 
-    /// Checks that a replica whose log begins at `start` has deleted no record whose copy is damaged.
+    /// Checks that a replica whose log starts at `start` has deleted no record whose remote copy is corrupt.
     fn check_proven(&self, start: Offset, faults: &FaultLog) -> Checked {
         let Some((manifest, tier)) = self.committed.as_ref().zip(self.tier) else { return Ok(()) };
         if faults.tiers.damaged_count() == 0 || start <= tier.start {
@@ -286,7 +310,11 @@ impl PartitionTier {
             let is_intact =
                 faults.tiers.before_damage(&name).is_none_or(|put| store().get(&name) == Some(put));
             ensure(is_intact, COMPLETE, || {
-                format!("the log of {} begins at {start}, and {name} is damaged", node::name(node::current()))
+                format!(
+                    "the local log of {} starts at {start}, but {name}, which has earlier records, is \
+                     corrupt",
+                    node::name(node::current())
+                )
             })?;
         }
         Ok(())
@@ -298,7 +326,8 @@ impl PartitionTier {
             (ReplicaObservation::LogStart(start), Some(tier)) if !self.was_untiered => {
                 return ensure(*start <= tier.end, COMPLETE, || {
                     format!(
-                        "the log of {} begins at {start}, and the tier ends at {}",
+                        "the local log of {} starts at {start}, but the remote log ends at {}, which \
+                         leaves a gap",
                         node::name(node::current()),
                         tier.end
                     )
@@ -348,7 +377,10 @@ impl PartitionTier {
             return Ok(());
         };
         ensure(self.written.continues(after, last), COMPLETE, || {
-            format!("the leader of epoch {epoch} writes behind {after:?}, in a log that lacks the tier's {last:?}")
+            format!(
+                "the leader of epoch {epoch} appended after {after:?}, but its log does not contain the \
+                 last tiered batch {last:?}"
+            )
         })
     }
 
@@ -369,7 +401,7 @@ impl PartitionTier {
         for batch in lasts {
             ensure(producers.ids().any(|id| id == batch.producer_id), COMPLETE, || {
                 format!(
-                    "{} does not know the producer of the tiered batch at {}",
+                    "{} has no state for the producer of the tiered batch at offset {}",
                     node::name(node::current()),
                     batch.base_offset
                 )
@@ -379,7 +411,7 @@ impl PartitionTier {
     }
 }
 
-/// Whether faults may have taken committed records from a partition that `selects` accepts by topic and index.
+/// Returns whether faults may have destroyed committed records of a partition that `selects` accepts by topic and index.
 fn may_have_lost_records(faults: &FaultLog, selects: impl Fn(&str, i32) -> bool) -> bool {
     faults.unclean > Unclean::Never
         || !faults.losses.is_empty()
@@ -388,8 +420,8 @@ fn may_have_lost_records(faults: &FaultLog, selects: impl Fn(&str, i32) -> bool)
         || faults.damaged_logs.iter().any(|(topic, index)| selects(topic, *index))
 }
 
-/// Whether faults may have cost the log its producers.
-/// They go with damaged files. Below level 7 the store lacks them, so they also go with a full disk, and with a leader's log.
+/// Returns whether faults may have destroyed the log's producer state. Corrupt files lose that state. Below level 7 the store has
+/// no copy of it, so a full disk or the loss of a leader's log loses it too.
 fn may_forget_producers(log: &LogId, was_unguarded: bool, faults: &FaultLog) -> bool {
     let is_damaged = faults.has_flipped(&log.topic, log.partition)
         || faults.damaged_logs.contains(&(log.topic.to_string(), log.partition));

@@ -12,7 +12,7 @@ use super::summaries::check_times;
 use super::written::Written;
 use crate::world::tier::{manifest, store, TierLog};
 
-/// What the objects of a partition are compared with.
+/// The expected values for the objects of a partition.
 pub(super) struct Expected<'a> {
     pub written: &'a Written,
     /// Batches below this offset may differ: the cleaner has rewritten them, or a mirror has copied them.
@@ -53,7 +53,7 @@ impl Verified {
             };
             if !store.contains(object) && expected.tiers.before_damage(object).is_none() {
                 return Err(format!(
-                    "{object} is deleted, and {name} needs it for the offsets {}..{}",
+                    "{object} was deleted, but {name} still needs it for the offsets {}..{}",
                     entry.first, entry.next
                 ));
             }
@@ -64,7 +64,7 @@ impl Verified {
                 let epoch = batch.leader_epoch;
                 if manifest.epoch_at(offset) != Some(epoch) {
                     return Err(format!(
-                        "offset {offset} is of epoch {epoch}, and {name} has {:?}",
+                        "offset {offset} has leader epoch {epoch}, but {name} lists the epochs {:?}",
                         manifest.epochs
                     ));
                 }
@@ -72,7 +72,10 @@ impl Verified {
                     .replace(end_of(batch))
                     .is_some_and(|last| !expected.written.continues(end_of(batch), last))
                 {
-                    return Err(format!("offset {offset} of epoch {epoch} is of another log than the records before it in {name}"));
+                    return Err(format!(
+                        "offset {offset} of epoch {epoch} comes from a log that diverged from the \
+                         preceding records in {name}"
+                    ));
                 }
             }
             next = entry.next;
@@ -101,11 +104,11 @@ fn read(
 ) -> Result<(String, Vec<BatchHeader>), String> {
     let name = manifest.name_of(entry);
     let bytes = expected.tiers.before_damage(&name).or_else(|| store().get(&name));
-    let bytes = bytes.ok_or_else(|| format!("a manifest names {name}, which the store lacks"))?;
+    let bytes = bytes.ok_or_else(|| format!("a manifest refers to {name}, which is not in the store"))?;
     let footer = verify_object(&bytes, entry).map_err(|error| format!("{name}: {error}"))?;
     let mut lost = footer.lost(entry).into_iter().flat_map(|lost| lost.start.0..lost.end.0).map(Offset);
     if let Some(offset) = lost.find(|offset| *offset >= manifest.start && !(expected.may_be_lost)(*offset)) {
-        return Err(format!("{name} lists offset {offset} as lost, which no fault has destroyed"));
+        return Err(format!("{name} lists offset {offset} as lost, but no fault destroyed that record"));
     }
 
     let mut batches = vec![];
@@ -114,12 +117,12 @@ fn read(
         let epoch = header.leader_epoch;
         if offset >= expected.exact_from && !expected.written.has(&header, batch) {
             return Err(format!(
-                "{name} has a batch at offset {offset} that the leader of epoch {epoch} has not written"
+                "{name} has a batch at offset {offset} that the leader of epoch {epoch} never wrote"
             ));
         }
         if offset >= expected.exact_from.max(manifest.start) && manifest.epoch_at(offset) != Some(epoch) {
             return Err(format!(
-                "offset {offset} in {name} is of epoch {epoch}, against {:?}",
+                "offset {offset} in {name} has leader epoch {epoch}, but the manifest lists the epochs {:?}",
                 manifest.epochs
             ));
         }

@@ -1,5 +1,5 @@
-//! `tier-owner`: only the cluster that has created the highest owner epoch changes the objects of partitions. A topic that was taken
-//! over belongs to the cluster that took it. The check sees all clusters of a world, and trusts none of their metadata.
+//! `tier-owner`: only the cluster that created the highest owner epoch modifies the objects of partitions. A topic that was taken
+//! over belongs to the cluster that took it. The check observes all clusters of a world, and trusts none of their metadata.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub(super) enum Party {
     Other(u64),
 }
 
-/// The account of one cluster id's folder.
+/// The ownership state of one cluster id's folder.
 #[derive(Default)]
 struct Folder {
     epoch: u64,
@@ -27,7 +27,8 @@ struct Folder {
 
 #[derive(Default)]
 pub(super) struct Owners {
-    /// How long a former owner may go on: its last confirmation stays valid, and its requests are repeated.
+    /// How long a former owner may continue: its last ownership confirmation stays valid for a while, and its requests are
+    /// retried.
     notices_within: Duration,
     /// The first sender of each epoch's object, by name and content.
     senders: BTreeMap<(String, Bytes), Party>,
@@ -41,7 +42,7 @@ impl Owners {
         Self { notices_within, ..Self::default() }
     }
 
-    /// Notes the request of a put, or without `content` of a deletion. Returns whether the party may send it.
+    /// Records a PUT request, or a DELETE request if there is no `content`. Returns whether the sender is allowed to send it.
     pub fn admit(&mut self, party: Party, name: &str, content: Option<&Bytes>, now: Duration) -> bool {
         if let Some(content) = content {
             if OwnerEpoch::number_of(name).is_some() {

@@ -36,7 +36,7 @@ impl RequestCheck {
         let party = if faults.host_keys.contains(&sender) { Party::World } else { Party::Other(sender) };
         let is_admitted = self.owners.admit(party, name, request.content.as_ref(), world().elapsed());
         ensure(is_admitted, "tier-owner", || {
-            format!("{} changes {name}, and the store names another owner", node::name(sender))
+            format!("{} modified {name}, but another cluster owns the store", node::name(sender))
         })?;
         if party != Party::World {
             return Ok(());
@@ -58,7 +58,7 @@ impl RequestCheck {
     fn check_put(&mut self, name: &str, content: &Bytes, image: &Image, faults: &FaultLog) -> Checked {
         let is_allowed = image.has_level(FeatureLevel::GUARDED_STORE) || is_of_level_6(name, content);
         ensure(is_allowed, "feature-level", || {
-            format!("{name} has a format that level {} lacks", image.feature_level())
+            format!("{name} has a format that feature level {} does not support", image.feature_level())
         })?;
 
         if ObjectName::parse(name).is_none_or(|object| object.kind != ObjectKind::Manifest) {
@@ -68,10 +68,12 @@ impl RequestCheck {
             Ledger::decode(content).map_err(|error| Finding::new(COMPLETE, format!("{name}: {error}")))?;
         self.delays.written(&ledger, faults.any(&["clock-jump"]));
 
-        // No clone of this cluster ever becomes the owner, so only a loss can part its log from a manifest.
+        // No clone of this cluster ever becomes the owner, so only lost records can make its log diverge from a manifest.
         let is_explained = !is_fork(ledger.manifest.prefix.topic_id)
             || may_have_lost_records(faults, |topic, _| !topic.starts_with("__"));
-        ensure(is_explained, COMPLETE, || format!("{name} is a fork, and no record was lost"))
+        ensure(is_explained, COMPLETE, || {
+            format!("{name} forks the remote log, although no fault lost any records")
+        })
     }
 }
 

@@ -1,4 +1,5 @@
-//! Footers, manifests and the metadata each sum up the level below them. Searches and retention trust these sums. Pure.
+//! Checks the summaries in footers, manifests and the metadata, each of which summarises the level below it. Searches and
+//! retention trust these summaries. This module performs no I/O.
 
 use norn_core::metadata::Tier;
 use norn_core::tier::{Chunk, Manifest, ObjectEntry, Span};
@@ -17,7 +18,8 @@ pub(super) fn check_times(
         let largest = within.fold(-1, |largest, batch| batch.records_max_timestamp().max(largest));
         if stated != largest {
             return Err(format!(
-                "the offsets {first}..{next} have timestamps up to {largest}, and not {stated}"
+                "the maximum timestamp of the offsets {first}..{next} is {largest}, but it is recorded \
+                 as {stated}"
             ));
         }
     }
@@ -40,7 +42,7 @@ pub(super) fn check_tier(tier: &Tier, manifest: &Manifest) -> Result<(), String>
         ..*tier
     };
     if *tier != expected {
-        return Err(format!("the metadata has {tier:?}, and its manifest yields {expected:?}"));
+        return Err(format!("the metadata has {tier:?}, but the manifest implies {expected:?}"));
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! The batches that the leaders of one partition have written. An epoch and an offset name one batch for ever, so objects are compared
-//! with these, and not with disks that have deleted them.
+//! The batches that the leaders of one partition wrote. A leader epoch and an offset identify one batch permanently, so objects
+//! are compared with these batches, which the disks may already have deleted.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,7 +22,7 @@ impl Written {
     /// Returns whether these are the first batches of their epoch.
     pub fn add(&mut self, epoch: LeaderEpoch, after: EpochEnd, batches: &[(Batch, Offset)]) -> bool {
         for (batch, base) in batches {
-            // A slice would keep the request, and so a part of the broker's budget.
+            // Copy the bytes: a slice would keep the request alive, and so hold part of the broker's memory budget.
             self.batches.insert((*base, epoch), Bytes::copy_from_slice(&batch.bytes));
             let last = self.last_batches.entry(batch.header.producer_id).or_default();
             *last = (*last).max(*base);
@@ -32,7 +32,7 @@ impl Written {
         is_first
     }
 
-    /// Whether a leader has written these records at this offset. It has filled in the header since.
+    /// Returns whether a leader wrote these records at this offset. The leader has set the header's fields since then.
     pub fn has(&self, header: &BatchHeader, bytes: &[u8]) -> bool {
         let own = self.batches.get(&(header.base_offset, header.leader_epoch));
         own.is_some_and(|own| own[HEADER_LEN..] == bytes[HEADER_LEN..])

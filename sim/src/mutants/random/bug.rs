@@ -1,7 +1,7 @@
-//! A small change of one place in the sources, and the rewriting that puts it behind a switch. Pure.
+//! A small change of one place in the sources, and the rewriting that puts it behind a switch. This module performs no I/O.
 //!
-//! The rewritten code evaluates the same operands in the same order, and keeps each line's number. It asks for its switch only where
-//! the bug makes a difference, so a run that never asks equals the run without the bug.
+//! The rewritten code evaluates the same operands in the same order, and keeps its line numbers. It reads its switch only where
+//! the bug makes a difference, so a run that never reads the switch equals the run without the bug.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -24,7 +24,7 @@ impl Operator {
     pub const GE: Self = Self { sign: ">=", method: "ge" };
 }
 
-/// What a bug does to its code.
+/// The change that a bug makes to its code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// The condition always has this value.

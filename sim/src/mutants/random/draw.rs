@@ -1,4 +1,4 @@
-//! Chooses among all possible bugs: by a diff, by a seed, and by the compiler's errors. Pure.
+//! Chooses among all possible bugs: by a diff, by a seed, and by the compiler's errors. This module performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

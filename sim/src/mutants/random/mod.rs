@@ -1,4 +1,4 @@
-//! Measures the simulator against bugs that nobody chose.
+//! Measures how many randomly generated bugs the simulator detects.
 //!
 //! [`places`] lists the possible bugs, [`draw`] chooses some, and [`bug`] puts them behind switches in one build. [`search`] decides
 //! which runs the [`runner`] executes, and [`results`] says which lines are guarded.
@@ -63,34 +63,35 @@ const MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// Selects random bugs.
 #[derive(Debug, Args)]
 pub struct RandomArgs {
-    /// Draw N bugs at random instead, and report in target/mutants/random which of them the seeds find: 500 seeds, or --budget.
+    /// Inject N random bugs instead of the known ones, and report in target/mutants/random which of them are detected. Runs 500
+    /// seeds, or --budget.
     #[arg(long, value_name = "N", group = "selection")]
     #[arg(conflicts_with_all = ["quick", "build", "controls", "update", "detections"])]
     pub random: Option<usize>,
-    /// The seed that draws the random bugs.
+    /// The seed that selects the random bugs.
     #[arg(long, value_name = "SEED", default_value_t = 1, requires = "random")]
     draw: u64,
-    /// Draw only in the lines that have changed since this commit.
+    /// Inject bugs only into lines that have changed since this commit.
     #[arg(long, value_name = "COMMIT", requires = "random")]
     since: Option<String>,
-    /// Draw only in this file or directory, such as crates/core/src/txn.
+    /// Inject bugs only into this file or directory, such as crates/core/src/txn.
     #[arg(long, value_name = "PATH", requires = "random")]
     within: Option<PathBuf>,
 }
 
-/// Draws `count` bugs, builds them, searches for them, and writes the reports. Survivors are a result, and no failure.
+/// Generates `count` bugs, builds them, runs the search, and writes the reports. Undetected bugs do not fail the command.
 pub fn run(args: &MutantsArgs, count: usize) -> Result<Verdict> {
-    ensure!(args.first_seed.len() <= 1, "--random makes one search: give one --first-seed");
+    ensure!(args.first_seed.len() <= 1, "--random runs a single search: pass only one --first-seed");
     let first = args.first_seed.first().copied().unwrap_or(1);
     let seeds: Vec<_> = (first..first.saturating_add(args.budget.unwrap_or(SEEDS))).collect();
-    ensure!(!seeds.is_empty(), "there is no seed to run: give a --budget of at least 1");
+    ensure!(!seeds.is_empty(), "there is no seed to run: pass a --budget of at least 1");
 
     let root = tree::root()?;
     let dir = root.join(DIR);
     let mut sources = Sources::read(&root)?;
     let harmless = read_harmless(&root, &sources.bugs)?;
     sources.narrow(&root, &args.random)?;
-    println!("drawing {} of {} possible bugs", count.min(sources.bugs.len()), sources.bugs.len());
+    println!("choosing {} of {} possible bugs", count.min(sources.bugs.len()), sources.bugs.len());
     let command = command_line(args, count, &seeds);
     let Some((exe, bugs)) = build(args, count, &sources, &dir)? else {
         let search = Search { is_complete: true, ..Search::default() };
@@ -113,7 +114,11 @@ pub fn run(args: &MutantsArgs, count: usize) -> Result<Verdict> {
     let by_id: BTreeMap<_, _> = bugs.iter().map(|bug| (bug.id.as_str(), bug)).collect();
     let search = Search::through(&seeds, &|a, b| by_id[a].overlaps(by_id[b]), &mut processes);
     processes.status?;
-    ensure!(search.red_seeds != seeds, "all seeds fail without a bug: see {}", replay(&Run::new(first, &[])));
+    ensure!(
+        search.red_seeds != seeds,
+        "all seeds fail even without an injected bug: see {}",
+        replay(&Run::new(first, &[]))
+    );
 
     publish(&Results::new(command, &bugs, &search, &harmless, replay), &dir, args.random.draw)?;
     Ok(if search.is_complete { Verdict::Pass } else { Verdict::NotJudged })
@@ -134,7 +139,7 @@ impl Sources {
         while let Some(module) = modules.pop() {
             let names = [".rs", "/mod.rs", "/lib.rs"].map(|end| format!("{module}{end}"));
             let Some(file) = names.into_iter().find(|name| root.join(name).is_file()) else {
-                println!("{module} gets no bugs, since no file has the name of this module");
+                println!("skipping {module}: no source file was found for this module");
                 continue;
             };
             let text = tree::edit(&root.join(&file))?;
@@ -153,7 +158,7 @@ impl Sources {
             self.bugs.retain(|bug| root.join(&bug.file).starts_with(root.join(path)));
             ensure!(
                 !self.bugs.is_empty(),
-                "{} has no place for a bug: give a path in crates/{{{}}}",
+                "{} has no code in which a bug can be injected: pass a path in crates/{{{}}}",
                 path.display(),
                 CRATES.join(",")
             );
@@ -228,15 +233,23 @@ fn build<'a>(
         let suspects: Vec<_> = errors.iter().flat_map(|error| error.suspects(&bugs)).collect();
         if suspects.is_empty() {
             let messages: String = errors.into_iter().filter_map(|error| error.rendered).collect();
-            bail!("the copy does not compile:\n{messages}{}", String::from_utf8_lossy(&cargo.stderr));
+            bail!(
+                "the mutated source tree does not compile:\n{messages}{}",
+                String::from_utf8_lossy(&cargo.stderr)
+            );
         }
         for bug in suspects {
             if rejected.insert(bug.id.clone()) {
-                println!("{}:{}: {} does not compile, and is replaced", bug.file, bug.lines.start(), bug.id);
+                println!(
+                    "{}:{}: bug {} does not compile, so another bug replaces it",
+                    bug.file,
+                    bug.lines.start(),
+                    bug.id
+                );
             }
         }
     }
-    bail!("the copy does not compile after {ATTEMPTS_MAX} attempts: try another --draw")
+    bail!("the mutated source tree does not compile after {ATTEMPTS_MAX} attempts: try another --draw")
 }
 
 /// The command that draws the same bugs and runs the same seeds.
@@ -257,7 +270,7 @@ fn publish(results: &Results, dir: &Path, draw: u64) -> Result<()> {
     tree::write(&page, &results.page())?;
     let json = page.with_extension("json");
     fs::write(&json, serde_json::to_string_pretty(results)? + "\n").map_err(in_file(&json))?;
-    println!("{}\nThe report is {}, and its JSON is beside it.", results.summary(), page.display());
+    println!("{}\nWrote the report to {}, and a JSON version next to it.", results.summary(), page.display());
     Ok(())
 }
 

@@ -1,7 +1,7 @@
-//! Finds all bugs that can be put into one file. Pure.
+//! Finds all bugs that can be put into one file. This module performs no I/O.
 //!
-//! Tests, constants and the code that only watches the broker get none: logging, the registration of metrics, assertions, probes and
-//! fail points. The arguments of macros are not parsed, and get none either.
+//! No bugs are injected into tests, constants or instrumentation: logging, metric registration, assertions, probes and fail
+//! points. Macro arguments are not parsed, so they get no bugs either.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -13,10 +13,10 @@ use syn::{Attribute, BinOp, Block, Expr, Signature, Stmt};
 
 use super::bug::{hash, Bug, Change, Operator};
 
-/// The ends of the names of modules that only watch.
+/// The name suffixes of instrumentation modules.
 const WATCHING_MODULES: [&str; 6] =
     ["invariants", "metrics", "gauges", "observation", "reload", "comparison"];
-/// The beginnings of the names of functions and macros that only watch.
+/// The name prefixes of instrumentation functions and macros.
 const WATCHING_CALLS: [&str; 10] = [
     "assert",
     "check_invariants",
@@ -165,7 +165,7 @@ impl Finder<'_> {
         })
     }
 
-    /// Whether an expression only watches, or only decides whether to.
+    /// Returns whether an expression is only instrumentation, or a condition for instrumentation.
     fn is_watching(&self, expr: &Expr) -> bool {
         match expr {
             Expr::Macro(call) => self.is_watching_macro(&call.mac),

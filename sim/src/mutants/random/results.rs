@@ -1,4 +1,4 @@
-//! The fate of each drawn bug, as JSON and as a page in Markdown. Pure.
+//! Writes the result for each generated bug as JSON and as a Markdown page. This module performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::bug::Bug;
 use super::search::{Failure, Run, Search};
 use crate::mutants::table::shortened;
 
-/// The reasons why survivors can harm no user, by their ids.
+/// The reasons why undetected bugs cannot affect users, by bug id.
 pub type Harmless = BTreeMap<String, String>;
 
 /// Parses lines of an id and its reason. `#` begins a line of comment.
@@ -17,7 +17,8 @@ pub fn parse_harmless(text: &str) -> Result<Harmless> {
     let mut harmless = Harmless::new();
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let parts = line.split_once(char::is_whitespace);
-        let (id, reason) = parts.with_context(|| format!("{line} needs a reason why it can harm no user"))?;
+        let (id, reason) =
+            parts.with_context(|| format!("{line} must give a reason why the bug cannot affect users"))?;
         ensure!(harmless.insert(id.to_owned(), reason.trim().to_owned()).is_none(), "{id} is listed twice");
     }
     Ok(harmless)
@@ -36,12 +37,12 @@ enum Fate {
 
 /// Each fate with its heading and its meaning, in the order of the page.
 const SECTIONS: [(Fate, &str, &str); 6] = [
-    (Fate::Survived, "Not guarded", "seeds reach the bug, and pass"),
-    (Fate::Unreached, "Not reached", "the bug would make a difference in no seed"),
-    (Fate::Undecided, "Undecided", "the time ran out; the same command goes on"),
-    (Fate::Found, "Guarded", "a seed fails with the bug alone"),
-    (Fate::Trivial, "Trivial", "the bug breaks a run without faults"),
-    (Fate::Harmless, "Harmless", "the bug survives, but can harm no user"),
+    (Fate::Survived, "Not guarded", "seeds reach the bug, but still pass"),
+    (Fate::Unreached, "Not reached", "the bug would not change the behaviour of any seed"),
+    (Fate::Undecided, "Undecided", "time ran out; run the same command again to continue"),
+    (Fate::Found, "Guarded", "a seed fails with only this bug enabled"),
+    (Fate::Trivial, "Trivial", "the bug fails a run even without faults"),
+    (Fate::Harmless, "Harmless", "no seed detects the bug, but it cannot affect users"),
 ];
 
 /// A failure with the command that replays it.
@@ -136,17 +137,23 @@ impl Results {
         let counted = found + self.with(Fate::Survived).count();
         let mut text = match self.found_percent {
             Some(percent) => format!(
-                "The seeds find {found} of the {counted} bugs that they reach ({percent} %), without the trivial and the harmless ones."
+                "The seeds detect {found} of the {counted} bugs that they reach ({percent} %), excluding \
+                 trivial and harmless bugs."
             ),
-            None if self.is_complete => "There is no rate, since the seeds reach no bug that counts.".to_owned(),
-            None => "There is no rate yet, since the search has not ended.".to_owned(),
+            None if self.is_complete => {
+                "There is no detection rate, because the seeds reach only trivial or harmless bugs, or \
+                 none."
+                    .to_owned()
+            }
+            None => "There is no detection rate yet, because the search has not finished.".to_owned(),
         };
         text += "\n\n| result | bugs | meaning |\n| --- | --- | --- |\n";
         for (fate, heading, meaning) in SECTIONS {
             text += &format!("| {heading} | {} | {meaning} |\n", self.with(fate).count());
         }
         if !self.red_seeds.is_empty() {
-            text += &format!("\nThese seeds fail without any bug, and are left out: {:?}.\n", self.red_seeds);
+            text +=
+                &format!("\nThese seeds fail even without a bug, and are excluded: {:?}.\n", self.red_seeds);
         }
         text
     }

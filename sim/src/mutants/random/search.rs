@@ -1,4 +1,4 @@
-//! Decides which runs are needed to learn the fate of each bug. Pure: the caller executes the runs.
+//! Decides which runs are needed to classify each bug. This module performs no I/O: the caller executes the runs.
 //!
 //! The runs depend only on earlier results, not on timing or the number of jobs. So a search resumes by asking for the same runs again.
 
@@ -57,7 +57,7 @@ pub trait Runner {
 /// Whether one of two bugs would override the other, so that they must not share a run.
 pub type Overlap<'a> = &'a dyn Fn(&str, &str) -> bool;
 
-/// What a search has learnt.
+/// The results of a search so far.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Search {
     /// The seeds that fail without any bug, and are left out.
@@ -146,7 +146,8 @@ impl Search {
         smaller.into_iter().try_for_each(|failure| self.bisect(failure, runner))
     }
 
-    /// Tries each bug of a failure whose halves pass. Each set of bugs has its own schedule, so a half may have lost only the timing.
+    /// Tries each bug alone, for a failure that neither half of its bugs reproduces. Each set of bugs has its own schedule, so a
+    /// half may have passed only because of timing.
     fn separate(&mut self, failure: Failure, runner: &mut impl Runner) -> Option<()> {
         if self.joint.iter().filter(|earlier| earlier.check == failure.check).count() >= SEPARATIONS_MAX {
             return Some(());
@@ -170,7 +171,7 @@ impl Search {
             }
         }
         for failure in failed {
-            assert_eq!(failure.run.bugs.len(), 1, "only a run of one bug finds it");
+            assert_eq!(failure.run.bugs.len(), 1, "a detection comes from a run with exactly one bug");
             self.failures.insert(failure.run.bugs[0].clone(), failure);
         }
         Some(())

@@ -1,4 +1,4 @@
-//! Decides whether the metrics of a node's load are complete, and agree with each other. Pure.
+//! Decides whether the metrics of a node's load are complete, and agree with each other. This module performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ const OPEN_FILES: &str = "norn_log_open_files";
 /// The default of `metrics.series.max`. Beyond it, each family chooses its own series.
 const SERIES_MAX: usize = 1_000;
 
-/// What is wrong with these rendered metrics.
+/// Describes the first problem in these rendered metrics, if any.
 pub fn flaw(text: &str) -> Option<String> {
     let mut families: BTreeMap<&str, BTreeMap<&str, u64>> = BTreeMap::new();
     let mut partitions = 0;
@@ -46,7 +46,7 @@ pub fn flaw(text: &str) -> Option<String> {
         return Some(format!("{TOPIC_SIZE} is not the sum of {PARTITION_SIZE}"));
     }
     let other = TRAFFIC.into_iter().find(|family| !families[family].keys().eq(topics.keys()))?;
-    Some(format!("{other} has other topics than {PARTITION_SIZE}"))
+    Some(format!("{other} and {PARTITION_SIZE} list different topics"))
 }
 
 #[cfg(test)]

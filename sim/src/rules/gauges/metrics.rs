@@ -1,8 +1,9 @@
-//! Reads gauges and counters from Prometheus' text format, and decides which values no broker may ever have. Pure.
+//! Reads gauges and counters from Prometheus' text format, and decides which values no broker may ever have.
+//! This module performs no I/O.
 
 use std::collections::BTreeMap;
 
-/// No count of a run comes near this, but an unsigned one that has fallen below zero exceeds it.
+/// No real count in a run comes near this value, but an unsigned counter that underflowed exceeds it.
 const WRAPPED_FROM: i64 = 1 << 53;
 /// The gauge that is -1 while the quorum has no leader.
 const MAY_BE_NONE: &str = "kafka_server_raftmetrics_current_leader";
@@ -50,7 +51,7 @@ impl Counters {
             return None;
         }
         let before = self.0.insert(name.to_owned(), value)?;
-        (value < before).then(|| format!("has fallen from {before} to {value}"))
+        (value < before).then(|| format!("decreased from {before} to {value}"))
     }
 }
 
@@ -71,7 +72,7 @@ mod tests {
         let counters = &mut Counters::default();
         assert!(wrong(counters, "7", 5).is_empty());
         assert!(wrong(counters, "0", 5).is_empty());
-        assert_eq!(wrong(counters, "-1", 4), ["is -1", "has fallen from 5 to 4"]);
+        assert_eq!(wrong(counters, "-1", 4), ["is -1", "decreased from 5 to 4"]);
         assert_eq!(wrong(counters, &u64::MAX.to_string(), 4).len(), 1);
         assert_eq!(wrong(counters, "NaN", 4), ["is NaN"]);
     }

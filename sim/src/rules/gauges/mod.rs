@@ -1,7 +1,7 @@
-//! Two rules on all that a broker counts: its metrics, budgets, tables of pending work, tasks and open files.
+//! Two rules for everything that a broker counts: its metrics, budgets, tables of pending work, tasks and open files.
 //!
-//! - `idle-zero`: once the clients have gone, each gauge becomes zero, or what the metadata imply, unless [`policy`] exempts it.
-//!   A leak hurts clients only when it reaches a limit, long after a run has ended.
+//! - `idle-zero`: after the clients have left, each gauge returns to zero, or to the value that the metadata implies, unless
+//!   [`policy`] exempts it. A leak affects clients only when it reaches a limit, long after a run has ended.
 //! - `metrics-valid`: no metric is negative or has wrapped, no counter falls within a process, and counters agree with [`tallies`].
 //!
 //! A gauge has 320 s to reach zero. Only the experiment `idle-empty` waits for most of the gauges that a
@@ -39,16 +39,16 @@ use crate::world::{BrokerHost, Clients, Scope};
 
 /// Longer than any deadline of a request. The longest is that of a new member's JoinGroup, five minutes.
 const ZERO_WITHIN: Duration = Duration::from_secs(320);
-/// The pauses between two looks grow, and are out of step with periodic work.
+/// The pauses between samples grow, and are deliberately out of step with periodic work.
 const PAUSE_MIN: Duration = Duration::from_millis(37);
 const PAUSE_MAX: Duration = Duration::from_millis(4_370);
 /// The share of a single broker's experiments that also wait for a minute. Clusters wait less often, since each idle node has its cost.
 const MINUTE_ONE_IN: u64 = 2;
-/// Rendering the metrics is dear, so a run samples only three hosts, each three times.
+/// Rendering the metrics is expensive, so a run samples only three hosts, each three times.
 const SAMPLES: usize = 3;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(4_700);
 
-/// A gauge that is not at rest.
+/// A gauge that has not returned to its idle value.
 struct Suspect {
     value: i64,
     expected: RangeInclusive<i64>,
@@ -92,7 +92,8 @@ pub(super) async fn sample(
     }
 }
 
-/// Checks `idle-zero`: waits until each gauge has been at rest once, and reports the others. Periodic work raises one only for moments.
+/// Checks `idle-zero`: waits until each gauge has had its idle value once, and reports the gauges that never did. Periodic work
+/// raises a gauge only briefly.
 pub async fn check_idle(tape: &Tape, nodes: &[BrokerHost], fault_log: &FaultLog) -> Vec<Finding> {
     let links: Vec<_> = nodes.iter().map(|host| Scope::Clients(host.index)).collect();
     drop(fault_log.troubles.declare("all links to clients are reset", &links));
@@ -129,7 +130,8 @@ pub async fn check_idle(tape: &Tape, nodes: &[BrokerHost], fault_log: &FaultLog)
         let trouble = fault_log.troubles.nearest(&Scope::Node(host.index), began);
         for (name, Suspect { value, expected, .. }) in suspects {
             let detail = format!(
-                "{}: `{name}` is {value}, and was never in {expected:?} for {ZERO_WITHIN:?} of idleness from {began:.3?} on ({trouble})",
+                "{}: `{name}` is {value}, and never returned to {expected:?} within {ZERO_WITHIN:?} of \
+                 idle time from {began:.3?} on ({trouble})",
                 host.name()
             );
             findings.entry(policy::kind_of(&name)).or_insert_with(|| Finding::new("idle-zero", detail));
@@ -159,7 +161,7 @@ fn policy_of(tape: &Tape, fault_log: &FaultLog) -> Policy {
     }
 }
 
-/// The gauges of the host that are not at rest now, by name.
+/// Returns the host's gauges that do not have their idle value now, by name.
 fn look(
     host: &BrokerHost,
     policy: &Policy,
@@ -188,7 +190,7 @@ fn look(
     suspects
 }
 
-/// The gauges of the host that are no metrics.
+/// Returns the host's gauges that are not exported as metrics.
 fn resources(host: &BrokerHost) -> BTreeMap<String, i64> {
     let mut all: BTreeMap<String, i64> = BTreeMap::new();
     for (table, len) in pending::tables().into_iter().filter(|(table, _)| table.node == host.key) {

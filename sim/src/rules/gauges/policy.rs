@@ -1,4 +1,5 @@
-//! Decides which values each gauge of an idle node may have. A gauge that this file does not name must be zero. Pure.
+//! Decides which values each gauge of an idle node may have. A gauge that this file does not name must be zero.
+//! This module performs no I/O.
 //!
 //! An entry of a list applies to each gauge whose name contains it.
 
@@ -9,7 +10,7 @@ use norn_protocol::types::NodeId;
 
 use super::metrics::is_plausible;
 
-/// The gauges that measure no use.
+/// The gauges that do not measure resource usage.
 const EXEMPT: &[&str] = &[
     // Settings and identities.
     "norn_authorizer_",
@@ -51,8 +52,8 @@ const EXEMPT: &[&str] = &[
     "norn_tier_waiting_bytes",
 ];
 
-/// The gauges that only a timer returns to zero, by how long that takes. Idle time is not free, so only some runs wait for them.
-/// A gauge that only a rare fault raises does not belong here, since too few runs would judge it.
+/// The gauges that return to zero only after a timer, grouped by how long that takes. Idle time costs CPU, so only some runs wait
+/// for them. Do not list a gauge that only a rare fault raises, because too few runs would check it.
 const AFTER_SECONDS: &[&str] = &[
     "unanswered requests of the coordinator of __consumer_offsets",
     "norn_rejection_causes",
@@ -90,7 +91,7 @@ const OF_TRANSACTIONS: &[&str] = &["norn_last_stable_offset_lag_max", "partition
 /// The tasks of one kind for each node of the cluster, such as those of its connections.
 const TASKS_PER_NODE: i64 = 12;
 
-/// For which timers a run waits.
+/// The longest timers that a run waits for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Waits {
     Moments,
@@ -98,10 +99,10 @@ pub enum Waits {
     Minute,
 }
 
-/// What decides on the exemptions of one run.
+/// The facts that determine which gauges are exempt in one run.
 pub struct Policy {
     pub waits: Waits,
-    /// The search for records that no replica has never ends, and nor does the wait of a follower for them.
+    /// The corrupt logs. A repair never ends for records that no replica has, and neither does a follower's wait for them.
     pub corrupt_logs: Vec<String>,
     /// Whether a partition may have a transaction that no coordinator of this cluster knows.
     pub may_keep_transactions: bool,
@@ -120,7 +121,8 @@ impl Policy {
     }
 }
 
-/// What the metadata imply for one node. The partitions are counted here, since the image's own totals feed the metrics.
+/// The gauge values that the metadata implies for one node. The partitions are counted here, because the image's own totals feed
+/// the metrics.
 #[derive(Default)]
 pub struct Implied {
     is_controller: bool,
@@ -171,7 +173,7 @@ impl Implied {
         implied
     }
 
-    /// The values that a gauge may have at rest.
+    /// Returns the values that a gauge may have on an idle node.
     pub fn range_of(&self, name: &str) -> RangeInclusive<i64> {
         if let Some(kind) = name.strip_prefix("tasks: ") {
             return 0..=self.tasks_max(kind);

@@ -1,4 +1,5 @@
-//! Ties counters to the events that the simulator has seen in the same process, and to each other. A dropped update breaks a tie.
+//! Compares counters with the events that the simulator saw in the same process, and with each other. A missed counter update
+//! shows as a mismatch.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -13,7 +14,7 @@ use super::metrics;
 use crate::run::logs::Audited;
 use crate::world::{observe, BrokerHost};
 
-/// What a sum of counters is compared with.
+/// The value that a sum of counters is compared with.
 #[derive(Clone, Copy, Debug)]
 enum Source {
     Probe(&'static str),
@@ -24,7 +25,8 @@ enum Source {
     Logins(LoginOutcome),
 }
 
-/// A message of the audit log may stand for a counter or a metric, and counts its lines.
+/// A set of counters, and the source that their sum is compared with. An audit log message may stand for a counter or a metric,
+/// and then counts the lines with that message.
 type Tie = (&'static [&'static str], Source);
 
 /// The counters whose sum equals their source.
@@ -118,7 +120,7 @@ impl Tallies {
     }
 
     fn note(&self, hosts: &[BrokerHost], value: &dyn Any) {
-        // A process shows the quorum's members before it serves any partition.
+        // A process reports the quorum's members before it serves any partition.
         if let Some(norn_quorum::Observation::Members(_)) = value.downcast_ref() {
             let Some(host) = hosts.iter().find(|host| host.key == node::current()) else { return };
             let mut all = self.0.lock();
@@ -138,7 +140,7 @@ impl Tallies {
         }
     }
 
-    /// Describes each tie that the host's rendered metrics break, by its first counter.
+    /// Describes each mismatch in the host's rendered metrics, keyed by its first counter.
     pub fn check(&self, host: &BrokerHost, text: &str) -> BTreeMap<&'static str, String> {
         let all = self.0.lock();
         let tally = all.get(&host.key).filter(|tally| tally.incarnation == host.incarnation());
@@ -174,7 +176,7 @@ fn broken_ties(
     let mut broken = BTreeMap::new();
     let dropped = "norn_audit_dropped_lines_total";
     if sum_of(dropped) > 0 && tally.audited.values().sum::<u64>() < AUDITED_MIN {
-        broken.insert(dropped, format!("{dropped} is above 0, but the audit log has reached no bound"));
+        broken.insert(dropped, format!("{dropped} is above 0, but the audit log never reached its limit"));
     }
 
     for (ties, is_exact) in [(EQUAL, true), (IMPLIED, false)] {

@@ -1,4 +1,5 @@
-//! What each job needs, and how long its due work may wait. A job that is not listed needs everything, and has no pause of its own.
+//! The dependencies of each background job, and how long its due work may wait. A job that is not listed depends on everything,
+//! and has no pause of its own.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -23,10 +24,10 @@ const RETRIED_WITHIN: Duration = Duration::from_secs(3);
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a leader waits for a good moment to hand over, and before it asks an offline replica again.
 const LEADER_PAUSE: Duration = Duration::from_secs(5);
-/// What a throttle or a small key map may add to one step.
+/// The delay that a throttle or a small key map may add to one step.
 const THROTTLED_STEP: Duration = Duration::from_secs(15);
 
-/// What a job depends on beside its own node.
+/// A dependency of a job, besides its own node.
 #[derive(Clone, Copy, PartialEq)]
 enum Need {
     Cleaner,
@@ -41,7 +42,7 @@ enum Need {
     Anything,
 }
 
-/// The terms on which one job is judged.
+/// The dependencies and the time limit of one job.
 pub struct Policy {
     needs: &'static [Need],
     pub bound: Duration,
@@ -124,7 +125,7 @@ impl Policy {
         Self { needs, bound: SLACK + step + pause }
     }
 
-    /// The delay of this work that faults excuse in `span`.
+    /// Returns the delay of this work that is tolerated because of faults in `span`.
     pub fn excused_delay(&self, work: &Work, log: &FaultLog, span: RangeInclusive<Duration>) -> Duration {
         let (mut from, to) = span.into_inner();
         if self.needs.contains(&Need::Source) && may_await_lost_response(log, from, to) {
@@ -164,7 +165,8 @@ impl Need {
         }
     }
 
-    /// Some faults delay no client, and so are no trouble, but they stop background work.
+    /// Returns whether the fault blocks this dependency. Some faults delay no client, and so count as no disruption, but still
+    /// stop background work.
     fn is_held_up_by(self, fault: &Fault) -> bool {
         match (self, fault) {
             (Self::Cleaner, Fault::FailPoint { point, .. }) => point == LATE_SWAP,

@@ -1,4 +1,4 @@
-//! Measures how long due work has waited, and decides whether that is too long. Pure.
+//! Measures how long due work has waited, and decides whether that is too long. This module performs no I/O.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -9,7 +9,7 @@ use norn_protocol::types::{LeaderEpoch, PartitionId};
 /// Each bound includes this time, for the short pauses and retries of a healthy broker.
 pub const SLACK: Duration = Duration::from_millis(2_500);
 
-/// One job in one place.
+/// One background job on one node or partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Work {
     pub job: &'static str,
@@ -17,15 +17,15 @@ pub struct Work {
     pub partition: Option<PartitionId>,
     /// The host of the partition's leader, and its epoch. Each leader gets the whole bound.
     pub leader: Option<(usize, LeaderEpoch)>,
-    /// Distinguishes duties with the same name, such as those of two data directories.
+    /// Distinguishes background tasks with the same name, such as those of two data directories.
     pub serial: usize,
 }
 
-/// Work that is due at one look.
+/// Work that is due in one sample.
 #[derive(Clone, Copy, Debug)]
 pub struct Lag {
     pub work: Work,
-    /// How far the job has come, in a unit of its own.
+    /// The job's progress, in a job-specific unit.
     pub position: i64,
     /// The position at which this wait ends.
     pub goal: i64,
@@ -50,7 +50,7 @@ impl Work {
     }
 }
 
-/// Work that has waited at each look from `since` to `until`.
+/// Work that was waiting in each sample from `since` to `until`.
 #[derive(Clone, Copy, Debug)]
 pub struct Stall {
     pub lag: Lag,
@@ -59,7 +59,8 @@ pub struct Stall {
 }
 
 impl Stall {
-    /// Whether the wait ends with a span that is longer than `bound` and the delay that faults excuse in that span.
+    /// Returns whether the end of the wait has a span that is longer than `bound` plus the delay tolerated for faults in that
+    /// span.
     pub fn exceeds(&self, bound: Duration, excused: impl Fn(RangeInclusive<Duration>) -> Duration) -> bool {
         let mut allowed = bound;
         while allowed <= self.until - self.since {
@@ -73,16 +74,16 @@ impl Stall {
     }
 }
 
-/// The waits of one world.
+/// Tracks how long the due work of one world has waited.
 #[derive(Default)]
 pub struct Ledger {
     open: BTreeMap<Work, Stall>,
-    /// The long waits at recent looks, until the troubles of their time are known.
+    /// The long waits in recent samples, kept until the disruptions of their time are known.
     undecided: Vec<Stall>,
 }
 
 impl Ledger {
-    /// Takes all work that is due at a look. Any other wait has ended.
+    /// Records all work that is due in one sample. Any other wait has ended.
     pub fn record(&mut self, lags: Vec<Lag>, now: Duration) {
         let former = std::mem::take(&mut self.open);
         for lag in lags {
@@ -99,7 +100,7 @@ impl Ledger {
         }
     }
 
-    /// The waits that may exceed a bound, at the looks up to `known_until`.
+    /// Removes and returns the waits that may exceed a bound, from the samples up to `known_until`.
     pub fn take_stalls(&mut self, known_until: Duration) -> Vec<Stall> {
         self.undecided.extract_if(.., |stall| stall.until <= known_until).collect()
     }

@@ -1,7 +1,9 @@
-//! `keeps-up`: background work keeps up. While no fault touches what a job needs, its due work waits no longer than a bound.
+//! `keeps-up`: background work runs when it is due. While no fault affects a job's dependencies, its due work waits no longer
+//! than a bound.
 //!
-//! A frozen job cannot report itself. So the `survey` takes due times that the jobs have stated beforehand ([`norn_env::duty`]), and derives
-//! the other due work from the state of `replication`, `storage` and `tiers`. The `ledger` measures each wait, and `jobs` has the bounds.
+//! A frozen job cannot report itself. The `survey` therefore uses due times that the jobs announced in advance
+//! ([`norn_env::duty`]), and derives other due work from the state of `replication`, `storage` and `tiers`. The `ledger` measures
+//! each wait, and `jobs` defines the bounds.
 //!
 //! The survey runs once per second. Due work may wait for 2.5 s, plus twice the allowance, plus the job's own
 //! interval. An outage restarts that time.
@@ -48,7 +50,7 @@ pub fn watch(
     fault_log: &Arc<Mutex<FaultLog>>,
     tasks: &mut Tasks<()>,
 ) {
-    // Each look reads all replicas, which would be most of the cost of such a world.
+    // Each sample reads all replicas, which would dominate the cost of such a world.
     if tape.clients.idle_partitions > 0 {
         return;
     }
@@ -99,5 +101,8 @@ fn describe(stall: &Stall, bound: Duration, hosts: &[BrokerHost], log: &FaultLog
     };
     let job = lag.work.job;
     let trouble = log.troubles.nearest(&Scope::Anything, *until);
-    format!("{job}: due work waits on {place}, from {since:.1?} to {until:.1?} (bound: {bound:.1?}{position}, nearest trouble: {trouble})")
+    format!(
+        "{job}: this background work was overdue on {place}, from {since:.1?} to {until:.1?} (bound: \
+         {bound:.1?}{position}, last disruption: {trouble})"
+    )
 }

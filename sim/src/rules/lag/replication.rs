@@ -1,4 +1,4 @@
-//! The due work between replicas: that of followers, of moves and elections, and of a mirror.
+//! Finds the due replication work: of followers, reassignments, elections and mirrors.
 
 use norn_core::metadata::MoveWait;
 use norn_core::throttle::{FOLLOWER_RATE, LEADER_RATE, MOVE_RATE};
@@ -75,7 +75,7 @@ fn is_election_due(survey: &Survey<'_>, leader: &Replica<'_>) -> bool {
         && controllers.any(|host| host.setting("auto.leader.rebalance.enable").as_deref() != Some("false"))
 }
 
-/// What the copy lacks of its source.
+/// Returns how far the mirrored partition lags behind its source.
 fn mirror_lag(survey: &Survey<'_>, copy: &Replica<'_>) -> Option<Lag> {
     let origin = copy.topic.mirrored().filter(|origin| origin.is_copying())?;
     let index = copy.id.1;
@@ -98,7 +98,7 @@ fn mirror_lag(survey: &Survey<'_>, copy: &Replica<'_>) -> Option<Lag> {
     let key = *source.host_keys.get(node.0 as usize - 1)?;
     let theirs = survey.replicas.get(&(key, (original.id, index)))?;
     let ours = copy.progress;
-    // A busy source is ahead at most looks, which must not hide a start that stays behind.
+    // A busy source is ahead in most samples, which must not hide a log start offset that stays behind.
     let start = theirs.log.start.min(ours.high_watermark);
     let trim = copy.work("mirrored log starts").must_reach(ours.log.start.0, start.0);
     trim.or_else(|| copy.work("mirrored records").must_approach(ours.log.end.0, theirs.last_stable.0))

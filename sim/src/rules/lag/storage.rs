@@ -11,7 +11,8 @@ use norn_protocol::types::{Offset, PartitionId};
 use super::ledger::Lag;
 use super::survey::{Replica, Survey};
 
-/// Limits on the age and the size of a log. The brokers' own rule for them is under test, so this file has another.
+/// Retention limits on the age and size of a log. The brokers' own retention code is under test, so this file has a separate
+/// implementation.
 pub struct Limits {
     ms: Option<i64>,
     bytes: Option<u64>,
@@ -26,14 +27,14 @@ impl Limits {
         (ms.is_some() || bytes.is_some()).then_some(Self { ms, bytes })
     }
 
-    /// The topic's own limits on all its records. The source of a mirror decides that for it.
+    /// Returns the topic's own total retention limits. A mirrored topic has none, because its source decides.
     pub fn total(topic: &Topic) -> Option<Self> {
         let limits = Self::read(|name| topic.configs.get(name).cloned())?;
         let deletes = topic.configs.get("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
         (deletes && topic.mirrored().is_none()).then_some(limits)
     }
 
-    /// Whether the oldest part of a log with `total_bytes` must go.
+    /// Returns whether the oldest part of a log with `total_bytes` must be deleted.
     pub fn expires(&self, oldest: &Span, total_bytes: u64, now_ms: i64) -> bool {
         // A segment that the cleaner has emptied has no age.
         let is_old = oldest.newest_ms >= 0 && self.ms.is_some_and(|ms| now_ms - oldest.newest_ms > ms);
@@ -41,7 +42,7 @@ impl Limits {
         oldest.bytes > 0 && (is_old || is_surplus)
     }
 
-    /// The end of the replica's oldest segment, if that must go and ends by `limit`.
+    /// Returns the end of the replica's oldest segment, if that segment must be deleted and ends by `limit`.
     pub fn expired_end(&self, replica: &Replica<'_>, limit: Offset) -> Option<Offset> {
         let log = &replica.progress.log;
         let first = log.segments.first()?;

@@ -1,4 +1,4 @@
-//! Finds all work that is due at one moment: overdue duties, the work of each node, and that of each partition.
+//! Finds all work that is due at one moment: overdue background tasks, the work of each node, and the work of each partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -25,7 +25,7 @@ const RARE_TABLES: [&str; 3] = ["logs that are being renamed", "removals and rep
 /// The jobs of each leader of a tiered partition. They begin at once, whatever the state of the store.
 const TIER_JOBS: [&str; 3] = ["local retention rounds", "tier copier rounds", "tier retention rounds"];
 
-/// What the nodes have shown. Nodes are named by their keys, since those of a mirror's source are among them.
+/// The state that the nodes have reported. Nodes are identified by their keys, because a mirror's source nodes are included.
 #[derive(Default)]
 struct Shown {
     duties: Vec<Registered>,
@@ -102,10 +102,10 @@ impl Survey<'_> {
     }
 }
 
-/// The jobs that have a duty: the host, the partition and the name of each.
+/// The jobs that have a watched background task: the host, the partition and the name of each.
 type Running = BTreeSet<(usize, Option<PartitionId>, &'static str)>;
 
-/// Looks at one cluster again and again.
+/// Samples the due work of one cluster repeatedly.
 pub struct Surveyor {
     hosts: Arc<Vec<BrokerHost>>,
     began: Instant,
@@ -226,7 +226,7 @@ impl Surveyor {
             pending::tables().into_iter().filter(|(table, _)| RARE_TABLES.contains(&table.name))
         {
             let Some(host) = survey.index_of(table.node) else { continue };
-            // A busy node may be writing another snapshot at each look.
+            // A busy node may be writing a different snapshot in each sample.
             let serial = if table.name == "snapshot tasks" {
                 shown.metadata[&table.node].snapshot as usize
             } else {
@@ -301,7 +301,7 @@ impl Applied {
         self.snapshot = self.entry.max(image);
     }
 
-    /// The factor allows for a snapshot that the survey has not seen, such as that of a recovery between two looks.
+    /// The factor allows for a snapshot that the survey has missed, such as one from a recovery between two samples.
     fn is_snapshot_overdue(&self, entries_max: u64) -> bool {
         self.image.saturating_sub(self.snapshot) / 2 > entries_max
     }
@@ -317,7 +317,7 @@ fn is_at_work(host: &BrokerHost, image: &Image) -> bool {
     stays && host.is_member() && host.serves() && !host.is_stopping()
 }
 
-/// Whether the quorum has yet to store the address with which this member has greeted its leader.
+/// Returns whether the quorum has not yet stored the address that this member announced to its leader.
 fn awaits_address(host: &BrokerHost, members: &Members, image: &Image) -> bool {
     let newest = members.of_node(host.node().0 as u64).max();
     newest.is_some_and(|id| members.address(id).is_none())

@@ -18,9 +18,9 @@ use crate::world::BrokerHost;
 /// Follows the tiers of one cluster.
 pub struct Tiers {
     times: Times,
-    /// The level and the owner at the last look, once the cluster has a store.
+    /// The feature level and the store's owner in the last sample, once the cluster has a store.
     standing: Option<(FeatureLevel, TierOwner)>,
-    /// Until this time the cluster may await the silence of a former owner.
+    /// Until this time, the cluster may be waiting for a former owner to stay inactive.
     owns_from: Duration,
     /// The deletions of each partition, by the generation of its tier.
     deletions: BTreeMap<(PartitionId, u32), Deletions>,

@@ -1,4 +1,5 @@
-//! `audited`: the audit log has one line for each change that a response confirms, and calls no other change of that request done. Pure.
+//! `audited`: the audit log has one line for each change that a response confirms, and logs no other change of that request as
+//! done. This module performs no I/O.
 //!
 //! # Not covered
 //!
@@ -44,7 +45,7 @@ impl AuditLog {
         }
     }
 
-    /// Describes the lines of the answer's connection since `sent`, if they differ from its changes.
+    /// Describes the audit lines of the response's connection since `sent`, if they differ from the changes that it confirms.
     pub fn refute(&self, answer: &Answer<'_>, sent: Duration) -> Option<String> {
         let (verb, confirmed) = confirmed_by(answer)?;
         let recent = self.0.iter().rev().take_while(|line| line.at >= sent);
@@ -52,7 +53,7 @@ impl AuditLog {
         let lines: Vec<&str> = own.map(|line| line.text.as_str()).collect();
         let has_repeats = lines.len() > confirmed.len() && REPEATED.contains(&answer.key);
         (!has_repeats && !agree(&confirmed, &lines, answer.pipelined))
-            .then(|| format!("the changes {confirmed:?}, but has logged {lines:?}"))
+            .then(|| format!("the confirmed changes {confirmed:?}, but its audit log has {lines:?}"))
     }
 }
 

@@ -17,7 +17,8 @@ const FAILED_PRODUCES: &str = "kafka_server_brokertopicmetrics_failedproducerequ
 const FAILED_FETCHES: &str = "kafka_server_brokertopicmetrics_failedfetchrequests_total";
 const THROTTLED: &str = "norn_quota_throttled_total";
 
-/// Rendering these metrics is dear. So a run compares them once, on the host that has answered most.
+/// The request counts that clients observed. Rendering these metrics is expensive, so a run compares them only once, on the host
+/// that answered most requests.
 pub struct Counts {
     /// By the index of the host.
     received: Vec<Received>,
@@ -25,7 +26,7 @@ pub struct Counts {
     due: Option<Duration>,
 }
 
-/// What clients have received from one process.
+/// The responses that clients have received from one process.
 #[derive(Default)]
 struct Received {
     incarnation: u64,

@@ -1,4 +1,5 @@
-//! Decides whether the features in a response to ApiVersions are those of a feature level. Clients choose their protocols by them. Pure.
+//! Decides whether the features in a response to ApiVersions are those of a feature level. Clients choose their protocols by them.
+//! This module performs no I/O.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Finds what is wrong with a response in any state of its broker: other items than those of the request, an error that the version
-//! lacks, or batches that some consumers cannot read. Pure.
+//! Finds response errors that are wrong in any state of the broker: items that were not requested, an error code that the version
+//! lacks, or batches that some consumers cannot read. This module performs no I/O.
 
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{
@@ -21,7 +21,7 @@ const OF_METADATA: LateErrors = &[(ErrorCode::ListenerNotFound, 6)];
 /// The first version of Fetch with batches.
 const BATCHES_SINCE: i16 = 4;
 
-/// Describes the first flaw of the response.
+/// Describes the first error in the response.
 pub fn refute(answer: &Answer<'_>) -> Option<String> {
     let version = answer.version;
     let any = answer.response;
@@ -46,7 +46,7 @@ pub fn refute(answer: &Answer<'_>) -> Option<String> {
 
 fn refute_error(late: LateErrors, version: i16, code: i16) -> Option<String> {
     let (error, since) = late.iter().find(|(error, since)| version < *since && error.code() == code)?;
-    Some(format!("{error:?}, which clients know only from v{since} on"))
+    Some(format!("{error:?}, which clients understand only from v{since} on"))
 }
 
 fn refute_fetched(partition: &PartitionData, version: i16) -> Option<String> {
@@ -54,11 +54,11 @@ fn refute_fetched(partition: &PartitionData, version: i16) -> Option<String> {
     let aborted = partition.aborted_transactions.as_deref().unwrap_or_default();
     let is_refused = partition.error_code != 0 || partition.preferred_read_replica.0 >= 0;
     let flaw = if is_refused && !records.is_empty() {
-        "records beside an error or a redirect"
+        "records together with an error or a preferred read replica"
     } else if !aborted.is_sorted_by_key(|transaction| transaction.first_offset) {
         "aborted transactions out of order"
     } else if version >= BATCHES_SINCE && has_empty_among_others(records) {
-        "an empty batch beside others"
+        "an empty batch among other batches"
     } else {
         return refute_error(OF_FETCH, version, partition.error_code);
     };
@@ -100,7 +100,7 @@ fn refute_epoch_ends(
 }
 
 fn refute_items(asked: &[(&str, i32)], answered: &[(&str, i32)]) -> Option<String> {
-    (asked != answered).then(|| format!("the partitions {answered:?}, but was asked for {asked:?}"))
+    (asked != answered).then(|| format!("the partitions {answered:?}, but the request named {asked:?}"))
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! `positions`: each offset, leader, epoch and feature that a response states as present is one that its broker had between the request and
-//! the response. No fault excuses anything here, since a broker is compared only with itself.
+//! `positions`: each current offset, leader, epoch and feature in a response is a value that the broker had between the request
+//! and the response. Faults are not tolerated here, because a broker is compared only with itself.
 //!
-//! Committed offsets, the start offsets of share groups and the base offset of a retry are no present positions.
+//! The rule does not cover committed offsets, the start offsets of share groups, or the base offset of a retry, which are not
+//! current positions.
 //!
 //! Responses are also compared with their requests ([`forms`]), the [`audit`] log and the metrics ([`counts`]).
 //!
@@ -48,7 +49,7 @@ use crate::report::Finding;
 use crate::tape::Tape;
 use crate::world::{observe, on_host, BrokerHost};
 
-/// What the nodes have published recently.
+/// The states that the nodes have published recently.
 #[derive(Default)]
 struct Published {
     /// By the index of the host.
@@ -150,7 +151,11 @@ impl Published {
         states.push(world().elapsed(), replica);
 
         let what = contradiction?;
-        let detail = format!("{} leads {log}, and {what}: {:?}", hosts[host].name(), Replica::of(positions));
+        let detail = format!(
+            "{} is the leader of {log}, but {what}: {:?}",
+            hosts[host].name(),
+            Replica::of(positions)
+        );
         self.report("positions", what.to_owned(), detail)
     }
 
@@ -179,7 +184,7 @@ impl Published {
         let broker = norn_clients::broker_name(host);
         let version = answer.version;
         let detail =
-            format!("{broker} has answered {api} v{version} between {sent:.3?} and {now:.3?} with {wrong}");
+            format!("{broker} answered {api} v{version} between {sent:.3?} and {now:.3?} with {wrong}");
         self.report(check, api, detail)
     }
 
@@ -188,7 +193,7 @@ impl Published {
         is_first.then(|| Finding::new(check, detail))
     }
 
-    /// Describes the states of the replica, if none has the position.
+    /// Describes the replica's states during the request, if none of them matches the position.
     fn refute_position(&self, subject: Subject<'_>, position: Position) -> Option<String> {
         let own = &self.nodes[subject.host];
         // The coordinator of a group asks the leader for the lag.
@@ -218,10 +223,14 @@ impl Published {
                 }
             }
         }
-        Some(format!("its replica went from {:?} to {:?}", others.last(), others.first()))
+        Some(format!(
+            "during the request its replica's state went from {:?} to {:?}",
+            others.last(),
+            others.first()
+        ))
     }
 
-    /// Describes the partition in the node's images, if none has the leadership.
+    /// Describes the partition in the node's metadata images, if none of them matches the stated leadership.
     fn refute_leadership(&self, subject: Subject<'_>, stated: Leadership<'_>) -> Option<String> {
         let node = &self.nodes[subject.host];
         let mut others = vec![];
@@ -234,7 +243,7 @@ impl Published {
             }
             others.push(partition);
         }
-        Some(format!("its metadata went from {:?} to {:?}", others.last(), others.first()))
+        Some(format!("during the request its metadata went from {:?} to {:?}", others.last(), others.first()))
     }
 
     fn name_of(&self, topic: TopicKey<'_>) -> String {
@@ -260,14 +269,17 @@ impl Node {
             return None;
         }
         let ApiVersionsResponse { finalized_features, supported_features, .. } = response;
-        Some(format!("{finalized_features:?} of {supported_features:?}, but its levels were {levels:?}"))
+        Some(format!(
+            "the finalized features {finalized_features:?} and the supported features \
+             {supported_features:?}, but its feature levels were {levels:?}"
+        ))
     }
 
     /// Describes the first route in a response that none of the node's images has.
     fn refute_routes(&self, answer: &Answer<'_>, sent: Duration) -> Option<String> {
         for route in routes::read(answer) {
             if !self.images.since(sent)?.any(|image| route.is_in(image)) {
-                return Some(format!("{route:?}, which its metadata contradict"));
+                return Some(format!("{route:?}, which contradicts its metadata"));
             }
         }
         None

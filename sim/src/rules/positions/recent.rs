@@ -1,9 +1,9 @@
-//! The latest values of something that changes, with their times.
+//! Keeps the recent values of a changing state, with their times.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A request that outlasts this number of changes is not judged.
+/// A request that outlasts this number of changes is not checked.
 const KEPT_MAX: usize = 64;
 
 pub struct Recent<T>(VecDeque<(Duration, T)>);

@@ -1,4 +1,4 @@
-//! Decides whether one state of a replica has a position that a response states. Pure.
+//! Decides whether one state of a replica has a position that a response states. This module performs no I/O.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ pub const EARLIEST_LOCAL: i64 = -4;
 pub const LATEST_TIERED: i64 = -5;
 pub const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
-/// What a response states about a replica. A field is `None` in the versions that lack it.
+/// A value that a response reports about a replica. A field is `None` in the versions that lack it.
 #[derive(Clone, Copy, Debug)]
 pub enum Position {
     LogStart(i64),
@@ -114,7 +114,7 @@ impl Replica {
         }
     }
 
-    /// How a leader's positions contradict each other. Responses that agree with such a state would be wrong all the same.
+    /// Describes a contradiction between a leader's own offsets. A response that matches such a state would still be wrong.
     pub fn contradiction(&self) -> Option<&'static str> {
         self.leads_in?;
         if ![0, self.log_start, self.last_stable, self.high_watermark, self.log_end].is_sorted() {
@@ -124,7 +124,8 @@ impl Replica {
         let first_kept = self.first_kept().min(self.high_watermark);
         // The log start may rise before the local log follows.
         let hides_tier = self.tier_with_records().is_some() && self.log_start > first_kept;
-        (hides_tier || self.log_start < first_kept).then_some("its log start is not that of its records")
+        (hides_tier || self.log_start < first_kept)
+            .then_some("its log start offset does not match its first retained record")
     }
 
     pub fn has(&self, position: Position) -> bool {

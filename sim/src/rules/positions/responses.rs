@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use super::replica::{Admission, Position};
 
-/// The partitions of a topic that are judged in a listing. An idle topic has thousands.
+/// The number of a topic's partitions that are checked in a listing. An idle topic has thousands.
 const LISTED_MAX: usize = 16;
 const MAX_TIMESTAMP: i64 = -3;
 const READ_COMMITTED: i8 = 1;
@@ -43,7 +43,7 @@ pub enum Statement<'a> {
     Leadership(Leadership<'a>),
 }
 
-/// What a response states about a partition's metadata. A field is `None` if the response lacks it.
+/// The leadership that a response reports for a partition. A field is `None` if the response lacks it.
 #[derive(Clone, Copy, Debug)]
 pub struct Leadership<'a> {
     pub leader: Option<i32>,
@@ -175,7 +175,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Judges the partitions that the request names. Only the session has the positions of the others.
+    /// Checks the partitions that the request names. Only the fetch session has the positions of the others.
     fn fetch_admissions(&mut self, answer: &Answer<'_>, response: &FetchResponse) {
         if response.responses.is_empty() {
             return;

@@ -1,5 +1,6 @@
-//! Decides whether an image has what a response tells clients for finding their leaders: the brokers and topics in Metadata, and the new
-//! leaders beside errors (KIP-951). Clients recover from most omissions by asking again, so they would not notice them. Pure.
+//! Checks the routing information in a response against a metadata image: the brokers and topics in Metadata, and the new leaders
+//! that accompany errors (KIP-951). Clients recover from most omissions by retrying, so they would not notice them. This module
+//! performs no I/O.
 
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{FetchResponse, MetadataResponse, ProduceResponse};

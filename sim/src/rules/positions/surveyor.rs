@@ -1,5 +1,5 @@
-//! A client that asks during the faults for the positions which only monitoring tools need. It ignores the responses, since the rule
-//! sees them like all others.
+//! A client that requests, during the faults, the positions that only monitoring tools use. It ignores the responses, because the
+//! rule checks them like all others.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub async fn run(seed: u64, hosts: Arc<Vec<BrokerHost>>, newest: Newest, until: 
         clock::sleep(PAUSE).await;
         let host = rng.pick(&hosts[..]);
         if host.is_broker() && host.serves() {
-            // Other checks judge whether brokers answer.
+            // Other checks verify that brokers respond.
             let _ = ask(&mut cluster, host.address(), &newest.image(), &rng).await;
         }
     }

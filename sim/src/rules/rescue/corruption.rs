@@ -1,4 +1,4 @@
-//! Which nodes have work that corrupt records may hold up.
+//! Finds the nodes whose work may be blocked by corrupt records.
 //!
 //! - A flipped bit in a tiered partition excuses the retries of tiered storage on its replicas, until the
 //!   uploads have passed the bit. With `store-damage` it excuses them for longer.

@@ -1,4 +1,4 @@
-//! Finds the requests for another ISR that a leader repeats. Each request that takes effect ends its partition epoch.
+//! Detects when a leader retries an ISR change. Each request that takes effect starts a new partition epoch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,8 @@
-//! The rule `no-rescue`: work goes on by events, and needs a timer only after a fault.
+//! The rule `no-rescue`: work is driven by events, and depends on a timer only after a fault.
 //!
-//! A timeout or a retry turns a lost message, a lost wake-up or a wait cycle into a delay that clients may never notice. So the brokers
-//! report each such rescue ([`norn_env::rescue`]), and the troubles of what the work has waited for must explain its wait.
+//! A timeout or a retry turns a lost message, a lost wake-up or a deadlock into a delay that clients may never notice. Such a
+//! masked stall is called a *rescue*. The brokers report each one ([`norn_env::rescue`]), and a disruption of the resource that
+//! the work waited for must explain the wait.
 //!
 //! Sleeps and deadlines report each wait of 50 ms or more. The seed fails in these cases:
 //!
@@ -54,7 +55,7 @@ use crate::world::{observe, BrokerHost, Scope};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// A rescue that needs an excuse.
+/// A stall that a timer masked, and that a fault must explain.
 struct Suspect {
     host: usize,
     work: Work,
@@ -65,7 +66,7 @@ struct Suspect {
     controller: Option<usize>,
 }
 
-/// Keeps the suspects until the troubles of their time are known.
+/// Keeps the suspected stalls until the disruptions of their time are known.
 struct Rule {
     hosts: Arc<Vec<BrokerHost>>,
     latency: Duration,
@@ -120,7 +121,7 @@ fn note(rule: &Mutex<Rule>, value: &dyn Any) {
     }
 }
 
-/// Reports the first rescue without an excuse at each site.
+/// Reports the first unexplained stall at each source location.
 async fn run(rule: Arc<Mutex<Rule>>, fault_log: Arc<Mutex<FaultLog>>) {
     let mut reported = BTreeSet::new();
     loop {
@@ -159,14 +160,14 @@ impl Rule {
         self.hosts.iter().position(|host| host.node().0 == node)
     }
 
-    /// Whether a host is between its start and its shutdown. Nodes join and leave without any fault.
+    /// Returns whether a host is between its startup and its shutdown. Nodes join and leave without any fault.
     fn takes_part(&self, host: usize) -> bool {
         let host = &self.hosts[host];
         host.is_member() && host.is_running() && host.served() && !host.is_stopping()
     }
 
     fn add(&mut self, work: Work, kind: Kind, waited: Duration) {
-        // Nearly all work completes within the least bound, which saves the search for its terms.
+        // Nearly all work completes within the smallest bound, which avoids looking up its limits.
         if kind == Kind::Completed && waited <= self.latency {
             return;
         }
@@ -184,11 +185,11 @@ impl Rule {
         self.suspects.push_back(Suspect { host, work, kind, terms, span, controller: self.controller });
     }
 
-    /// The scopes whose troubles excuse a rescue. `None` if the work has waited for a node that takes no part.
+    /// Returns the scopes whose disruptions can explain a stall. `None` if the work waited for a node that is not running.
     fn scopes(&self, suspect: &Suspect) -> Option<Vec<Scope>> {
         let own = suspect.host;
         let peer = |node| self.host_of(node).filter(|host| self.takes_part(*host));
-        // A node that cannot reach the controller has old metadata, even while all others are calm.
+        // A node that cannot reach the controller has stale metadata, even while all other nodes are undisturbed.
         let to_controller = |host| match suspect.controller {
             Some(controller) if controller == host => Scope::Node(host),
             Some(controller) => Scope::Peers(host, controller),
@@ -239,7 +240,7 @@ impl Rule {
         let name = if name.is_empty() { String::new() } else { format!(" ({name})") };
         let detail = format!(
             "{} at {}:{}{name}, and no fault explains it\n\
-             node: {}; waited for: {}; from {from:.3?} to {to:.3?}; bound: {bound:.3?}; excused delay: {excused:.3?}; nearest trouble: {}",
+             node: {}; waited for: {}; from {from:.3?} to {to:.3?}; bound: {bound:.3?}; tolerated delay: {excused:.3?}; last disruption: {}",
             describe_kind(suspect.kind),
             site.file(),
             site.line(),
@@ -263,13 +264,13 @@ fn partition_id(topic: [u8; 16], index: i32) -> PartitionId {
 
 fn describe_kind(kind: Kind) -> &'static str {
     match kind {
-        Kind::Expired => "a deadline has ended a wait",
-        Kind::Completed => "a wait has ended late",
-        Kind::Paused => "work has paused",
-        Kind::Reconnected => "a connection has failed",
-        Kind::Neglected => "a task has left ready work waiting",
+        Kind::Expired => "a wait timed out",
+        Kind::Completed => "a wait finished late",
+        Kind::Paused => "work paused",
+        Kind::Reconnected => "a connection failed",
+        Kind::Neglected => "a task did not process work that was ready",
         Kind::LostWakeup => "a wake-up was lost",
-        _ => "a timer has rescued work",
+        _ => "work continued only because a timer fired",
     }
 }
 

@@ -1,7 +1,8 @@
-//! Decides how long work may wait before its rescue needs a fault. Pure.
+//! Decides how long work may stall before a fault must explain the stall. This module performs no I/O.
 //!
-//! A retry after a legal race is short, and so is a deadline that a hurried client has set. So the rule does not count rescues: it
-//! compares the whole wait with the time that the world's disks, network and faults can take. A site without a row gets that bound.
+//! A retry after a legal race is short, and so is a timeout that an impatient client sets. The rule therefore does not count
+//! stalls. It compares the whole wait with the time that the world's disks, network and faults can take. A source location
+//! without a row gets that bound.
 
 use std::time::Duration;
 
@@ -14,15 +15,15 @@ use super::corruption::Reader;
 const LINK_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// How long a connection may have been broken when its node notices.
 const NOTICED_WITHIN: Duration = Duration::from_secs(4);
-/// Older attempts do not count, or one fault would excuse a loop of retries for ever.
+/// Older attempts do not count. Otherwise one fault would justify an endless retry loop.
 const ATTEMPTS_WITHIN: Duration = Duration::from_secs(8);
 
-/// Whose troubles excuse a wait.
+/// The resources whose disruptions can explain a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Needs {
-    /// What the report names.
+    /// The resources that the stall report names.
     Reported,
-    /// What the report names, and the replicas of this topic.
+    /// The resources that the stall report names, and the replicas of this topic.
     ReportedAndTopic(&'static str),
     Node,
     Metadata,
@@ -31,7 +32,7 @@ pub(super) enum Needs {
     Anything,
 }
 
-/// How a site differs from the default.
+/// How the limits for a source location differ from the default.
 #[derive(Clone, Copy)]
 enum Clause {
     /// The wait does not depend on the brokers.
@@ -58,7 +59,7 @@ const SITES: &[(&str, Clause)] = &[
     ("broker/src/budgets/", Clause::MayLast),
     // The provider of tokens has outages of its own.
     ("broker/src/security/oauth/", Clause::Exempt),
-    // Corrupt records that no replica has are searched again for as long as they exist.
+    // The repair of corrupt records that no replica has is retried for as long as they exist.
     ("broker/src/partition/repair.rs", Clause::Exempt),
     // A JoinGroup waits for the other members.
     ("broker/src/coordinator/handle.rs", Clause::MayLast),
@@ -86,12 +87,12 @@ const SITES: &[(&str, Clause)] = &[
     ("broker/src/nodes/supervisor.rs", Clause::Takes(1_000)),
     ("use the remote storage", Clause::Takes(3_000)),
     ("copy a partition", Clause::Takes(6_000)),
-    // An upload gives corrupt records up only when no repair has come for 15 s, and a mirror never does.
+    // An upload skips corrupt records only after 15 s without a repair, and a mirror never does.
     ("use the remote storage", Clause::ReadsRecords(Reader::Tier)),
     ("copy a partition", Clause::ReadsRecords(Reader::Mirror)),
     // A backoff begins with the end of the first attempt.
     ("broker/src/backoff.rs", Clause::CausedWithin(4_000)),
-    // A follower draws up to twice the timeout that it reports.
+    // A follower's randomised timeout is up to twice the timeout that it reports.
     ("keep the quorum's leader", Clause::CausedWithin(2_000)),
     ("quorum/src/", Clause::Only(Needs::Metadata)),
     ("broker/src/controller/request.rs", Clause::Only(Needs::Metadata)),
@@ -110,11 +111,11 @@ const SITES: &[(&str, Clause)] = &[
     ("broker/src/data_dirs/", Clause::Only(Needs::Node)),
 ];
 
-/// What one rescue is measured against.
+/// The limits against which one stall is checked.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {
     pub needs: Needs,
-    /// How long before the wait a trouble may have caused it.
+    /// How long before the wait a disruption may have caused it.
     pub causes_within: Duration,
     /// The work as a reader, if corrupt records may hold it up.
     pub reader: Option<Reader>,
@@ -124,7 +125,7 @@ pub(super) struct Terms {
 }
 
 impl Terms {
-    /// The terms for the work with this name in this file. `None` if such a wait is always legal.
+    /// Returns the limits for the work with this name in this file. `None` if such a wait is always legal.
     pub fn of(file: &str, name: &str, kind: Kind) -> Option<Terms> {
         let mut terms = Terms {
             needs: if kind == Kind::Neglected { Needs::Node } else { Needs::Reported },

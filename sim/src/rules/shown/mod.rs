@@ -1,6 +1,6 @@
-//! The rule `trouble-shown`: a trouble that lasts shows in the health of its node, and in its gauge.
+//! The rule `trouble-shown`: a lasting health issue appears in its node's health status and in its gauge.
 //!
-//! The other rules only require silence of a healthy cluster, so a node that never reports anything would pass them.
+//! The other rules only require that a healthy cluster reports no issues, so a node that never reports anything would pass them.
 //!
 //! `signs` has the delay for each problem. A report may be late by a further 0.5 s plus twice the latency
 //! limit. Rendering the metrics is expensive, so a run confirms each kind of problem at most twice.
@@ -33,21 +33,21 @@ use crate::tape::Tape;
 use crate::world::{observe, BrokerHost, Scope};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Rendering the metrics is dear, so a run confirms each gauge only this often.
+/// Rendering the metrics is expensive, so a run confirms each gauge only this many times.
 const CONFIRMATIONS_MAX: usize = 2;
 
-/// What one process has to show.
+/// The health issues that one process must report.
 #[derive(Default)]
 struct Process {
     incarnation: u64,
     image: Arc<Image>,
-    /// Since when each trouble has lasted; `None` once it is judged.
+    /// The start time of each health issue. `None` once the issue has been checked.
     since: BTreeMap<Trouble, Option<Duration>>,
 }
 
 struct Rule {
     hosts: Arc<Vec<BrokerHost>>,
-    /// How long a sign may be late.
+    /// How long the node may take to report an issue.
     grace: Duration,
     /// The processes, by the keys of their hosts.
     processes: BTreeMap<u64, Process>,
@@ -61,7 +61,7 @@ pub fn watch(
     fault_log: &Arc<Mutex<FaultLog>>,
     tasks: &mut Tasks<()>,
 ) {
-    // Each look visits all partitions.
+    // Each sample visits all partitions.
     if tape.clients.idle_partitions > 0 {
         return;
     }
@@ -78,7 +78,7 @@ pub fn watch(
         let mut rule = shared.lock();
         let process = rule.processes.entry(node::current()).or_default();
         process.image = image.clone();
-        // A node may return and be fenced again between two looks.
+        // A node may return and be fenced again between two samples.
         process.since.retain(|trouble, _| !matches!(trouble, Trouble::Fenced(node) if image.is_alive(*node)));
     });
     tasks.spawn("rule on shown troubles", run(rule, hosts.clone(), fault_log.clone()));
@@ -132,7 +132,8 @@ impl Rule {
                 Some(omission) => {
                     *confirmations = CONFIRMATIONS_MAX;
                     let detail = format!(
-                        "{omission}; trouble: {trouble:?}; node: {}; from {since:.3?} to {now:.3?}; bound: {bound:.3?}; nearest trouble: {}",
+                        "{omission}; health issue: {trouble:?}; node: {}; from {since:.3?} to {now:.3?}; \
+                         bound: {bound:.3?}; last disruption: {}",
                         host.name(),
                         log.troubles.nearest(&Scope::Node(host.index), now),
                     );
@@ -167,7 +168,7 @@ fn has_full_disk(host: &BrokerHost, log: &FaultLog, now: Duration) -> bool {
         && host.setting("log.dir.min.free.bytes").is_none()
 }
 
-/// The troubles that only the node knows for certain. Its gauges must agree with its health.
+/// Returns the health issues that only the node itself knows for certain. Its gauges must agree with its health status.
 fn admitted(monitor: &Monitor) -> BTreeSet<Trouble> {
     let mut troubles = BTreeSet::new();
     for failure in monitor.failures() {
@@ -183,7 +184,7 @@ fn admitted(monitor: &Monitor) -> BTreeSet<Trouble> {
     troubles
 }
 
-/// The troubles of other nodes that the host must know.
+/// Returns the health issues of other nodes that this host must know about.
 fn of_nodes(
     host: &BrokerHost,
     hosts: &[BrokerHost],
@@ -209,9 +210,9 @@ fn of_nodes(
     troubles
 }
 
-/// The troubles of partitions in the host's own image.
+/// Returns the health issues of partitions in the host's own metadata image.
 fn of_partitions(host: &BrokerHost, image: &Image, log: &FaultLog, now: Duration) -> Vec<Trouble> {
-    // A replica that cannot lead resigns before the metadata tell of it.
+    // A replica that cannot lead resigns before the metadata shows that.
     let is_calm = |scope| log.troubles.delay(&scope, now.saturating_sub(INTERVAL)..=now).is_zero();
     let can_lead = !host.met_failing_disk()
         && !host.met_full_disk()

@@ -1,4 +1,4 @@
-//! How a node must show each trouble, as docs/operating/monitoring.md promises. Pure.
+//! How a node must report each health issue, as docs/operating/monitoring.md promises. This module performs no I/O.
 
 use std::time::Duration;
 
@@ -22,10 +22,10 @@ pub(super) enum Trouble {
 }
 
 pub(super) struct Sign {
-    /// How long the trouble may last before it shows.
+    /// How long the issue may last before the node must report it.
     pub after: Duration,
     pub gauge: &'static str,
-    /// A part of the sentence in health; empty if only the gauge shows the trouble.
+    /// A substring of the health message. Empty if only the gauge reports the issue.
     pub sentence: &'static str,
 }
 
@@ -51,11 +51,11 @@ impl Trouble {
         Sign { after: Duration::from_secs(seconds), gauge, sentence }
     }
 
-    /// What a node with this health and these metrics fails to show.
+    /// Describes what is missing from this health status and these metrics, if anything.
     pub fn omission(self, health: &str, rendered: &str) -> Option<String> {
         let Sign { gauge, sentence, .. } = self.sign();
         if !health.contains(sentence) {
-            return Some(format!("health lacks `{sentence}`, and says `{health}`"));
+            return Some(format!("the health status should contain `{sentence}`, but is `{health}`"));
         }
 
         let own = metrics::parse(rendered).filter(|series| series.name.split('{').next() == Some(gauge));

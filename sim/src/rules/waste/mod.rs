@@ -1,7 +1,7 @@
-//! The rule `no-waste`: without a fault, the nodes consume no more than their work explains.
+//! The rule `no-waste`: without a fault, the nodes use no more resources than their work requires.
 //!
-//! A loop that has lost its pause or its end still gives right answers. But it costs polls, connections, writes or requests to the
-//! store. The simulated world counts all these, so a feature needs no hook to fall under the rule.
+//! A loop that lacks its pause or its exit condition still gives correct results, but it costs polls, connections, writes or
+//! object store requests. The simulator counts all of these, so the rule covers a feature without any hook.
 //!
 //! The counts cover periods of 3 s. In a third of the seeds, the cluster must also come to rest once its
 //! clients have left. `norn-sim replay --seed N --trace norn_sim::rules::waste=debug` prints each figure with
@@ -36,7 +36,7 @@ use crate::world::{observe, BrokerHost, Scope, TroubleLog};
 
 const WINDOW: Duration = Duration::from_secs(3);
 
-/// One measurement, with the most that is explained.
+/// One measurement, with its upper bound.
 struct Figure {
     kind: &'static str,
     subject: String,
@@ -57,7 +57,7 @@ impl Figure {
         let Self { kind, subject, value, bound } = self;
         let detail = format!(
             "too many {kind}, and no fault explains them\n\
-             subject: {subject:.400}; measured: {value}; bound: {bound}; during: {span:.3?}; nearest trouble: {}",
+             subject: {subject:.400}; measured: {value}; bound: {bound}; during: {span:.3?}; last disruption: {}",
             troubles.nearest(&Scope::Anything, *span.end()),
         );
         Finding { at_ms: Some(span.end().as_millis() as u64), ..Finding::new("no-waste", detail) }
@@ -72,12 +72,12 @@ pub fn watch(hosts: &Arc<Vec<BrokerHost>>, fault_log: &Arc<Mutex<FaultLog>>, tas
     tasks.spawn("rule on waste", run(repeats, hosts.clone(), fault_log.clone()));
 }
 
-/// The intervals of the store's lease that a window touches.
+/// Returns the number of the store's lease intervals that a measurement window overlaps.
 fn lease_intervals(host: &BrokerHost) -> u64 {
     WINDOW.as_millis().div_ceil(Times::of(host).lease_interval.as_millis().max(1)) as u64
 }
 
-/// Reports the first excess of each kind. A window waits until its troubles are known.
+/// Reports the first excess of each kind. A measurement window is checked once its disruptions are known.
 async fn run(repeats: Arc<Mutex<Repeats>>, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) {
     let keys: Vec<u64> = hosts.iter().map(|host| host.key).collect();
     let scopes: Vec<_> = hosts.iter().map(|host| Scope::Store(host.index)).chain([Scope::Anything]).collect();

@@ -1,4 +1,4 @@
-//! Work without progress: the same request to the store again, and entries of the metadata log that change nothing.
+//! Detects work without progress: repeated identical requests to the object store, and metadata entries that change nothing.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -11,11 +11,11 @@ use norn_env::sync::Mutex;
 
 use super::Figure;
 
-/// The equal requests in a window that races and an operator's polls explain.
+/// The number of identical requests per measurement window that races and an operator's polling explain.
 const REQUESTS_MAX: u64 = 40;
 /// The further ones in each interval of the store's lease.
 const REQUESTS_PER_INTERVAL: u64 = 2;
-/// The entries without effect in a window. Clients may set what is set already.
+/// The maximum number of entries without effect per measurement window. Clients may set a value that is already set.
 const FUTILE_MAX: u64 = 5;
 
 #[derive(Default)]
@@ -68,7 +68,7 @@ impl Repeats {
         if let Some(((key, what), value)) = requests.into_iter().max_by_key(|(_, count)| *count) {
             let subject = format!("{} {what}", node::name(key));
             let bound = REQUESTS_MAX + REQUESTS_PER_INTERVAL * lease_intervals;
-            figures.push(Figure { kind: "equal requests to the store", subject, value, bound });
+            figures.push(Figure { kind: "identical requests to the object store", subject, value, bound });
         }
         for (name, value) in std::mem::take(&mut self.futile) {
             let subject = format!("{name}, up to entry {}", self.newest.image().applied());

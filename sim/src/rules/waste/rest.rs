@@ -1,7 +1,7 @@
-//! A cluster without clients comes to rest: it writes nothing, and does only what its periods and peers explain.
+//! Checks that a cluster without clients becomes idle: it writes nothing, and does only periodic work and peer traffic.
 //!
-//! Sessions, transactions and segments still expire for a while. So each figure has to keep its bound in one window only.
-//! An internal topic that grows shows in the writes of its disks.
+//! Sessions, transactions and segments still expire for a while, so each measurement must stay within its bound in only one
+//! window. An internal topic that grows shows in the disk writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::world::BrokerHost;
 
-/// Even idle time costs CPU, so only some seeds wait for the rest.
+/// Even idle time costs CPU, so only some seeds wait for the cluster to become idle.
 const SEEDS_ONE_IN: u64 = 3;
 const WINDOWS_MAX: usize = 40;
 /// The polls for Raft's clock and the periodic jobs of a node.
@@ -29,7 +29,7 @@ const BYTES_PER_REPLICA_S: u64 = 64;
 /// The requests that check and renew the lease, and those of sweeps. The busiest node makes up to half as many.
 const STORE_REQUESTS_PER_INTERVAL: u64 = 16;
 
-/// Waits until each figure has kept its bound for one window, and reports the others.
+/// Waits until each measurement has stayed within its bound for one window, and reports those that never did.
 pub async fn check_rest(seed: u64, nodes: &[BrokerHost], fault_log: &FaultLog) -> Vec<Finding> {
     if !seed.is_multiple_of(SEEDS_ONE_IN) {
         return vec![];
@@ -69,12 +69,12 @@ fn rises(mut before: Vec<Figure>, now: &[Figure]) -> Vec<Figure> {
 fn totals(nodes: &[BrokerHost], fault_log: &FaultLog) -> Vec<Figure> {
     let activity = Activity::so_far();
     let image = fault_log.newest.image();
-    let subject = format!("the cluster, in each {WINDOW:?}");
+    let subject = format!("the cluster, per {WINDOW:?}");
     let mut figures =
-        vec![Figure { kind: "metadata entries at rest", subject, value: image.applied(), bound: 0 }];
+        vec![Figure { kind: "metadata entries while idle", subject, value: image.applied(), bound: 0 }];
     figures.push(Figure {
-        kind: "changed objects at rest",
-        subject: format!("the store, in each {WINDOW:?}"),
+        kind: "changed objects while idle",
+        subject: format!("the store, per {WINDOW:?}"),
         value: fault_log.tiers.changed_objects(),
         bound: 0,
     });
@@ -86,26 +86,25 @@ fn totals(nodes: &[BrokerHost], fault_log: &FaultLog) -> Vec<Figure> {
         let partitions = image.topics().flat_map(|topic| topic.partitions());
         let replicas =
             partitions.filter(|(_, partition)| partition.replicas.contains(&host.node())).count() as u64;
-        let subject =
-            format!("{} with {peers} peers and {replicas} replicas, in each {WINDOW:?}", host.name());
+        let subject = format!("{} with {peers} peers and {replicas} replicas, per {WINDOW:?}", host.name());
         let mut add = |kind: &'static str, value: u64, bound: u64| {
             figures.push(Figure { kind, subject: subject.clone(), value, bound });
         };
         let of_host = |counts: &BTreeMap<u64, u64>| counts.get(&host.key).copied().unwrap_or_default();
 
         let disks = DiskCtl::current().stats(host.key);
-        add("writes at rest", disks.writes, 0);
-        add("syncs at rest", disks.syncs + disks.dir_syncs, 0);
+        add("writes while idle", disks.writes, 0);
+        add("fsyncs while idle", disks.syncs + disks.dir_syncs, 0);
 
         let polls_per_s = POLLS_PER_S + POLLS_PER_PEER_S * peers + POLLS_PER_REPLICA_S * replicas;
-        add("polls at rest", of_host(&activity.polls), polls_per_s * WINDOW.as_secs());
+        add("task polls while idle", of_host(&activity.polls), polls_per_s * WINDOW.as_secs());
 
         let sent = activity.bytes_sent.range((host.key, 0)..=(host.key, u64::MAX));
         let bytes_per_s = BYTES_PER_PEER_S * peers + BYTES_PER_REPLICA_S * replicas;
-        add("bytes sent at rest", sent.map(|(_, bytes)| *bytes).sum(), bytes_per_s * WINDOW.as_secs());
+        add("bytes sent while idle", sent.map(|(_, bytes)| *bytes).sum(), bytes_per_s * WINDOW.as_secs());
 
         let requests_max = STORE_REQUESTS_PER_INTERVAL * lease_intervals(host);
-        add("requests to the store at rest", of_host(&activity.store_requests), requests_max);
+        add("object store requests while idle", of_host(&activity.store_requests), requests_max);
     }
     figures
 }
@@ -116,7 +115,7 @@ mod tests {
 
     #[test]
     fn only_the_writes_within_a_window_count() {
-        let writes = |value| Figure { kind: "writes at rest", subject: String::new(), value, bound: 0 };
+        let writes = |value| Figure { kind: "writes while idle", subject: String::new(), value, bound: 0 };
         assert!(!rises(vec![writes(7)], &[writes(7)])[0].is_excess());
         assert!(rises(vec![writes(7)], &[writes(8)])[0].is_excess());
     }

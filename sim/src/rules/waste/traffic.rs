@@ -1,4 +1,5 @@
-//! Connections between nodes last, and the bytes that nodes move stay in proportion to those of their clients.
+//! Checks that connections between nodes are long-lived, and that the traffic between nodes is proportional to the client
+//! traffic.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +10,9 @@ use super::{Figure, WINDOW};
 
 /// A snapshot has a connection of its own, and a node may notice only late that a fault has broken one.
 const REPLACED_MAX: u64 = 2;
-/// Raft, calls, a snapshot and up to five lanes of replication each connect at their first use.
+/// Raft, RPCs, a snapshot and up to five replication connections each connect on first use.
 const OPENED_MAX: u64 = 8 + REPLACED_MAX;
-/// What a node sends to one peer without any load: heartbeats, pings, and the positions of replicas.
+/// The bytes that a node sends to one peer without any load: heartbeats, pings, and the positions of replicas.
 const IDLE_BYTES_PER_S: u64 = 4 << 10;
 /// A fetch reads whole blocks, their index, and ahead.
 const STORE_READ_FACTOR: u64 = 3;
@@ -61,7 +62,7 @@ impl Traffic {
     }
 }
 
-/// Sums up the calm windows of a run.
+/// Accumulates the traffic of the windows without disruptions.
 #[derive(Default)]
 pub(super) struct Calm {
     last: Traffic,
@@ -72,13 +73,13 @@ pub(super) struct Calm {
 }
 
 impl Calm {
-    /// Ends a window with a trouble.
+    /// Ends a window that had a disruption.
     pub fn skip(&mut self, now: Traffic) {
         self.after_trouble = now.clone();
         self.last = now;
     }
 
-    /// Ends a calm window. The load of the whole run counts, since a fault may have put work off.
+    /// Ends a window without disruptions. The load of the whole run counts, because a fault may have postponed work.
     pub fn count(&mut self, now: Traffic, nodes: u64) -> [Figure; 2] {
         self.seconds += WINDOW.as_secs();
         self.between_nodes += now.between_nodes - self.last.between_nodes;
@@ -87,7 +88,7 @@ impl Calm {
         self.last = now;
 
         let subject = format!(
-            "{nodes} nodes in {} s of calm, with {received} bytes received and {served} served",
+            "{nodes} nodes during {} s without faults, with {received} bytes received and {served} served",
             self.seconds
         );
         let idle = IDLE_BYTES_PER_S * self.seconds * nodes * (nodes - 1);
@@ -107,9 +108,9 @@ impl Calm {
         ]
     }
 
-    /// The links that have replaced and opened the most connections since the last trouble.
+    /// Returns the links that replaced and opened the most connections since the last disruption.
     ///
-    /// An end alone is no waste: the connections of a node that has lost its power time out at its peers much later.
+    /// A closed connection alone is not waste: the connections of a node that lost power time out on its peers much later.
     pub fn connections(&self) -> Vec<Figure> {
         let rise = |before: &ByLink, now: &ByLink, link: Link| now[&link] - before.get(&link).unwrap_or(&0);
         let opened = |link: Link| rise(&self.after_trouble.opened, &self.last.opened, link);

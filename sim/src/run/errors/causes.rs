@@ -1,7 +1,7 @@
 //! The table of the faults that explain each error code, on which subject, and until when.
 //!
-//! No excuse depends on when the broker recovers. A passing fault explains errors for a fixed time. Damage and losses explain
-//! theirs from then on, since they stay until a read or a start meets them.
+//! No tolerance depends on when the broker recovers. A transient fault explains errors for a fixed time. Corruption and data loss
+//! explain errors for the rest of the run, because they remain until a read or a restart finds them.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::faults::{Fault, FileKind};
 use crate::run::logs::Logged;
 use crate::world::Exit;
 
-/// How long after the end of a passing fault its node may still report it.
+/// How long after a transient fault has ended its node may still report it.
 const REPORTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The causes that explain an error with this code. No fault explains a code that is not listed.
@@ -51,7 +51,7 @@ pub(super) fn of(code: &str) -> &'static [Cause] {
     }
 }
 
-/// What faults have done to the subject of an error.
+/// A fault that can explain an error, in relation to the error's node, partition or file.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Cause {
     /// The node has a fault of one of these kinds, or had one within [`REPORTED_WITHIN`].
@@ -68,17 +68,17 @@ pub(super) enum Cause {
     CorruptRecords,
     /// The node's replica of the partition lost a segment.
     LostSegment,
-    /// The fault `log-damage` struck a replica of the partition.
+    /// The fault `log-damage` affected a replica of the partition.
     DamagedLog,
-    /// The fault `log-damage` struck the partition and the node. Other replicas copy records, but no files.
+    /// The fault `log-damage` affected this node's replica of the partition. Other replicas copy records, but not files.
     DamagedReplica,
     /// An unclean election may have chosen a damaged replica before its repair.
     DamagedLeader,
     /// The replica truncated its log, then its journal was damaged, and then it lost power. That looks like lost records.
     LostTruncation,
-    /// The operator gave up records of the partition.
+    /// The operator accepted a loss of records in the partition.
     DeclaredLoss,
-    /// The operator gave up records of an internal topic, or a recovery began an unclean epoch in all partitions.
+    /// The operator accepted a loss of records in an internal topic, or a recovery began an unclean epoch in all partitions.
     LostCoordinatorState,
     /// Unsynced bytes were lost, and the topic has `flush.mode=async`.
     LostAsyncMarker,
@@ -87,7 +87,7 @@ pub(super) enum Cause {
 impl Cause {
     pub(super) fn explains(self, error: &Logged, log: &FaultLog) -> bool {
         let broker = log.host_keys.iter().position(|key| *key == error.node);
-        // The host of a drill may have the files of any node.
+        // The host of a clone may have the files of any node.
         let is_here = |struck: usize| broker.is_none_or(|broker| broker == struck);
         let mut begun = log.periods.iter().filter(|period| *period.span.start() <= error.at);
         let mut own = begun.clone().filter(|period| broker.is_some() && period.fault.broker() == broker);

@@ -1,4 +1,4 @@
-//! Which node a host is, and whether it belongs to the cluster. A world has all its hosts from the start.
+//! A host's node identity, and whether it belongs to the cluster. All hosts of a world exist from the start.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::BrokerHost;
 use crate::tape::mirror::{at_source, source_ip};
 use crate::tape::{broker_ip, BrokerNode};
 
-/// A host's part in the cluster, as the operator sees it.
+/// A host's membership state, as the operator sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Presence {
     /// The node has never run.
@@ -23,7 +23,7 @@ pub enum Presence {
     /// The node is dead, and its removal has begun.
     Lost,
     Removed,
-    /// The node was removed, and is started with its data all the same.
+    /// The node was removed, but is started again with its old data.
     Returning,
 }
 
@@ -78,7 +78,7 @@ impl BrokerHost {
         self.with(|state| state.joined_at)
     }
 
-    /// Changes the host's part, and kills or starts its process to match. A fault may delay the start.
+    /// Changes the host's membership state, and kills or starts its process to match. A fault may delay the start.
     pub fn set_presence(&self, presence: Presence) {
         let (former, is_free) = self.with(|state| {
             match (state.presence, presence) {

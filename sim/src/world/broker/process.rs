@@ -108,7 +108,7 @@ pub(super) async fn run(
         state.process = Process::Exited;
         state.restarts.push(world().elapsed());
 
-        // A broker that serves goes on when its disk is full. One that starts or stops may not find the space that it needs.
+        // A running broker survives a full disk. A broker that is starting up or shutting down may fail for lack of space.
         let stops = state.told_to_stop || (state.presence != Presence::Member && code == Exit::UNCLEAN);
         let found_no_space = state.met_full_disk && (!state.served || stops);
         let has_left = state.presence != Presence::Member && (error.is_none() || code == Exit::REMOVED);

@@ -1,7 +1,8 @@
-//! The topics that must stay behind: one whose name is taken, one that is excluded, and one that is deleted after its promotion. The
-//! ledger checks that the last two get no copy.
+//! Adds source topics that must not be mirrored: one whose name is already taken, one that is excluded, and one that is deleted
+//! after its promotion. The ledger checks that the last two are not mirrored.
 //!
-//! `mirror-differences`: a taken name shows in health, and stops the planned promotion of all topics, until the operator accepts it.
+//! `mirror-differences`: a name conflict appears in the health status, and blocks the planned promotion of all topics until the
+//! operator accepts it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -26,7 +27,7 @@ pub(super) const EXCLUDED_TOPIC: &str = "mir-excluded";
 pub(super) const RETIRED_TOPIC: &str = "mir-retired";
 const DEFAULT_REPLICAS: i16 = -1;
 
-/// Performs the tape's acts. The mirror exists, and has these options.
+/// Performs the tape's additional mirror events. The mirror exists, and has these options.
 pub(super) async fn run(shared: &Arc<Shared>, options: &MirrorOptions) {
     let (taken, excluded, retired) =
         futures::join!(take_name(shared), exclude(shared, options), retire(shared));
@@ -41,7 +42,7 @@ async fn take_name(shared: &Arc<Shared>) -> Checked {
     let mut attempts = Attempts::new(shared, PROGRESS);
     while shared.mirror.image().topic_by_name(TAKEN_TOPIC).is_none() {
         commands.tools().create_or_grow(&plan(TAKEN_TOPIC), DEFAULT_REPLICAS).await;
-        attempts.pause("the topic that takes a name is not created").await?;
+        attempts.pause("the local topic with a conflicting name has not been created").await?;
     }
     create_at_source(shared, TAKEN_TOPIC).await?;
     write_at_source(shared, TAKEN_TOPIC).await;
@@ -82,13 +83,13 @@ async fn retire(shared: &Arc<Shared>) -> Checked {
         }
         let force = true;
         commands.promote(Some(RETIRED_TOPIC), force).await;
-        attempts.pause(&format!("{RETIRED_TOPIC} is not promoted: {}", commands.said)).await?;
+        attempts.pause(&format!("{RETIRED_TOPIC} has not been promoted: {}", commands.said)).await?;
     };
 
     tracing::info!(target: "norn_sim::fault", "the promoted topic {RETIRED_TOPIC} is deleted");
     while shared.mirror.image().topic(id).is_some() {
         commands.tools().delete(id.0).await;
-        attempts.pause("a promoted topic is not deleted").await?;
+        attempts.pause("a promoted topic has not been deleted").await?;
     }
     Ok(())
 }
@@ -97,15 +98,15 @@ pub(super) fn retired_copy(shared: &Shared) -> Option<Arc<Topic>> {
     shared.mirror.image().topic_by_name(RETIRED_TOPIC).cloned()
 }
 
-/// Ends a move that leaves the taken name behind. The other topics are promoted by now.
+/// Completes a migration that leaves out the topic with the conflicting name. The other topics are already promoted.
 pub(super) async fn promote_all(shared: &Arc<Shared>) -> Checked {
     let name = format!("taken:{TAKEN_TOPIC}");
     let mut attempts = Attempts::new(shared, DIFFERENCES);
     while !source_lists_taken_name(shared) || !is_in_health(shared, &name) {
-        attempts.pause(&format!("no broker has {name} in its health")).await?;
+        attempts.pause(&format!("no broker's health status mentions {name}")).await?;
     }
 
-    tracing::info!(target: "norn_sim::fault", "all topics of the mirror are promoted as planned");
+    tracing::info!(target: "norn_sim::fault", "all topics of the mirror get a planned promotion");
     let mut commands = Commands::new(shared, "mirror-conclusion");
     let mut attempts = Attempts::new(shared, PROMOTE);
     let force = false;
@@ -114,13 +115,15 @@ pub(super) async fn promote_all(shared: &Arc<Shared>) -> Checked {
         if is_corrupt && attempts.have_lasted(TRIED_FOR) {
             return Ok(());
         }
-        attempts.pause(&format!("the promotion of all topics waits for {}", commands.said)).await?;
+        attempts.pause(&format!("the promotion of all topics is still blocked by {}", commands.said)).await?;
     }
     differences::require_named(shared, &name)?;
 
     let mut attempts = Attempts::new(shared, DIFFERENCES);
     while shared.mirror.image().mirror_accepts(NAME, &name) && is_in_health(shared, &name) {
-        attempts.pause(&format!("health still has {name}, which is accepted")).await?;
+        attempts
+            .pause(&format!("the health status still reports the accepted incompatibility {name}"))
+            .await?;
     }
     Ok(())
 }
@@ -152,12 +155,12 @@ fn plan(name: &str) -> TopicPlan {
 }
 
 async fn create_at_source(shared: &Arc<Shared>, name: &str) -> Checked {
-    tracing::info!(target: "norn_sim::fault", "the source gets the topic {name}");
+    tracing::info!(target: "norn_sim::fault", "creating the topic {name} at the source");
     let mut tools = Tools::new(shared.seed, name, addresses(shared.source.hosts.iter()));
     let mut attempts = Attempts::new(shared, PROGRESS);
     while shared.source.image().topic_by_name(name).is_none() {
         tools.create_or_grow(&plan(name), shared.spec.replication_factor).await;
-        attempts.pause(&format!("the source does not create {name}")).await?;
+        attempts.pause(&format!("the source has not created {name}")).await?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `norn mirror`, as an operator uses it who accepts a difference only after it has stopped a command.
+//! Runs `norn mirror` commands like an operator who accepts an incompatibility only after it has blocked a command.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub(super) struct Commands {
     shared: Arc<Shared>,
     tools: Tools,
     rng: Stream,
-    /// The differences that the next planned promotion accepts.
+    /// The incompatibilities that the next planned promotion accepts.
     accept: Vec<String>,
     /// The last answer, for findings.
     pub said: String,
@@ -55,7 +55,7 @@ impl Commands {
             exclude_groups: None,
             accept: vec![],
         };
-        // The causes of differences are known only from the creation on.
+        // The causes of incompatibilities are tracked only from the mirror's creation on.
         self.ask(command).await;
     }
 
@@ -73,7 +73,7 @@ impl Commands {
         let Some(answer) = self.send(command).await else { return false };
         self.is_waiting = !answer.waits.is_empty();
 
-        // A named difference has ended by itself.
+        // An incompatibility that the command names no longer exists.
         if answer.error_code == ErrorCode::InvalidRequest.code() {
             self.accept.clear();
         }
@@ -87,7 +87,7 @@ impl Commands {
         answer.error_code == 0 && answer.waits.is_empty()
     }
 
-    /// Asks once for the deletion of the mirror. Below feature level 7, only force gets past a difference.
+    /// Requests the deletion of the mirror once. Below feature level 7, only force overrides an incompatibility.
     pub async fn delete(&mut self) {
         let name = NAME.to_owned();
         let Some(answer) = self.send(CheckedCommand::Delete { name: name.clone(), force: false }).await
@@ -103,19 +103,19 @@ impl Commands {
         self.send(remedy).await;
     }
 
-    /// If differences have stopped a command, notes that the operator accepts them, and returns their names.
+    /// If incompatibilities blocked a command, records that the operator accepts them, and returns their names.
     fn name_obstacles(&self, answer: &CheckedAnswer) -> Option<Vec<String>> {
         let listed = &answer.mirrors.first()?.differences;
         if answer.error_code != ErrorCode::PolicyViolation.code() || listed.is_empty() {
             return None;
         }
         let names: Vec<String> = listed.iter().map(|listed| listed.difference.name.clone()).collect();
-        tracing::info!(target: "norn_sim::fault", "the operator accepts {names:?}");
+        tracing::info!(target: "norn_sim::fault", "the operator accepts the incompatibilities {names:?}");
         self.shared.causes.lock().named.extend(names.clone());
         Some(names)
     }
 
-    /// Sends a command, and checks the status and the differences in its answer.
+    /// Sends a command, and checks the status and the incompatibilities in its response.
     async fn send(&mut self, command: CheckedCommand) -> Option<CheckedAnswer> {
         let before = self.shared.mirror.image();
         let answer = self.ask(command.clone()).await?;
@@ -143,7 +143,7 @@ impl Commands {
     }
 }
 
-/// The attempts at something that must succeed in time once the faults have ended.
+/// A retry loop for a step that must succeed within a time limit once the faults have ended.
 pub(super) struct Attempts {
     shared: Arc<Shared>,
     checker: &'static str,
@@ -160,7 +160,7 @@ impl Attempts {
         clock::now() > self.calm_since + time
     }
 
-    /// Waits before the next attempt, or fails with what is lacking.
+    /// Waits before the next attempt. After the time limit, fails with `lack`, which describes what has not happened.
     pub async fn pause(&mut self, lack: &str) -> Checked {
         if self.shared.has_faults() {
             self.calm_since = clock::now();

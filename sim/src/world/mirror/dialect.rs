@@ -1,4 +1,4 @@
-//! Rewrites the responses of a source into those that Kafka could give for the same log. Pure.
+//! Rewrites the responses of a source into those that Kafka could give for the same log. This module performs no I/O.
 
 use kafka_protocol::messages::fetch_response::{AbortedTransaction, PartitionData};
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};

@@ -1,5 +1,5 @@
-//! `mirror-differences`: each listed difference has a cause in the world, and only the operator accepts it. No planned promotion passes
-//! over a difference that has held all the time, unless the operator has named it.
+//! `mirror-differences`: each listed incompatibility ("difference") has a real cause, and only the operator accepts it. No
+//! planned promotion ignores an incompatibility that held the whole time, unless the operator accepted it.
 //!
 //! A status may be as old as the last round that could read the source. So a cause counts if it has held at any time.
 
@@ -26,7 +26,7 @@ const LAG_MS_MAX: u64 = 36_000_000;
 /// The numbers of replicas that the partitions of each topic have had.
 type Replicas = BTreeMap<String, BTreeSet<usize>>;
 
-/// All that has ever been true, and may cause a difference.
+/// Every condition that has ever held and may cause an incompatibility.
 #[derive(Default)]
 pub(super) struct Causes {
     at_source: Replicas,
@@ -40,7 +40,7 @@ pub(super) struct Causes {
     trimmed: BTreeSet<String>,
     /// The topics for which the moved group has sent a commit to the mirroring cluster.
     pub committed_here: BTreeSet<String>,
-    /// The differences that the operator has asked to accept.
+    /// The incompatibilities that the operator has asked to accept.
     pub named: BTreeSet<String>,
 }
 
@@ -133,7 +133,7 @@ fn has_cause(shared: &Shared, difference: &Difference) -> bool {
         }
         ["rejected", _, "settings"] => has_local_configs,
         ["replicas", topic] => {
-            // Until the copy exists, the difference is about the replicas that it would get.
+            // Until the mirrored topic exists, the incompatibility concerns the replicas that it would get.
             let by_default = if causes.has_lacked_level { default_replicas(mirror) } else { usize::MAX };
             let here = fewest(&causes.here, topic).min(causes.fewest_brokers()).min(by_default);
             here < most(&causes.at_source, topic)
@@ -160,12 +160,15 @@ fn has_cause(shared: &Shared, difference: &Difference) -> bool {
 pub(super) fn judge(shared: &Shared, listed: &ListedDifference) -> Checked {
     let Difference { name, text, .. } = &listed.difference;
     if !has_cause(shared, &listed.difference) {
-        return Err(Finding::new(DIFFERENCES, format!("the difference {name} has no cause: {text}")));
+        return Err(Finding::new(
+            DIFFERENCES,
+            format!("the incompatibility {name} is reported without a cause: {text}"),
+        ));
     }
     if listed.accepted && !is_named(shared, name) {
         return Err(Finding::new(
             DIFFERENCES,
-            format!("the difference {name} is accepted, but not by the operator"),
+            format!("the incompatibility {name} is marked as accepted, but the operator never accepted it"),
         ));
     }
     Ok(())
@@ -175,18 +178,18 @@ pub(super) fn is_named(shared: &Shared, name: &str) -> bool {
     shared.causes.lock().named.contains(name)
 }
 
-/// Checks a planned promotion that has succeeded in spite of this difference.
+/// Checks a planned promotion that succeeded despite this incompatibility.
 pub(super) fn require_named(shared: &Shared, name: &str) -> Checked {
     if !is_named(shared, name) {
         return Err(Finding::new(
             DIFFERENCES,
-            format!("a planned promotion has succeeded, although nobody has accepted {name}"),
+            format!("a planned promotion succeeded although the incompatibility {name} was never accepted"),
         ));
     }
     Ok(())
 }
 
-/// The differences that a copy has had all the time.
+/// Returns the incompatibilities that a mirrored topic has had the whole time.
 pub(super) fn lasting(shared: &Shared, topic: &str) -> Vec<String> {
     let causes = shared.causes.lock();
     let mut names = vec![];

@@ -1,10 +1,12 @@
-//! What a topic must reach after the faults. Each goal returns what is still lacking, and fails at once for what no wait can mend.
+//! The states that a mirrored topic must reach after the faults. Each function returns what is still missing, and fails at once
+//! for an error that waiting cannot fix.
 //!
 //! - `mirror-progress`: a copy has the ends, starts, partitions, settings, ACLs and offsets of its source, unless it has halted. It halts
 //!   if its source has diverged.
-//! - `mirror-promote`: clients can write after a promotion. After a planned one the copy has all records, and a group goes on where it was.
-//!   Each leader epoch of the source ends where the records of the clients begin, and the topic keeps the settings that its original set.
-//! - `mirror-offsets`: no copy has replaced a local commit.
+//! - `mirror-promote`: clients can write after a promotion. After a planned promotion, the topic has all records, and a group
+//!   resumes at its offsets. Each leader epoch of the source ends where the clients' records begin, and the topic keeps the
+//!   settings of its source topic.
+//! - `mirror-offsets`: no mirrored offset has replaced a local commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -29,7 +31,7 @@ const SOURCE_EPOCHS: [i32; 3] = [0, 2, 1_000];
 
 fn agree<T: PartialEq + Debug>(what: &str, ours: T, theirs: T) -> Result<(), String> {
     if ours != theirs {
-        return Err(format!("the copy has {what} {ours:?}, and the source {theirs:?}"));
+        return Err(format!("the mirrored topic has {what} {ours:?}, but the source has {theirs:?}"));
     }
     Ok(())
 }
@@ -53,13 +55,14 @@ fn was_recreated(pair: &Pair) -> bool {
 
 pub(super) async fn caught_up(pair: &Pair, reader: &mut Reader) -> Result<(), String> {
     if !pair.written.lock().has_ended || !pair.shared.is_source_healed.load(Ordering::Relaxed) {
-        return Err("the clients of the source have not ended".to_owned());
+        return Err("the source's clients have not finished".to_owned());
     }
-    let (original, copy) = pair.original().zip(pair.copy()).ok_or("it is not in both clusters")?;
+    let (original, copy) =
+        pair.original().zip(pair.copy()).ok_or("the topic does not exist in both clusters")?;
     let Some(origin) = copy.mirrored().filter(|origin| origin.is_copying()) else {
         return reader.read_all(&copy).await.map(drop);
     };
-    agree("its origin in", origin.source_id, original.id)?;
+    agree("the source topic id", origin.source_id, original.id)?;
     compare_metadata(pair, &copy, &original)?;
 
     let contents = reader.read_all(&copy).await?;
@@ -69,9 +72,9 @@ pub(super) async fn caught_up(pair: &Pair, reader: &mut Reader) -> Result<(), St
         agree(&format!("in partition {index} the offsets"), offsets, theirs)?;
     }
     if let Some((index, offset)) = divergence(pair, &copy, &contents) {
-        // While the ends are equal by chance, the halt may be on its way.
+        // The end offsets may be equal by chance while the mirror is about to halt.
         return Err(format!(
-            "it has not halted, although the source has replaced offset {offset} of partition {index}"
+            "mirroring has not halted, although the source replaced offset {offset} of partition {index}"
         ));
     }
     let commits = reader.committed(STAYING_GROUP).await.ok_or(NO_COORDINATOR)?;
@@ -120,7 +123,7 @@ fn divergence(pair: &Pair, copy: &Topic, contents: &[Contents]) -> Option<(i32, 
     })
 }
 
-/// The staying group has the offsets of the source, as far as the partitions reach.
+/// Checks that the group that stays at the source has its source offsets mirrored, capped at the partitions' ends.
 fn compare_commits(pair: &Pair, commits: &BTreeMap<i32, Commit>, ends: &[i64]) -> Result<(), String> {
     if was_recreated(pair) || pair.shared.source.may_have_lost(OFFSETS_TOPIC) {
         return Ok(());
@@ -145,7 +148,7 @@ fn may_have_lost_starts(cluster: &Cluster) -> bool {
     cluster.may_have_lost(OFFSETS_TOPIC) || cluster.may_have_lost(SHARE_STATE_TOPIC)
 }
 
-/// The share group has the start offsets of the source, as far as the partitions reach.
+/// Checks that the share group has the source's start offsets, capped at the partitions' ends.
 async fn compare_starts(pair: &Pair, reader: &mut Reader, ends: &[i64]) -> Result<(), String> {
     let starts = pair.written.lock().starts.clone();
     if starts.values().all(Option::is_none)
@@ -175,7 +178,7 @@ async fn epoch_ends(reader: &mut Reader, copy: &Topic) -> Result<Vec<EpochEnd>, 
     for partition in 0..copy.partition_count() {
         for epoch in SOURCE_EPOCHS {
             let end = reader.client.end_of_epoch(partition, epoch).await;
-            let end = end.ok_or(format!("partition {partition} names no end of epoch {epoch}"))?;
+            let end = end.ok_or(format!("partition {partition} returns no end offset for epoch {epoch}"))?;
             ends.push(EpochEnd { partition, epoch, end });
         }
     }
@@ -202,7 +205,8 @@ fn compare_epoch_end(
     let highest = first_local.map_or(offsets.end, |record| record.offset).max(offsets.start);
     if !(lowest..=highest).contains(&end) {
         return Err(format!(
-            "epoch {epoch} of the source ends at offset {end} of partition {partition}, which was promoted within {lowest}..={highest}"
+            "source epoch {epoch} is reported to end at offset {end} of partition {partition}, but the \
+             promotion happened within the offsets {lowest}..={highest}"
         ));
     }
     Ok(())
@@ -210,10 +214,10 @@ fn compare_epoch_end(
 
 /// Checks a topic after its promotion. `asked_at` has the source's high watermarks when the promotion began.
 pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) -> Result<(), String> {
-    let copy = pair.copy().ok_or("it is gone")?;
+    let copy = pair.copy().ok_or("the topic no longer exists")?;
     let mirror = &pair.shared.mirror;
     for index in 0..copy.partition_count() {
-        reader.produce(index).await.ok_or(format!("partition {index} takes no record"))?;
+        reader.produce(index).await.ok_or(format!("partition {index} does not accept writes"))?;
     }
     let answers = epoch_ends(reader, &copy).await?;
     let contents = reader.read_all(&copy).await?;
@@ -229,7 +233,7 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) ->
         .keys()
         .find(|name| !copy.configs.contains_key(*name) && !name.starts_with("internal."))
     {
-        pair.fail(PROMOTE, format!("it has lost {name}, which its original sets"));
+        pair.fail(PROMOTE, format!("the topic lost the setting {name}, which the source topic has"));
     }
     if has_records {
         for answer in &answers {
@@ -284,7 +288,7 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) ->
             if copied < *end {
                 pair.fail(
                     PROMOTE,
-                    format!("a planned promotion has lost the offsets {copied}..{end} of partition {index}"),
+                    format!("a planned promotion lost the offsets {copied}..{end} of partition {index}"),
                 );
             }
         }

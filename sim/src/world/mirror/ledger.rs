@@ -24,7 +24,7 @@ use super::{Checked, EQUAL, MOVED_CLIENT, OFFSETS_TOPIC, PROMOTE};
 use crate::report::Finding;
 use crate::tape::mirror::PREFIX;
 
-/// What both clusters have done with the mirrored topics.
+/// The record of what both clusters have done with the mirrored topics.
 #[derive(Default)]
 pub(super) struct Ledger {
     /// The newest images.
@@ -195,14 +195,17 @@ impl Ledger {
         }
 
         if topic.mirrored().is_some() && self.promoted.contains(name) {
-            return Err(Finding::new(PROMOTE, format!("{name}: it is copied again after its promotion")));
+            return Err(Finding::new(
+                PROMOTE,
+                format!("{name}: the topic is mirrored again after its promotion"),
+            ));
         }
         if name == EXCLUDED_TOPIC {
-            return fail("it is copied, although the mirror excludes it".to_owned());
+            return fail("the topic is mirrored although the mirror excludes it".to_owned());
         }
         if !self.policies.get(&origin.source_id).is_some_and(|known| known.contains(&policy(topic))) {
             return fail(format!(
-                "the copy has cleanup.policy={}, which its source has never had",
+                "the mirrored topic has cleanup.policy={}, which its source never had",
                 policy(topic)
             ));
         }
@@ -212,7 +215,7 @@ impl Ledger {
         };
         match origin.halt() {
             Some(reason) if self.source.topic(origin.source_id).is_some_and(is_clean) => {
-                fail(format!("the copy has halted, although its source has lost nothing: {reason}"))
+                fail(format!("mirroring halted although the source lost no records: {reason}"))
             }
             _ => Ok(()),
         }
@@ -235,16 +238,22 @@ impl Ledger {
             if Some(epoch) <= copied.mirrored_in {
                 return fail(
                     PROMOTE,
-                    &format!("a client writes offset {base} in epoch {epoch}, before the promotion"),
+                    &format!("a client wrote offset {base} in epoch {epoch}, before the promotion"),
                 );
             }
             return Ok(());
         }
         if copied.promoted_in.is_some_and(|promoted_in| promoted_in <= epoch) {
-            return fail(PROMOTE, &format!("offset {base} is copied in epoch {epoch}, after the promotion"));
+            return fail(
+                PROMOTE,
+                &format!("the mirror wrote offset {base} in epoch {epoch}, after the promotion"),
+            );
         }
         if batch.header.producer_id.is_some() && !batch.header.is_control() {
-            return fail(EQUAL, &format!("the batch at offset {base} keeps a producer id of the source"));
+            return fail(
+                EQUAL,
+                &format!("the batch at offset {base} still has a producer id from the source"),
+            );
         }
         self.judge(id, base.0, &decoded).or_else(|detail| fail(EQUAL, &detail))
     }
@@ -260,7 +269,7 @@ impl Ledger {
             return Err(format!("offset {offset} has {what}"));
         }
 
-        let copied = self.copies.get(&id).ok_or("the metadata have no such partition")?;
+        let copied = self.copies.get(&id).ok_or("the metadata has no such partition")?;
         let mut offsets: Range<i64> =
             from..decoded.next.unwrap_or(from).min(copied.local_from.unwrap_or(i64::MAX));
         let mut policies =
@@ -271,7 +280,9 @@ impl Ledger {
             decoded.records.iter().map(|record| (record.offset, record)).collect();
         if records.len() < decoded.records.len() || records.keys().any(|offset| Some(*offset) >= decoded.next)
         {
-            return Err(format!("the records from offset {from} on do not fit their batches"));
+            return Err(format!(
+                "the records from offset {from} on have duplicate offsets or lie outside their batches"
+            ));
         }
         offsets.try_for_each(|offset| {
             let original = self.original_of(id).ok_or("the source has no such partition")?;

@@ -1,6 +1,6 @@
-//! A world's mirror. Its `source` is a second cluster with faults of its own, in which each topic has a `writer`. An `operator` leads each
-//! topic to its promotion, while a `reader` uses the copy. The `ledger` compares what the leaders of both clusters write. The `acts` add topics
-//! that must stay behind.
+//! A world's mirror. Its `source` is a second cluster with its own faults, in which each topic has a `writer`. An `operator`
+//! takes each topic through its promotion, while a `reader` uses the mirrored topic. The `ledger` compares what the leaders of
+//! both clusters write. The `acts` add topics that must not be mirrored.
 //!
 //! These clients are no part of the world's history. The mirror is deleted and its source stopped before the final read.
 //!
@@ -94,7 +94,7 @@ const OFFSETS_TOPIC: &str = "__consumer_offsets";
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// The time limit for each step after the faults. It is that of the other changes, which may be under way meanwhile.
 const ENDS_WITHIN: Duration = Duration::from_secs(120);
-/// How long a step is tried that corrupt records may prevent.
+/// How long a step is retried if corrupt records may prevent it.
 const TRIED_FOR: Duration = Duration::from_secs(10);
 
 type Checked = Result<(), Finding>;
@@ -133,7 +133,7 @@ impl Cluster {
     }
 }
 
-/// What all parts share.
+/// The state that all parts of the mirror's simulation share.
 struct Shared {
     seed: u64,
     spec: Mirror,
@@ -282,7 +282,7 @@ async fn run(shared: Arc<Shared>, source: Source) -> Vec<Finding> {
         source.strike(&shared),
         on_host("mirror-clients", 112, operator::run(shared.clone(), pairs))
     );
-    // A broken source is nearer to the cause than what its mirror has made of it.
+    // A finding at the source is closer to the cause than its effects on the mirror.
     let mut findings = source.stop();
     findings.append(&mut shared.findings.lock());
     findings

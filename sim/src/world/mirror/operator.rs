@@ -52,7 +52,7 @@ async fn create(shared: &Arc<Shared>, options: &MirrorOptions) -> Checked {
         }
         let replace = false;
         commands.create(options, replace).await;
-        attempts.pause(&format!("the mirror is not created: {}", commands.said)).await?;
+        attempts.pause(&format!("the mirror has not been created: {}", commands.said)).await?;
     }
     Ok(())
 }
@@ -68,7 +68,7 @@ async fn delete(shared: &Arc<Shared>) -> Checked {
             commands.promote(Some(acts::RETIRED_TOPIC), force).await;
         }
         commands.delete().await;
-        attempts.pause(&format!("the mirror is not deleted: {}", commands.said)).await?;
+        attempts.pause(&format!("the mirror has not been deleted: {}", commands.said)).await?;
     }
     Ok(())
 }
@@ -108,7 +108,7 @@ struct Operator {
     asked_at: Option<Vec<i64>>,
 }
 
-/// Leads a topic to its promotion, and checks it before and after that.
+/// Takes a topic through its promotion, and checks it before and afterwards.
 async fn lead(pair: Pair) {
     let commands = Commands::new(&pair.shared, pair.name());
     let mut reader = Reader::new(pair.clone());
@@ -126,7 +126,7 @@ async fn lead(pair: Pair) {
     };
     norn_env::select! {
         checked = work => pair.shared.note(checked),
-        () = limit => pair.fail(PROGRESS, "its clients do not end after the faults".to_owned()),
+        () = limit => pair.fail(PROGRESS, "the topic's clients did not finish after the faults ended".to_owned()),
     }
 }
 
@@ -202,7 +202,9 @@ impl Operator {
         let began = clock::now();
         while !pair.is_promoted() {
             let lack = match goals::caught_up(&pair, reader).await {
-                Ok(()) if self.delete_if_halted().await => "the halted copy is not deleted".to_owned(),
+                Ok(()) if self.delete_if_halted().await => {
+                    "the halted mirrored topic has not been deleted".to_owned()
+                }
                 Ok(()) => break,
                 Err(lack) => lack,
             };
@@ -215,7 +217,8 @@ impl Operator {
         let began = clock::now();
         while !self.is_done() {
             self.promote(pair.spec.is_forced || self.may_give_up(began)).await;
-            self.pause(began, PROMOTE, &format!("the promotion waits for {}", self.commands.said)).await?;
+            self.pause(began, PROMOTE, &format!("the promotion is still blocked by {}", self.commands.said))
+                .await?;
         }
 
         // Until the cluster has recovered, a replaced coordinator may answer.
@@ -257,7 +260,7 @@ impl Operator {
         let said = &self.commands.said;
         Err(Finding::new(
             checker,
-            format!("{name}: after {ENDS_WITHIN:?} without faults, {lack}\n  the status has {said}"),
+            format!("{name}: after {ENDS_WITHIN:?} without faults, {lack}\n  the mirror's status is {said}"),
         ))
     }
 }

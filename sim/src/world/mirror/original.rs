@@ -1,4 +1,5 @@
-//! All that the leaders of one partition of a source have written, and what a mirror may therefore have at each offset. Pure.
+//! Records everything that the leaders of one source partition wrote, and so what a mirror may have at each offset. This module
+//! performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,7 @@ use norn_clients::check::Seen;
 use norn_core::replica::EpochEnd;
 use norn_protocol::types::{LeaderEpoch, ProducerId};
 
-/// What an offset of the source has.
+/// The content of one offset of the source.
 #[derive(Clone, Debug)]
 pub(super) enum Entry {
     Plain(Seen),
@@ -35,7 +36,7 @@ pub(super) struct Original {
 }
 
 impl Branch {
-    /// What a `read_committed` consumer gets at an offset; `None` if it may not read so far.
+    /// Returns what a `read_committed` consumer gets at an offset. `None` if the consumer may not read that far.
     fn read(&self, offset: usize) -> Option<Option<&Seen>> {
         let committed = self.entries.get(offset..self.committed)?;
         match committed.first()? {
@@ -100,7 +101,8 @@ impl Original {
         self.leader.and_then(|(_, host, _)| self.starts.get(&host).copied()).unwrap_or_default()
     }
 
-    /// Judges what a mirror has at an offset. A compacted topic has `is_replaced`, for the keys that were written after its promotion.
+    /// Checks the record that a mirror has at an offset. A compacted topic has `is_replaced`, for the keys that were written
+    /// after its promotion.
     pub fn judge(
         &self,
         offset: i64,
@@ -125,7 +127,7 @@ impl Original {
             Some(None) => "has a marker or an aborted record".to_owned(),
             None => "has not committed it".to_owned(),
         };
-        Err(format!("offset {offset} has {ours}, and the source {theirs}"))
+        Err(format!("offset {offset} has {ours}, but the source {theirs}"))
     }
 
     /// Whether the log of the newest leader has this record, or has had it before a deletion.

@@ -68,7 +68,7 @@ impl Reader {
         Some(())
     }
 
-    /// Commits once in each partition, so that no later commit hides a copy which has replaced this one.
+    /// Commits only once in each partition, so that no later commit hides a mirrored offset that replaced this one.
     async fn commit(&mut self, partition: i32) -> Option<()> {
         if !self.moved.contains(&partition) {
             let offset = self.positions.get(&partition).copied().unwrap_or_default();
@@ -92,15 +92,18 @@ impl Reader {
 
     fn flaw_of_copy(&self, partition: i32, commit: &Commit) -> Option<String> {
         let Some((at_source, number)) = results::parse(&commit.metadata) else {
-            return Some("which nobody has committed".to_owned());
+            return Some("which no client committed".to_owned());
         };
         let key = (self.pair.name().to_owned(), partition);
         let end = self.pair.shared.ledger.lock().high_watermarks.get(&key).copied().unwrap_or_default();
         if commit.offset > end.min(at_source) || commit.leader_epoch >= 0 {
-            return Some(format!("which has never passed {end}"));
+            return Some(format!(
+                "but the copied offset must have no leader epoch, and exceed neither the source's offset \
+                 nor the high watermark {end}"
+            ));
         }
         let result = results::missing(&self.pair, number)?;
-        Some(format!("which was committed after {result}"))
+        Some(format!("but that offset was committed after the client produced {result}"))
     }
 
     /// After a failure the consumer begins at the log start again.
@@ -142,7 +145,10 @@ impl Reader {
         if start > deleted && !may_start_later {
             pair.fail(
                 EQUAL,
-                format!("partition {partition} starts at {start}, and its source at {deleted} at most"),
+                format!(
+                    "partition {partition} starts at offset {start}, but its source starts at {deleted} \
+                     or earlier"
+                ),
             );
         }
         let records = decoded.records.into_iter().map(|record| (record.offset, record)).collect();
@@ -157,8 +163,11 @@ impl Reader {
     pub async fn read_all(&mut self, copy: &Topic) -> Result<Vec<Contents>, String> {
         let mut all = vec![];
         for partition in 0..copy.partition_count() {
-            let mut position =
-                self.client.start(partition).await.ok_or(format!("partition {partition} names no start"))?;
+            let mut position = self
+                .client
+                .start(partition)
+                .await
+                .ok_or(format!("partition {partition} returns no log start offset"))?;
             let mut records = BTreeMap::new();
             let offsets = loop {
                 let stuck = format!("partition {partition} cannot be read at offset {position}");

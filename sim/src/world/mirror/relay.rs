@@ -1,5 +1,5 @@
-//! Lets a source answer in another [`Dialect`]. The relay runs in the process of each of its brokers, so it shares that broker's faults
-//! and links. Only the mirror connects to it.
+//! Makes a source respond in another [`Dialect`]. The relay runs in the process of each source broker, so it shares that broker's
+//! faults and links. Only the mirror connects to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;

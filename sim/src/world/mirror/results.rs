@@ -1,7 +1,7 @@
-//! `mirror-offsets`: a copied offset is never ahead of its results. Those are all records that the source had acknowledged before the
-//! commit, in any topic that is being copied.
+//! `mirror-offsets`: a mirrored group offset is never ahead of its *results*. The results are all records that the source had
+//! acknowledged before the commit, in any mirrored topic.
 //!
-//! The metadata of a commit have its offset and its number, so a copy tells from which commit it comes.
+//! A commit's metadata contains its offset and its number, so a mirrored offset identifies the commit that it comes from.
 //!
 //! A copied offset may be ahead of the following records:
 //!
@@ -56,7 +56,7 @@ pub(super) fn parse(metadata: &str) -> Option<(i64, usize)> {
     Some((offset.parse().ok()?, number.parse().ok()?))
 }
 
-/// Describes a result of the commit that no copy has ever had.
+/// Describes a result of the commit that was never mirrored.
 pub(super) fn missing(pair: &Pair, number: usize) -> Option<String> {
     let shared = &*pair.shared;
     // A rejected topic holds no offsets back.
@@ -72,7 +72,7 @@ pub(super) fn missing(pair: &Pair, number: usize) -> Option<String> {
         let copied = ledger.high_watermarks.get(key).copied().unwrap_or_default();
         if counts && is_kept && copied <= *offset {
             return Some(format!(
-                "offset {offset} of {topic}-{partition}, whose copy has never passed {copied}"
+                "offset {offset} of {topic}-{partition}, which is mirrored only up to {copied}"
             ));
         }
     }

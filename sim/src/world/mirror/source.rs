@@ -40,7 +40,7 @@ impl Source {
         let (hosts, invariants) = world::start_cluster(&tape, &fault_log)?;
         provide(SourceHosts(hosts.len()));
         let keys: Vec<_> = hosts.iter().map(|host| host.key).collect();
-        // Random events are counted for the whole world, so those of the source would excuse the mirroring cluster.
+        // Random events are counted for the whole world, so events at the source would relax the checks of the mirroring cluster.
         for key in &keys {
             probes::exempt_from_buggify(*key);
             NetCtl::current().mark_foreign(*key);
@@ -77,7 +77,7 @@ impl Source {
         shared.is_source_healed.store(true, Ordering::Relaxed);
     }
 
-    /// Kills all brokers, and returns what they have done wrong.
+    /// Kills all brokers of the source, and returns the findings about them.
     pub fn stop(self) -> Vec<Finding> {
         self.cluster.fault_log.lock().troubles.declare_stop();
         for host in self.cluster.hosts.iter() {

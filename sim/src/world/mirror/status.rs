@@ -1,4 +1,4 @@
-//! `mirror-status`: the answer to a command describes the mirror as the metadata have it, and its figures agree with each other.
+//! `mirror-status`: the response to a command matches the mirror's metadata, and its numbers are consistent with each other.
 //!
 //! Commands read the newest metadata. So whatever is equal before and after a command must be in its answer, whatever the faults.
 
@@ -31,11 +31,14 @@ pub(super) fn judge(
         for topic in &checked.status.topics {
             flaws.push(flaw_of_lag(topic));
             if is_promoted && named.contains(&topic.name) && is_same_copy(&topic.name, before, &after) {
-                flaws.push(Some("a topic is still a copy after its promotion"));
+                flaws.push(Some("a topic is still listed as mirrored after its promotion"));
             }
         }
         if let Some(flaw) = flaws.into_iter().flatten().next() {
-            return Err(Finding::new(STATUS, format!("{flaw}\n  {command:?} is answered with {checked:?}")));
+            return Err(Finding::new(
+                STATUS,
+                format!("{flaw}\n  the response to {command:?} was {checked:?}"),
+            ));
         }
     }
     Ok(())
@@ -67,7 +70,7 @@ fn flaw_of_listing(
 ) -> Option<&'static str> {
     let is_meant = |topic: &TopicStatus| named.is_empty() || named.contains(&topic.name);
     if !status.topics.iter().all(is_meant) {
-        return Some("a topic is listed that the command does not name");
+        return Some("the response lists a topic that the command did not request");
     }
 
     for (topic, _) in before.topics_of_mirror(NAME) {
@@ -79,7 +82,7 @@ fn flaw_of_listing(
         let listed: Vec<_> =
             listed.map(|listed| TopicStatus { lag: None, behind: vec![], ..listed.clone() }).collect();
         if listed != [expected] {
-            return Some("a topic is not listed once with its stage and its partitions");
+            return Some("a topic is not listed exactly once with the correct state and partitions");
         }
     }
     None
@@ -93,14 +96,14 @@ fn flaw_of_lag(topic: &TopicStatus) -> Option<&'static str> {
         return Some("a halted topic has a lag, although no leader reports it");
     }
     let sum: u64 = topic.behind.iter().map(|behind| behind.source_end.abs_diff(behind.copied)).sum();
-    topic.lag.is_some_and(|lag| lag != sum).then_some("the lag of a topic is not that of its partitions")
+    topic.lag.is_some_and(|lag| lag != sum).then_some("a topic's lag is not the sum of its partitions' lags")
 }
 
-/// An older client shows no differences, and relies on the warning that names the first.
+/// An older client does not display incompatibilities, and relies on the warning that names the first one.
 fn flaw_of_warnings(checked: &CheckedStatus) -> Option<&'static str> {
     let open = checked.differences.iter().find(|listed| !listed.accepted)?;
     let is_named = checked.status.warnings.iter().any(|warning| warning.contains(&open.difference.name));
-    (!is_named).then_some("no warning names a difference that is not accepted")
+    (!is_named).then_some("no warning mentions an incompatibility that has not been accepted")
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ pub(super) const CHANGING: [(&str, [&str; 2]); 3] = [
     ("message.timestamp.type", ["CreateTime", "LogAppendTime"]),
 ];
 
-/// What the writer knows.
+/// The state of the writer's commits and operations.
 #[derive(Default)]
 pub(super) struct Written {
     /// The last acknowledged offset of the staying group in each partition.
@@ -42,7 +42,7 @@ struct Writer {
     producers: Vec<Producer>,
 }
 
-/// Works until the faults end, or until a planned promotion. A forced one finds it at work.
+/// Writes until the faults end, or until a planned promotion. A forced promotion happens while it is still writing.
 pub(super) async fn run(pair: Pair) {
     let rng = pair.rng("writer");
     let brokers = addresses(pair.shared.source.hosts.iter());

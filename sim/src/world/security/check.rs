@@ -1,4 +1,5 @@
-//! What a healed world with TLS must withstand: a new authority, a reset of all connections, strangers, and handshakes that never end.
+//! The final checks of a world with TLS: a new certificate authority, a reset of all connections, unauthorised peers, and
+//! handshakes that never complete.
 //!
 //! - `admission`: the peer port admits only nodes. No port accepts plaintext, an untrusted certificate, or
 //!   one that expired 2 s ago or more by the broker's clock.
@@ -22,7 +23,7 @@ use crate::world::{BrokerHost, Scope, TroubleLog};
 const STALL_ENDS_WITHIN: Duration = Duration::from_secs(15);
 const CONNECTED_WITHIN: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the cluster is left alone afterwards.
+/// How long the cluster is left to recover afterwards.
 const RECOVERS_FOR: Duration = Duration::from_secs(2);
 
 /// Checks the members of a world, if it has TLS. `is_cluster` says whether they have peer ports.
@@ -64,7 +65,7 @@ pub async fn after_faults(
     keys.replace_authority().await;
     while let Some((_, ended)) = stalls.join_next().await {
         if let Ok(Some(port)) = ended {
-            let detail = format!("{port} keeps a stalled handshake for {STALL_ENDS_WITHIN:?}");
+            let detail = format!("{port} did not close a stalled handshake within {STALL_ENDS_WITHIN:?}");
             return Some(Finding::new("bounded", detail));
         }
     }
@@ -90,18 +91,23 @@ async fn reconnect(nodes: &[BrokerHost]) -> Option<Finding> {
     let mut closed = Busy::now(|table| {
         table.name == "connections to open" && nodes.iter().any(|host| host.key == table.node)
     });
-    let detail = format!("the nodes do not connect again within {CONNECTED_WITHIN:?} with a new authority");
+    let detail = format!(
+        "the nodes did not reconnect within {CONNECTED_WITHIN:?} after the certificate authority was \
+         replaced"
+    );
     if closed.empties(deadline, POLL_INTERVAL).await {
         return None;
     }
     Some(Finding::new("liveness", detail))
 }
 
-/// Checks whom a port admits.
-/// A port that admitted nobody would pass the strangers' tests.
+/// Checks which peers a port accepts. A port that accepted nobody would pass the tests with unauthorised peers.
 async fn admission(visitor: &Visitor) -> Option<Finding> {
     if !visitor.admits_node().await {
-        let detail = format!("{} does not work with the keys of a new authority", visitor.port_name());
+        let detail = format!(
+            "{} does not accept certificates from the new certificate authority",
+            visitor.port_name()
+        );
         return Some(Finding::new("liveness", detail));
     }
     for stranger in Stranger::ALL {

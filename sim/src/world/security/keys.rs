@@ -17,7 +17,7 @@ use super::authority::{lasting, Authority, Credentials};
 use crate::run::secrets;
 use crate::tape::{broker_ip, ClientAuth, Tls};
 
-/// What a program that renews a broker's files may leave behind for a while.
+/// An inconsistent state that a certificate renewal tool may temporarily leave in a broker's key files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KeyHarm {
@@ -33,7 +33,7 @@ impl KeyHarm {
         [Self::TruncatedKeyStore, Self::TruncatedTrustStore, Self::MissingKeyStore, Self::Mismatch];
 }
 
-/// The directory of the files of the host with this index. It is on none of the disks that faults strike.
+/// Returns the directory of the key files for the host with this index. It is on none of the disks that get faults.
 fn directory(index: usize) -> String {
     format!("/etc/{}/", broker_name(index))
 }
@@ -71,11 +71,11 @@ struct State {
     trusted: String,
     /// The settings of the clients so far, by their nodes.
     clients: BTreeMap<u64, ClientTls>,
-    /// Whether a fault has the files to itself.
+    /// Whether a fault has exclusive access to the files.
     is_claimed: bool,
 }
 
-/// The right to change the files, until it is dropped.
+/// Exclusive access to the key files, until this guard is dropped.
 pub struct Claim(Keys);
 
 impl Drop for Claim {
@@ -105,8 +105,8 @@ impl Keys {
         self.hosts
     }
 
-    /// Takes the right to change the files.
-    /// `None` while another fault changes the files. Two at once could lock a node out, through no fault of its own.
+    /// Acquires exclusive access to the key files. Returns `None` while another fault is changing them. Two changes at once could
+    /// lock out a correct node.
     pub fn claim(&self) -> Option<Claim> {
         let is_free = self.with(|state| !std::mem::replace(&mut state.is_claimed, true));
         is_free.then(|| Claim(self.clone()))
@@ -122,7 +122,8 @@ impl Keys {
         let roots = self.with(|state| certificates_of_pem(state.trusted.as_bytes()));
         let identity = credentials.map(|credential| credential.identity());
         let roots = roots.expect("it was just encoded");
-        ClientTls::new(&TlsOptions { identity, roots, ..TlsOptions::default() }, true).expect("all is valid")
+        ClientTls::new(&TlsOptions { identity, roots, ..TlsOptions::default() }, true)
+            .expect("the TLS options are valid")
     }
 
     /// The settings of the calling client. Its subject is the name of its host.
@@ -147,7 +148,7 @@ impl Keys {
         let credentials = self.with(|state| state.authority.issue(&subject, hosts, valid_ms));
         let name = format!("a key of {}", broker_name(index));
         // The end of the first line of PEM is a part of the seed. The others are how `{:x}` and `{:?}` print its beginning.
-        secrets::add(&name, &credentials.key.lines().nth(1).expect("it has content")[40..]);
+        secrets::add(&name, &credentials.key.lines().nth(1).expect("the PEM key has a second line")[40..]);
         let first = &credentials.seed[..12];
         secrets::add(&name, &first.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
         secrets::add(&name, format!("{first:?}").trim_matches(['[', ']']));

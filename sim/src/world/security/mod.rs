@@ -1,4 +1,4 @@
-//! The security of a running world: how far it has come, the keys, and the settings of brokers and clients that follow.
+//! The security state of a running world: its rollout stage, the keys, and the resulting settings of brokers and clients.
 //!
 //! TLS is the real `rustls` over the simulated TCP. `ring` takes its random numbers from a stream of the
 //! calling node, so a seed has the same encrypted bytes in each run. Each broker checks certificates against
@@ -45,7 +45,7 @@ pub struct Secured {
     wire: wire::Wire,
 }
 
-/// How far the world has come. Most have all their security from the start.
+/// The progress of the security rollout. Most worlds are fully secured from the start.
 #[derive(Clone, Copy, Default)]
 struct Progress {
     /// The stage of each process that starts now.
@@ -137,7 +137,7 @@ impl Secured {
         Access { addr: settings::of_secured_listener(addr), tls, login: auth::login() }
     }
 
-    /// What `no-secret` has found in the logs and on the network.
+    /// Returns the findings of `no-secret` in the logs and on the network.
     pub fn leaks(&self) -> impl Iterator<Item = Finding> {
         secrets::finding().into_iter().chain(self.wire.finding())
     }

@@ -1,4 +1,4 @@
-//! Derives the settings of a secured broker from those of its tape. Pure.
+//! Derives the settings of a secured broker from those of its tape. This module performs no I/O.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -67,7 +67,7 @@ pub(super) fn add(security: &Security, stage: Stage, index: usize, hosts: usize,
     }
 }
 
-/// What takes the place of one listener of the tape.
+/// Returns the listeners that replace one listener of the tape at this stage.
 fn at_stage(listener: &str, stage: Stage) -> String {
     let addr = listener.strip_prefix("PLAINTEXT://").and_then(|addr| addr.parse::<SocketAddr>().ok());
     match (addr, stage) {

@@ -1,4 +1,4 @@
-//! A host that is no part of the cluster. It tries a broker's ports with credentials that must not open them, or stalls in a handshake.
+//! A host outside the cluster. It connects to a broker's ports with credentials that must be rejected, or stalls in a handshake.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -36,7 +36,7 @@ const ANSWER_BYTES_MIN: usize = 9;
 /// The first bytes of a ClientHello of 512 bytes.
 const HELLO_BEGINS: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
 
-/// What a visitor shows.
+/// The credentials that an unauthorised peer presents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Stranger {
@@ -54,7 +54,7 @@ impl Stranger {
     pub const ALL: [Self; 5] =
         [Self::Plaintext, Self::NoCertificate, Self::Client, Self::OtherAuthority, Self::Expired];
 
-    /// Whether the clients' port must reject it.
+    /// Returns whether the client port must reject these credentials.
     fn is_no_client(self, client_auth: ClientAuth) -> bool {
         match self {
             Self::Plaintext => true,
@@ -88,7 +88,8 @@ impl Visitor {
         keys::subject(&self.keys.tls, self.host.index)
     }
 
-    /// Reports if the port admits a stranger that it must reject. `is_steady` says that the broker's clock cannot jump back meanwhile.
+    /// Reports if the port accepts credentials that it must reject. `is_steady` says that the broker's clock cannot jump back
+    /// meanwhile.
     pub async fn try_as(&self, stranger: Stranger, is_steady: bool) -> Option<Finding> {
         let broker_ms = clock::wall_ms() + ClockCtl::current().error_ms(self.host.key);
         let expired_ms = broker_ms - if is_steady { 2_000 } else { DAY_MS };
@@ -104,7 +105,10 @@ impl Visitor {
         let must_reject = self.at_peer_port || stranger.is_no_client(self.keys.tls.client_auth);
         let is_wrong = self.is_admitted(tls).await && must_reject;
         is_wrong.then(|| {
-            Finding::new("admission", format!("{} admits a stranger: {stranger:?}", self.port_name()))
+            Finding::new(
+                "admission",
+                format!("{} accepted a connection that it must reject: {stranger:?}", self.port_name()),
+            )
         })
     }
 

@@ -74,7 +74,7 @@ impl Wire {
             let what = if !is_tls {
                 "bytes outside of TLS"
             } else if searched.any(begins_value) {
-                "a readable record"
+                "a plaintext record"
             } else {
                 return;
             };

@@ -1,7 +1,8 @@
-//! `tier-act`: a mistake of an operator or of the store changes no acknowledged record, and the owner goes on afterwards.
+//! `tier-act`: an operator error or a store failure changes no acknowledged record, and the store's owner continues to work
+//! afterwards.
 //!
-//! Clusters of one broker play the act, with the world's settings. They start when the world's own cluster has stopped, so their
-//! long waits cost few events. `tier-owner` watches them too.
+//! Single-broker clusters with the world's settings run the scenario. They start after the world's own cluster has stopped, so
+//! their long waits cost few events. `tier-owner` observes them too.
 //!
 //! - `live-clone`, `backup-beside`: a snapshot or a backup runs beside its original, and writes and deletes
 //!   records.
@@ -24,14 +25,14 @@ use crate::report::Finding;
 use crate::tape::{Act, Tape, DELETE_DELAY, STORE_URL};
 use crate::world::{on_host, BrokerHost};
 
-/// The index of the first broker, above that of the drill.
+/// The index of the first broker, above the index of the restore test's broker.
 const FIRST_HOST: usize = 10;
 const CLIENT_HOST: u8 = 34;
 const DATA_DIR: &str = "/data/0";
 /// Only a directory can be unmounted, and brokers know one by its URL.
 const DIRECTORY_URL: &str = "file:///mnt/store";
 
-/// The hosts and random choices of one act.
+/// The hosts and random choices of one scenario.
 struct Stage {
     tape: Tape,
     act: Act,
@@ -43,11 +44,11 @@ struct Stage {
     pause: Duration,
 }
 
-/// Plays the act of the tape, if it has one.
+/// Runs the tape's scenario, if it has one.
 pub async fn check(tape: &Tape) -> Option<Finding> {
     let spec = tape.world.store.as_ref()?;
     let act = spec.act?;
-    tracing::info!(target: "norn_sim::fault", "the act {act:?} begins");
+    tracing::info!(target: "norn_sim::fault", "the scenario {act:?} begins");
     let url = if act == Act::Unmount { DIRECTORY_URL } else { STORE_URL.1 };
     let latency = Duration::from_millis(spec.latency_ms);
     ObjectsCtl::of(url).heal();
@@ -65,7 +66,7 @@ pub async fn check(tape: &Tape) -> Option<Finding> {
         played
     };
     let detail = on_host("act", CLIENT_HOST, play).await?.err()?;
-    Some(Finding::new("tier-act", format!("in the act {act:?}, {detail}")))
+    Some(Finding::new("tier-act", format!("in the scenario {act:?}, {detail}")))
 }
 
 fn snapshot(site: &Site) -> DiskCopy {
@@ -199,17 +200,20 @@ impl Stage {
         for name in &names {
             store.remove(name);
         }
-        until("the return of the marker and the epoch", || names.iter().all(|name| store.contains(name)))
-            .await?;
+        until("rewriting the store's marker and owner epoch", || {
+            names.iter().all(|name| store.contains(name))
+        })
+        .await?;
         site.write_and_verify().await
     }
 }
 
-/// Lets a rival with write access misuse the topic for longer than any wait for silence. The owner must not notice.
+/// Lets another cluster with write access misuse the topic for longer than any wait for an inactive owner. The owner must be
+/// unaffected.
 async fn withstand(owner: &mut Site, mut rival: Site) -> Result<(), String> {
     let pause = Times::of(&rival.host).silence_max() / 4;
     let work = async {
-        // A clone of an idle cluster has only its leases to go by.
+        // A clone of an idle cluster can detect the original only by its leases.
         clock::sleep(pause).await;
         owner.write_and_verify().await
     };

@@ -1,7 +1,7 @@
-//! Lets clones of the world's cluster write to the store, for as long as they have no right to.
+//! Gives clones of the world's cluster write access to the store, but only while they must not use it.
 //!
-//! A clone rightly becomes the owner if the original has released its leases, or has been silent for long. The original would then
-//! only read, which the checks of its topics cannot follow. `acts` has those cases.
+//! A clone legitimately becomes the owner if the original has released its leases, or has been inactive for long. The original
+//! would then become read-only, which the checks of its topics do not support. `acts` covers those cases.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub(super) struct Clones {
 }
 
 impl Clones {
-    /// Lets the node write, if the store shows that the original holds it.
+    /// Gives the node write access, if the store shows that the original still owns it.
     pub fn admit(&mut self, node: u64, image: &Image) {
         let id = image.tier_store().map(|store| store.id).unwrap_or_default();
         let names = store().names(&store_folder(image.cluster_id().unwrap_or_default(), id));

@@ -1,4 +1,5 @@
-//! Damages an object at the moment of its put, and so before any proof of it. The disks still have its records, so this excuses nothing.
+//! Corrupts an object at the moment of its upload, before the broker can verify it. The disks still have its records, so the
+//! checks tolerate no effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use super::store;
 use crate::faults::store::ObjectHarm;
 use crate::tape::Tape;
 
-/// The faults that may take committed records from the disks. Together with a damaged object, they could leave no copy.
+/// The faults that may destroy committed records on the disks. Together with a corrupt object, they could leave no copy.
 const LOSSES: [&str; 8] = [
     "bit-flip",
     "disk-replace",
@@ -28,7 +29,7 @@ const LOSSES: [&str; 8] = [
 pub(super) struct Damage {
     /// The topics whose disks keep each committed record until its local retention.
     topics: BTreeSet<String>,
-    /// The harm that awaits the next upload, and the number that selects its place.
+    /// The corruption to apply to the next upload, and the number that selects its position.
     pub pending: Option<(ObjectHarm, u64)>,
     /// The bytes that each damaged object should have.
     pub originals: BTreeMap<String, Bytes>,
@@ -46,7 +47,7 @@ impl Damage {
         Self { topics: durable.map(|topic| topic.name.clone()).collect(), ..Self::default() }
     }
 
-    /// Applies the pending harm, if the object that was just put is a suitable upload.
+    /// Applies the pending corruption, if the object that was just written is a suitable upload.
     pub fn strike(&mut self, name: &str, image: &Image) {
         if self.originals.contains_key(name) {
             return;

@@ -1,6 +1,6 @@
-//! `tier-restore` with a real broker: a new cluster restores each topic from the store, serves its batches at their offsets, takes a
-//! record, and deletes the topic again. The original runs meanwhile, and `tier-complete` sees any harm to it.
-//! The answers of `norn tier` must agree with the manifests.
+//! `tier-restore` with a real broker: a new cluster restores each topic from the store, serves its batches at their offsets,
+//! accepts a record, and deletes the topic again. The original cluster keeps running, and `tier-complete` detects any harm to it.
+//! The responses of `norn tier` must match the manifests.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -81,7 +81,9 @@ pub(super) async fn check(tape: &Tape, log: &FaultLog) -> Option<Finding> {
         )
         .await;
     host.kill();
-    let detail = ended?.unwrap_or_else(|_| Err(format!("it does not end within {LASTS_MAX:?}"))).err()?;
+    let detail = ended?
+        .unwrap_or_else(|_| Err(format!("the restore test did not finish within {LASTS_MAX:?}")))
+        .err()?;
     Some(Finding::new("tier-restore", format!("in a new cluster, {detail}")))
 }
 
@@ -92,7 +94,8 @@ struct Drill {
 
 impl Drill {
     async fn ask(&mut self, command: Value) -> Result<Value, String> {
-        let mut answer = self.tools.ask(&command).await.ok_or_else(|| format!("{command} gets no answer"))?;
+        let mut answer =
+            self.tools.ask(&command).await.ok_or_else(|| format!("{command} got no response"))?;
         if answer["error_code"] == 0 {
             Ok(answer["result"].take())
         } else {
@@ -131,7 +134,7 @@ impl Drill {
             "bytes": manifests.iter().map(Manifest::bytes).sum::<u64>(),
         });
         if !agrees(&restored["topic"], &sums) {
-            return Err(format!("the restore reports {restored}, and the store has {sums}"));
+            return Err(format!("the restore reports {restored}, but the store has {sums}"));
         }
         self.check_source(source, sums, &manifests).await?;
         self.check_status(&name, &manifests).await?;
@@ -142,7 +145,7 @@ impl Drill {
     async fn require(&mut self, command: Value, expected: Value) -> Result<(), String> {
         let answer = self.ask(command.clone()).await?;
         if !agrees(&answer, &expected) {
-            return Err(format!("{command} gets {answer} instead of {expected}"));
+            return Err(format!("{command} returned {answer} instead of {expected}"));
         }
         Ok(())
     }
@@ -192,7 +195,8 @@ impl Drill {
         let mut expected = BTreeMap::new();
         let mut served = BTreeMap::new();
         for entry in &stored.objects {
-            let object = store().get(&stored.name_of(entry)).ok_or("the original has lost an object")?;
+            let object =
+                store().get(&stored.name_of(entry)).ok_or("an object of the original cluster is missing")?;
             add_batches(&mut expected, &object.slice(..entry.bytes as usize));
         }
 
@@ -201,7 +205,7 @@ impl Drill {
             match self.tools.fetch(self.broker, tp, position).await {
                 Some((range, _)) if range != (stored.start.0..stored.end.0) => {
                     return Err(format!(
-                        "{tp} has the offsets {range:?}, and the store {}..{}",
+                        "{tp} has the offsets {range:?}, but the store has {}..{}",
                         stored.start, stored.end
                     ));
                 }

@@ -1,4 +1,4 @@
-//! What may stay in a tidy store beside the records and manifests of tiered partitions.
+//! Decides which objects may remain in a cleaned-up store, besides the records and manifests of tiered partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use norn_protocol::types::TopicId;
 
 use super::{ledger, newest_manifest};
 
-/// The present claim of a cluster below feature level 7, and those that brokers are replacing.
+/// The current fencing token of a cluster below feature level 7, and the tokens that brokers are replacing.
 const CLAIMS_MAX: usize = 3;
 /// A broker's present lease, and the one that it is replacing.
 const LEASES_OF_BROKER: usize = 2;
@@ -78,7 +78,7 @@ impl Leftovers<'_> {
         self.check_bookkeeping(&names)?;
         match self.image.deleted_tiers().find(|topic| !waiting.contains(topic) && !with_forks.contains(topic))
         {
-            Some(topic) => Err(format!("the metadata keeps the deleted topic {topic}")),
+            Some(topic) => Err(format!("the metadata still lists the deleted topic {topic}")),
             None => Ok(()),
         }
     }
@@ -108,7 +108,7 @@ impl Leftovers<'_> {
                 let coordinator = name.rsplit_once('/').map_or("", |(folder, _)| folder);
                 snapshots.entry(coordinator).or_default().push(name);
             } else {
-                return Err(format!("{name} stays, and nothing needs it"));
+                return Err(format!("{name} is no longer needed, but was not deleted"));
             }
         }
         if !self.image.topics().any(|topic| topic.is_tiered()) {
@@ -123,7 +123,11 @@ impl Leftovers<'_> {
         limits.extend(snapshots.into_values().map(|kept| (kept, snapshots_max)));
         for (kept, max) in limits {
             if kept.len() > max {
-                return Err(format!("{} objects like {} stay, and {max} are enough", kept.len(), kept[0]));
+                return Err(format!(
+                    "{} objects like {} remain, but at most {max} are expected",
+                    kept.len(),
+                    kept[0]
+                ));
             }
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! The object store of a world: what the checkers must know of it, and its final checks. `invariants/tier` has the others.
 //!
-//! `damage` and `clones` serve faults, and `waits` finds what the store excuses beside reads. `tidy`, `upkeep`, `drill` and `acts` end a run.
+//! `damage` and `clones` implement faults, and `waits` finds the delays other than reads that store faults explain. `tidy`,
+//! `upkeep`, `drill` and `acts` are the final checks.
 //!
 //! # Not covered
 //!
@@ -74,20 +75,21 @@ const ATTEMPT_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// The topic of a foreign object in the cluster's folder.
 const UNKNOWN_TOPIC: TopicId = TopicId(Uuid::from_u128(7));
 
-/// What was observed of tiered partitions. Clones share the state, and stay current.
+/// The observations of tiered partitions. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct TierLog(Arc<Mutex<Observed>>);
 
 #[derive(Debug, Default)]
 struct Observed {
     image: Arc<Image>,
-    /// The local start of each replica, by the index of its broker.
+    /// The local log start offset of each replica, by the index of its broker.
     starts: BTreeMap<(usize, TopicId, i32), i64>,
-    /// The local starts of tiered partitions over time.
+    /// The local log start offsets of tiered partitions over time.
     history: Vec<LocalStart>,
-    /// Objects of others among those of the cluster, which it must leave alone.
+    /// Unrelated objects in the cluster's folder, which the cluster must not touch.
     foreign: Vec<String>,
-    /// The topics whose objects awaited their deletion while the cluster only read the store. Its take-over forgets that.
+    /// The topics whose objects were pending deletion while the cluster's store was read-only. A takeover forgets those
+    /// deletions.
     forgotten: BTreeSet<TopicId>,
     /// The replicas that lack the producers of their tiered records, by the keys of their nodes.
     without_producers: BTreeSet<(u64, PartitionId)>,
@@ -107,7 +109,7 @@ impl TierLog {
         self.with(|observed| observed.history.iter().any(|start| start.topic == topic))
     }
 
-    /// Sets the harm for the next suitable upload, with the number that selects its byte.
+    /// Sets the corruption for the next suitable upload, with the number that selects its byte.
     pub fn set_pending_harm(&self, harm: Option<(ObjectHarm, u64)>) {
         self.with(|observed| observed.damage.pending = harm);
     }
@@ -185,7 +187,8 @@ pub fn newest_manifest(prefix: &Prefix) -> Option<String> {
     norn_core::tier::newest_manifest(&names).map(|id| prefix.manifest(id))
 }
 
-/// Whether this failure in a broker's health concerns only the store. It then excuses no request.
+/// Returns whether this failure in a broker's health status concerns only the object store. Such a failure justifies no failed
+/// request.
 pub(super) fn is_of_store(failure: &str) -> bool {
     failure.starts_with("tiered storage fails")
 }
@@ -279,7 +282,7 @@ fn read_faults(log: &FaultLog) -> Vec<(usize, RangeInclusive<Duration>)> {
     faults.collect()
 }
 
-/// What the checkers know of the store, for a history that `began` at this virtual time.
+/// Returns the facts about the store for the checkers, for a history that `began` at this virtual time.
 pub(super) fn facts(tape: &Tape, log: &FaultLog, began: Duration) -> Option<StoreFacts> {
     let latency_max = Duration::from_millis(tape.world.store.as_ref()?.latency_ms);
     let faults = read_faults(log).into_iter().map(|(broker, span)| {
@@ -306,7 +309,8 @@ pub(super) async fn check(tape: &Tape, brokers: &[BrokerHost], log: &FaultLog) -
     }
 }
 
-/// Lets the store hang for the rest of the run, if the tape says so. The later checks apply as without it, and health must tell.
+/// Makes the store hang for the rest of the run, if the tape says so. The later checks apply as usual, and the health status must
+/// report the hang.
 pub(super) async fn end_dead(tape: &Tape, brokers: &[BrokerHost], log: &FaultLog) -> Option<Finding> {
     let is_used = log.newest.image().topics().any(|topic| topic.is_tiered());
     tape.world.store.as_ref().filter(|store| store.ends_dead && is_used)?;
@@ -320,6 +324,6 @@ pub(super) async fn end_dead(tape: &Tape, brokers: &[BrokerHost], log: &FaultLog
     let silent = lasting(clock::now() + AGREED_WITHIN, || ready(brokers.iter().find(is_silent))).await?;
     Some(Finding::new(
         "tier-isolated",
-        format!("the health of {} does not show that the store hangs", silent.name()),
+        format!("the health status of {} does not report that the store hangs", silent.name()),
     ))
 }

@@ -61,10 +61,10 @@ fn compare(
     }
     let stored: Vec<_> = snapshot.offsets.iter().filter(|offset| !offset.is_share).collect();
     if stored != expected {
-        return Err(format!("has {stored:?}, and its coordinator {expected:?}"));
+        return Err(format!("has {stored:?}, but its coordinator has {expected:?}"));
     }
     if snapshot.taken_ms == 0 || stored.iter().any(|offset| !snapshot.ends.contains_key(&offset.topic)) {
-        return Err("lacks its time or its high watermarks".to_owned());
+        return Err("has no timestamp or lacks high watermarks".to_owned());
     }
     Ok(())
 }

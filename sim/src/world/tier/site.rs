@@ -1,4 +1,4 @@
-//! A cluster of one broker with one tiered partition, and the steps that the acts take with it.
+//! A single-broker cluster with one tiered partition, and the steps that the scenarios perform on it.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -28,7 +28,7 @@ const PARTITION: PartitionIndex = PartitionIndex(0);
 const LOCAL_BYTES: &str = "local.retention.bytes";
 const BATCHES: usize = 4;
 const BATCH_BYTES: usize = 700;
-/// The time limit for each step. It has space for several waits for silence.
+/// The time limit for each step. It allows for several waits for an inactive owner.
 const STEP_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -48,7 +48,7 @@ pub(super) struct Site {
 /// Runs a step, which `what` names in the finding if it does not end.
 async fn in_time<T>(what: &str, step: impl Future<Output = T>) -> Result<T, String> {
     let ended = clock::timeout_at(clock::now() + STEP_MAX, step).await;
-    ended.map_err(|_| format!("{what} does not end within {STEP_MAX:?}"))
+    ended.map_err(|_| format!("{what} did not finish within {STEP_MAX:?}"))
 }
 
 pub(super) async fn until(what: &str, is_done: impl Fn() -> bool) -> Result<(), String> {
@@ -106,7 +106,7 @@ impl Site {
 
     pub fn prefix(&self) -> Result<Prefix, String> {
         let image = self.newest.image();
-        let topic = image.topic_by_name(TOPIC).ok_or("the topic is gone")?;
+        let topic = image.topic_by_name(TOPIC).ok_or("the topic no longer exists")?;
         Ok(prefix(&image, topic, PARTITION))
     }
 
@@ -152,7 +152,10 @@ impl Site {
         let end = self.end();
         let added = self.read(end).await?;
         if added.len() < BATCHES {
-            return Err(format!("{} of {BATCHES} acknowledged batches follow offset {end}", added.len()));
+            return Err(format!(
+                "only {} of {BATCHES} acknowledged batches were found after offset {end}",
+                added.len()
+            ));
         }
         self.batches.extend(added);
         Ok(())
@@ -236,7 +239,7 @@ impl Site {
         Ok(())
     }
 
-    /// Confirms that this cluster is no drill, as the operator of a cluster with new addresses must.
+    /// Confirms that this cluster is the real owner and not a restore test, as the operator of a cluster with new addresses must.
     pub async fn reclaim(&mut self) -> Result<(), String> {
         self.command(json!(ExtendedCommand::Reclaim {})).await
     }

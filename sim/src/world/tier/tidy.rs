@@ -1,5 +1,5 @@
-//! `tier-tidy`: after the faults, copying catches up, and replicas delete what their leader has deleted. The store keeps no garbage and no
-//! expired object, and still has all that is foreign.
+//! `tier-tidy`: after the faults, uploads catch up, and replicas delete what their leader has deleted. The store keeps no garbage
+//! and no expired object, and still has all unrelated objects.
 //!
 //! `tier-restore`: the newest manifest of each partition, also of an idle one, describes it as the metadata does.
 
@@ -34,12 +34,12 @@ struct Survey<'a> {
     log: &'a FaultLog,
     image: &'a Image,
     disks: Partitions,
-    /// What had expired at this true time (Unix ms) must go.
+    /// Everything that had expired at this true time (Unix ms) must be deleted.
     began_ms: i64,
     leftovers: Leftovers<'a>,
 }
 
-/// Waits until all is tidy, and reports the first thing that is not.
+/// Waits until the cleanup is complete, and otherwise reports the first leftover.
 pub(super) async fn check(brokers: &[BrokerHost], log: &FaultLog) -> Option<Finding> {
     let times = Times::of(&brokers[0]);
     // A late put starts the wait for a deleted topic's folder again.
@@ -69,13 +69,13 @@ impl Survey<'_> {
             return Err(Finding::new(TIDY, failure));
         }
         if self.image.uses_store() && self.image.tier_store().is_some_and(|store| store.is_superseded) {
-            return Err(Finding::new(TIDY, "the cluster only reads its store"));
+            return Err(Finding::new(TIDY, "the cluster treats its object store as read-only"));
         }
 
         let mut needed: BTreeSet<_> =
             self.log.tiers.with(|observed| observed.foreign.clone()).into_iter().collect();
         if let Some(name) = needed.iter().find(|name| !store().contains(name)) {
-            return Err(Finding::new(TIDY, format!("the foreign object {name} is deleted")));
+            return Err(Finding::new(TIDY, format!("the unrelated object {name} was deleted")));
         }
 
         for topic in self.image.topics().filter(|topic| topic.is_tiered()) {
@@ -97,7 +97,7 @@ impl Survey<'_> {
         let others = store().snapshot().into_keys().filter(|name| !needed.contains(name));
         self.leftovers.check(others.collect()).map_err(|detail| Finding::new(TIDY, detail))?;
         if changes_under_way > 0 {
-            return Err(Finding::new(TIDY, "the brokers keep changing the store"));
+            return Err(Finding::new(TIDY, "the brokers are still modifying the store"));
         }
         Ok(())
     }
@@ -105,7 +105,7 @@ impl Survey<'_> {
     /// Checks one partition, and returns its newest manifest.
     fn partition(&self, topic: &Topic, index: PartitionIndex, tier: &Tier) -> Result<Ledger, Finding> {
         if tier.is_outdated {
-            return Err(Finding::new(TIDY, "its tier stays outdated"));
+            return Err(Finding::new(TIDY, "the partition's remote log is still marked as outdated"));
         }
         let assignment = topic.partition(index).expect("a tier has its partition");
         let in_sync: Vec<_> = self
@@ -121,12 +121,14 @@ impl Survey<'_> {
             })
             .collect();
         let leader = in_sync.iter().find(|(host, ..)| Some(host.node()) == assignment.leader);
-        let &(leader, local_start, log) = leader.ok_or_else(|| Finding::new(TIDY, "it has no leader"))?;
+        let &(leader, local_start, log) =
+            leader.ok_or_else(|| Finding::new(TIDY, "the partition has no leader"))?;
 
         let copies = topic.configs.get("remote.log.copy.disable").is_none_or(|value| value != "true");
         let stable = last_stable(log);
         if copies && tier.end.0.max(local_start) < stable {
-            let detail = format!("copying stays at {}, and the records up to {stable} are stable", tier.end);
+            let detail =
+                format!("uploads are stuck at offset {}, but the last stable offset is {stable}", tier.end);
             return Err(Finding::new(TIDY, detail));
         }
 
@@ -136,7 +138,8 @@ impl Survey<'_> {
                 || (log.start() < unneeded_below && unneeded_below <= start);
             if is_behind {
                 let detail = format!(
-                    "{} keeps records from {} on, and its leader begins at {local_start}",
+                    "{} still has local records from offset {} on, but the leader's local log starts at \
+                     {local_start}",
                     host.name(),
                     log.start()
                 );
@@ -157,7 +160,7 @@ impl Survey<'_> {
         if stored != known {
             return Err(Finding::new(
                 "tier-restore",
-                format!("the newest manifest has {stored:?}, and the metadata {known:?}"),
+                format!("the newest manifest has {stored:?}, but the metadata has {known:?}"),
             ));
         }
 
@@ -184,7 +187,8 @@ fn last_stable(log: &StoredLog) -> i64 {
     open.into_values().min().unwrap_or(log.end)
 }
 
-/// Why the oldest object had expired at this time of its leader, if it had. The source of a mirror decides that for it.
+/// Describes why the oldest object had expired at this time on its leader's clock, if it had. For a mirrored topic, the source
+/// decides.
 fn expired(topic: &Topic, manifest: &Manifest, now_ms: i64) -> Option<String> {
     if topic.mirrored().is_some() {
         return None;
@@ -197,8 +201,11 @@ fn expired(topic: &Topic, manifest: &Manifest, now_ms: i64) -> Option<String> {
     ];
     amounts.into_iter().find_map(|(name, amount)| {
         let limit: i64 = topic.configs.get(name)?.parse().ok()?;
-        (0..amount)
-            .contains(&limit)
-            .then(|| format!("{} stays at {amount}, with {name}={limit}", manifest.name_of(oldest)))
+        (0..amount).contains(&limit).then(|| {
+            format!(
+                "retention has not deleted {}: the value is still {amount}, but {name}={limit}",
+                manifest.name_of(oldest)
+            )
+        })
     })
 }

@@ -32,7 +32,7 @@ impl Times {
         }
     }
 
-    /// The longest silence that a cluster awaits before it becomes the owner.
+    /// Returns the longest time that a cluster waits for the previous owner to stay inactive before it takes over.
     pub fn silence_max(&self) -> Duration {
         self.task_interval * SILENT_CHECKS + self.lease_interval * CONFIRMED_INTERVALS
     }
@@ -42,13 +42,13 @@ fn true_ms() -> i64 {
     clock::wall_ms() - ClockCtl::current().error_ms(node::current())
 }
 
-/// None of these nodes shows an earlier time now (Unix ms).
+/// Returns a lower bound on the current wall clocks of these nodes (Unix ms).
 pub fn slowest_clock_ms(nodes: &[u64]) -> i64 {
     let errors = nodes.iter().map(|key| ClockCtl::current().error_ms(*key));
     true_ms() + errors.min().unwrap_or_default() - ROUNDING_MS
 }
 
-/// No node has ever shown a later time (Unix ms).
+/// Returns an upper bound on all wall clock times that any node has had (Unix ms).
 pub fn fastest_clock_ms() -> i64 {
     true_ms() + ClockCtl::current().error_ms_max().max(0) + ROUNDING_MS
 }

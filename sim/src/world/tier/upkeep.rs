@@ -1,4 +1,5 @@
-//! The work on a tidy store that no client would miss: groups' offsets are stored, small objects are merged, and the gauges are true.
+//! Checks background work on the store that no client would miss: group offsets are stored, small objects are merged, and the
+//! gauges are correct.
 
 use std::time::Duration;
 
@@ -96,7 +97,7 @@ fn check_led(host: &BrokerHost, image: &Image, must_merge: bool) -> Result<Vec<(
             is_waiting_known &= committed.forks().is_empty();
             waiting_bytes += committed.annex.dropped.iter().map(|dropped| dropped.object.bytes).sum::<u64>();
             if merges && has_due_merge(&committed, &tier, object_bytes) {
-                return Err(format!("the small objects of {}-{index} are not merged", topic.name));
+                return Err(format!("the small objects of {}-{index} were not merged", topic.name));
             }
         }
     }
@@ -130,7 +131,7 @@ fn check_gauges(metrics: &str, expected: &[(&str, u64)]) -> Result<(), String> {
         let shown: i64 =
             metrics.lines().filter_map(|line| line.strip_prefix(*name)?.trim().parse::<i64>().ok()).sum();
         if shown != *value as i64 {
-            return Err(format!("{name} stays at {shown} instead of {value}"));
+            return Err(format!("{name} is still {shown}, but should be {value}"));
         }
     }
     Ok(())

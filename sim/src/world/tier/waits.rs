@@ -1,7 +1,7 @@
-//! The waits in which a partition rejects records until its leader has heard from the store.
+//! Tracks the periods in which a partition rejects records until its leader gets a response from the object store.
 //!
-//! Each is an outage of that partition alone. It is excused while a node is out or the store fails for that leader, and then for as
-//! long as one more attempt takes.
+//! Each such wait is an outage of only that partition. It is tolerated while a node is unavailable or the store fails for that
+//! leader, and then for the duration of one more attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -19,10 +19,10 @@ use crate::world::BrokerHost;
 /// The requests to a healthy store that one attempt may need, one after the other.
 const ROUND_TRIPS: u32 = 8;
 
-/// The excused waits of a run.
+/// The tolerated waits of a run.
 #[derive(Clone, Debug, Default)]
 pub struct WaitLog {
-    /// The partitions that waited at the last look.
+    /// The partitions that were waiting in the last sample.
     pub partitions: BTreeSet<PartitionId>,
     /// When any partition waited.
     pub spans: Vec<RangeInclusive<Duration>>,

@@ -1,5 +1,5 @@
-//! Opens and closes the windows: for the faults of the tape, for what the simulator does to processes, and for random events.
-//! Nothing here depends on what a broker reports.
+//! Opens and closes the grace periods ("windows"): for the faults of the tape, for the simulator's actions on processes, and for
+//! random events. Nothing here depends on what a broker reports.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl Counter {
     }
 }
 
-/// A window that has not closed.
+/// A grace period that has not ended.
 struct Open {
     window: usize,
     /// The position of its fault among the periods of the fault log.
@@ -59,20 +59,20 @@ struct Open {
     strikes: Counter,
 }
 
-/// What the open windows permit in one interval.
+/// The effects that the open grace periods tolerate in one interval.
 #[derive(Default)]
 pub(super) struct Permits {
     /// Whether leaders, ISRs and the controller may change.
     pub changes: bool,
-    /// Whether the cluster has yet to recover from a cause of such changes, and still has time for that.
+    /// Whether the cluster is still recovering from a cause of such changes, and is still within its time limit.
     pub recovery: bool,
-    /// The hosts that such a cause has struck.
+    /// The hosts that such a cause has affected.
     pub struck: BTreeSet<usize>,
-    /// Whether the cluster has yet to recover from anything that clients may feel.
+    /// Whether the cluster is still recovering from anything that clients may notice.
     pub is_felt: bool,
 }
 
-/// Follows the causes of one cluster.
+/// Tracks the causes of disruptions in one cluster.
 pub(super) struct Causes {
     tape: Tape,
     hosts: Arc<Vec<BrokerHost>>,
@@ -128,7 +128,7 @@ impl Causes {
         step >= self.timeout_min
     }
 
-    /// Begins an interval, and returns what the causes strike directly in it.
+    /// Begins an interval, and returns the parts that the causes affect directly in it.
     pub fn sample(&mut self, state: &mut State, log: &FaultLog, before: Duration, now: Duration) -> Sample {
         self.before = before;
         self.now = now;
@@ -151,7 +151,7 @@ impl Causes {
         sample
     }
 
-    /// Notes a cause in the present interval. One that goes on keeps its window.
+    /// Records a cause in the current interval. A cause that continues keeps its grace period.
     pub fn note(&mut self, state: &mut State, cause: &str, effect: Effect) {
         let ends = self.now - MOMENT;
         for open in &self.open {
@@ -165,7 +165,7 @@ impl Causes {
         self.adopt(state, None);
     }
 
-    /// Closes the windows whose time is over, and returns what the others permit.
+    /// Closes the grace periods that have expired, and returns what the others tolerate.
     pub fn permits(&mut self, state: &State, log: &FaultLog) -> Permits {
         let before = self.before;
         self.open.retain(|open| before <= state.windows[open.window].closes_at(&log.aftermath));
@@ -193,7 +193,8 @@ impl Causes {
         permits
     }
 
-    /// Whether this host is the only one that is down, and no rough window has another subject.
+    /// Returns whether this host is the only one that is down, and no grace period that permits leader changes concerns anything
+    /// else.
     pub fn is_only_down(&self, state: &State, down: usize) -> bool {
         let is_down = |host: &&BrokerHost| host.is_member() && (!host.is_running() || host.is_stopping());
         let is_alone = self.hosts.iter().filter(is_down).map(|host| host.index).eq([down]);
@@ -202,7 +203,7 @@ impl Causes {
         is_alone && rough.all(|window| window.cause == NODE_DOWN || window.effect.parts == [Part::Node(down)])
     }
 
-    /// Begins to follow the new windows.
+    /// Starts tracking the new grace periods.
     fn adopt(&mut self, state: &mut State, period: Option<usize>) {
         for (position, window) in state.windows.iter_mut().enumerate().skip(self.windows_seen) {
             window.limit = self.limit + window.effect.echo;
@@ -223,7 +224,7 @@ impl Causes {
         }
         self.periods_seen = log.periods.len();
 
-        // Without faults, the heal changes nothing.
+        // Without faults, the start of the heal phase changes nothing.
         if self.healed < log.healed && !log.periods.is_empty() {
             self.healed = log.healed;
             self.note(state, "the end of the faults", Effect::outage(vec![], Felt::Delays));
@@ -317,7 +318,7 @@ impl Causes {
 fn add_part(sample: &mut Sample, part: Part, delay: Duration, image: &Image) {
     sample.add(part, delay);
     let Part::Peers(one, other) = part else { return };
-    // The others do without a node that is fenced, and so without their links to it.
+    // The cluster continues without a fenced node, so the links to that node do not matter.
     for (end, peer) in [(one, other), (other, one)] {
         if image.is_alive(BrokerHost::node_of(peer)) {
             sample.add(Part::Node(end), delay);

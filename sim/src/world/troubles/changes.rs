@@ -1,4 +1,4 @@
-//! Follows the metadata by their changes, and tells the planned ones from those that only a fault explains.
+//! Tracks metadata changes, and distinguishes planned changes from those that only a fault can explain.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ pub(super) struct IsrRequest {
     pub isr: Vec<NodeId>,
 }
 
-/// What the brokers have shown.
+/// The events that the brokers have reported.
 #[derive(Default)]
 pub(super) struct Inbox {
     /// The new images and the terms of new controllers since the last sample.
@@ -75,7 +75,7 @@ pub(super) enum Change {
     /// A partition is new. It takes a moment to open.
     Created(PartitionId),
     Deleted(PartitionId),
-    /// A topic is new that only makes the brokers hold many logs.
+    /// A new topic that exists only to make the brokers hold many logs.
     IdleCreated,
     FirstElection,
     /// An election or a move that the settings or an operator ask for.
@@ -211,12 +211,12 @@ impl Changes {
             self.note_leader(state, topic, index, next.leader);
         }
         let Some(former) = former else { return Some(Change::Created(id)) };
-        // A commit of its tier leaves a partition as it is.
+        // A commit of a tiered manifest does not change the partition.
         if former == next {
             return None;
         }
 
-        // A leader without the store hands over, and a mirror follows the epochs of its source.
+        // A leader that cannot reach the store transfers leadership, and a mirror follows the epochs of its source.
         let has_lost_store = |leader| {
             let was_struck = state.courses.0.contains_key(&Part::Store(host_index(leader)));
             was_struck && !(before.reaches_store(leader) && self.image.reaches_store(leader))
@@ -228,8 +228,12 @@ impl Changes {
             Verdict::Minor => Change::Minor,
             Verdict::Planned => Change::Planned(id),
             Verdict::Forced(kind) => {
-                let detail =
-                    format!("{}-{index} had {}, and has {}", topic.name, describe(former), describe(next));
+                let detail = format!(
+                    "{}-{index} had {}, and now has {}",
+                    topic.name,
+                    describe(former),
+                    describe(next)
+                );
                 Change::Forced { part: Part::Partition(id), kind, detail }
             }
         })
@@ -239,7 +243,7 @@ impl Changes {
         let now = world().elapsed();
         for name in [topic.name.to_string(), topic.id.to_string()] {
             let leaders = state.leaders.entry(Subject::Partition(name, index.0)).or_default();
-            // A leader hands over before the metadata tell of it.
+            // A leader begins its handover before the metadata shows it.
             leaders.push((now.saturating_sub(INTERVAL + self.latency), None));
             leaders.push((now, leader.map(host_index)));
         }

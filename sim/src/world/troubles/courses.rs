@@ -1,4 +1,4 @@
-//! The delays of each part of a cluster over time, and the parts that each scope depends on. Pure.
+//! The delays of each part of a cluster over time, and the parts that each scope depends on. This module performs no I/O.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -9,7 +9,7 @@ use crate::faults::effect::Part;
 
 type Span = RangeInclusive<Duration>;
 
-/// What each part adds to a request in one interval.
+/// The delay that each part adds to a request in one interval.
 #[derive(Default)]
 pub(super) struct Sample(pub BTreeMap<Part, Duration>);
 

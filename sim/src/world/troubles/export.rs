@@ -1,4 +1,4 @@
-//! Writes the troubles in the form that history files have, from which the clients' checkers read them.
+//! Converts the disruptions to the format of history files, from which the clients' checkers read them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::tape::Tape;
 use crate::world::{stability, BrokerHost};
 
 impl TroubleLog {
-    /// A context with only the excuses, for a history that `began` at this virtual time.
+    /// Returns a check context that contains only the tolerated effects, for a history that `began` at this virtual time.
     pub fn for_checks(
         &self,
         tape: &Tape,

@@ -1,4 +1,4 @@
-//! A flipped bit troubles its partition from the moment at which the disk serves it, for as long as a repair may take.
+//! A flipped bit disrupts its partition from the moment the disk returns it, for as long as a repair may take.
 //!
 //! In a cluster, the partition counts as unavailable for 6 s plus twice the latency limit, at most three
 //! times between two faults. A read during the repair restarts that time. Otherwise the bit excuses only
@@ -15,10 +15,11 @@ use crate::faults::injector::FaultLog;
 
 /// A repair whose first attempt fails is tried again after 5 s.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(6);
-/// How many repairs one flip excuses between two faults. A process serves its own writes unchecked, so not each read begins one.
+/// How many repairs are tolerated for one flip between two faults. A process serves its own writes without verifying them, so not
+/// every read starts a repair.
 const REPAIRS_MAX: u32 = 3;
 
-/// The time that one flip excuses. Pure.
+/// Computes the period in which the effects of one flip are tolerated. Performs no I/O.
 #[derive(Default)]
 struct Repair {
     until: Duration,
@@ -26,7 +27,8 @@ struct Repair {
 }
 
 impl Repair {
-    /// Whether the flip is felt now. `is_held_up` says whether another fault may keep the valid copies away.
+    /// Returns whether the flip disrupts its partition now. `is_held_up` says whether another fault may make the valid copies
+    /// unavailable.
     fn is_felt(
         &mut self,
         served_at: Option<Duration>,
@@ -80,7 +82,7 @@ impl Flips {
         }
 
         let mut repaired = BTreeSet::new();
-        // Nobody repairs the records of a single broker. The checkers excuse the reads of these offsets.
+        // Nothing can repair the records of a single broker. The checkers tolerate failed reads of these offsets.
         if log.host_keys.len() == 1 {
             return repaired;
         }

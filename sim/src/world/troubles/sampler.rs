@@ -1,7 +1,8 @@
-//! Takes the samples: narrows the open windows to the parts that are affected, and passes the troubles of nodes on to the metadata and
-//! the partitions.
+//! Samples the cluster: narrows the open grace periods to the affected parts, and propagates the disruptions of nodes to the
+//! metadata and the partitions.
 //!
-//! `stable`: outside the windows no leader, ISR or controller changes against the plan, no node is fenced, and the cluster is whole.
+//! `stable`: outside the grace periods, there is no unplanned change of a leader, an ISR or the controller, no node is fenced,
+//! and the cluster is fully healthy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -28,16 +29,16 @@ use crate::world::recovery::{self, Watcher};
 use crate::world::tier::waits::Waits;
 use crate::world::{stability, BrokerHost};
 
-/// A moment is judged if no error is excused, and a response may take less than this.
+/// A moment counts as strictly checked (`judged`) if no error is tolerated, and the response time limit is below this value.
 const JUDGED_LIMIT_MAX: Duration = Duration::from_secs(2);
-/// How long a dead node may hold up its partitions in a cluster without other trouble, beyond the time in which it is noticed.
+/// How long a dead node may block its partitions in an otherwise undisturbed cluster, beyond the time needed to detect it.
 const REPLACED_WITHIN: Duration = Duration::from_secs(2);
-/// How long a link is taken to drain while another one is cut, so that the network cannot tell.
+/// The assumed time for a link to drain while another link is cut, when the network cannot report it.
 const DRAINS_WITHIN: Duration = Duration::from_secs(5);
 
 /// The last outage of a part.
 struct Outage {
-    /// The start of the last interval in which the part was struck.
+    /// The start of the last interval in which a fault affected the part.
     struck_at: Duration,
     /// When the part has recovered at the latest, once that is known.
     ends_by: Option<Duration>,
@@ -59,11 +60,11 @@ pub(super) struct Sampler {
     /// `None` in a world without a store.
     store_waits: Option<Waits>,
     outages: BTreeMap<Part, Outage>,
-    /// The node that is down, if no other has trouble.
+    /// The node that is down, if no other node is disrupted.
     only_down: Option<usize>,
-    /// Since when no node but `only_down` has had trouble.
+    /// The time since which no node other than `only_down` has been disrupted.
     calm_since: Duration,
-    /// The dead node that the cluster had to do without in the last sample.
+    /// The dead node whose failover had to be complete in the last sample.
     replaced: Option<NodeId>,
     /// The first finding of each kind; `None` once it is reported.
     findings: BTreeMap<&'static str, Option<String>>,
@@ -94,7 +95,7 @@ impl Sampler {
         }
     }
 
-    /// Records the troubles of the interval from `before` to `now`.
+    /// Records the disruptions in the interval from `before` to `now`.
     pub(super) fn sample(&mut self, log: &mut FaultLog, before: Duration, now: Duration) {
         if let Some(waits) = &mut self.store_waits {
             waits.look(&self.hosts, log, before, now);
@@ -121,12 +122,14 @@ impl Sampler {
                 if let Some(down) =
                     self.only_cause(state).filter(|down| self.is_independent(*part, *down, &former))
                 {
-                    let detail = format!("{detail}, although only broker-{down} is down, and was replaced");
+                    let detail = format!(
+                        "{detail}, although only broker-{down} is down, and its failover is complete"
+                    );
                     self.findings.entry(*kind).or_insert(Some(detail));
                 }
             }
             if matches!(change, Change::TakenOver(_)) {
-                // The leaders may have read the store before the next look.
+                // The leaders may have read the store before the next sample.
                 log.store_waits.spans.push(before..=now);
             }
             self.add_change(&mut sample, state, change, &permits, &repaired);
@@ -134,7 +137,7 @@ impl Sampler {
         self.add_partitions(&mut sample, state, log, &permits, &repaired);
         self.add_nodes(&mut sample, &permits);
 
-        // The changes may have opened windows.
+        // The changes may have opened grace periods.
         log.aftermath.is_recovering = self.causes.permits(state, log).is_felt;
         self.watcher.look(log, self.causes.last_end);
         self.add_aftermath(&mut sample, log, before, now);
@@ -153,14 +156,14 @@ impl Sampler {
         self.has_idle_partitions || self.causes.may_time_out(self.latency)
     }
 
-    /// The dead node that the cluster does without, if nothing else permits a change.
+    /// Returns the dead node whose failover is complete, if nothing else permits a change.
     fn only_cause(&self, state: &State) -> Option<NodeId> {
         let down = self.replaced?;
         let is_only = !self.is_slow() && self.causes.is_only_down(state, host_index(down));
         is_only.then_some(down)
     }
 
-    /// Whether the absence of a node is no reason for the part to change from its state in `former`.
+    /// Returns whether the part, in its state in `former`, has no reason to change when this node is down.
     fn is_independent(&self, part: Part, down: NodeId, former: &Image) -> bool {
         match part {
             Part::Node(host) => host != host_index(down),
@@ -212,7 +215,7 @@ impl Sampler {
         }
     }
 
-    /// Adds the partitions that cannot commit, or lack replicas, for a reason.
+    /// Adds the partitions that have a legitimate reason to be unable to commit, or to lack replicas.
     fn add_partitions(
         &mut self,
         sample: &mut Sample,
@@ -238,7 +241,7 @@ impl Sampler {
             if !followed.is_stuck && !lacks_replicas {
                 continue;
             }
-            // A follower waits for ever for corrupt records whose last valid copy a later fault has taken.
+            // A follower waits forever for corrupt records whose last valid copy a later fault has destroyed.
             let is_corrupt = self.flips.has_struck(*id);
             if permits.changes || is_corrupt {
                 sample.add(if followed.is_stuck { part } else { Part::Replicas(*id) }, OUTAGE);
@@ -250,7 +253,7 @@ impl Sampler {
         }
     }
 
-    /// Adds the nodes that have yet to recover within a window.
+    /// Adds the nodes that are still recovering within a grace period.
     fn add_nodes(&self, sample: &mut Sample, permits: &Permits) {
         if !permits.changes {
             return;
@@ -304,7 +307,7 @@ impl Sampler {
         });
     }
 
-    /// Passes the troubles of nodes on to the metadata and the partitions.
+    /// Propagates the disruptions of nodes to the metadata and the partitions.
     fn spread(&mut self, sample: &mut Sample, log: &FaultLog, permits: &Permits, now: Duration) {
         let overdue = self.overdue(sample, log, now);
         self.replaced = overdue;
@@ -373,7 +376,7 @@ impl Sampler {
         }
     }
 
-    /// The node that has been down for longer than a healthy cluster needs to do without it.
+    /// Returns the node that has been down for longer than a healthy cluster needs to fail over.
     fn overdue(&mut self, sample: &Sample, log: &FaultLog, now: Duration) -> Option<NodeId> {
         let has_trouble =
             |host: &&BrokerHost| !sample.delay(Part::Node(host.index)).is_zero() && host.is_member();
@@ -406,7 +409,7 @@ impl Sampler {
         2 * voters_up > voters.len() && self.hosts.iter().any(decides)
     }
 
-    /// Counts the partitions whose requests are judged in this sample.
+    /// Counts the partitions whose requests are checked strictly in this sample.
     fn measure(&self, sample: &Sample, state: &mut State) {
         let all_links = sample.delay(Part::Link(None, None));
         for (id, followed) in &self.changes.partitions {
@@ -417,7 +420,7 @@ impl Sampler {
         }
     }
 
-    /// Looks whether the cluster is whole outside the windows, and reports the new findings.
+    /// Checks that the cluster is fully healthy outside the grace periods, and reports the new findings.
     fn judge(&mut self, state: &mut State, log: &mut FaultLog, is_in_window: bool, now: Duration) {
         // A slow world needs no fault to lose a replica, and has as long to recover as after one.
         state.grace = if self.is_slow() { self.causes.limit } else { 2 * self.latency };
@@ -428,10 +431,14 @@ impl Sampler {
         for (kind, detail) in &mut self.findings {
             let Some(detail) = detail.take() else { continue };
             let rough = state.windows.iter().filter(|window| window.effect.is_rough);
-            let last =
-                rough.max_by_key(|window| window.closes_at(&log.aftermath)).expect("the start is rough");
+            let last = rough
+                .max_by_key(|window| window.closes_at(&log.aftermath))
+                .expect("cluster startup counts as a disruptive period");
             let [at, closed] = [now, last.closes_at(&log.aftermath)].map(|time| time.as_secs_f64());
-            let detail = format!("{kind} without a fault at {at:.3} s: {detail}; the last window, of {last}, was open until {closed:.3} s");
+            let detail = format!(
+                "{kind} without a fault at {at:.3} s: {detail}; the last grace period, for {last}, ended \
+                 at {closed:.3} s"
+            );
             log.findings.push(Finding::new("stable", detail));
         }
     }

@@ -1,4 +1,4 @@
-//! The time for which one cause excuses anything. Pure.
+//! The grace period in which the checks tolerate the effects of one cause. This module performs no I/O.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::faults::effect::Effect;
 use crate::world::Aftermath;
 
-/// A fault, an act of the simulator, or a planned change.
+/// The grace period of a fault, of an action of the simulator, or of a planned change.
 #[derive(Debug)]
 pub(super) struct Window {
     pub cause: String,
@@ -27,7 +27,7 @@ impl Window {
         self.ends.saturating_add(self.effect.outlasts).saturating_add(self.limit)
     }
 
-    /// When the cluster was seen to have recovered, or had to.
+    /// Returns when the cluster was seen to have recovered, or else its deadline for that.
     pub fn recovered_at(&self, aftermath: &Aftermath) -> Duration {
         aftermath.recovered_from(self.ends).min(self.deadline())
     }

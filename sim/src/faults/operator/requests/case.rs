@@ -1,9 +1,9 @@
-//! The rules for one response. Pure.
+//! The checks for one response. This module performs no I/O.
 //!
-//! - `unsafe-refused`: an item that was invalid in each state during its request is refused.
-//! - `admin-answer`: without a trouble, each error has a reason in one of these states. So a valid item is accepted.
-//! - `admin-description`: a description fits one of the broker's states. Without a trouble, that state is not outdated.
-//! - `admin-effect`: the metadata change as the answers say.
+//! - `unsafe-refused`: an item that was invalid in every cluster state during its request is rejected.
+//! - `admin-answer`: without a disruption, one of those states justifies each error. A valid item is therefore accepted.
+//! - `admin-description`: a description matches one of the broker's states. Without a disruption, that state is not stale.
+//! - `admin-effect`: the metadata changes as the responses say.
 
 use std::collections::BTreeSet;
 use std::fmt::{Debug, Display};
@@ -34,7 +34,8 @@ const UNCERTAIN: [ErrorCode; 8] = [
     ErrorCode::UnknownServerError,
 ];
 
-/// The right answers to one item of a request, in one state. An item with several defects may get the error of any.
+/// The valid responses to one item of a request, in one cluster state. An item with several defects may get the error of any of
+/// them.
 #[derive(Clone, Debug, Default)]
 pub struct Expected {
     is_invalid: bool,
@@ -84,28 +85,29 @@ impl Expected {
     }
 }
 
-/// A broken rule.
+/// A failed check.
 pub struct Flaw {
     pub check: &'static str,
     pub detail: String,
-    /// Whether a trouble during the round explains the flaw.
+    /// Whether a disruption during the round makes the failure tolerable.
     pub is_excusable: bool,
 }
 
-/// One response with all that is known about it.
+/// One response, with the context that is needed to check it.
 #[derive(Default)]
 pub struct Case {
     pub version: i16,
     /// The broker that has answered.
     pub node: NodeId,
     pub seen: Seen,
-    /// The index that a description must include. Zero for an API that describes without asking the quorum.
+    /// The metadata index that a description must include. Zero for an API that responds without consulting the quorum.
     pub current_from: u64,
-    /// Without a trouble, all that a broker began before this time was complete when the request was sent.
+    /// Without a disruption, all work that a broker began before this time had completed when the request was sent.
     pub complete_before: Duration,
     pub facts: Facts,
     pub notes: Notes,
-    /// Whether the answer depends on states that the witness does not see, so that a trouble excuses any flaw.
+    /// Whether the response depends on states that the witness does not record, so that any failure is tolerated during a
+    /// disruption.
     pub is_excusable: bool,
     /// Whether any item has an unknown outcome.
     pub is_uncertain: bool,
@@ -113,7 +115,7 @@ pub struct Case {
 }
 
 impl Case {
-    /// Judges the error code of an item. Returns whether the item was accepted.
+    /// Checks the error code of an item. Returns whether the item was accepted.
     pub fn expect(&mut self, item: impl Display, code: i16, rule: impl Fn(&Image) -> Expected) -> bool {
         self.is_uncertain |= UNCERTAIN.iter().any(|error| error.code() == code);
         let states = self.seen.newest.iter().chain(&self.seen.images);
@@ -121,16 +123,20 @@ impl Case {
         if !expected.iter().any(|expected| expected.allows(code)) {
             let errors = &expected[0].errors;
             if code == 0 {
-                self.report(REFUSED, format!("{item} is accepted, but is invalid {errors:?}"));
+                self.report(
+                    REFUSED,
+                    format!("{item} was accepted, but should have failed with one of {errors:?}"),
+                );
             } else {
-                let detail = format!("{item} gets error {code}, but has reasons only for {errors:?}");
+                let detail =
+                    format!("{item} failed with error {code}, but the only valid errors are {errors:?}");
                 self.flaws.push(Flaw { check: ANSWER, detail, is_excusable: true });
             }
         }
         code == 0
     }
 
-    /// Judges the error code of a valid item.
+    /// Checks the error code of a valid item.
     pub fn expect_success(&mut self, item: impl Display, code: i16) -> bool {
         self.expect(item, code, |_| Expected::valid())
     }
@@ -143,7 +149,8 @@ impl Case {
             Some(applied) => {
                 let current = self.current_from;
                 let detail = format!(
-                    "{what}: the answer is as of entry {applied}, but {current} was committed before"
+                    "{what}: the response is stale: it reflects metadata entry {applied}, but entry \
+                     {current} was already committed"
                 );
                 self.flaws.push(Flaw { check: DESCRIPTION, detail, is_excusable: true });
             }
@@ -164,7 +171,7 @@ impl Case {
         if !fits {
             self.report(
                 DESCRIPTION,
-                format!("{what}: the answer has {found:?}, and the simulator knows {known:?}"),
+                format!("{what}: the response has {found:?}, but the simulator expected {known:?}"),
             );
         }
         fits
@@ -176,10 +183,10 @@ impl Case {
         results: impl Iterator<Item = T>,
         items: impl Iterator<Item = T>,
     ) {
-        self.equal("the items", results.collect::<Vec<_>>(), items.collect());
+        self.equal("the items of the response", results.collect::<Vec<_>>(), items.collect());
     }
 
-    /// Judges a listing that several coordinators give in pages. `sources` has the entries of each at each of its queries.
+    /// Checks a paged listing from several coordinators. `sources` has each coordinator's entries at each time it was queried.
     pub fn lists(&mut self, found: &[String], sources: &[Vec<BTreeSet<String>>]) {
         for (position, entry) in found.iter().enumerate() {
             if found[..position].contains(entry) {
@@ -195,7 +202,7 @@ impl Case {
             if let Some(entry) = states.iter().flatten().find(is_missing) {
                 self.flaws.push(Flaw {
                     check: DESCRIPTION,
-                    detail: format!("{entry} is not listed"),
+                    detail: format!("{entry} is missing from the listing"),
                     is_excusable: true,
                 });
             }

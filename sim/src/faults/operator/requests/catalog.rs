@@ -1,4 +1,5 @@
-//! The list of all administrative requests, as rounds: what prepares a request, the request, and a description of its effect.
+//! All administrative requests, grouped into rounds. A round has preparatory requests, the request under test, and a request that
+//! describes its effect.
 
 use futures::future::BoxFuture;
 use kafka_protocol::messages::*;

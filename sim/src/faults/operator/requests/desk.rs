@@ -1,4 +1,4 @@
-//! Sends the requests of a round, has their responses judged, and reports the flaws that no trouble explains.
+//! Sends the requests of a round, checks their responses, and reports the failures that no disruption explains.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -26,12 +26,12 @@ use crate::world::{addresses, BrokerHost, Newest, Presence, Scope, TroubleLog};
 
 /// A round opens new connections after this time, so that no broker closes one as idle.
 const RECONNECTS_AFTER: Duration = Duration::from_secs(1);
-/// How much later than a response the sampler may show its trouble.
+/// How long after a response the sampler may take to record a disruption that affected it.
 const NOTICED_WITHIN: Duration = Duration::from_millis(200);
 /// The characters of a request that a finding quotes.
 const QUOTED_MAX: usize = 700;
 
-/// The state of the act, which lasts from one strike to the next.
+/// The state of the operation `requests`, which persists between its occurrences in a tape.
 pub struct Desk {
     injector: FaultInjector,
     newest: Newest,
@@ -42,7 +42,8 @@ pub struct Desk {
     cluster: Cluster,
     /// No open connection is older than this time.
     connected_at: Duration,
-    /// Numbers the operator's names. After a change with an unknown outcome it takes new ones, which no late request concerns.
+    /// A number that is part of the operator's object names. It is incremented after a change with an unknown outcome, so that
+    /// late requests cannot affect the new names.
     generation: u32,
     facts: Facts,
     rounds: u32,
@@ -69,13 +70,13 @@ struct Sent {
     at: Duration,
 }
 
-/// A flaw that waits until the troubles of its time are known.
+/// A failed check that is held back until the disruptions during its request are known.
 struct Suspicion {
     api: String,
     flaw: Flaw,
     scopes: Vec<Scope>,
     span: RangeInclusive<Duration>,
-    /// The time of the response, if that is the flaw.
+    /// The response time, if the failure is a slow response.
     took: Option<Duration>,
 }
 
@@ -163,7 +164,7 @@ impl Desk {
         round.is_over = round.notes.group.is_none();
     }
 
-    /// Draws a request of one of Kafka's APIs, sends it, and judges its response.
+    /// Generates a request of one of Kafka's APIs, sends it, and checks its response.
     pub async fn exchange<R: Api>(&mut self, round: &mut Round) {
         let served = *versions::TABLE.iter().find(|api| api.key as i16 == R::KEY).expect("the API is served");
         let highest = served.max.min(R::VERSION_MAX);
@@ -198,7 +199,7 @@ impl Desk {
         self.close_case(case, &sent, round, &|| format!("{request:?}"));
     }
 
-    /// Does the same with a command of Norn's private API.
+    /// Generates a command of Norn's private API, sends it, and checks its response.
     pub async fn command(&mut self, round: &mut Round) {
         let draw = self.draw(round, 0);
         let command = commands::draw(&draw);
@@ -250,7 +251,7 @@ impl Desk {
         let took = now - sent.at;
         let bound = timing::bound(self.latency, Duration::ZERO);
         if took > bound && sent.needs != Needs::Rebalance {
-            let detail = format!("the answer takes {took:?}, and the bound without a trouble is {bound:?}");
+            let detail = format!("the response took {took:?}, but the limit without a fault is {bound:?}");
             flaws.push((Flaw { check: ANSWER, detail, is_excusable: true }, Some(took)));
         }
         for (mut flaw, took) in flaws {
@@ -259,7 +260,7 @@ impl Desk {
             let quoted: String =
                 quote().replace(", unknown_tagged_fields: {}", "").chars().take(QUOTED_MAX).collect();
             flaw.detail = format!(
-                "{api} v{version} at {}, from {from:.3} s to {to:.3} s: {}; the request is {quoted}",
+                "{api} v{version} sent to {}, from {from:.3} s to {to:.3} s: {}; the request was {quoted}",
                 host.name(),
                 flaw.detail
             );
@@ -294,7 +295,7 @@ impl Desk {
         scopes
     }
 
-    /// Closes the connections, and reports the first flaw of each check and API that no trouble explains.
+    /// Closes the connections, and reports the first failure of each check and API that no disruption explains.
     pub async fn conclude(&mut self) {
         self.cluster.hang_up();
         for Suspicion { api, flaw, scopes, span, took } in std::mem::take(&mut self.suspicions) {
@@ -322,7 +323,7 @@ fn serves(host: &BrokerHost) -> bool {
 
 fn note_silence(case: &mut Case, error: &CallError) {
     case.is_uncertain = true;
-    // The bound on the time judges a timeout.
+    // A timeout is covered by the check of the response time.
     if *error != CallError::TimedOut {
         let is_excusable = !matches!(error, CallError::Malformed(_));
         case.flaws.push(Flaw { check: ANSWER, detail: error.to_string(), is_excusable });

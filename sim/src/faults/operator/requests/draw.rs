@@ -20,10 +20,10 @@ pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 pub const SHARES_TOPIC: &str = "__share_group_state";
 pub const INTERNAL_TOPICS: [&str; 3] = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARES_TOPIC];
-/// The probability that one argument is odd. A request has several, and a second defect would hide the first.
+/// The probability that an argument is unusual or invalid. It is low because a second defect in a request would hide the first.
 const ODD: f64 = 0.15;
 
-/// What the tape says about the whole run.
+/// The properties of the tape that hold for the whole run.
 pub struct Setup {
     /// The topics of the clients, without mirrored and short-lived ones.
     pub topics: Vec<String>,
@@ -33,7 +33,7 @@ pub struct Setup {
     pub keeps_nodes: bool,
     /// Whether all topics stay, with their number of replicas.
     pub keeps_topics: bool,
-    /// The topics that an act deletes and creates again.
+    /// The topics that the operator deletes and recreates.
     pub recreated: Vec<String>,
     pub host_count: usize,
     pub has_logins: bool,
@@ -62,7 +62,7 @@ impl Setup {
     }
 }
 
-/// What the requests of one round pass on to each other.
+/// The state that the requests of one round share.
 #[derive(Clone, Default)]
 pub struct Notes {
     /// The data directories of the round's broker.
@@ -75,7 +75,7 @@ pub struct Notes {
     pub group: Option<OwnGroup>,
 }
 
-/// The choices for one request.
+/// The context for generating one request.
 pub struct Draw {
     pub rng: Stream,
     pub version: i16,
@@ -86,7 +86,7 @@ pub struct Draw {
     pub node: i32,
     /// The brokers that stay in the cluster. They may be down.
     pub brokers: Vec<i32>,
-    /// Whether no node is out.
+    /// Whether all nodes are available.
     pub is_calm: bool,
     /// The start of the names of the operator's present objects.
     pub prefix: String,

@@ -1,4 +1,4 @@
-//! The metadata of the operator's own objects, in one form for all kinds. Pure.
+//! The metadata of the operator's own objects, in a uniform representation. This module performs no I/O.
 //!
 //! Only accepted requests change the operator's copy. So a comparison with the cluster finds both an accepted request without its
 //! effect, and the effect of a request that was refused or only validated.
@@ -128,7 +128,7 @@ impl Facts {
         let found = cluster.0.get(key);
         let promised = self.0.get(key);
         Some(format!(
-            "{attribute} of {object:?} is {found:?} in the metadata, and {promised:?} by the answers"
+            "{attribute} of {object:?} is {found:?} in the metadata, but the responses imply {promised:?}"
         ))
     }
 }

@@ -1,8 +1,9 @@
-//! The act `requests`: the operator sends administrative requests of any API, version and validity, whatever else goes on.
+//! The operation `requests`: the operator sends valid and invalid administrative requests of any API and version, concurrently
+//! with everything else.
 //!
-//! The [`catalog`] names the requests, each file of [`apis`] draws their arguments and says what Kafka answers, and [`case`] has the
-//! rules. The act excuses nothing. A request may arrive at any later time, so it aims at an object of the clients only if it just
-//! validates, or if no state of the cluster makes it legal.
+//! The [`catalog`] lists the requests, each file of [`apis`] generates their arguments and states Kafka's response, and [`case`]
+//! has the checks. The other checks tolerate no effect of these requests. A request may arrive arbitrarily late, so it targets a
+//! client's object only if it is validate-only, or invalid in every state of the cluster.
 //!
 //! The operator's own topics, groups and users have names that begin with `op-`. A test fails if a served API
 //! or a command of `norn` is neither generated nor listed with a reason.
@@ -35,7 +36,7 @@ use super::{pause, Operator};
 use crate::faults::Fault;
 use crate::world::security::Secured;
 
-/// The kind of this act in a tape.
+/// The name of this operation in a tape.
 pub const KIND: &str = "requests";
 /// The start of the names of the operator's own topics, groups, users and ACLs.
 pub const OWN_PREFIX: &str = "op-";

@@ -1,4 +1,4 @@
-//! How long a response may take, and when a cluster counts as calm. Pure.
+//! Computes how long a response may take, and when a cluster counts as undisturbed. This module performs no I/O.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ const STEPS: u32 = 3;
 /// A broker waits this long for the quorum or for a silent node, and then answers with what it knows.
 pub const GIVES_UP_AFTER: Duration = Duration::from_secs(1);
 
-/// The longest time for a response, in a world with this `latency` whose troubles excuse this `delay`.
+/// Returns the response time limit for a world with this `latency`, in which disruptions justify this `delay`.
 pub fn bound(latency: Duration, delay: Duration) -> Duration {
     latency.saturating_add(delay).saturating_mul(STEPS).saturating_add(GIVES_UP_AFTER)
 }
 
-/// Whether nothing explains an error: there was no trouble, and the world is too fast for a timeout.
+/// Returns whether no error is tolerated: there was no disruption, and the world is too fast for a timeout.
 pub fn is_calm(latency: Duration, delay: Duration) -> bool {
     delay.is_zero() && bound(latency, delay) < Duration::from_millis(TIMEOUT_MS as u64)
 }

@@ -25,7 +25,7 @@ use crate::world::{observe, BrokerHost};
 pub struct Seen {
     /// The images of the broker that was asked.
     pub images: Vec<Arc<Image>>,
-    /// The newest images of any node, on one of which the controller has decided.
+    /// The newest metadata images of any node. The controller based its decision on one of them.
     pub newest: Vec<Arc<Image>>,
     /// The members of the quorum, as the asked broker knows them.
     pub members: Vec<Members>,
@@ -53,21 +53,21 @@ pub struct LastBatch {
     pub at: Duration,
 }
 
-/// Follows the world's own cluster. Hosts are named by their keys.
+/// Records the states of the world's own cluster. Hosts are identified by their keys.
 #[derive(Default)]
 pub struct Witness {
     images: BTreeMap<u64, Arc<Image>>,
     newest: Arc<Image>,
     members: BTreeMap<u64, Members>,
     producers: BTreeMap<PartitionId, BTreeMap<i64, LastBatch>>,
-    /// The host that has a request now.
+    /// The host that is currently handling a request.
     asked: Option<u64>,
     seen: Seen,
     /// The partition of the coordinator whose core is shown next.
     queried: Option<i32>,
 }
 
-/// Provides the world with a witness, if its tape has the act. Listing thousands of idle partitions would cost too much.
+/// Installs a witness if the tape has the operation `requests`. Listing thousands of idle partitions would be too expensive.
 pub fn watch(tape: &Tape, hosts: &[BrokerHost]) {
     if tape.clients.idle_partitions > 0 || tape.faults.iter().all(|timed| timed.fault.kind() != super::KIND) {
         return;

@@ -70,7 +70,7 @@ pub(super) fn login() -> Option<Login> {
         _ if (host == "setup" || is_administrator()) && !realm.plan.may_lack_level => {
             realm.login(FIRST_USER, Mechanism::ScramSha256, newest)
         }
-        // Checks measure how soon these go on without a controller, for which SCRAM would wait a second.
+        // Checks measure how soon these clients resume without a controller, and SCRAM would wait a second for one.
         _ => realm.login(TOOLS_USER, Mechanism::Plain, newest),
     })
 }

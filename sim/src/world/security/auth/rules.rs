@@ -14,7 +14,7 @@ use norn_env::sync::{Mutex, MutexGuard};
 use crate::faults::operator::requests::OWN_PREFIX;
 use crate::world::BrokerHost;
 
-/// What the nodes have applied. Clones share it.
+/// The metadata that the nodes have applied. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct Applied(Arc<Mutex<State>>);
 
@@ -85,9 +85,9 @@ impl State {
 }
 
 fn rules_of(image: &Image) -> Rules {
-    // `mirror-progress` judges the ACLs that a mirror has copied.
+    // `mirror-progress` checks the ACLs that a mirror has copied.
     let acls = image.acls().iter().filter(|acl| !acl.name.starts_with(crate::tape::mirror::PREFIX));
-    // The act `requests` judges its own ACLs, users and quotas, which concern no client.
+    // The operation `requests` checks its own ACLs, users and quotas, which concern no client.
     let acls = acls.filter(|acl| !acl.name.starts_with(OWN_PREFIX));
     let acls = acls.map(|acl| (Rule::Acl(to_client_acl(acl)), 1));
     let mode = image.authorizer_mode().map(|mode| (Rule::Audit, u64::from(mode == Mode::Audit)));

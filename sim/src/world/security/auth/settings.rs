@@ -1,4 +1,4 @@
-//! Derives the settings of a broker with SASL and an authorizer. Pure.
+//! Derives the settings of a broker with SASL and an authorizer. This module performs no I/O.
 
 use std::collections::BTreeMap;
 

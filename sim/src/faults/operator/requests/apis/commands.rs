@@ -1,5 +1,5 @@
-//! The commands of Norn's private API. Other acts send those that change nodes, mirrors and the store, so the ones here describe,
-//! or must be refused.
+//! The commands of Norn's private API. Other operator actions send the commands that change nodes, mirrors and the store, so the
+//! commands here are read-only or must be rejected.
 
 use norn_core::metadata::{FeatureLevel, Image, MirrorOptions};
 use norn_core::nodes::{Answer, NodeState};
@@ -11,7 +11,7 @@ use super::draw::{UNKNOWN, UNKNOWN_NODE};
 use super::nodes::indispensable;
 use super::{sorted, Case, Draw, Expected, DESCRIPTION};
 
-/// The commands to draw from. One that stands several times is likelier.
+/// The commands to choose from. A command that is listed several times is more likely.
 const DRAWN: &str = "list list list list plan_balance add remove remove remove cancel_removal check_acl \
     mirror_create mirror_status mirror_promote mirror_delete mirror_accept mirror_recopy \
     tier_folders tier_describe tier_claims tier_status tier_verify tier_restore \
@@ -27,7 +27,7 @@ pub struct Command {
 enum Outcome {
     AcceptedFrom(FeatureLevel),
     Refused,
-    /// The outcome depends on the store, so only its time is judged.
+    /// The outcome depends on the object store, so only the response time is checked.
     Any,
 }
 
@@ -106,7 +106,7 @@ impl Command {
         if is_accepted && self.name == "list" {
             match serde_json::from_value(answer.clone()) {
                 Ok(listed) => check_nodes(listed, case),
-                Err(error) => case.report(DESCRIPTION, format!("{answer} does not decode: {error}")),
+                Err(error) => case.report(DESCRIPTION, format!("cannot decode {answer}: {error}")),
             }
         }
     }
@@ -152,7 +152,7 @@ fn check_nodes(listed: Answer, case: &mut Case) {
 
     let moves =
         listed.moves.into_iter().map(|moving| (moving.topic, moving.partition, [moving.from, moving.to]));
-    case.agree("the moves, with their origins and targets", sorted(moves), |image| {
+    case.agree("the reassignments, with their original and target replicas", sorted(moves), |image| {
         sorted(image.reassignments().map(|(topic, index, partition)| {
             (topic.name.to_string(), index, [partition.original().to_vec(), partition.target().to_vec()])
         }))

@@ -49,7 +49,7 @@ pub fn share_heartbeat(draw: &Draw) -> Option<ShareGroupHeartbeatRequest> {
     })
 }
 
-/// A broker that lacks the request's feature says so first.
+/// A broker that does not support the request's feature reports that error first.
 pub fn judge(case: &mut Case, code: i16) {
     case.expect("the request", code, |_| {
         Expected::valid().must(true, ErrorCode::InvalidRequest).may(true, ErrorCode::UnsupportedVersion)

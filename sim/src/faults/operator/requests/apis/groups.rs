@@ -1,5 +1,5 @@
-//! The requests that list and describe groups. They must show what the coordinators' cores had when they were queried, and for the
-//! operator's own group what its requests have made of it.
+//! Requests that list and describe groups. A response must match the coordinators' state at the time of the query. For the
+//! operator's own group, it must also match the effects of the operator's requests.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +63,7 @@ pub fn at_coordinator(image: &Image, topic: &str, id: &str, node: NodeId) -> Exp
     Expected::valid().may(leader != Some(node), NotCoordinator)
 }
 
-/// A listing has asked the coordinator of each partition that the broker leads.
+/// Requires that a listing queried the coordinator of each partition that the broker leads.
 pub fn require_coordinators(case: &mut Case, topic: &str, queried: &[i32]) {
     let count = case.seen.images[0].topic_by_name(topic).map_or(0, |topic| topic.partition_count());
     let leads = |image: &Image, index: i32| {
@@ -151,7 +151,7 @@ fn draw_ids(draw: &mut Draw, kind: GroupType) -> Option<Vec<GroupId>> {
     (!ids.is_empty()).then(|| ids.iter().map(|id| GroupId(text(id))).collect())
 }
 
-/// Judges the description of one group. `describe` gives the row of a group that has the API's type.
+/// Checks the description of one group. `describe` returns the expected row for a group of the API's type.
 fn judge_group(
     case: &mut Case,
     id: &str,
@@ -230,7 +230,11 @@ impl Api for DescribeGroupsRequest {
             });
 
             if version < 6 && group.error_code == GroupIdNotFound.code() {
-                case.report(DESCRIPTION, "this version has no error for a missing group".to_owned());
+                case.report(
+                    DESCRIPTION,
+                    "the response has GROUP_ID_NOT_FOUND, but this API version must not return that error"
+                        .to_owned(),
+                );
             }
             if let (Some(_), Some(member)) = (&case.notes.group, group.members.first()) {
                 let found = (

@@ -1,6 +1,7 @@
 //! A group of the operator, and the requests with which its one member joins and leaves.
 //!
-//! A group of the clients may be empty by the time a request arrives. So the changes that an active group must refuse go to this one.
+//! A client's group may be empty by the time a request arrives. Changes that an active group must reject are therefore sent to
+//! this group.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +27,7 @@ const CLASSIC_SESSION_MS: i32 = 6_000;
 const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
 
-/// What the answers of one round say about its group.
+/// The state of a round's group, as implied by the responses so far.
 #[derive(Clone)]
 pub struct OwnGroup {
     pub id: String,
@@ -89,7 +90,8 @@ impl OwnGroup {
         Some(group)
     }
 
-    /// The group of a case. A fault may take its member or its records, and so excuses any answer.
+    /// Returns the group of a case. A fault may remove the group's member or records, so during a fault any response is
+    /// tolerated.
     pub fn of(case: &mut Case) -> &mut Self {
         case.is_excusable = true;
         case.notes.group.as_mut().expect("the request was drawn for a group")
@@ -107,7 +109,7 @@ pub fn subscription() -> Bytes {
     bytes.freeze()
 }
 
-/// Notes the group's member after an answer. Other checks judge memberships, so an error only ends the round.
+/// Records the group's member after a response. Other checks cover membership, so an error only ends the round.
 fn note_member(case: &mut Case, code: i16, member: Option<&str>) {
     case.is_uncertain |= code != 0;
     let group = OwnGroup::of(case);

@@ -1,4 +1,4 @@
-//! For each API, how its requests are drawn and what they must yield.
+//! For each API: how to generate its requests, and which responses to expect.
 //!
 //! The expectations follow from the request and the cluster's state. They call none of the broker's validation, whose bugs they
 //! would share.
@@ -32,7 +32,7 @@ use super::facts::{self, Object};
 use super::timing::TIMEOUT_MS;
 use super::witness;
 
-/// What an answer waits for, beside its broker and the partition that the request aims at.
+/// The resources that a response depends on, besides its broker and the request's target partition.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Needs {
     Metadata,
@@ -43,16 +43,16 @@ pub enum Needs {
     Anything,
 }
 
-/// A request that the operator can draw.
+/// A request that the operator can generate at random.
 pub trait Api: Request<Response: Debug + Send + 'static> + Debug + Send + Sync + Sized + 'static {
     const NEEDS: Needs = Needs::Metadata;
     /// Limits the versions of a request that only serves to prepare or observe others.
     const VERSION_MAX: i16 = i16::MAX;
 
-    /// `None` if the round has no use for such a request.
+    /// Generates a request, or returns `None` if the round does not need one of this type.
     fn draw(draw: &mut Draw) -> Option<Self>;
 
-    /// Judges the response, and notes in the case what an accepted request has changed.
+    /// Checks the response, and records in the case what an accepted request changed.
     fn judge(&self, response: &Self::Response, case: &mut Case);
 }
 

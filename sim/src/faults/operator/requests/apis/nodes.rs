@@ -1,4 +1,5 @@
-//! The requests about nodes, voters and features. The other acts make the legal changes, so those here must change nothing.
+//! Requests about nodes, voters and features. Other operator actions make the legal changes, so these requests must change
+//! nothing.
 
 use kafka_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use kafka_protocol::messages::describe_quorum_response::ReplicaState;
@@ -23,7 +24,7 @@ struct Voter {
     directory: Uuid,
 }
 
-/// Names a member wrongly. With `may_be_right` it may also name a voter rightly.
+/// Generates an invalid reference to a member. With `may_be_right`, it may also be a valid reference to a voter.
 fn draw_voter(draw: &Draw, may_be_right: bool) -> Option<Voter> {
     let raft_ids: Vec<u64> = draw.members.raft_ids().collect();
     let raft_id = draw.mostly(&raft_ids, &[draw.members.voters().next()?]);
@@ -155,7 +156,7 @@ impl Api for DescribeClusterRequest {
         case.current_from = 0;
         let has_operations = response.cluster_authorized_operations != i32::MIN;
         case.equal(
-            "whether operations are shown",
+            "whether authorized operations are included",
             has_operations,
             self.include_cluster_authorized_operations,
         );
@@ -222,7 +223,10 @@ impl Api for DescribeQuorumRequest {
         if quorum.high_watermark <= applied {
             case.report(
                 DESCRIPTION,
-                format!("the high watermark is {}, but entry {applied} was applied", quorum.high_watermark),
+                format!(
+                    "the high watermark is {}, but entry {applied} was already applied",
+                    quorum.high_watermark
+                ),
             );
         }
         let voters: Vec<i32> = quorum.current_voters.iter().map(|voter| voter.replica_id.0).collect();

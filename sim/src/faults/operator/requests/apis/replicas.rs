@@ -23,7 +23,7 @@ const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
 impl Api for AlterPartitionReassignmentsRequest {
-    // A late move would spoil the effect of the next one.
+    // A late reassignment would interfere with the effect of the next one.
     const NEEDS: Needs = Needs::Change;
 
     fn draw(draw: &mut Draw) -> Option<Self> {
@@ -73,7 +73,7 @@ impl Api for AlterPartitionReassignmentsRequest {
                     expect_move(image, partition, target, self.allow_replication_factor_change)
                 }
             };
-            if case.expect(format!("the move of {name}-{index}"), result.error_code, rule) {
+            if case.expect(format!("the reassignment of {name}-{index}"), result.error_code, rule) {
                 require_effect(case, name, index, |partition| {
                     partition.target() == target.as_deref().unwrap_or(partition.original())
                 });
@@ -99,7 +99,8 @@ fn require_effect(case: &mut Case, topic: &str, index: i32, shows: impl Fn(&Part
     let states: Vec<_> =
         case.seen.newest.iter().filter_map(|image| partition_of(image, topic, index)).collect();
     if !states.iter().copied().any(shows) {
-        let detail = format!("the request is accepted, but {topic}-{index} is {:?}", states.last());
+        let detail =
+            format!("the request was accepted but had no effect: {topic}-{index} is {:?}", states.last());
         // A node that lags publishes several changes at once.
         case.is_excusable = true;
         case.report(EFFECT, detail);
@@ -139,24 +140,28 @@ impl Api for ListPartitionReassignmentsRequest {
         let without = |all: &[NodeId], others: &[NodeId]| -> Vec<NodeId> {
             all.iter().copied().filter(|node| !others.contains(node)).collect()
         };
-        case.agree("the moves, with all, added and removed replicas", found, |image| {
-            let mut moves = vec![];
-            for topic in image.topics_by_name() {
-                for (index, partition) in
-                    topic.partitions().filter(|(index, _)| is_asked(&topic.name, index.0))
-                {
-                    let Some(moving) = &partition.reassignment else { continue };
-                    let added = without(&moving.target, &moving.original);
-                    let removed = without(&partition.replicas, &moving.target);
-                    moves.push((
-                        topic.name.to_string(),
-                        index.0,
-                        [partition.replicas.clone(), added, removed],
-                    ));
+        case.agree(
+            "the reassignments, with their replicas, adding replicas and removing replicas",
+            found,
+            |image| {
+                let mut moves = vec![];
+                for topic in image.topics_by_name() {
+                    for (index, partition) in
+                        topic.partitions().filter(|(index, _)| is_asked(&topic.name, index.0))
+                    {
+                        let Some(moving) = &partition.reassignment else { continue };
+                        let added = without(&moving.target, &moving.original);
+                        let removed = without(&partition.replicas, &moving.target);
+                        moves.push((
+                            topic.name.to_string(),
+                            index.0,
+                            [partition.replicas.clone(), added, removed],
+                        ));
+                    }
                 }
-            }
-            moves
-        });
+                moves
+            },
+        );
     }
 }
 
@@ -181,9 +186,9 @@ impl Api for ElectLeadersRequest {
 
     fn judge(&self, response: &ElectLeadersResponse, case: &mut Case) {
         let is_known = [PREFERRED, UNCLEAN].contains(&self.election_type);
-        if !case
-            .expect("the type", response.error_code, |_| Expected::valid().must(!is_known, InvalidRequest))
-        {
+        if !case.expect("the election type", response.error_code, |_| {
+            Expected::valid().must(!is_known, InvalidRequest)
+        }) {
             return;
         }
         let Some(asked) = self.topic_partitions.iter().flatten().next() else { return };

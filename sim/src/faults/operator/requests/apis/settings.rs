@@ -38,7 +38,7 @@ struct Setting {
     invalid: &'static [&'static str],
 }
 
-/// Settings of each type and each form of bounds. No valid value weakens a promise that the other checks rely on.
+/// Settings of each type and each form of bounds. No valid value weakens a guarantee that the other checks rely on.
 const SETTINGS: &[Setting] = &[
     Setting { kind: TOPIC, name: "retention.ms", valid: &["-1", "0", " 7 "], invalid: &["-2", "1.5", ""] },
     Setting {
@@ -94,7 +94,7 @@ pub fn is_valid(name: &str, value: Option<&str>) -> bool {
         .any(|setting| setting.name == name && setting.valid.iter().any(|valid| Some(*valid) == value))
 }
 
-/// The type and the name of a resource. Only a request that changes nothing names those of others.
+/// Chooses the type and name of a resource. Only a request without effect may name a resource that the operator does not own.
 fn draw_resource(draw: &Draw, is_harmless: bool) -> (i8, String) {
     match draw.rng.below(if is_harmless { 10 } else { 4 }) {
         0..=2 => (TOPIC, draw.own_topic()),
@@ -338,7 +338,7 @@ impl Api for DescribeConfigsRequest {
         let own_id = case.node.to_string();
         for (asked, result) in resources.iter().zip(&response.results) {
             let name = asked.resource_name.as_str();
-            // A response may find no memory.
+            // The broker may have no memory available for the response.
             let valid = || {
                 Expected::valid()
                     .may(asked.configuration_keys.is_none() || resources.len() > 1, PolicyViolation)
@@ -383,7 +383,7 @@ fn check_values(asked: &DescribeConfigsResource, result: &DescribeConfigsResult,
         .map(|config| (config.name.to_string(), config.value.as_deref().unwrap_or_default().to_owned()))
         .collect();
     let node = case.node;
-    case.agree(&format!("the own settings of {name:?}"), found, |image| {
+    case.agree(&format!("the settings set directly on {name:?}"), found, |image| {
         let stored = match source {
             OF_TOPIC => image.topic_by_name(name).map(|topic| &topic.configs),
             OF_GROUP => image.group_configs(name),
