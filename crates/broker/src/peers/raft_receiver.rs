@@ -93,7 +93,12 @@ pub(super) async fn run(
             let message = message.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?;
             follows |= !message.asks_for_vote();
             let passed = context.incoming.send(Incoming::Message(message));
-            if wait(|| "the quorum to accept a message".into(), passed).await.is_err() {
+            let passed = wait(|| "the quorum to accept a message".into(), passed);
+            // While the metadata log hangs, the sender keeps reconnecting. The abandoned connections must not add up.
+            let Ok(passed) = clock::wait_until(clock::now() + SILENCE_MAX, passed).await else {
+                return Err(io::ErrorKind::TimedOut.into());
+            };
+            if passed.is_err() {
                 return Ok(());
             }
         }

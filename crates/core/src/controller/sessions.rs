@@ -236,9 +236,11 @@ impl Leadership {
                     session.silent_ticks = 0;
                 }
             }
+            // A broker whose metadata log hangs stops reading Raft messages, so it is dialed after each connection timeout. Its
+            // answer shows only that the process runs, and must not renew the session.
             SessionEvent::Hello { incarnation: answered } if answered == incarnation => {
-                self.sessions.heard(self.state.image(), node, epoch);
                 if let Some(session) = self.sessions.session_mut(node, epoch) {
+                    session.silent_ticks = 0;
                     session.suspicion = None;
                 }
             }

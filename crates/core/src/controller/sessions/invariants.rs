@@ -198,7 +198,8 @@ fn check_report(
             assert_eq!(next, Summary { silent_ticks: 0, ..former }, "a ping only ends a silence")
         }
         SessionEvent::Hello { .. } => {
-            check_renewed(Some(next));
+            assert_eq!(next.silent_ticks, 0, "an answer ends a silence");
+            assert_eq!(next.unheard_ticks, former.unheard_ticks, "an answer does not renew a session");
             assert!(!next.is_suspected, "an answer ends a suspicion");
         }
         SessionEvent::StreamEnded => {

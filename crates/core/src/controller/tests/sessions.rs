@@ -75,6 +75,8 @@ fn a_broker_is_fenced_when_it_is_known_to_be_dead_or_silent_for_the_time_out() {
         (&[Session(DialRefused), Session(DialRefused)], false, &[]),
         (&[Session(StreamEnded), hello(1)], false, &[0]),
         (&[Session(StreamEnded), hello(2)], true, &[0]),
+        // A broker that answers dials but does not follow the metadata loses its session.
+        (&[Ticks(TIMEOUT), Session(StreamEnded), hello(1), Ticks(1)], true, &[0]),
     ];
     for (steps, fenced, pauses) in cases {
         assert_eq!(after(steps), (*fenced, pauses.to_vec()), "{steps:?}");
