@@ -395,10 +395,10 @@ def test_a_drill_becomes_a_take_over_unless_that_would_delete_later_records(tmp_
         wait_for(lambda: states(new, old) == [("busy", "tiered")])
 
         beside = [*restore, "busy", "--as", "whole"]
-        assert "topic busy reads its objects" in new.cli.failed(*beside, "--take-over")
+        assert "topic busy reads this topic's objects" in new.cli.failed(*beside, "--take-over")
         new.cli.done(*beside)
         new.cli.done("topic", "delete", "busy")
         for naming in ([], ["--as", "third"]):
-            assert "topic whole reads its objects" in new.cli.failed(*restore, "busy", "--take-over", "--dry-run", *naming)
+            assert "topic whole reads this topic's objects" in new.cli.failed(*restore, "busy", "--take-over", "--dry-run", *naming)
         new.cli.done(*beside, "--take-over")
         assert new.cli.values("whole") == ["old", "beyond"]

@@ -1,5 +1,6 @@
-//! Below feature level 7, checks that the store is this cluster's: it has the marker, and no other copy of the cluster claims it. The first broker
-//! also renews the cluster's claim, and another stands in while it does not. [`norn_core::tier::ClaimWatch`] decides.
+//! Below feature level 7, checks that the store belongs to this cluster: it has the marker, and no other copy of the cluster
+//! has written a claim (a fencing token) there. The first broker also renews the cluster's claim, and another broker takes over
+//! while it does not. [`norn_core::tier::ClaimWatch`] makes the decisions.
 
 use std::sync::Arc;
 
@@ -48,7 +49,7 @@ impl Checker {
         // An older image could lack the commit of a listed claim.
         let image = context.controller.current_image(context.store.deadline()).await?;
         let Some(store) = image.tier_store().filter(|store| store.id == self.id) else { return Ok(()) };
-        // The level has risen during this check, and peers may already hold leases.
+        // The feature level rose during this check, so peers may already hold leases.
         if context.is_guarded() {
             return Ok(());
         }
@@ -64,9 +65,9 @@ impl Checker {
         let location = context.store.objects.location();
         let renews = context.is_first_broker() || self.watch.needs_stand_in();
         match step {
-            // Each start raises the claim, so that it is above that of any backup.
+            // Each startup raises the claim, so that it is higher than the claim in any backup.
             ClaimStep::Renew if self.claimed_at > 0 && !renews => return Ok(()),
-            // An idle cluster writes no metadata for this: a backup of it is as new as the cluster itself.
+            // An idle cluster does not commit a new claim, because a backup of it is as recent as the cluster itself.
             ClaimStep::Renew if image.applied() == self.claimed_at => {}
             ClaimStep::Renew => self.commit_claim(store, store.claim).await?,
             ClaimStep::TakeOver(seen) if context.is_first_broker() => {
@@ -87,7 +88,7 @@ impl Checker {
         Ok(())
     }
 
-    /// Puts the committed claim in place of the `older` ones.
+    /// Writes the committed claim to the store, replacing the `older` ones.
     async fn write_claim(&mut self, older: &[String]) -> Result<(), TierError> {
         let committed = self.context.controller.image().tier_store().filter(|store| !store.is_superseded);
         let (Some(committed), store) = (committed, &self.context.store) else { return Ok(()) };

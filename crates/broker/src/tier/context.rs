@@ -1,4 +1,4 @@
-//! What the tasks of tiered storage share on one broker.
+//! The state that the tiered storage tasks of one broker share.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -31,13 +31,13 @@ use crate::{
     status::Board,
 };
 
-/// How often a leader looks at its partition, unless manifests may follow each other sooner.
+/// The interval at which a leader checks its partition, unless the manifest interval is shorter.
 const TICK: Duration = Duration::from_secs(1);
-/// No setting makes a task busier than this.
+/// The minimum pause between a task's rounds, whatever the settings are.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The partitions that use the store at once. Each may hold a manifest and a listing.
+/// The maximum number of partitions that use the store at a time. Each may hold a manifest and a listing in memory.
 const PARTITIONS_AT_ONCE: u64 = 32;
-/// The partitions that merge or repair objects at once. More would take the whole buffer from the uploads.
+/// The maximum number of partitions that merge or repair objects at a time. More would leave no buffer memory for uploads.
 const REPLACERS_AT_ONCE: u64 = 2;
 
 /// The state that the tasks of tiered storage share on one broker.
@@ -56,18 +56,18 @@ pub(crate) struct TierContext {
     pub(super) waiting: WaitingDeletions,
     /// Wakes the copiers when a topic is about to be deleted.
     pub(super) flush_began: Notify,
-    /// For the records of objects that are being put.
+    /// The memory budget for the records of objects that are being uploaded.
     pub(super) buffer: Budget,
-    /// A task that has one of these never waits for the buffer.
+    /// The permits to use the store. A task that holds one must never wait for `buffer`.
     pub(super) permits: Budget,
     pub(super) replacers: Budget,
     min_free_bytes: u64,
-    // Neither is locked across an await.
+    // Neither mutex is held across an await.
     rate: Mutex<Bucket>,
     resolved: Mutex<Resolved>,
 }
 
-/// The settings of topics under one image. Resolving them costs more than the rest of a look at an idle partition.
+/// The cached topic settings for one metadata image. Resolving them costs more than the rest of a check of an idle partition.
 #[derive(Default)]
 struct Resolved {
     applied: u64,
@@ -116,7 +116,7 @@ impl TierContext {
         &self.store.objects
     }
 
-    /// A topic's settings and its total retention. A frozen topic is neither copied nor deleted.
+    /// Returns a topic's settings and its total retention. For a frozen topic, nothing is uploaded or deleted.
     pub(super) fn settings_of(&self, image: &Image, topic: &Topic) -> (TierConfig, Retention) {
         let mut resolved = self.resolved.lock();
         if std::mem::replace(&mut resolved.applied, image.applied()) != image.applied() {
@@ -130,7 +130,8 @@ impl TierContext {
         })
     }
 
-    /// The least time between two manifests of a partition. What one of them replaces stays as long, for its readers.
+    /// Returns the minimum time between two manifests of a partition. Objects that a manifest replaces are kept for the same
+    /// time, for their readers.
     pub(super) fn manifest_interval(&self) -> Duration {
         self.settings.task_interval.min(self.settings.copy_interval).max(PAUSE_MIN)
     }
@@ -152,10 +153,14 @@ impl TierContext {
     pub(super) fn log_take_over(&self) {
         norn_env::sometimes!("tier's store taken over after a recovery");
         let location = self.store.objects.location();
-        info!("no other copy of this cluster uses the remote storage {location} any more: copying and deleting go on");
+        info!(
+            "no other copy of this cluster uses the remote storage {location} any more: uploads and \
+             deletions resume"
+        );
     }
 
-    /// Whether this broker does what only one should. The controller's node may lack the store's settings.
+    /// Returns whether this broker runs the tasks that only one broker should run. The controller's node is not used, because
+    /// it may lack the store's settings.
     pub(super) fn is_first_broker(&self) -> bool {
         let image = self.controller.image();
         let able = image.brokers().filter(|broker| broker.is_active() && image.reaches_store(broker.node));
@@ -163,18 +168,18 @@ impl TierContext {
         first == Some(self.controller.node())
     }
 
-    /// Sends a request about the store. The image then shows whether it had an effect.
+    /// Sends a request about the store to the controller. Afterwards, the metadata image shows whether it took effect.
     pub(super) async fn request(&self, request: TierRequest) -> Result<(), TierError> {
         self.controller.request(Request::Tier(request), self.store.deadline()).await?;
         Ok(())
     }
 
-    /// Fails if the copies under way would leave too little of a directory's volume. Logs may share that volume, and only a further
-    /// manifest lets retention delete objects.
+    /// Fails if the uploads in progress would leave too little free space on the volume of a directory store. Logs may share
+    /// that volume, and retention needs space for another manifest before it can delete objects.
     pub(super) async fn require_space(&self) -> Result<(), TierError> {
         let Some(space) = self.store.objects.space(self.store.deadline()).await? else { return Ok(()) };
         let kept = if self.settings.is_default {
-            // Copies stop well before producers are rejected.
+            // Uploads stop well before producers are rejected.
             self.min_free_bytes.saturating_mul(2)
         } else {
             // The setting is chosen for the data directories, which may be far larger.
@@ -191,7 +196,7 @@ impl TierContext {
     pub(super) async fn pace(&self, bytes: u64) {
         let bucket = || self.rate.lock();
         let rate = || self.effective_config.remote_copy_rate(&self.controller.image());
-        // The time before this object earns only a short burst.
+        // Idle time before this object allows only a short burst.
         bucket().has_paid(0, rate().unwrap_or(0), clock::now());
         let total = bucket().spend(bytes);
         while let Some(rate) = rate() {

@@ -1,4 +1,4 @@
-//! The first broker gives deleted topics their tombstones, and removes their objects when the wait is over.
+//! The first broker writes tombstones for deleted topics, and deletes their objects when the deletion delay has expired.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,7 +25,7 @@ use super::{
 use crate::status::TierWork;
 
 const PARTITIONS_AT_ONCE: usize = 8;
-/// A tombstone skips this number of sequences, which the last leader may still use.
+/// A tombstone's id skips this many sequence numbers, because the last leader may still use them.
 const SKIPPED_SEQUENCES: u64 = 1 << 20;
 
 struct Purger {
@@ -44,7 +44,7 @@ struct Deletion {
     deleted_ms: Option<i64>,
     /// When the tombstones are checked once more. A put of a former leader may still arrive meanwhile.
     mark_again_at: Option<Instant>,
-    /// When its emptied folders are listed again, for the same reason.
+    /// When the emptied folders are listed again, because a put of a former leader may still arrive.
     purge_again_at: Option<Instant>,
 }
 
@@ -75,7 +75,7 @@ pub(super) async fn purge_deleted(context: Arc<TierContext>) {
     }
 }
 
-/// Resumes the deletions that a take-over has forgotten, in a store without a purger, since no topic uses it.
+/// Resumes the deletions that were forgotten in a take-over, for a store that has no purger because no topic uses it.
 pub(super) async fn resume_deletions(context: Arc<TierContext>) {
     let mut reporter = Reporter::new(&context, TierWork::Purge, "deleted topics".to_owned());
     while context.is_first_broker() {
@@ -108,7 +108,7 @@ impl Purger {
 
         let mut result = Ok(());
         for deletion in self.topics.values_mut() {
-            // One that keeps failing must not hold up the others.
+            // A deletion that keeps failing must not block the others.
             result = deletion.step(&self.context).await.and(result);
         }
         self.show();
@@ -152,7 +152,7 @@ impl Deletion {
         if !is_final(context, self.id) || !context.may_delete() {
             return Ok(());
         }
-        // A restore creates that object before its commit, which is refused from now on.
+        // A restore creates the take-over marker before its commit, and the controller rejects that commit from now on.
         if context.is_guarded() && taken_topics(context).await?.contains(&self.id) {
             return self.forget_taken(context).await;
         }
@@ -160,11 +160,15 @@ impl Deletion {
     }
 
     async fn forget_taken(&self, context: &TierContext) -> Result<(), TierError> {
-        info!(topic_id = %self.id, "the objects of a deleted topic stay in the remote storage, since a restore has taken them over");
+        info!(
+            topic_id = %self.id,
+            "the objects of a deleted topic are kept in the remote storage, because a restore has taken \
+             them over"
+        );
         context.request(TierRequest::Purged(self.id)).await
     }
 
-    /// Puts the tombstones, and makes the deletion final when their time has come.
+    /// Uploads the tombstones, and makes the deletion final when the deletion delay has expired.
     async fn wait(&mut self, context: &TierContext) -> Result<(), TierError> {
         let delay = Delay::new(context.settings.delete_delay, None, clock::wall_ms());
         if delay.retirement(self.deleted_ms, false) == Retirement::Purge && context.may_delete() {
@@ -180,7 +184,7 @@ impl Deletion {
         Ok(())
     }
 
-    /// Returns the latest time in the tombstones. That is 0 for a topic without objects, which need not wait.
+    /// Writes the tombstones, and returns the latest time in them. Returns 0 for a topic without objects, which needs no delay.
     async fn mark(&mut self, context: &TierContext) -> Result<i64, TierError> {
         let mut bytes = 0;
         let mut deleted_ms = 0_i64;
@@ -217,7 +221,7 @@ impl Deletion {
     }
 }
 
-/// Whether the topic is deleted, and no restore can bring it back any more.
+/// Returns whether the topic is deleted and can no longer be restored.
 fn is_final(context: &TierContext, topic: TopicId) -> bool {
     let image = context.controller.image();
     image.is_deleted_tier(topic) && (image.tier_purged_ms(topic).is_some() || !context.is_guarded())
@@ -228,7 +232,7 @@ fn tombstone_id(folder: &RetiredFolder) -> ObjectId {
     ObjectId { sequence: last.sequence.saturating_add(SKIPPED_SEQUENCES), nonce: rand::u64(), ..last }
 }
 
-/// `None` if the folder is empty, or a restore has cancelled the deletion.
+/// Writes one partition's tombstone. Returns `None` if the folder is empty, or if a restore has cancelled the deletion.
 async fn mark_partition(context: &TierContext, prefix: &Prefix) -> Result<Option<Marked>, TierError> {
     let _permit = context.permits.acquire(1).await;
     let folder = RetiredFolder::read(context, prefix.clone()).await?;

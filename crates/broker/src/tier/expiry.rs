@@ -1,4 +1,5 @@
-//! Retention of a led partition. It runs beside the copier. Total retention needs no store, so it goes on while that is down.
+//! Retention for a tiered partition that this broker leads. It runs concurrently with the copier. Total retention does not need
+//! the store, so it continues while the store is down.
 
 use std::{ops::Range, sync::atomic::Ordering::Relaxed};
 
@@ -19,7 +20,8 @@ use super::{
 };
 use crate::status::TierWork;
 
-/// `changed` tells of a new state of the partition in the image, since a move must not wait for the next tick.
+/// Runs total and local retention. `changed` signals a new partition state in the image, because a reassignment must not wait
+/// for the next tick.
 pub(super) async fn run(led: &LedPartition, changed: &Notify) {
     futures::future::join(run_total(led), run_local(led, changed)).await;
 }
@@ -60,7 +62,7 @@ async fn run_local(led: &LedPartition, changed: &Notify) {
     loop {
         duty.due_in(led.context.manifest_interval());
         let wanted = led.snapshot().filter(|now| !now.tier.is_outdated).and_then(|now| {
-            // It stays during the move, since each higher one would make the new replica begin again.
+            // The start stays fixed during a reassignment, because each increase would make the new replica restart its copy.
             move_start = is_moved_from_tier(led, &now).then(|| move_start.unwrap_or(now.tier.end));
             Some(now.view.log.start..wanted_start(led, &now, move_start)?)
         });
@@ -80,7 +82,8 @@ async fn run_local(led: &LedPartition, changed: &Notify) {
     }
 }
 
-/// Deletes these offsets from the disks, as far as their copies are proven. The copier repairs an object that fails its proof.
+/// Deletes these offsets from the local disks, as far as their uploaded copies are verified. The copier repairs an object that
+/// fails verification.
 async fn discard_local(
     led: &LedPartition,
     offsets: Range<Offset>,
@@ -110,14 +113,14 @@ async fn discard_local(
     outcome.map(drop)
 }
 
-/// The objects, with their names, whose proofs let the disks drop the records below `end`.
+/// The objects, with their names, that must be verified before the local records below `end` can be deleted.
 struct Unproven {
     tier: Tier,
     objects: Vec<(String, ObjectEntry)>,
     end: Offset,
 }
 
-/// Reads the committed manifest, without which the objects would be of no use.
+/// Returns the objects to verify. It reads the committed manifest, because the objects would be useless without it.
 async fn unproven(led: &LedPartition, offsets: Range<Offset>) -> Result<Option<Unproven>, TierError> {
     let _permit = led.context.permits.acquire(1).await;
     let Some(tier @ Tier { manifest: Some(id), .. }) = led.tier() else { return Ok(None) };
@@ -160,16 +163,16 @@ fn is_owned(led: &LedPartition) -> bool {
     led.context.may_change() && !led.context.is_taken(led.prefix.topic_id)
 }
 
-/// Whether a new replica is being added that need not copy what the store has (KIP-1023).
+/// Returns whether a reassignment is adding a replica that need not copy the records that the store has (KIP-1023).
 fn is_moved_from_tier(led: &LedPartition, now: &Snapshot) -> bool {
     let is_copying = |partition: &Partition| partition.adding().any(|node| !partition.isr.contains(&node));
     now.topic.partition(led.index).is_some_and(|partition| is_copying(partition))
         && led.context.effective_config.follows_from_tiered_end(&now.image)
 }
 
-/// A higher local start, if one is due. The replica follows the tier's start by itself.
+/// Returns a higher local log start offset, if one is due. The replica follows the tier's start offset on its own.
 fn wanted_start(led: &LedPartition, now: &Snapshot, move_start: Option<Offset>) -> Option<Offset> {
-    // A store that is missing or another's may not keep these records.
+    // A store that is missing, or that another cluster owns, may not keep these records.
     if !is_owned(led) || led.is_manifest_in_doubt.load(Relaxed) {
         return None;
     }
@@ -179,7 +182,7 @@ fn wanted_start(led: &LedPartition, now: &Snapshot, move_start: Option<Offset>) 
     let copied = now.view.log.start..limit;
     let is_corrupt = match &now.view.missing {
         Some(missing) => missing.iter().any(|at| copied.contains(at)),
-        // The only replica searches for no repair.
+        // A partition with a single replica never searches for a repair.
         None => copied.contains(&now.partition.last_corrupt()),
     };
     let wanted =
@@ -187,16 +190,20 @@ fn wanted_start(led: &LedPartition, now: &Snapshot, move_start: Option<Offset>) 
     wanted.map(|start| start.min(limit)).filter(|start| *start > now.view.log.start.max(now.tier.start))
 }
 
-/// Commits the local start, of which the former leader did not know when it began to upload.
+/// Commits the local log start offset, which the former leader did not know when it began to upload.
 async fn complete_deletion(led: &LedPartition, now: Snapshot) {
     let start = now.view.log.start;
     let tier = now.tier;
     drop(now);
-    info!(log = %led.name, log_start = %start, "completing a deletion of records from before the topic was tiered");
+    info!(
+        log = %led.name,
+        log_start = %start,
+        "completing a record deletion that was requested before the topic was tiered"
+    );
     led.commit(&tier, TierChange::Start(start)).await;
 }
 
-/// Applies total retention as far as the metadata shows it. The next manifest, which a higher start causes, does the rest.
+/// Applies total retention as far as the metadata allows. A higher start offset triggers a new manifest, which does the rest.
 async fn expire(led: &LedPartition, now: Snapshot) {
     let Snapshot { view, tier, total, .. } = now;
     let mut spans = tier.spans();
@@ -211,7 +218,7 @@ async fn expire(led: &LedPartition, now: Snapshot) {
     }
 
     let Some(start) = total.expired(&spans, clock::wall_ms(), view.high_watermark) else { return };
-    // It keeps the files of deleted segments open.
+    // The view keeps the files of deleted segments open.
     drop(view);
     led.commit(&tier, TierChange::Start(start)).await;
     if led.tier().is_some_and(|tier| tier.start >= start) {

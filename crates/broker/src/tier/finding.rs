@@ -43,11 +43,11 @@ use super::{
 };
 use crate::controller::RequestError;
 
-/// The manifest that may have commits which a tier lacks.
+/// The store's newest manifest, which may contain commits that the tier in the metadata lacks.
 enum Newest {
     Absent,
     Read(Box<Ledger>),
-    /// It has a clone's records from this offset of the tier on, and no fork has the tier's own.
+    /// From this offset of the tier onward, the manifest has a clone's records, and no fork preserves the tier's own records.
     Diverged(Box<Ledger>, Offset),
     Corrupt(ObjectId),
 }
@@ -67,12 +67,12 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
         Newest::Corrupt(id) => adopt_objects(led, snapshot, id).await?,
         Newest::Diverged(ledger, first) => adopt_shared(led, snapshot, &ledger, first).await?,
         Newest::Read(ledger) if tier.is_outdated => adopt(led, snapshot, &ledger).await?,
-        // The log has gone its own way since.
+        // The log has diverged since then.
         Newest::Read(ledger) if Some(ledger.manifest.id) > tier.manifest => {
             ledger.manifest.tier_up_to(tier.end)
         }
         _ if !tier.is_outdated => return Ok(()),
-        // The lost metadata has deleted the topic, or switched it off.
+        // The topic was deleted, or its tiering was switched off, in the part of the metadata that was lost.
         _ if tier.has_records() && names.iter().all(|name| ObjectName::parse(name).is_none()) => {
             return begin_anew(led, snapshot).await;
         }
@@ -84,20 +84,25 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
     let newest = spare_local_records(led, snapshot, newest).await?;
 
     if tier.is_outdated {
-        // A write that was under way has added records, which the next look compares.
+        // A write in progress has added records. The next check compares them.
         if led.snapshot().is_none_or(|later| later.view.log.end != log.end) {
             return Ok(());
         }
         norn_env::sometimes!("tier manifest found after a recovery");
-        info!(log = %led.name, known = %tier.end, found = %newest.end, "read the tiered end from the remote storage");
+        info!(
+            log = %led.name,
+            known = %tier.end,
+            found = %newest.end,
+            "read the remote log end offset from the remote storage"
+        );
     }
     let is_continued = newest.end <= tier.end || continues(log, &newest);
     led.commit(&tier, TierChange::Found { newest, is_continued }).await;
     Ok(())
 }
 
-/// Returns `found`, unless its start is a clone's trim of records that the disk has. The tier then begins anew at the local start, and
-/// this cluster uploads those records again if it becomes the owner.
+/// Returns `found`, unless its start offset results from a clone trimming records that are still on the local disk. In that
+/// case the tier restarts at the local log start offset, and this cluster uploads those records again if it becomes the owner.
 async fn spare_local_records(
     led: &LedPartition,
     snapshot: &Snapshot,
@@ -108,7 +113,7 @@ async fn spare_local_records(
     let first = tier.start.max(log.start);
     let end = found.start.min(log.end);
     let is_of_clone = image.tier_owner().has_yielded && (tier.is_outdated || snapshot.is_superseded());
-    // A backup catches up with all that its original has done before its start.
+    // A cluster that was started from a backup adopts everything that its original did before that startup.
     let is_catching_up = tier.is_outdated && snapshot.is_superseded() && !led.context.standing.has_served();
     if end <= first || !is_of_clone || is_catching_up || has_expired(led, log, first, end).await? {
         return Ok(found);
@@ -139,11 +144,11 @@ async fn has_expired(
     Ok(last.max_timestamp >= 0 && clock::wall_ms().saturating_sub(newest_ms) > retention_ms)
 }
 
-/// `id` is the highest in the folder.
+/// Reads the newest manifest. `id` is the highest manifest id in the folder.
 async fn read_newest(led: &LedPartition, tier: &Tier, id: Option<ObjectId>) -> Result<Newest, TierError> {
     let context = &led.context;
     let Some(id) = id else { return Ok(Newest::Absent) };
-    // A cluster that only reads commits the manifests of the owner without their later records.
+    // A read-only cluster commits the owner's manifests without their later records.
     if Some(id) == tier.manifest && tier.is_outdated && context.is_guarded() {
         let known = while_mounted(context, context.store.newest_readable(&led.prefix, vec![id])).await?;
         return Ok(known.map_or(Newest::Absent, |known| Newest::Read(Box::new(known))));
@@ -169,7 +174,8 @@ async fn read_newest(led: &LedPartition, tier: &Tier, id: Option<ObjectId>) -> R
     })
 }
 
-/// The tier without the records that a clone has from `first` on. Fails if the disk cannot provide those offsets instead.
+/// Returns the tier without the clone's records from `first` onward. Fails if the local disk cannot provide those offsets
+/// instead.
 async fn adopt_shared(
     led: &LedPartition,
     snapshot: &Snapshot,
@@ -184,7 +190,8 @@ async fn adopt_shared(
     Ok(newest.manifest.tier_up_to(next))
 }
 
-/// The tier of the corrupt manifest `id`, as its objects show it. The owner then rebuilds that manifest like any lost one.
+/// Returns the tier of the corrupt manifest `id`, derived from its objects. The owner then rebuilds that manifest like any lost
+/// one.
 async fn adopt_objects(led: &LedPartition, snapshot: &Snapshot, id: ObjectId) -> Result<Tier, TierError> {
     let context = &led.context;
     let tier = &snapshot.tier;
@@ -209,13 +216,13 @@ async fn adopt_objects(led: &LedPartition, snapshot: &Snapshot, id: ObjectId) ->
     error!(
         code = "tier-manifest-corrupt",
         log = %led.name, known_start = %tier.start, start = %adopted.start, end = %adopted.end,
-        "{name} is corrupt: the partition gets the records of the objects in its folder, which are readable once this cluster has \
-         taken the remote storage over"
+        "{name} is corrupt: the partition uses the records of the objects in its folder instead; they \
+         become readable once this cluster has taken the remote storage over"
     );
     Ok(adopted)
 }
 
-/// The part of `newest` that an outdated tier gets.
+/// Returns the part of `newest` that an outdated tier adopts.
 async fn adopt(led: &LedPartition, snapshot: &Snapshot, newest: &Ledger) -> Result<Tier, TierError> {
     let manifest = &newest.manifest;
     if !led.context.is_guarded() {
@@ -225,11 +232,12 @@ async fn adopt(led: &LedPartition, snapshot: &Snapshot, newest: &Ledger) -> Resu
     if newest.annex.deleted_ms.is_some() {
         warn!(
             log = %led.name, start = %manifest.start, end = %manifest.end,
-            "the topic was deleted or its tiering switched off after the backup: it returns with the records that await their deletion"
+            "the topic was deleted or its tiering switched off after the backup: it is recovered with the \
+             records that were waiting to be deleted"
         );
     }
 
-    // At the first look after a recovery, the store has this cluster's own commits, which win.
+    // At the first check after a recovery, the store has this cluster's own commits, which take precedence.
     let Snapshot { tier, image, view, .. } = snapshot;
     let is_first_look =
         !image.tier_owner().has_yielded && snapshot.is_superseded() && tier.manifest != Some(manifest.id);
@@ -249,15 +257,16 @@ async fn adopt(led: &LedPartition, snapshot: &Snapshot, newest: &Ledger) -> Resu
     if adopted.end < manifest.end {
         warn!(
             log = %led.name, from = %adopted.end,
-            "a former leader or a clone of this cluster has tiered other records than the log has: the log keeps its own, and the \
-             others become a fork if this cluster takes the remote storage over"
+            "a former leader or a clone of this cluster has uploaded records that differ from the local \
+             log: the log keeps its own records, and the uploaded ones become a fork if this cluster takes \
+             the remote storage over"
         );
     }
     Ok(adopted)
 }
 
-/// Whether a successor of the manifest's writer has written at its offsets. The manifest was then never committed, since each
-/// leader begins at or above the committed end.
+/// Returns whether a later leader has written at the manifest's offsets. If so, the manifest was never committed, because each
+/// leader starts at or above the committed end offset.
 fn has_reused_offsets(log: &LogView, manifest: &Manifest) -> bool {
     let last = log.end.min(manifest.end).plus(-1);
     last >= log.start && log.epoch_at(last).is_some_and(|epoch| epoch > manifest.id.epoch)
@@ -298,13 +307,17 @@ async fn adopt_retention(led: &LedPartition, newest: &Ledger) -> Result<(), Tier
     if let Some(Err(failure)) = items.first() {
         return Err(TierError::ShorterRetention { settings, cause: failure.clone().into() });
     }
-    warn!(topic = %topic.name, "the topic gets {settings} from its newest manifest, since this cluster's older settings would delete more");
+    warn!(
+        topic = %topic.name,
+        "the topic adopts {settings} from its newest manifest, because this cluster's older settings would \
+         delete more records"
+    );
     Ok(())
 }
 
-/// Commits an empty tier at the local start, so that all records on the disk stay and are copied again.
+/// Commits an empty tier at the local log start offset, so that all local records are kept and uploaded again.
 pub(super) async fn begin_anew(led: &LedPartition, snapshot: &Snapshot) -> Result<(), TierError> {
-    // A store that has lost its marker since the last check may be another, which lacks the objects too.
+    // If the marker has disappeared since the last check, this may be a different store, which would lack the objects too.
     check_marker(&led.context).await?;
     let tier = &snapshot.tier;
     let start = tier.start.max(snapshot.view.log.start);
@@ -318,20 +331,24 @@ pub(super) async fn begin_anew(led: &LedPartition, snapshot: &Snapshot) -> Resul
         );
         led.context.metrics.tier.lost_offsets.inc_by(start.0.abs_diff(tier.start.0));
     }
-    warn!(log = %led.name, %start, "the remote storage no longer has this partition: copying begins again at the local start");
+    warn!(
+        log = %led.name,
+        %start,
+        "the remote storage no longer has this partition: uploads restart at the local log start offset"
+    );
     let newest = Tier { start, end: start, manifest: tier.manifest, is_trimmed: true, ..Tier::default() };
     led.commit(tier, TierChange::Found { newest, is_continued: true }).await;
     Ok(())
 }
 
-/// Whether recovered metadata may have forgotten that the topic was tiered before. Only the store then has the records below the local
-/// start, and a first manifest without them would make them garbage.
+/// Whether recovered metadata may have forgotten that the topic was tiered before. Only the store then has the records below
+/// the local log start offset, and a first manifest without them would make them garbage.
 pub(super) fn may_have_forgotten(led: &LedPartition, now: &Snapshot) -> bool {
     let is_first = now.tier.manifest.is_none() && now.tier.generation == 0;
     is_first && now.tier.start < now.view.log.start && led.context.controller.members().recovery() > 0
 }
 
-/// Commits those records, or that there are none.
+/// Searches the store for such forgotten records, and commits them, or commits that there are none.
 pub(super) async fn find_forgotten(led: &LedPartition, now: &Snapshot) -> Result<(), TierError> {
     let store = &led.context.store;
     let log = &now.view.log;
@@ -339,7 +356,7 @@ pub(super) async fn find_forgotten(led: &LedPartition, now: &Snapshot) -> Result
     let mut newest = now.tier;
     if let Some(id) = newest_manifest(&names) {
         let manifest = store.manifest(&led.prefix, id).await?;
-        // The log has all later records, and may have got others at their offsets since.
+        // The log has all later records, and may since have received different records at those offsets.
         if let Some(last) = manifest.object_at(log.start.plus(-1)) {
             newest = Tier::of(&manifest.ending_at(last.next));
         }

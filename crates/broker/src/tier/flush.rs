@@ -1,4 +1,4 @@
-//! Uploads the newest records of a topic before its deletion, so that a restore brings all of them back.
+//! Uploads the newest records of a topic before its deletion, so that a restore can recover all of them.
 //!
 //! The leaders reject further records, and their copiers upload without waiting for a full object. The deletion waits only for a
 //! limited time, since it must also free a disk while the store is down. The metadata then keeps the offsets that the store lacks.
@@ -29,13 +29,14 @@ use crate::{
 
 /// The longest time for which a deletion waits for uploads.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long after that the leaders still reject records, so that none arrives before the deletion is committed.
+/// How much longer the leaders keep rejecting records after the flush, so that no record arrives before the deletion is
+/// committed.
 const COMMIT_MARGIN: Duration = Duration::from_secs(5);
 /// How often a leader checks the progress of a flush.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The pause before the partitions without an answer are tried again, perhaps with a new leader.
+/// The backoff before retrying the partitions that did not answer, which may have a new leader by then.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The partitions in one request to the controller.
+/// The maximum number of partitions per request to the controller.
 const RECORDED_AT_ONCE: usize = 1000;
 
 /// The offsets that the store lacks after a flush. A range ends with [`Offset::NONE`] if no leader has answered.
@@ -80,7 +81,7 @@ pub(crate) async fn flush_tiers(
         task::wait(|| "the leaders of a deleted topic".into(), clock::idle_for(RETRY_PAUSE)).await;
     }
 
-    // Another request may have deleted a topic meanwhile, and that one knows its offsets.
+    // Another request may have deleted a topic in the meantime. That request then knows the topic's offsets.
     let image = controller.image();
     for (topic, index) in pending {
         if let Some(tier) = image.topic(topic).and_then(|topic| topic.tier(index)) {
@@ -90,7 +91,7 @@ pub(crate) async fn flush_tiers(
     Unflushed(lacking)
 }
 
-/// A clone that only reads the store uploads nothing, and its deletions leave the store as it is.
+/// Returns the partitions to flush. A read-only clone has none: it uploads nothing, and its deletions do not change the store.
 fn restorable_partitions(image: &Image, topics: &[TopicId]) -> BTreeSet<PartitionId> {
     let mut partitions = BTreeSet::new();
     let is_owner = image.tier_store().is_some_and(|store| !store.is_superseded);
@@ -105,7 +106,7 @@ fn restorable_partitions(image: &Image, topics: &[TopicId]) -> BTreeSet<Partitio
     partitions
 }
 
-/// Omits the partitions without a leader, and those whose leader has registered with a build that lacks the call.
+/// Groups the partitions by leader. Omits those without a leader, and those whose leader runs a version without the flush call.
 fn by_leader(image: &Image, partitions: &BTreeSet<PartitionId>) -> BTreeMap<NodeId, Vec<PartitionValue>> {
     let mut leaders: BTreeMap<NodeId, Vec<PartitionValue>> = BTreeMap::new();
     for &(topic, index) in partitions {
@@ -126,7 +127,8 @@ impl Unflushed {
         warn!(
             %topic_id,
             partitions = partitions.len(),
-            "the newest records could not be uploaded before the deletion of their topic, so a restore may lack them"
+            "the newest records could not be uploaded before their topic was deleted, so a restore may \
+             lack them"
         );
         if !controller.image().has_level(FeatureLevel::SAFEGUARDS) {
             return;
@@ -136,7 +138,10 @@ impl Unflushed {
             let request = ReachRequest::Unflushed { partitions: some.to_vec() };
             if let Err(error) = controller.request(Request::Tier(TierRequest::Reach(request)), deadline).await
             {
-                warn!("a restore may not report the records that a deletion could not upload: {error}");
+                warn!(
+                    "a restore may fail to report the records that could not be uploaded before their \
+                     topic was deleted: {error}"
+                );
                 return;
             }
         }
@@ -156,7 +161,7 @@ impl Handler<FlushTiersRequest> for TierContext {
         // The rest of the time is for the response.
         let ends_at = now + allowed * 4 / 5;
         loop {
-            // The first pause lets the writes that are under way reach the partitions' views.
+            // The first pause lets writes in progress reach the partitions' views.
             task::wait(|| "the last uploads of a deleted topic".into(), clock::idle_for(POLL_INTERVAL)).await;
             let is_done = partitions.iter().all(|id| progress(self, *id).is_none_or(|found| found.is_done));
             if is_done || clock::now() + POLL_INTERVAL >= ends_at {
@@ -178,11 +183,11 @@ impl Handler<FlushTiersRequest> for TierContext {
 struct Progress {
     /// The offsets that only the disks have.
     lacking: Range<Offset>,
-    /// Whether waiting would get no further record into the store.
+    /// Whether further waiting would upload no more records.
     is_done: bool,
 }
 
-/// `None` unless this broker leads the partition.
+/// Returns the progress of a partition's flush, or `None` unless this broker leads the partition.
 fn progress(context: &TierContext, id: PartitionId) -> Option<Progress> {
     let (topic, index) = id;
     let view = context.partitions.table().get(id).ok()?.view();
@@ -195,7 +200,8 @@ fn progress(context: &TierContext, id: PartitionId) -> Option<Progress> {
     let tier = topic.tier(index)?;
     let first = tier.end.max(view.log_start);
     let (config, _) = context.settings_of(&image, topic);
-    // The records behind an open transaction are never uploaded. Without a manifest, a restore would not find the partition.
+    // The records after the start of an open transaction are never uploaded. Without a manifest, a restore would not find the
+    // partition.
     let is_settled = view.high_watermark >= view.log_end && !view.is_stable_lowered;
     let is_uploaded = is_settled && first >= view.last_stable && tier.manifest.is_some();
     Some(Progress { lacking: first..view.log_end, is_done: is_uploaded || !config.copies })

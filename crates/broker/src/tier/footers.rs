@@ -1,4 +1,4 @@
-//! Reads from a partition's objects what a lost manifest has said about them.
+//! Reconstructs the contents of a lost manifest from the partition's objects.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use super::{
     store::{manifest_ids, Store},
 };
 
-/// The newest readable ledger with all forks, and the objects that it does not know.
+/// Returns the newest readable ledger including all forks, and the objects that it does not list.
 pub(super) async fn gather(led: &LedPartition) -> Result<(Ledger, Vec<ObjectEntry>), TierError> {
     let store = &led.context.store;
     let listed = store.listing(&led.prefix).await?;
@@ -36,7 +36,8 @@ pub(super) async fn gather(led: &LedPartition) -> Result<(Ledger, Vec<ObjectEntr
     Ok((older, found))
 }
 
-/// Reads one chunk at a time. The caller has a permit, and so must not wait for the buffer.
+/// Finds the leader epochs in the objects, reading one chunk at a time. The caller holds a permit, so this must not wait for
+/// the copy buffer.
 pub(super) async fn find_epochs(
     led: &LedPartition,
     manifest: &Manifest,

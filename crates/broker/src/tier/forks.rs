@@ -1,4 +1,4 @@
-//! Compares a log with the manifest of another writer, and keeps the records that only the latter has restorable.
+//! Compares a log with the manifest of another writer. Records that only the manifest has are preserved as a restorable *fork*.
 
 use norn_core::{
     metadata::Tier,
@@ -17,7 +17,7 @@ use super::{
     TierContext,
 };
 
-/// The forks that one partition can get in one owner epoch.
+/// The maximum number of forks per partition and owner epoch.
 const FORKS_MAX: u64 = 1000;
 
 /// Compares the batches with `offset` byte for byte.
@@ -40,7 +40,7 @@ pub(super) async fn compare(
     })
 }
 
-/// Puts the manifest of a fork, if `other` is one. Returns the objects that the ledger `own` must then preserve.
+/// Uploads a fork's manifest if `other` has diverged. Returns the objects that the ledger `own` must then preserve.
 pub(super) async fn preserve(
     led: &LedPartition,
     snapshot: &Snapshot,
@@ -73,8 +73,9 @@ pub(super) async fn preserve(
         }
         warn!(
             log = %led.name, start = %fork.manifest.start, end = %fork.manifest.end,
-            "the remote storage has records that this log lacks or has otherwise. They stay as the fork {id}: `norn tier restore` \
-             brings them back by that id, and `norn tier purge {id}` deletes them"
+            "the remote storage has records that are missing from this log or differ from it. They are \
+             kept as the fork {id}: `norn tier restore` restores them by that id, and `norn tier purge \
+             {id}` deletes them"
         );
         return Ok(own.needed_by(&fork.manifest, clock::wall_ms()));
     }
@@ -102,7 +103,7 @@ pub(super) async fn release_purged(
     Ok(kept)
 }
 
-/// The objects of all forks of a partition, after the loss of the ledger that has listed them.
+/// Returns the objects of all forks of a partition, after the ledger that listed them was lost.
 pub(super) async fn discover(context: &TierContext, ledger: &Ledger) -> Result<Vec<Dropped>, TierError> {
     let prefix = &ledger.manifest.prefix;
     let folders = while_mounted(context, context.store.folders(&cluster_folder(&prefix.cluster))).await?;
@@ -117,7 +118,7 @@ pub(super) async fn discover(context: &TierContext, ledger: &Ledger) -> Result<V
     Ok(forked)
 }
 
-/// The manifest with the records of `tier`, if the writer of `newest` has made them a fork.
+/// Returns the manifest with the records of `tier`, if the writer of `newest` has turned them into a fork.
 pub(super) async fn displaced_by(
     context: &TierContext,
     newest: &Ledger,

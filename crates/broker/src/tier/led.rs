@@ -22,24 +22,26 @@ use norn_protocol::{
 use super::{error::TierError, store::delete_as_owner, TierContext};
 use crate::partition::{Partition, View};
 
-/// A limit for reads that bound themselves by offsets.
+/// A position beyond any log, for reads that are limited by offsets instead.
 pub(super) const WHOLE_LOG: FilePosition = FilePosition { segment: Offset(i64::MAX), byte: 0 };
 
 pub(super) struct LedPartition {
     pub context: Arc<TierContext>,
-    /// As `topic-0`.
+    /// The partition's name, such as `topic-0`.
     pub name: String,
     pub prefix: Prefix,
     pub index: PartitionIndex,
     pub epoch: LeaderEpoch,
-    /// Set when the committed manifest is missing or corrupt, so that the disks keep what they still have. The copier then reads it
-    /// again, and reports why that fails.
+    /// Set when the committed manifest is missing or corrupt, so that the remaining local records are not deleted. The copier
+    /// then reads it again, and reports why that fails.
     pub is_manifest_in_doubt: AtomicBool,
-    /// Local retention finds corrupt objects, and the copier repairs them. Never locked across an await.
+    /// The verification state of the objects. Local retention finds corrupt objects, and the copier repairs them. The mutex is
+    /// never held across an await.
     pub proofs: Mutex<Proofs>,
 }
 
-/// The partition at one moment. The tier is at least as new as the view, so it has all that the log has deleted.
+/// The partition's state at one moment. The tier is at least as new as the view, so it covers all records that the local log
+/// has deleted.
 pub(super) struct Snapshot {
     pub partition: Arc<Partition>,
     pub view: Arc<View>,
@@ -64,7 +66,7 @@ impl LedPartition {
         }
     }
 
-    /// `None` unless the replica leads in the epoch.
+    /// Returns the partition's current state, or `None` unless the replica is the leader in this epoch.
     pub fn snapshot(&self) -> Option<Snapshot> {
         let partition =
             self.context.partitions.table().resolve(None, self.prefix.topic_id, self.index.0).ok()?;
@@ -79,7 +81,7 @@ impl LedPartition {
         Some(Snapshot { partition, view, image, topic, tier, config, total })
     }
 
-    /// Whether the topic is about to be deleted, so that no record may wait for its upload.
+    /// Returns whether the topic is about to be deleted, in which case all records must be uploaded without delay.
     pub fn is_flushing(&self) -> bool {
         self.context.board.tier.is_flushing(self.prefix.topic_id)
     }
@@ -89,7 +91,7 @@ impl LedPartition {
         self.context.controller.image().topic(self.prefix.topic_id)?.tier(self.index)
     }
 
-    /// Whether the controller has committed neither a later leader epoch nor another manifest or generation than those of `tier`.
+    /// Returns whether the leader epoch is still current, and the committed manifest and generation are still those of `tier`.
     pub async fn still_leads(&self, tier: &Tier) -> Result<bool, TierError> {
         self.context.controller.current_image(self.context.store.deadline()).await?;
         let present = self.snapshot().map(|snapshot| snapshot.tier);
@@ -98,7 +100,7 @@ impl LedPartition {
         }))
     }
 
-    /// The wait of the partition's deletions now. There is none below feature level 7.
+    /// Returns the partition's current deletion delay. There is no delay below feature level 7.
     pub fn delay(&self, tier: &Tier) -> Delay {
         let context = &self.context;
         let topic = self.prefix.topic_id;
@@ -110,7 +112,8 @@ impl LedPartition {
             .map_or(delay, |purged| delay.with_purged_tier(&purged, tier))
     }
 
-    /// Deletes objects, unless the tier on which that was decided is void. Returns whether all are gone.
+    /// Deletes objects, unless the decision was based on an outdated generation of the tier. Returns whether all objects are
+    /// gone.
     pub async fn delete(&self, on: &Tier, names: &[String]) -> Result<bool, TierError> {
         if self.tier().is_none_or(|tier| tier.generation != on.generation) {
             return Ok(false);
@@ -118,7 +121,8 @@ impl LedPartition {
         delete_as_owner(&self.context, names).await
     }
 
-    /// Asks the controller until it has decided. Only the image shows the outcome, since a repetition is rejected.
+    /// Sends a change to the controller, and retries until it has decided. Only the image shows the outcome, because the
+    /// controller rejects a duplicate.
     pub async fn commit(&self, on: &Tier, change: TierChange) {
         let topic = self.prefix.topic_id;
         let generation = on.generation;
@@ -132,7 +136,8 @@ impl LedPartition {
 }
 
 impl Snapshot {
-    /// Until the view has the tier, the partition may still delete records as an untiered one does.
+    /// Returns whether records may be uploaded. Until the view has the tier, the partition may still delete records as if it
+    /// were not tiered.
     pub fn may_copy(&self) -> bool {
         self.config.copies && self.is_in_view()
     }
@@ -142,30 +147,32 @@ impl Snapshot {
         self.view.tier.is_some_and(|tier| tier.generation == self.tier.generation)
     }
 
-    /// Whether the cluster only reads the store, since a clone may own it.
+    /// Returns whether the cluster treats the store as read-only, because a clone may own it.
     pub fn is_superseded(&self) -> bool {
         self.image.tier_store().is_some_and(|store| store.is_superseded)
     }
 
-    /// Whether the tier has only records that this replica has deleted for good. Metadata from a backup cannot tell.
+    /// Returns whether the tier has only records that this replica has permanently deleted. With metadata from a backup, this
+    /// cannot be determined.
     pub fn has_deleted_tier(&self, index: PartitionIndex) -> bool {
         let is_original =
             self.image.tier_store().is_some_and(|store| !store.is_inherited && !store.is_superseded);
         is_original && self.is_replicated(index) && self.tier.was_deleted_by(self.view.log.start)
     }
 
-    /// An only replica also starts after the segments whose files it has lost. The controller marks its tier when it gets others.
+    /// Returns whether the partition has several replicas. The log of a single replica also starts after any segments whose
+    /// files it has lost. The controller marks its tier when it gains more replicas.
     fn is_replicated(&self, index: PartitionIndex) -> bool {
         self.topic.partition(index).is_some_and(|partition| partition.replication_factor() > 1)
     }
 
-    /// The offset below which local retention wants no records, as far as they lie below `limit`.
+    /// Returns the offset below which records have expired under local retention, considering only the records below `limit`.
     pub fn locally_expired(&self, now_ms: i64, limit: Offset) -> Option<Offset> {
         self.config.local.expired(&segments_from(&self.view.log, self.view.log.start), now_ms, limit)
     }
 }
 
-/// The verified batch with `offset`; `None` if the log lacks it, or if it is corrupt.
+/// Returns the verified batch that contains `offset`, or `None` if the log lacks it or it is corrupt.
 pub(super) async fn local_batch(log: &LogView, offset: Offset) -> Result<Option<Bytes>, ReadError> {
     let bytes = match log.read_verified(offset, 1, WHOLE_LOG).await {
         Err(ReadError::OutOfRange { .. } | ReadError::Corrupt { .. }) => return Ok(None),
@@ -184,7 +191,8 @@ pub(super) fn segments_from(log: &LogView, offset: Offset) -> Vec<Span> {
         .collect()
 }
 
-/// The same without the bytes before `offset`. If those are unknown, the first segment counts as empty, so that nothing expires early.
+/// Returns the segments from `offset` onward, without the bytes before `offset`. If their size is unknown, the first segment
+/// counts as empty, so that nothing expires early.
 pub(super) async fn spans_from(log: &LogView, offset: Offset) -> Vec<Span> {
     let mut spans = segments_from(log, offset);
     if let Some(first) = spans.first_mut() {

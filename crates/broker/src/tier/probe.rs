@@ -28,9 +28,9 @@ use crate::{
     rpc::{Answer, Handler, ProbeStoreRequest, ProbeStoreResponse},
 };
 
-/// A store that needs longer for a few bytes counts as unreachable.
+/// A store that takes longer than this for a few bytes counts as unreachable.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The names that show whether a folder is in use. The first few may be foreign.
+/// The number of names that are read to tell whether a folder is in use. The first few may not be Norn's objects.
 const NAMES_CHECKED: usize = 1000;
 
 /// Whether this setting of a request makes a topic tiered.
@@ -43,8 +43,8 @@ pub(crate) async fn probe_store(controller: &Controller, deadline: Instant) -> R
     ask(controller, controller.node(), ProbeStoreRequest::default(), deadline).await
 }
 
-/// Checks that an existing topic's folder is empty before the topic becomes tiered. In a cluster from a backup, the folder may have what
-/// the original has tiered since, and a first manifest would make that garbage.
+/// Checks that an existing topic's folder is empty before the topic becomes tiered. In a cluster from a backup, the folder may
+/// have objects that the original has uploaded since, and a first manifest would turn them into garbage.
 pub(crate) async fn probe_folder(
     controller: &Controller,
     topic: &str,
@@ -69,8 +69,9 @@ async fn ask(
 ) -> Result<(), Failure> {
     let Some(ProbeStoreResponse { code, message }) = controller.calls().ask(node, request, deadline).await
     else {
-        let message =
-            format!("Broker {node} has not said in time whether it reaches the remote storage: try again.");
+        let message = format!(
+            "Broker {node} did not report in time whether it can reach the remote storage: try again."
+        );
         return Err(Failure { code: ErrorCode::RequestTimedOut, message });
     };
     ErrorCode::try_from_code(code as i16).map_or(Ok(()), |code| Err(Failure { code, message }))
@@ -122,10 +123,10 @@ async fn conduct(context: &TierContext, deadline: Instant) -> Result<(), Failure
         },
     }
 
-    // Another probe may have come first. The controller tiers no topic without a store.
+    // Another probe may have registered a store first. The controller rejects a tiered topic while the cluster has no store.
     let image = controller.image();
     let Some(store) = image.tier_store() else { return Ok(()) };
-    // A copy from a backup must only read, and may have no other permission.
+    // A cluster that was started from a backup must only read, and may have only read permission.
     let request = ProbeStoreRequest {
         store: store.id.as_bytes().to_vec(),
         tries_all: !store.is_superseded,
@@ -135,7 +136,7 @@ async fn conduct(context: &TierContext, deadline: Instant) -> Result<(), Failure
     Ok(super::reach::record_probe(controller, &image, deadline).await?)
 }
 
-/// Makes the store at this broker's URL the cluster's, if all brokers find a new marker there.
+/// Registers the store at this broker's URL as the cluster's store, if all brokers find a newly written marker there.
 async fn register(context: &TierContext, image: &Image, deadline: Instant) -> Result<(), Failure> {
     let controller = &context.controller;
     let replaces = image.tier_store().map(|store| store.id);
@@ -160,7 +161,7 @@ async fn register(context: &TierContext, image: &Image, deadline: Instant) -> Re
         }
         info!("tiered topics use the remote storage {}", objects.location());
     } else {
-        // A marker that stays does no harm.
+        // A leftover marker does no harm.
         let _ = objects.delete(&[marker], in_time_for(deadline)).await;
     }
     read
@@ -191,7 +192,7 @@ async fn try_all(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(
     };
     // This name sorts after all leases, so the listing skips none of their delete markers.
     let after_leases = closed_name(&folder);
-    // A broker that may not delete learns so before it has put an object.
+    // A broker without permission to delete finds that out before it has uploaded an object.
     let (read, listed, deleted) = join3(
         read_marker(context, id, in_time_for(deadline)),
         objects.list(&folder, Some(&after_leases), 1, in_time_for(deadline)),
@@ -201,7 +202,7 @@ async fn try_all(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(
     read?;
     listed.and(deleted)?;
 
-    // The store has answered, but a put may queue behind copies.
+    // The store has answered, but a put may be queued behind uploads.
     let patiently = || halfway_to(deadline).min(context.store.deadline());
     match objects.put(&trial[0], vec![Bytes::from_static(b"probe\n")], patiently()).await {
         // In a directory, a renewal of the claim may have removed the unfinished file.
@@ -229,7 +230,7 @@ async fn check_folder(context: &TierContext, topic: TopicId, deadline: Instant) 
     }
 }
 
-/// Reads a part of the marker, since some stores fail only at ranges.
+/// Reads a part of the marker, because some stores fail only on range requests.
 async fn read_marker(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(), TierError> {
     match context.store.objects.get(&marker_name(context, id), 1..9, deadline).await {
         Ok(_) => Ok(()),
@@ -238,8 +239,9 @@ async fn read_marker(context: &TierContext, id: Uuid, deadline: Instant) -> Resu
     }
 }
 
-/// Runs an operation whose result counts only if it came from the cluster's store. A directory that is unmounted leaves an empty one, in
-/// which puts succeed and all objects seem lost. So its marker must be there before and afterwards.
+/// Runs an operation whose result is valid only if it came from the cluster's store. Unmounting a volume leaves an empty
+/// directory, in which puts succeed and all objects seem lost. The marker must therefore exist both before and after the
+/// operation.
 pub(super) async fn while_mounted<T>(
     context: &TierContext,
     operation: impl Future<Output = Result<T, TierError>>,
@@ -261,7 +263,8 @@ pub(super) async fn put_while_mounted(
     while_mounted(context, context.store.put(name, parts)).await
 }
 
-/// Puts a missing marker back. `check` runs afterwards, and must fail in an empty mount point, where the marker must not stay.
+/// Recreates a missing marker. `check` runs afterwards and must fail in an empty mount point, from which the marker is then
+/// deleted again.
 pub(super) async fn put_marker_back(
     context: &TierContext,
     id: Uuid,
@@ -271,7 +274,7 @@ pub(super) async fn put_marker_back(
     let marker = marker_name(context, id);
     store.put(&marker, vec![Bytes::from(id.to_string())]).await?;
     let checked = check.await;
-    // A failed request does not show an unmount.
+    // A failed request is no evidence of an unmount.
     if !matches!(checked, Ok(()) | Err(TierError::Store(_))) {
         store.objects.delete(&[marker], store.deadline()).await?;
     }
@@ -299,7 +302,8 @@ pub(super) fn other_store(context: &TierContext, id: Uuid) -> TierError {
     }
 }
 
-/// The deadline for one request to the store, after which the client can still learn that the store was the cause.
+/// Returns the deadline for one request to the store. It leaves enough time to tell the client that the store caused the
+/// failure.
 fn in_time_for(deadline: Instant) -> Instant {
     halfway_to(deadline).min(clock::now() + REQUEST_TIMEOUT)
 }

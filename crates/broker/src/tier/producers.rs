@@ -1,6 +1,7 @@
-//! Gives each manifest the producers' states at its end, and loads them into a leader whose log lacks them.
+//! Stores in each manifest the producer state at its end offset, and loads that state into a leader whose log lacks it.
 //!
-//! That leader rejects the batches of idempotent producers meanwhile, since each may be the retry of one that only the store has.
+//! Until the state is loaded, the leader rejects batches of idempotent producers, because each may be a retry of a batch that
+//! only the store has.
 
 use bytes::Bytes;
 use norn_core::{
@@ -27,21 +28,23 @@ use super::{
 };
 use crate::{backoff::Backoff, partition::LeaderQuestion, status::TierWork};
 
-/// The time for an answer of the partition.
+/// The timeout of a request to the partition.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
-/// A manifest waits this long for earlier batches, and as long for digests. It then goes with what was found.
+/// A manifest waits this long for the search for earlier batches, and as long again for digests. It is then written with
+/// whatever was found.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The bytes that a search reads at once.
 const READ_BYTES: u64 = 256 << 10;
-/// States with more producers, or more bytes, take longer than other tasks should wait.
+/// Producer state with more producers, or more bytes, takes too long to process without blocking other tasks.
 const LONG_PRODUCERS: usize = 1000;
 const LONG_BYTES: usize = 128 << 10;
-/// The pauses between the looks at a replica that does not lead yet.
+/// The backoff between checks of a replica that is not the leader yet.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The encoded states for the manifest that follows the committed `base`, and ends at `end`. Fails only while the partition itself
-/// does not work: unreadable records and unreadable states of `base` merely cost batches that no client sends again.
+/// Returns the encoded producer state for the manifest that follows the committed `base` and ends at `end`. Fails only while
+/// the partition itself is unavailable. If records or the state in `base` are unreadable, the result merely omits batches that
+/// no client will retry.
 pub(super) async fn states_at(led: &LedPartition, base: &Ledger, end: Offset) -> Result<Bytes, TierError> {
     let Snapshot { image, topic, tier, view, .. } = led.snapshot().ok_or(TierError::PartitionUnavailable)?;
     let former = decode(base);
@@ -69,7 +72,11 @@ pub(super) async fn states_at(led: &LedPartition, base: &Ledger, end: Offset) ->
     let digests = add_digests(log, &mut states, former.end().max(log.start));
     let digested = clock::timeout_at(clock::now() + SEARCH_TIMEOUT, digests).await;
     if !matches!((searched, digested), (Ok(Ok(())), Ok(Ok(())))) {
-        debug!(log = %led.name, %end, "a manifest lacks older batches of its producers, which could not be read in time");
+        debug!(
+            log = %led.name,
+            %end,
+            "a manifest omits older producer batches, because they could not be read in time"
+        );
     }
     Ok(task::compute(is_long, || states.encode()))
 }
@@ -93,14 +100,15 @@ async fn add_digests(log: &LogView, states: &mut StoredProducers, from: Offset) 
     Ok(())
 }
 
-/// The verified batches from `offset` on; at least one.
+/// Returns at least one verified batch, starting at `offset`.
 async fn read(log: &LogView, offset: Offset, bytes_max: u64) -> Result<Bytes, ReadError> {
-    // Reads from the page cache never wait, and would keep producers from this thread.
+    // Reads from the page cache never yield, so they would block producers on this thread.
     tokio::task::yield_now().await;
     log.read_verified(offset, bytes_max, WHOLE_LOG).await?.ok_or(ReadError::Truncated)
 }
 
-/// Makes the states of a restored manifest harmless to the producers of this cluster, which may have the same ids.
+/// Adjusts the producer state of a restored manifest so that it cannot affect this cluster's producers, which may have the same
+/// ids.
 pub(super) async fn prepare_restore(context: &TierContext, ledger: &mut Ledger) -> Result<(), TierError> {
     let ttl = context.effective_config.producer_id_expiration(&context.controller.image());
     let ttl_ms = i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX);
@@ -110,7 +118,7 @@ pub(super) async fn prepare_restore(context: &TierContext, ledger: &mut Ledger) 
     Ok(())
 }
 
-/// Loads the states whenever the leader lacks them.
+/// Loads the producer state whenever the leader lacks it.
 pub(super) async fn run(led: &LedPartition) {
     // The partition learns of its election a moment after this task, and producers should not wait for a whole tick.
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
@@ -127,7 +135,7 @@ pub(super) async fn run(led: &LedPartition) {
     }
 }
 
-/// The partition, if its leader waits for the states of the committed manifest.
+/// Returns the partition's snapshot if its leader is waiting for the producer state of the committed manifest.
 fn awaiting(led: &LedPartition) -> Option<Snapshot> {
     led.snapshot().filter(|snapshot| snapshot.view.lacks_producers && !snapshot.tier.is_outdated)
 }
@@ -160,13 +168,13 @@ async fn load(led: &LedPartition) -> Result<(), TierError> {
     Ok(())
 }
 
-/// The states of the committed manifest; `None` if no wait would bring them.
+/// Reads the producer state of the committed manifest. Returns `None` if it is unavailable and a retry would not help.
 async fn read_states(led: &LedPartition, id: ObjectId) -> Result<Option<StoredProducers>, TierError> {
     let context = &led.context;
     let states = match while_mounted(context, context.store.ledger(&led.prefix, id)).await {
         Ok(ledger) => decode(&ledger),
         Err(cause) if cause.is_lost_object() => {
-            // Another store lacks the manifest too, and so does this one after a later commit.
+            // The manifest is also missing if this is a different store, or if a later commit has replaced it.
             check_marker(context).await?;
             context.controller.current_image(context.store.deadline()).await?;
             if led.tier().is_none_or(|tier| tier.manifest != Some(id)) {
@@ -180,13 +188,15 @@ async fn read_states(led: &LedPartition, id: ObjectId) -> Result<Option<StoredPr
     if states.is_none() {
         warn!(
             log = %led.name,
-            "the manifest is lost or has no producers' states: the retry of a batch that only the remote storage has is appended again"
+            "the manifest is lost or has no producer state: if a producer retries a batch that exists only \
+             in the remote storage, the batch is appended again"
         );
     }
     Ok(states)
 }
 
-/// `None` if the manifest was written below feature level 7, or has states that this build cannot read.
+/// Decodes the producer state. Returns `None` if the manifest was written below feature level 7, or if this version cannot read
+/// the state.
 fn decode(ledger: &Ledger) -> Option<StoredProducers> {
     let bytes = &ledger.annex.producers;
     task::compute(bytes.len() > LONG_BYTES, || StoredProducers::decode(bytes).ok())

@@ -1,7 +1,8 @@
 //! Tells the controller which brokers reach the store, from feature level 7 on.
 //!
-//! A broker reports once in each process that it has found the store. It reports the opposite only with a *witness*: another broker
-//! that reads the marker before and after its own failure. So an outage for all brokers changes neither metadata nor leaders.
+//! A broker reports once per process that it can reach the store. It reports that it cannot only if it has a *witness*: another
+//! broker that reads the marker both before and after this broker's failure. An outage that affects all brokers therefore
+//! changes neither metadata nor leaders.
 
 use std::sync::Arc;
 
@@ -27,14 +28,15 @@ use crate::{
     rpc::ProbeStoreRequest,
 };
 
-/// An outage of this many task intervals, within the two bounds, costs a broker its tiered leaderships.
+/// After an outage of this many task intervals, clamped to the two bounds, a broker loses the leadership of its tiered
+/// partitions.
 const OUTAGE_INTERVALS: u32 = 10;
 const OUTAGE_MIN: Duration = Duration::from_secs(3);
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 /// A search for witnesses costs each broker a read. It is repeated once in a task interval, within these bounds.
 const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(10);
 const SEARCH_PAUSE_MIN: Duration = Duration::from_secs(1);
-/// How long a witness or the controller may take.
+/// The timeout of a call to a witness or to the controller.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a check of the store waits for its report.
 const REPORT_WAIT: Duration = Duration::from_secs(1);
@@ -44,14 +46,14 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
 /// This broker's reports. Their tasks end when it is dropped.
 #[derive(Default)]
 pub(super) struct Reach {
-    /// The report of a success, while the controller has not answered.
+    /// The task that reports a success, until the controller has answered.
     found: Option<Handle<()>>,
     /// Runs from a failed check until the next successful one.
     outage: Option<Handle<()>>,
 }
 
 impl Reach {
-    /// Takes the outcome of a check of the store. Returns within a second.
+    /// Processes the outcome of a store check. Returns within a second.
     pub async fn report(&mut self, context: &TierContext, is_reached: bool) {
         let controller = &context.controller;
         let image = controller.image();
@@ -81,7 +83,7 @@ async fn report_found(controller: Controller, store: Uuid) {
     let brokers = vec![(controller.node(), controller.broker_epoch())];
     let request = Request::Tier(TierRequest::Reach(ReachRequest::Found { store, brokers }));
     if let Err(error) = controller.request_until_answered(request).await {
-        debug!("the controller has not recorded that this broker reaches the remote storage: {error}");
+        debug!("the controller has not recorded that this broker can reach the remote storage: {error}");
     }
 }
 
@@ -100,7 +102,9 @@ async fn follow_outage(service: Arc<PartitionService>, store: Uuid, task_interva
         );
         if is_lasting || is_new {
             if let Err(error) = report_lack(&service, store, is_lasting).await {
-                debug!("the controller has not learnt that this broker lacks the remote storage: {error}");
+                debug!(
+                    "the controller was not told that this broker cannot reach the remote storage: {error}"
+                );
             }
         }
         task::idle(|| "the next search for a broker with the store".into(), clock::idle_for(pause)).await;
@@ -119,8 +123,9 @@ async fn report_lack(service: &PartitionService, store: Uuid, hands_over: bool) 
         let lacking = ReachRequest::Lacking { store, node, broker_epoch: controller.broker_epoch() };
         controller.request(Request::Tier(TierRequest::Reach(lacking)), clock::now() + CALL_TIMEOUT).await?;
         warn!(
-            "this broker does not reach the remote storage, unlike broker(s) {}: it gets no new tiered replicas, other replicas \
-             lead if they can, and moves that depend on it are cancelled. Check its remote.log.storage.url and its access",
+            "this broker does not reach the remote storage, unlike broker(s) {}: it gets no new tiered \
+             replicas, leadership moves to other replicas where possible, and reassignments that depend on \
+             it are cancelled. Check its remote.log.storage.url and its access permissions",
             listed(witnesses.iter().copied())
         );
     }
@@ -130,7 +135,8 @@ async fn report_lack(service: &PartitionService, store: Uuid, hands_over: bool) 
     Ok(())
 }
 
-/// The brokers that read the marker before and after this one fails to. An outage that begins or ends meanwhile has none.
+/// Returns the brokers that read the marker both before and after this broker fails to. There are none if a general outage
+/// begins or ends in between.
 async fn witnesses(controller: &Controller, store: Uuid) -> Vec<NodeId> {
     let own = controller.node();
     let mut others = active_brokers(&controller.image());
@@ -143,8 +149,8 @@ async fn witnesses(controller: &Controller, store: Uuid) -> Vec<NodeId> {
     readers(controller, store, &before, clock::now() + CALL_TIMEOUT).await
 }
 
-/// Lets the running brokers that have not found the store look for it now. A change of tiered replicas then need not fail for a
-/// broker that has just started. This takes at most half of the time until the deadline.
+/// Asks the running brokers that have not reached the store yet to try now. A change of tiered replicas then need not fail for
+/// a broker that has just started. This takes at most half of the time until the deadline.
 pub(crate) async fn confirm_reach(controller: &Controller, deadline: Instant) {
     let image = controller.image();
     let Some(store) = guarded_store(&image) else { return };
@@ -171,7 +177,8 @@ pub(super) async fn record_probe(
     record_found(controller, image, &active_brokers(image), deadline).await
 }
 
-/// Records that these brokers have read the marker. The `image` is from before they did, so no later process counts.
+/// Records that these brokers have read the marker. `image` predates their reads, so the report cannot apply to a process that
+/// started later.
 async fn record_found(
     controller: &Controller,
     image: &Image,

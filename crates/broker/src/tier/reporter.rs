@@ -8,7 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use super::{error::TierError, TierContext};
 use crate::{backoff::Backoff, status::TierWork};
 
-/// One task's part of a gauge.
+/// One task's contribution to a gauge.
 pub(super) struct GaugePart {
     gauge: Gauge,
     value: i64,
@@ -30,13 +30,13 @@ impl Drop for GaugePart {
     }
 }
 
-/// Takes the outcome of each attempt.
+/// Reports the outcome of each attempt of a task.
 pub(super) struct Reporter {
     context: Arc<TierContext>,
     work: TierWork,
     subject: String,
     failing: GaugePart,
-    /// `None` while the attempts succeed.
+    /// The retry backoff, or `None` while the attempts succeed.
     backoff: Option<Backoff>,
 }
 
@@ -53,14 +53,15 @@ impl Reporter {
         }
     }
 
-    /// The failure stays reported, but its pauses do not grow, since they would hold up the part that works.
+    /// Records a partial success. The failure stays reported, but the backoff does not grow, because it would delay the part
+    /// that works.
     pub fn partly_succeeded(&mut self) {
         if let Some(backoff) = &mut self.backoff {
             *backoff = self.context.backoff();
         }
     }
 
-    /// Shows a failure whose caller has other work until the next attempt.
+    /// Reports a failure without waiting, for a caller that has other work until the next attempt.
     pub fn report(&mut self, error: &TierError) {
         self.context.metrics.tier.errors.inc();
         self.failing.set(1);
@@ -68,7 +69,7 @@ impl Reporter {
         self.backoff.get_or_insert_with(|| self.context.backoff());
     }
 
-    /// Also waits until the next attempt is due.
+    /// Reports a failure, and waits until the next attempt is due.
     pub async fn failed(&mut self, error: TierError) {
         self.report(&error);
         if let Some(backoff) = &mut self.backoff {

@@ -1,4 +1,5 @@
-//! The folder of a partition that is deleted or no longer tiered. It gets a tombstone, and is purged when its wait is over.
+//! The folder of a partition that is deleted or no longer tiered. It gets a tombstone, and is purged when the deletion delay
+//! has expired.
 
 use norn_core::tier::{Amendments, Ledger, ObjectId, ObjectName, Prefix};
 use norn_env::{clock, objects::Listed, task};
@@ -11,12 +12,12 @@ use super::{
     TierContext,
 };
 
-/// The folder at one listing. A purge deletes nothing in it that was put later.
+/// One listing of the folder. A purge does not delete objects that were uploaded after the listing.
 pub(super) struct RetiredFolder {
     prefix: Prefix,
-    /// Without foreign names.
+    /// The listed objects, excluding names that are not Norn's.
     listed: Vec<Listed>,
-    /// The newest readable ledger. Nothing else knows what a restore has taken over.
+    /// The newest readable ledger. It is the only record of the folders that a restore has taken over.
     ledger: Option<Ledger>,
 }
 
@@ -63,7 +64,8 @@ impl RetiredFolder {
         }
     }
 
-    /// Returns the time from which the folder waits. One without a readable manifest gets no tombstone, but waits too.
+    /// Writes a tombstone, and returns the start time of the deletion delay. A folder without a readable manifest gets no
+    /// tombstone, but the delay still applies.
     pub async fn put_tombstone(self, context: &TierContext, id: ObjectId) -> Result<i64, TierError> {
         let now_ms = clock::wall_ms();
         let store = context.controller.image().tier_store().map(|store| store.id).unwrap_or_default();
@@ -103,7 +105,7 @@ impl RetiredFolder {
         }
 
         rest.manifest.id.sequence = u64::MAX;
-        // The partition's own prefix is the last, since only its manifests know the others.
+        // The partition's own prefix is deleted last, because only its manifests list the other prefixes.
         for owned in rest.manifest.owned_prefixes() {
             let names = if owned == prefix {
                 names_of(&listed)

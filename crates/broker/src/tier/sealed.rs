@@ -1,15 +1,15 @@
-//! Reads the small objects with a checksum that restores and group coordinators put.
+//! Reads the small checksummed objects that restores and group coordinators write.
 
 use norn_core::tier::{api::Source, restoring::Taken, taken_name, FormatError};
 use norn_env::{objects::StoreErrorKind, task};
 
 use super::{error::TierError, store::Store};
 
-/// More than the receipt of the largest topic needs.
+/// The size limit of these objects. It exceeds the size of the restore receipt of the largest topic.
 pub(super) const MARK_BYTES_MAX: u64 = 1 << 20;
-/// This number of reads must give the same wrong bytes before an object counts as corrupt.
+/// An object counts as corrupt once this many reads have returned the same invalid bytes.
 const READS_MAX: usize = 3;
-/// Decoding more takes longer than other tasks should wait.
+/// Decoding more bytes than this would block other tasks for too long.
 const LONG_BYTES: usize = 128 << 10;
 
 /// Returns `None` if the object does not exist.
@@ -38,7 +38,7 @@ pub(super) async fn read<T>(
     Err(if is_garbled { TierError::Garbled(name) } else { TierError::Corrupt { name, cause } })
 }
 
-/// Who has taken this topic over, if anybody has.
+/// Returns the take-over marker of this topic, if it was taken over.
 pub(super) async fn taken(store: &Store, source: &Source) -> Result<Option<Taken>, TierError> {
     read(store, &taken_name(&source.cluster, source.topic_id), MARK_BYTES_MAX, Taken::decode).await
 }

@@ -1,5 +1,5 @@
-//! Reads the records of the next object from the leader's log. Corrupt ones wait for their repair, and are listed as lost only if
-//! no replica has them.
+//! Reads the records of the next object from the leader's log. The upload waits for the repair of corrupt records, which are
+//! listed as lost only if no replica has them.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -26,17 +26,19 @@ use crate::partition::View;
 /// The bytes that are read and verified at once.
 const READ_BYTES: u64 = 1 << 20;
 
-/// How long all replicas must have run without providing corrupt records. The partition asks them several times meanwhile.
+/// Corrupt records count as lost once all replicas have been running this long without providing a copy. The partition asks
+/// them several times in that period.
 const LOST_AFTER: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
 pub(super) struct Source {
-    /// The corrupt offset that copying waits for, and since when no replica has it.
+    /// The corrupt offset that the upload is waiting for, and the time since which no replica has provided it.
     missing: Option<(Offset, Instant)>,
 }
 
 impl Source {
-    /// An object with the first of these stable offsets, or with all. It exceeds `bytes_max` by at most one batch.
+    /// Builds an object from a prefix of these stable offsets, or from all of them. It exceeds `bytes_max` by at most one
+    /// batch.
     pub async fn read(
         &mut self,
         led: &LedPartition,
@@ -58,7 +60,7 @@ impl Source {
         while builder.next() < limit && builder.bytes() < bytes_max {
             let batches = match read_below(view, builder.next(), limit, bytes_max - builder.bytes()).await {
                 Ok(batches) => batches,
-                // The next object meets the error again.
+                // The read for the next object will hit the error again.
                 Err(_) if !builder.is_empty() => break,
                 Err(cause @ ReadError::Corrupt { first: corrupt, .. }) => {
                     now.partition.log_read_error(&cause);
@@ -71,7 +73,8 @@ impl Source {
                         .ok_or(cause)?;
                     let mut object = lost(led, view, id, first, range.next.min(limit));
                     norn_env::sometimes!("rare: lost offsets copied to the store");
-                    // Without a time it would expire at once, and consumers would skip the offsets without an error.
+                    // Without a timestamp the object would expire at once, and consumers would skip the offsets without an
+                    // error.
                     object.entry.copied_ms = time_of_segment(view, object.entry.next.plus(-1));
                     return Ok(object);
                 }
@@ -79,7 +82,7 @@ impl Source {
             };
             is_untimed |= headers(&batches).any(|header| !header.is_empty() && header.max_timestamp < 0);
             builder.push(batches).map_err(|cause| TierError::Corrupt { name: led.name.clone(), cause })?;
-            // Reads from the page cache never wait, and would keep producers from this thread.
+            // Reads from the page cache never yield, so they would block producers on this thread.
             tokio::task::yield_now().await;
         }
 
@@ -90,7 +93,8 @@ impl Source {
         Ok(object)
     }
 
-    /// The offset up to which the outcomes of the transactions from `first` on are final, and the aborted ones.
+    /// Returns the offset up to which the outcomes of the transactions from `first` onward are final, and the aborted
+    /// transactions.
     async fn outcomes(
         &mut self,
         led: &LedPartition,
@@ -110,7 +114,7 @@ impl Source {
         error!(
             code = "tier-markers-lost",
             log = %led.name, offset = %unread.at,
-            "transactions whose markers may be lost are copied to the remote storage as aborted"
+            "transactions whose markers may be lost are uploaded to the remote storage as aborted"
         );
         Ok((unread.at.min(view.last_stable), with_unfinished(view, first, unread.at).await?))
     }
@@ -130,7 +134,8 @@ impl Source {
     }
 }
 
-/// An object without records, which lets copying go on. Its readers get the same error as those of the log.
+/// Builds an object without records for lost offsets, so that uploads can continue. Its readers get the same error as readers
+/// of the local log.
 fn lost(led: &LedPartition, view: &View, id: ObjectId, first: Offset, next: Offset) -> BuiltObject {
     let mut builder = ObjectBuilder::new(first, led.context.settings.chunk_bytes);
     builder.skip_lost(next);
@@ -139,13 +144,13 @@ fn lost(led: &LedPartition, view: &View, id: ObjectId, first: Offset, next: Offs
     BuiltObject { epochs, ..builder.finish(id, &Aborted::default()) }
 }
 
-/// The time of the newest record in the segment with `offset`, or the present one if that is unknown.
+/// Returns the time of the newest record in the segment that contains `offset`, or the current time if that is unknown.
 fn time_of_segment(view: &View, offset: Offset) -> i64 {
     let newest = segments_from(&view.log, offset).first().map(|segment| segment.newest_ms);
     newest.filter(|ms| *ms > 0).unwrap_or_else(clock::wall_ms)
 }
 
-/// The verified batches from `offset` on that begin below `limit`; at least one.
+/// Returns at least one verified batch, starting at `offset`. All returned batches begin below `limit`.
 async fn read_below(view: &View, offset: Offset, limit: Offset, bytes_max: u64) -> Result<Bytes, ReadError> {
     let read = view.log.read_verified(offset, bytes_max.min(READ_BYTES), WHOLE_LOG).await?;
     let batches = read.ok_or(ReadError::Truncated)?;
@@ -165,7 +170,8 @@ fn headers(batches: &[u8]) -> impl Iterator<Item = BatchHeader> + '_ {
     BatchIter::new(batches).map_while(Result::ok).map(|(header, _)| header)
 }
 
-/// The aborted transactions in `first..corrupt`, and those without a marker there. Nobody can exclude that they were aborted too.
+/// Returns the aborted transactions in `first..corrupt`, and those without a marker in that range, which may have been aborted
+/// too.
 async fn with_unfinished(view: &View, first: Offset, corrupt: Offset) -> Result<Aborted, ReadError> {
     let mut open = BTreeMap::new();
     let mut offset = first;
@@ -181,7 +187,7 @@ async fn with_unfinished(view: &View, first: Offset, corrupt: Offset) -> Result<
             if header.is_control() {
                 open.remove(&producer_id);
             } else if header.is_transactional() {
-                // Its last record stands in for the marker.
+                // The transaction's last record is used in place of the marker.
                 let begun = AbortedTransaction {
                     producer_id,
                     first: header.base_offset,

@@ -22,16 +22,16 @@ use super::{
 };
 use crate::{config::TierSettings, metrics::Metrics, objects::Objects};
 
-/// The names in one request, which must fit its deadline.
+/// The maximum number of names per delete request, so that the request completes within its deadline.
 const DELETED_AT_ONCE: usize = 1000;
-/// This number of reads in a row must give the same wrong bytes before an object counts as corrupt.
+/// An object counts as corrupt once this many consecutive reads have returned the same invalid bytes.
 const READS_MAX: usize = 3;
 /// An object ends with the length of its footer, and a checksum.
 const TRAILER_BYTES: u64 = 8;
 
-/// A manifest or a listing with more objects takes longer than other tasks should wait.
+/// Processing a manifest or a listing with more objects than this would block other tasks for too long.
 pub(super) const LONG_OBJECTS: usize = 2000;
-/// Verifying more bytes takes longer than other tasks should wait.
+/// Verifying more bytes than this would block other tasks for too long.
 pub(super) const LONG_BYTES: usize = 1 << 20;
 
 pub(super) struct Store {
@@ -71,7 +71,8 @@ impl Store {
         Ok(self.objects.folders(parent, self.deadline()).await?)
     }
 
-    /// Deletes the result of [`Manifest::garbage_among`]. A store keeps no order within one request, so manifests get their own.
+    /// Deletes the result of [`Manifest::garbage_among`]. A store does not order the deletions within one request, so manifests
+    /// are deleted in a separate request.
     pub async fn delete(&self, garbage: &[String]) -> Result<(), TierError> {
         let (manifests, others) =
             garbage.split_at(garbage.partition_point(|name| manifest_id(name).is_some()));
@@ -118,7 +119,7 @@ impl Store {
         unless_lost(self.read(name, Some(0..entry.object_bytes()), verify).await)
     }
 
-    /// `None` if the object is missing or too short, or if its footer is corrupt.
+    /// Reads an object's footer. Returns `None` if the object is missing or too short, or if its footer is corrupt.
     pub async fn footer(&self, name: &str, entry: &ObjectEntry) -> Result<Option<Footer>, TierError> {
         let decode = |bytes: Bytes| Footer::decode(&bytes, entry);
         unless_lost(self.read(name, Some(entry.footer_range()), decode).await)
@@ -145,7 +146,7 @@ impl Store {
         Ok(found.map(|(_, batch)| bytes.slice_ref(batch)))
     }
 
-    /// What the footer says of an object that no manifest describes; `None` if it is corrupt.
+    /// Builds the entry of an object that no manifest lists from its footer. Returns `None` if the footer is corrupt.
     pub async fn entry_of(&self, object: &Listed, id: ObjectId) -> Result<Option<ObjectEntry>, TierError> {
         let Listed { name, len } = object;
         let mut trailer = self.read_twice(name, len.saturating_sub(TRAILER_BYTES)..*len).await?;
@@ -155,16 +156,16 @@ impl Store {
         unless_lost(self.read(name, Some(start..*len), decode).await)
     }
 
-    /// The unverified bytes of a corrupt object; none if it is missing.
+    /// Returns the unverified bytes of a corrupt object, or no bytes if it is missing.
     pub async fn remains(&self, name: &str, entry: &ObjectEntry) -> Result<Bytes, TierError> {
-        // Only a listing tells the length of a shortened object.
+        // Only a listing gives the length of a truncated object.
         let folder = name.rsplit_once('/').map_or("", |(folder, _)| folder);
         let listed = self.objects.list_all(folder, self.deadline()).await?;
         let len = listed.into_iter().find(|object| object.name == name).map_or(0, |object| object.len);
         self.read_twice(name, 0..len.min(entry.object_bytes())).await
     }
 
-    /// Reads bytes that no checksum protects on their way.
+    /// Reads a range twice, because no checksum protects these bytes in transit.
     async fn read_twice(&self, name: &str, range: Range<u64>) -> Result<Bytes, TierError> {
         let len = range.end - range.start;
         let first = self.objects.get(name, range.clone(), self.objects.deadline_for(len)).await?;
@@ -201,7 +202,7 @@ impl Store {
         Err(if is_garbled { TierError::Garbled(name) } else { TierError::Corrupt { name, cause } })
     }
 
-    /// No bytes if the object ends before the range does.
+    /// Reads a range. Returns no bytes if the object ends before the range does.
     async fn get_unless_short(&self, name: &str, range: Range<u64>) -> Result<Bytes, TierError> {
         let deadline = self.objects.deadline_for(range.end - range.start);
         match self.objects.get(name, range, deadline).await {
@@ -211,7 +212,8 @@ impl Store {
     }
 }
 
-/// The object of a later release is not lost, and must not be replaced.
+/// Maps a missing or corrupt object to `None`. An object in the format of a later release is not lost, and must not be
+/// replaced.
 fn unless_lost<T>(read: Result<T, TierError>) -> Result<Option<T>, TierError> {
     match read {
         Err(error @ TierError::Corrupt { cause: FormatError::Version(_), .. }) => Err(error),
@@ -224,7 +226,11 @@ fn unless_lost<T>(read: Result<T, TierError>) -> Result<Option<T>, TierError> {
 pub(super) async fn put_ledger(context: &TierContext, ledger: &Ledger) -> Result<(), TierError> {
     let name = ledger.manifest.prefix.manifest(ledger.manifest.id);
     let bytes = task::compute(is_long(ledger), || ledger.encode());
-    debug_assert_eq!(Ledger::decode(&bytes).as_ref(), Ok(ledger), "a manifest decodes as it was");
+    debug_assert_eq!(
+        Ledger::decode(&bytes).as_ref(),
+        Ok(ledger),
+        "a manifest must decode to the value that was encoded"
+    );
     context.confirm_owner().await?;
     context.require_lease()?;
     put_while_mounted(context, &name, vec![bytes]).await
@@ -242,7 +248,7 @@ pub(super) async fn delete_as_owner(context: &TierContext, garbage: &[String]) -
     Ok(true)
 }
 
-/// Whether a pass over the ledger takes longer than other tasks should wait.
+/// Returns whether a pass over the ledger would block other tasks for too long.
 pub(super) fn is_long(ledger: &Ledger) -> bool {
     ledger.manifest.objects.len() + ledger.annex.dropped.len() > LONG_OBJECTS
 }

@@ -38,12 +38,12 @@ struct Supervisor {
     /// The task that checks the store, with the id of that store.
     owner: Option<(Uuid, Handle<()>)>,
     purger: Option<Handle<()>>,
-    /// Whether the cluster has only read the store at any time since the purger began.
+    /// Whether the store has been read-only for this cluster at any time since the purger started.
     was_superseded: bool,
     resumer: Option<Handle<()>>,
 }
 
-/// Until the cluster has a store, this only waits for images.
+/// Runs the supervisor. Until the cluster has a store, it only waits for new metadata images.
 pub(crate) async fn supervise(context: Arc<TierContext>) {
     let _probes = context.controller.calls().serve::<ProbeStoreRequest>(context.clone());
     let _producers = context.controller.calls().serve::<ReadProducersRequest>(context.partitions.clone());

@@ -1,7 +1,7 @@
-//! The first broker's daily look for folders that belong to no topic or partition.
+//! The first broker's daily search for folders that belong to no topic or partition.
 //!
-//! Such a folder may be of a topic that a recovery has lost, or of another cluster with the same id. So it stays, unless its tombstones
-//! show that an owner of this store has deleted it.
+//! Such a folder may belong to a topic that was lost in a recovery, or to another cluster with the same id. It is therefore
+//! kept, unless its tombstones show that an owner of this store deleted it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ use super::{
     error::TierError, probe::while_mounted, reporter::GaugePart, retired::RetiredFolder, TierContext,
 };
 
-/// The names that are read of a folder without a topic.
+/// The number of names that are read from a folder that has no topic.
 const NAMES_READ: usize = 100;
 
 pub(super) struct Survey {
@@ -67,19 +67,20 @@ impl Survey {
         }
         for topic_id in deleted {
             // A restore may take it over meanwhile, which the purger checks before it deletes anything.
-            info!(%topic_id, "resuming the deletion of a topic, which a former owner of the remote storage has begun");
+            info!(%topic_id, "resuming the deletion of a topic that a previous owner of the remote storage started");
             context.request(TierRequest::Deleted(topic_id)).await?;
         }
         if unknown.count > 0 {
             warn!(
-                "the remote storage has objects of the topic ids {unknown}, which are no tiered topics of this cluster. They stay: \
-                 `norn tier list` shows their names"
+                "the remote storage has objects of the topic ids {unknown}, which are not tiered topics of \
+                 this cluster. The objects are kept: `norn tier list` shows their names"
             );
         }
         if forks.count > 0 {
             warn!(
-                "the remote storage keeps the forks {forks}, with records that the logs of this cluster lack or have otherwise: \
-                 `norn tier restore` brings one back by its id, and `norn tier purge` deletes it"
+                "the remote storage keeps the forks {forks}, with records that are missing from this \
+                 cluster's logs or differ from them: `norn tier restore` restores a fork by its id, and \
+                 `norn tier purge` deletes it"
             );
         }
 
@@ -134,7 +135,8 @@ async fn strays_among(
     Ok(strays)
 }
 
-/// A partition that may have objects, by the first names in its topic's folder. Directories and foreign files outlast a purge.
+/// Returns a partition that may have objects, based on the first names in its topic's folder. Directories and unrelated files
+/// remain after a purge.
 fn stored_partition(listed: &[Listed]) -> Option<i32> {
     match listed.iter().find_map(|object| ObjectName::parse(&object.name)) {
         Some(name) => Some(name.prefix.partition),
@@ -204,8 +206,9 @@ async fn survey_partitions(context: &TierContext, image: &Image) -> Result<i64, 
             context.controller.image().topic(id).filter(|topic| topic.partition_count() < total)
         {
             warn!(
-                "the remote storage has partitions that this cluster has lost with a backup or a recovery: \
-                 `norn topic add-partitions {} --total {total}` brings their records back",
+                "the remote storage has partitions that this cluster lost when it was started from a \
+                 backup or recovered: `norn topic add-partitions {} --total {total}` restores their \
+                 records",
                 topic.name
             );
             count += 1;

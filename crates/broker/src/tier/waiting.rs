@@ -1,4 +1,4 @@
-//! The deletions that wait in the store: their bytes, and what earlier images have said about them.
+//! Tracks pending deletions in the store: their sizes, and what earlier metadata images recorded about their topics.
 
 mod invariants;
 
@@ -13,10 +13,11 @@ use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 use super::{led::LedPartition, reporter::GaugePart, TierContext};
 
-/// What one broker knows of them. No field is locked across an await.
+/// One broker's knowledge of pending deletions. No lock is held across an await.
 #[derive(Default)]
 pub(super) struct WaitingDeletions {
-    /// The task of a former leader epoch may end after that of the next has begun.
+    /// The pending bytes of each partition. The key includes the leader epoch, because the task of an old epoch may end after
+    /// the task of the next one has started.
     partitions: Mutex<BTreeMap<(TopicId, i32, LeaderEpoch), u64>>,
     deleted: Mutex<Vec<(TopicId, String, u64)>>,
     history: Mutex<History>,
@@ -47,7 +48,7 @@ impl WaitingDeletions {
         *self.deleted.lock() = topics;
     }
 
-    /// Takes each image that has a store, with its changes since the last one.
+    /// Updates the history. It is called for each image that has a store, with the changes since the previous image.
     pub fn follow(&self, image: &Arc<Image>, delta: &ImageDelta) {
         let mut history = self.history.lock();
         let former = std::mem::replace(&mut history.image, image.clone());
@@ -104,7 +105,7 @@ pub(super) struct WaitingBytes {
     key: (TopicId, i32, LeaderEpoch),
     gauge: GaugePart,
     listed: u64,
-    /// The objects that were due when they were dropped, so that no manifest lists them.
+    /// The bytes of objects that were already due for deletion when they were dropped, so that no manifest lists them.
     garbage: u64,
 }
 
@@ -126,7 +127,7 @@ impl WaitingBytes {
         self.show();
     }
 
-    /// These bytes count from the next [`Self::set`] on, which no longer includes them.
+    /// Adds bytes of garbage. They count from the next [`Self::set`] onward, whose value no longer includes them.
     pub fn add_garbage(&mut self, bytes: u64) {
         self.garbage += bytes;
     }

@@ -1,4 +1,5 @@
-//! Finds what a store holds, without the metadata of the clusters that wrote it. Those may be changing it meanwhile.
+//! Finds out what a store contains without the metadata of the clusters that wrote it. Those clusters may be modifying the
+//! store at the same time.
 
 use futures::future::try_join;
 use norn_core::{
@@ -19,17 +20,17 @@ use super::{
 };
 use crate::tier::{error::TierError, owner::holder, sealed, store::Store, TierContext};
 
-/// How often a folder is listed if its leader replaces the manifest just then.
+/// The maximum number of times that a folder is listed if its leader replaces the manifest during the listing.
 const LISTINGS_MAX: usize = 5;
-/// The names that show whether a folder is in use. The first few may be foreign.
+/// The number of names that are read to tell whether a folder is in use. The first few may not be Norn's objects.
 const NAMES_CHECKED: usize = 100;
-/// The replicas of a topic whose manifests are all lost, if the cluster has enough brokers.
+/// The replication factor for a topic whose manifests are all lost, if the cluster has enough brokers.
 const UNKNOWN_REPLICAS: usize = 3;
 
-/// All that the store and this cluster's metadata say of a topic's folder.
+/// Everything that the store and this cluster's metadata record about a topic's folder.
 pub(super) struct Found {
     pub source: Source,
-    /// Has no manifests if the successor has deleted them.
+    /// The summary of the folder. It has no manifests if the topic that took the folder over has deleted them.
     pub survey: TopicSurvey,
     pub state: TopicState,
     pub taken: Option<Taken>,
@@ -52,12 +53,12 @@ pub(super) fn prefix_of(source: &Source, partition: i32) -> Prefix {
     Prefix { cluster: source.cluster.as_str().into(), topic_id: source.topic_id, partition }
 }
 
-/// The folder of a topic of this cluster.
+/// Returns the folder of one of this cluster's topics.
 pub(super) fn own_source(context: &TierContext, topic_id: TopicId) -> Source {
     Source { cluster: context.cluster.to_string(), topic_id }
 }
 
-/// Nil while the cluster has no store.
+/// Returns this cluster's store id, or the nil UUID while the cluster has no store.
 pub(super) fn own_store(context: &TierContext) -> Uuid {
     context.controller.image().tier_store().map(|store| store.id).unwrap_or_default()
 }
@@ -67,7 +68,7 @@ pub(super) fn is_known(image: &Image, topic: TopicId) -> bool {
     image.topic(topic).is_some() || image.is_deleted_tier(topic)
 }
 
-/// The state of a topic that the metadata knows.
+/// Returns the state of a topic according to the metadata, if the metadata knows the topic.
 pub(super) fn state_in(image: &Image, id: TopicId) -> Option<TopicState> {
     match image.topic(id) {
         Some(topic) if topic.is_tiered() => Some(TopicState::Tiered),
@@ -78,7 +79,7 @@ pub(super) fn state_in(image: &Image, id: TopicId) -> Option<TopicState> {
     }
 }
 
-/// A page of the ids of all clusters, or of the topics of one.
+/// Returns a page of the ids of all clusters, or of the topic ids of one cluster.
 pub(super) async fn folders(
     store: &Store,
     cluster: Option<String>,
@@ -99,7 +100,7 @@ pub(super) async fn folders(
     Ok(ids)
 }
 
-/// `None` if no partition has a manifest, and nobody has taken the topic over.
+/// Inspects a topic's folder. Returns `None` if no partition has a manifest and the topic was not taken over.
 pub(super) async fn inspect(
     context: &TierContext,
     source: &Source,
@@ -114,7 +115,8 @@ pub(super) async fn inspect(
     classify(context, source, survey, taken).await.map(Some)
 }
 
-/// As [`inspect`], but also finds a topic that has records and has lost all manifests. Its id then stands for its name.
+/// Like [`inspect`], but also finds a topic that has records and has lost all manifests. The topic's id is then used as its
+/// name.
 pub(super) async fn inspect_records(
     context: &TierContext,
     source: &Source,
@@ -131,7 +133,7 @@ pub(super) async fn inspect_records(
     }
 
     let found = classify(context, source, survey, None).await?;
-    // The leaders of a present topic put new manifests, and a purge deletes the manifests first.
+    // The leaders of an existing topic upload new manifests, and a purge deletes the manifests first.
     let is_restorable = match found.state {
         TopicState::Tiered => !found.is_own,
         state => state == TopicState::Deleted,
@@ -139,7 +141,7 @@ pub(super) async fn inspect_records(
     Ok(is_restorable.then_some(found))
 }
 
-/// Gives a topic without manifests the partitions that have a folder, if it has any records.
+/// Infers the partitions of a topic without manifests from its partition folders, if it has any records.
 pub(super) async fn guess_layout(
     context: &TierContext,
     source: &Source,
@@ -185,7 +187,7 @@ async fn classify(
 
     let own = own_store(context);
     let is_taken_here = taken.as_ref().is_some_and(|taken| taken.store == own);
-    // The metadata forgets a deletion at a start from a backup, and after an interrupted restore.
+    // The metadata has no record of a deletion after a startup from a backup, or after an interrupted restore.
     let was_deleted_here = survey.store == Some(own) && (survey.is_deleted || is_taken_here);
     let is_own = known.is_some() || was_deleted_here;
     Ok(Found { source: source.clone(), survey, state, taken, is_own, is_taken_here })
@@ -196,14 +198,14 @@ async fn is_unfinished(store: &Store, source: &Source) -> Result<bool, TierError
     Ok(sealed::read(store, &name, sealed::MARK_BYTES_MAX, |_| Ok(())).await?.is_some())
 }
 
-/// Whether the topic's folder has any of Norn's objects. A directory may outlast its files.
+/// Returns whether the topic's folder contains any of Norn's objects. A directory may still exist after its files are deleted.
 pub(in crate::tier) async fn has_objects(store: &Store, source: &Source) -> Result<bool, TierError> {
     let folder = topic_folder(&source.cluster, source.topic_id);
     let listed = store.objects.list(&folder, None, NAMES_CHECKED, store.deadline()).await?;
     Ok(listed.iter().any(|object| ObjectName::parse(&object.name).is_some()))
 }
 
-/// Passes over the successors that were taken over themselves, and have no objects left.
+/// Follows a chain of take-overs, skipping the successors that were themselves taken over and have no objects left.
 pub(super) async fn listed_successor(store: &Store, mut successor: Source) -> Result<Source, TierError> {
     for _ in 0..SUCCESSORS_MAX {
         if has_objects(store, &successor).await? {
@@ -241,7 +243,7 @@ async fn survey(store: &Store, source: &Source, is_brief: bool) -> Result<TopicS
 
     let read = |partition: i32| async move {
         match newest(store, prefix_of(source, partition)).await {
-            // Another partition knows the topic's name too.
+            // The manifest of another partition also has the topic's name.
             Err(error) if is_brief && error.is_lost_object() => Ok(Err(error)),
             other => other.map(Ok),
         }
@@ -259,14 +261,14 @@ async fn survey(store: &Store, source: &Source, is_brief: bool) -> Result<TopicS
     }
 }
 
-/// The newest ledger of a partition.
+/// Returns the newest ledger (the manifest with its writer-only fields) of a partition.
 pub(super) async fn newest(store: &Store, prefix: Prefix) -> Result<Option<Ledger>, TierError> {
     let mut outcome = Ok(None);
     for _ in 0..LISTINGS_MAX {
         let names = store.list(&prefix.folder()).await?;
         outcome = match newest_manifest(&names) {
             None if names.is_empty() => return Ok(None),
-            // A listing is no snapshot, and may miss both the old manifest and the new one.
+            // A listing is not atomic, so it may miss both the old manifest and the new one.
             None => Ok(None),
             Some(id) => match store.ledger(&prefix, id).await {
                 Err(error) if error.is_lost_object() => Err(error),
@@ -301,7 +303,7 @@ pub(super) async fn stores(store: &Store, cluster: &str) -> Result<Vec<Uuid>, Ti
     Ok(children.iter().filter_map(|child| Uuid::try_parse(child.strip_prefix("store-")?).ok()).collect())
 }
 
-/// The leases of all clusters with this id, except those of this one.
+/// Returns the leases of all clusters that have this cluster id, except this cluster's own leases.
 pub(super) async fn claims(context: &TierContext, cluster: &str) -> Result<Claims, TierError> {
     let store = &context.store;
     let mut names = vec![];
@@ -318,14 +320,15 @@ pub(super) async fn claims(context: &TierContext, cluster: &str) -> Result<Claim
     Ok(Claims { names, interval_ms: interval.as_millis() as u64 })
 }
 
-/// A clone shares its folder with its original, and perhaps its claim. Only the processes differ.
+/// Returns whether a lease belongs to this cluster. A clone shares its folder with the original, and possibly its fencing token
+/// (claim), so only the process ids tell them apart.
 fn is_own_lease(context: &TierContext, image: &Image, name: &str) -> bool {
     let Some(own) = image.tier_store() else { return false };
     if !name.starts_with(&store_folder(&context.cluster, own.id)) || Claim::of_name(name) > Some(own.claim) {
         return false;
     }
     let Some(lease) = Lease::of_name(name) else { return true };
-    // A fenced registration may be from before the cloning. Its process is then active in the original.
+    // A fenced registration may predate the cloning. Its process is then still active in the original cluster.
     image.brokers().any(|broker| {
         holder(broker.incarnation) == lease.holder && (!broker.fenced || lease.state != LeaseState::Held)
     })

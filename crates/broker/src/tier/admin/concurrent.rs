@@ -1,15 +1,15 @@
-//! Runs the steps of a command side by side, so that its time does not grow with the store's latency for each partition.
+//! Runs the steps of a command concurrently, so that the command does not pay the store's latency once per partition.
 
 use std::future::Future;
 
 use futures::{stream::FuturesUnordered, StreamExt};
 
-/// The partitions whose manifests one command holds at once.
+/// The maximum number of partitions whose manifests one command holds in memory at a time.
 pub(super) const PARTITIONS_AT_ONCE: usize = 32;
 
 /// Runs `work` for each item, and gives each result to `take`, in any order.
 ///
-/// After an error no further work begins. The work under way still ends, so that the caller can remove what that has put.
+/// After an error, no new work starts. Work in progress still completes, so that the caller can delete the objects it uploaded.
 pub(super) async fn run<I, T, E, F: Future<Output = Result<T, E>>>(
     items: Vec<I>,
     at_once: usize,

@@ -1,5 +1,6 @@
-//! Creates a restored topic: a manifest for each partition goes into a new folder, and then one entry of the metadata creates the
-//! topic with its tiers. The records stay where they are, and only a topic beside its source gets copies.
+//! Creates a restored topic. A manifest for each partition is uploaded to a new folder, and then one metadata entry creates the
+//! topic with its tiers. The records stay where they are. They are copied only if the source topic still exists in this
+//! cluster.
 
 use bytes::Bytes;
 use norn_core::{
@@ -29,7 +30,7 @@ use crate::{
     },
 };
 
-/// One attempt to create a topic. Several may have the same topic id, so the nonces of their objects tell them apart.
+/// One attempt to create a topic. Several attempts may use the same topic id, so the nonces of their objects tell them apart.
 #[derive(Clone, Copy)]
 struct Attempt(u64);
 
@@ -37,7 +38,7 @@ impl Attempt {
     /// The lowest bits of a nonce count the objects of a partition.
     const COUNTER_BITS: u32 = 16;
 
-    /// The time comes first, so that a later attempt has the newer manifests.
+    /// Starts an attempt. The time is in the high bits of the nonce, so the manifests of a later attempt count as newer.
     fn new() -> Attempt {
         let seconds = clock::wall_ms().unsigned_abs() / 1000;
         Attempt((seconds << 32) | (rand::below(1 << 16) << Self::COUNTER_BITS))
@@ -58,7 +59,7 @@ pub(super) struct Creation<'a> {
     pub owns: bool,
     /// Whether the topic gets copies of the objects.
     pub copies: bool,
-    /// Whether the metadata has the source among its deleted topics.
+    /// Whether the metadata lists the source among its deleted topics.
     pub was_pending: bool,
     pub with_deleted: bool,
     pub accepts_loss: bool,
@@ -72,7 +73,7 @@ impl Creation<'_> {
         let topic_id = self.topic.id;
         let attempt = Attempt::new();
         let created = match self.put_all(attempt).await {
-            // Without a decision everything must stay, since the topic may yet be created.
+            // Without a decision from the controller, nothing may be deleted, because the topic may still be created.
             Ok((tiers, uncopied)) => {
                 request(context, self.request(tiers.clone())).await?.map(|()| (tiers, uncopied))
             }
@@ -101,7 +102,7 @@ impl Creation<'_> {
 
     async fn put_all(&self, attempt: Attempt) -> Result<(Vec<Tier>, Uncopied), Failure> {
         let context = self.context;
-        // The manifests are read again behind the fence, so that they are the old cluster's last.
+        // The manifests are read again after the old cluster is fenced, so that they are its final ones.
         if self.owns {
             fence::take(context, self.found, self.topic.id).await?;
             fence::close(context, self.found).await?;
@@ -123,7 +124,7 @@ impl Creation<'_> {
         let manifests = tiers.iter().filter(|tier| tier.manifest.is_some()).count();
         if manifests < self.found.survey.topic.manifests as usize {
             return Err(refusal(
-                "its manifests are being deleted: `norn tier list` shows its state".to_owned(),
+                "the topic's manifests are being deleted: `norn tier list` shows its state".to_owned(),
             ));
         }
 
@@ -154,11 +155,15 @@ impl Creation<'_> {
         };
         let holes = stored.holes.clone();
         if !holes.is_empty() && !self.accepts_loss {
-            return Err(refusal("it has just lost objects: repeat the command".to_owned()));
+            return Err(refusal(
+                "the topic lost objects while the command was running: repeat the command".to_owned(),
+            ));
         }
         let old = Box::pin(stored.into_ledger(&context.store)).await?;
         if old.manifest.partitions > self.topic.partitions {
-            return Err(refusal("it has just got more partitions: repeat the command".to_owned()));
+            return Err(refusal(
+                "the topic gained partitions while the command was running: repeat the command".to_owned(),
+            ));
         }
 
         let prefix = Prefix { cluster: context.cluster.clone(), topic_id: self.topic.id, partition };
@@ -185,7 +190,7 @@ impl Creation<'_> {
         context.confirm_owner().await?;
         let name = new.manifest.prefix.manifest(new.manifest.id);
         put_while_mounted(context, &name, vec![new.encode()]).await?;
-        // The copies come after a manifest, without which a purge would not find those of an interrupted restore.
+        // A manifest is uploaded before the copies. Otherwise a purge would not find the copies of an interrupted restore.
         if self.copies {
             uncopied = Box::pin(revival::copy(context, &mut new.manifest)).await?;
             context.confirm_owner().await?;
@@ -205,7 +210,8 @@ impl Creation<'_> {
         Ok(())
     }
 
-    /// Removes what this attempt has put. The folder stays marked as unfinished, since a put that has failed may still arrive.
+    /// Deletes the objects that this attempt uploaded. The folder stays marked as unfinished, because a put that failed may
+    /// still take effect.
     async fn abandon(&self, attempt: Attempt) -> Result<(), Failure> {
         let context = self.context;
         let image = context.controller.current_image(clock::now() + CLUSTER_TIMEOUT).await?;
@@ -226,7 +232,7 @@ impl Creation<'_> {
     }
 }
 
-/// The inner result is the controller's decision on the topic.
+/// Asks the controller to create the topic. The inner result is the controller's decision.
 pub(super) async fn request(
     context: &TierContext,
     request: Request,

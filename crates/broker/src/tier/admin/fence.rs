@@ -1,4 +1,4 @@
-//! Makes one topic the only owner of another's objects, and stops the cluster that has written them.
+//! Makes one topic the sole owner of another topic's objects, and fences the cluster that wrote them.
 
 use bytes::Bytes;
 use norn_core::{
@@ -19,7 +19,7 @@ use crate::tier::{
     sealed, TierContext,
 };
 
-/// Records that `successor` owns the topic's objects. Fails if another topic has come first.
+/// Records that `successor` owns the topic's objects. Fails if another topic has already taken them over.
 pub(super) async fn take(context: &TierContext, found: &Found, successor: TopicId) -> Result<(), Failure> {
     let name = found.survey.topic.name.clone();
     let successor = catalog::own_source(context, successor);
@@ -28,11 +28,11 @@ pub(super) async fn take(context: &TierContext, found: &Found, successor: TopicI
     match while_mounted(context, create(context, &found.source, &own)).await? {
         Some(taken) if taken.successor == own.successor => Ok(()),
         Some(taken) => Err(already_taken(&found.source, &taken)),
-        None => Err(refusal("another take-over of it has just failed: repeat the command".to_owned())),
+        None => Err(refusal("another take-over of the topic has just failed: repeat the command".to_owned())),
     }
 }
 
-/// Returns what the store has afterwards.
+/// Creates the take-over marker unless one exists. Returns the marker that the store has afterwards.
 async fn create(context: &TierContext, source: &Source, own: &Taken) -> Result<Option<Taken>, TierError> {
     let store = &context.store;
     let name = taken_name(&source.cluster, source.topic_id);
@@ -49,8 +49,8 @@ async fn create(context: &TierContext, source: &Source, own: &Taken) -> Result<O
 pub(super) fn already_taken(source: &Source, taken: &Taken) -> Failure {
     let Source { cluster, topic_id } = &taken.successor;
     refusal(format!(
-        "it was taken over by topic {topic_id} of cluster {cluster}: restore that one with --from={cluster}. If that cluster was \
-         lost before it had created the topic, delete {} in the store",
+        "the topic was taken over by topic {topic_id} of cluster {cluster}: restore that topic with \
+         --from={cluster}. If that cluster was lost before it created the topic, delete {} in the store",
         taken_name(&source.cluster, source.topic_id)
     ))
 }
@@ -68,8 +68,8 @@ pub(super) async fn withdraw(
     Ok(())
 }
 
-/// Closes the folder of the cluster that has written the topic, unless that is this one. A manifest without an annex does not say
-/// which of the clusters with its cluster id that was.
+/// Closes the folder of the cluster that wrote the topic, unless that is this cluster. A manifest without the extension fields
+/// (annex) does not say which of the clusters with its cluster id wrote it.
 pub(super) async fn close(context: &TierContext, found: &Found) -> Result<(), TierError> {
     if found.is_own {
         return Ok(());
@@ -86,7 +86,7 @@ pub(super) async fn close(context: &TierContext, found: &Found) -> Result<(), Ti
         let folder = store_folder(cluster, id);
         let text = Bytes::from(format!("taken over by cluster {}\n", context.cluster));
         put_while_mounted(context, &closed_name(&folder), vec![text]).await?;
-        // Below feature level 7, only the missing marker stops a cluster.
+        // Below feature level 7, the only way to fence a cluster is to delete its marker.
         while_mounted(context, store.delete(&[marker_name(&folder)])).await?;
         info!(topic_id = %found.source.topic_id, "closed {folder} in the remote storage for a take-over");
     }

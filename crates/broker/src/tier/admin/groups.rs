@@ -1,4 +1,5 @@
-//! Gives groups their offsets in restored topics. A topic's receipt stays until that has succeeded, so a repeated command goes on.
+//! Restores the offsets of groups in restored topics. A topic's *receipt*, an object that records its restore, is kept until
+//! this has succeeded, so a repeated command resumes the work.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,21 +37,21 @@ use crate::{
     tier::{error::TierError, groups::TierGroups, probe::while_mounted, sealed, TierContext},
 };
 
-/// The former coordinators whose offsets are in memory at once.
+/// The maximum number of the old cluster's coordinators whose offsets are in memory at a time.
 const COORDINATORS_AT_ONCE: usize = 8;
-/// The calls in flight for each of them. They leave space for clients in the coordinators' queues.
+/// The maximum number of calls in flight per old coordinator. The limit leaves space for clients in the coordinators' queues.
 const CALLS_AT_ONCE: usize = 8;
-/// The offsets of one append. With metadata of the default limit they take half a MiB.
+/// The maximum number of offsets per append. With offset metadata at the default size limit, they take half a MiB.
 const OFFSETS_AT_ONCE: usize = 128;
-/// For how long after the command's start a coordinator may be unavailable.
+/// The time from the start of the command during which calls to an unavailable coordinator are retried.
 const RETRY_TIME: Duration = Duration::from_secs(60);
-/// How often a history is listed if a running coordinator deletes a snapshot just then.
+/// The maximum number of times that the snapshots are listed if a running coordinator deletes one during the read.
 const LISTINGS_MAX: usize = 5;
-/// The groups that one line names, and the characters of each.
+/// The maximum number of groups that one message names, and the maximum length of each name.
 const NAMED_MAX: usize = 100;
 const NAME_CHARS_MAX: usize = 255;
 
-/// Topics of one cluster that await their offsets. Both maps have their former ids as keys.
+/// The topics from one cluster whose group offsets are not restored yet. Both maps are keyed by the topics' former ids.
 #[derive(Default)]
 struct Batch {
     folder: String,
@@ -65,7 +66,7 @@ struct Outcome {
     set: Groups,
     offsets: usize,
     ahead: Groups,
-    /// The groups that have not got all their offsets, by Kafka's error code.
+    /// The groups for which some offsets could not be set, by Kafka error code.
     rejected: BTreeMap<i16, Groups>,
     warnings: BTreeSet<String>,
 }
@@ -95,7 +96,7 @@ pub(super) async fn restore(context: &TierContext, groups: &TierGroups) -> Resul
     Ok(report)
 }
 
-/// Returns the work, and the names of the receipts that nobody needs once it is done.
+/// Returns the batches to restore, and the names of the receipts that can be deleted afterwards.
 async fn read_receipts(context: &TierContext, image: &Image) -> Result<(Vec<Batch>, Vec<String>), TierError> {
     let store = &context.store;
     let folder = receipts_folder(&context.cluster, catalog::own_store(context));
@@ -182,14 +183,17 @@ async fn choose<'a>(
                     Ok(Some(snapshot)) => snapshot,
                     Ok(None) => continue 'listings,
                     Err(error) if error.is_lost_object() => {
-                        warnings.insert(format!("groups may get older offsets or none, since {error}"));
+                        warnings.insert(format!(
+                            "groups may be restored with older offsets or with none, because {error}"
+                        ));
                         continue;
                     }
                     Err(error) => return Err(error.into()),
                 };
             if snapshot.is_partial {
                 warnings.insert(
-                    "groups may get older offsets or none, since a coordinator could not store all"
+                    "groups may be restored with older offsets or with none, because a coordinator could \
+                     not store all of its offsets"
                         .to_owned(),
                 );
             }
@@ -248,7 +252,8 @@ impl Outcome {
         report.warnings = self.warnings.into_iter().take(NAMED_MAX).collect();
         let ahead: Groups = self.ahead.intersection(&self.set).cloned().collect();
         if !ahead.is_empty() {
-            let text = "these groups were ahead of the uploads, so results that they wrote to restored topics may be missing";
+            let text = "these groups had consumed beyond the uploaded records, so output that they wrote to \
+                 restored topics may be missing";
             report.warnings.push(format!("{text}: {}", named(&ahead)));
         }
 
@@ -256,13 +261,15 @@ impl Outcome {
             let groups = named(groups);
             let code = ErrorCode::try_from_code(*code).unwrap_or(ErrorCode::UnknownServerError);
             if code == CopyRequest::COMMITTED_HERE {
-                report.warnings.push(format!("these groups keep the offsets that they have here: {groups}"));
+                report
+                    .warnings
+                    .push(format!("these groups keep their existing offsets in this cluster: {groups}"));
                 continue;
             }
             let advice = match code {
                 ErrorCode::NonEmptyGroup => "stop their members",
                 ErrorCode::InvalidGroupId | ErrorCode::GroupIdNotFound => {
-                    "delete their namesakes of another type"
+                    "delete the groups of another type that have the same ids"
                 }
                 ErrorCode::OffsetMetadataTooLarge => "raise offset.metadata.max.bytes",
                 _ => "see `norn cluster health`",

@@ -1,5 +1,6 @@
-//! Turns a restore into a take-over later. Each partition gets a manifest that owns its source, which is put and committed beside
-//! the leader. The controller accepts only one of two manifests with the same base, and the loser begins again.
+//! Turns an earlier restore into a take-over. Each partition gets a manifest that owns the source's objects. The command
+//! uploads and commits that manifest concurrently with the leader. The controller accepts only one of two manifests with the
+//! same base, and the loser retries.
 
 use norn_core::{
     controller::Failure,
@@ -20,15 +21,15 @@ use crate::tier::{
     TierContext,
 };
 
-/// How often the leader may be quicker.
+/// The maximum number of commit attempts. An attempt fails if the leader commits a manifest first.
 const COMMITS_MAX: usize = 10;
 
-/// What is left to do for one partition.
+/// The work that remains for one partition.
 enum Step {
     Nothing,
-    /// The source's objects stay without an owner.
+    /// The source's objects are left without an owner.
     Leave,
-    /// The ledger still has the id of its base.
+    /// Commit this ledger. It still has the id of the manifest that it is based on.
     Commit(Box<Ledger>),
 }
 
@@ -46,7 +47,7 @@ pub(super) async fn descends(
     Ok(ledger.is_some_and(|ledger| ledger.manifest.origins.iter().any(|origin| origin.prefix == folder)))
 }
 
-/// Returns a warning, if the take-over is not complete.
+/// Takes the source's objects over. Returns a warning if the take-over is incomplete.
 pub(super) async fn take_over(
     context: &TierContext,
     found: &Found,
@@ -66,7 +67,7 @@ pub(super) async fn take_over(
     let check = |partition: i32| next_step(context, source, id, partition);
     concurrent::run(partitions.clone(), PARTITIONS_AT_ONCE, check, note).await?;
 
-    // After a failure the topic stays taken, since some of its partitions may own their source.
+    // After a failure the source stays marked as taken over, because some partitions may already own its objects.
     if has_work && !is_dry_run {
         fence::take(context, found, id).await?;
         fence::close(context, found).await?;
@@ -77,7 +78,8 @@ pub(super) async fn take_over(
         return Ok(None);
     }
     Ok(Some(format!(
-        "{left} of its partitions no longer read the old cluster's objects, which may have later records and therefore stay"
+        "{left} of its partitions no longer read the old cluster's objects, which are kept because they \
+         may contain later records"
     )))
 }
 
@@ -94,7 +96,7 @@ async fn next_step(
     if origins.iter().any(|origin| origin.prefix == folder && origin.is_owned) {
         return Ok(Step::Nothing);
     }
-    // A drill of a drill has objects of two topics, and a take-over covers one.
+    // A drill (a restore without take-over) of another drill has objects of two topics, but a take-over covers only one.
     let is_direct =
         origins.iter().find(|origin| !origin.is_owned).is_some_and(|origin| origin.prefix == folder);
 
@@ -111,8 +113,9 @@ async fn next_step(
         LateTakeOver::Owns(next) => Ok(Step::Commit(next)),
         LateTakeOver::Leaves => Ok(Step::Leave),
         _ => Err(refusal(format!(
-            "partition {partition} of the old cluster has other records since the restore, which a take-over would delete: restore \
-             it beside this topic with --as NAME and without --take-over, or delete this topic and repeat the command"
+            "partition {partition} of the old cluster has received different records since the restore, \
+             which a take-over would delete: restore it as a separate topic with --as NAME and without \
+             --take-over, or delete this topic and repeat the command"
         ))),
     }
 }
@@ -157,7 +160,7 @@ async fn commit(context: &TierContext, mut next: Ledger) -> Result<bool, TierErr
     context.confirm_owner().await?;
     put_while_mounted(context, &prefix.manifest(id), vec![next.encode()]).await?;
 
-    // The leader then puts a manifest of its own, which outranks any that it has put meanwhile.
+    // The leader then uploads a manifest of its own, which supersedes any that it has uploaded in the meantime.
     let written = Tier { is_trimmed: true, ..Tier::of(&next.manifest) };
     let change = TierChange::Manifest { base: tier.manifest, written };
     let generation = tier.generation;

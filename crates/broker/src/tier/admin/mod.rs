@@ -1,7 +1,8 @@
 //! Executes the commands of `norn tier`. Brokers do this work, so that only they need the store's credentials.
 //!
-//! A `restore` looks its source up in the `catalog`, checks what is `stored`, puts a `fence` before the old cluster, and ends in the
-//! `creation` of a topic or in a `late` take-over. The offsets of `groups` follow once all topics are there.
+//! A `restore` looks up its source in the `catalog`, checks which records are `stored`, and fences the old cluster (`fence`).
+//! It ends with the `creation` of a topic, or with a `late` take-over. The offsets of `groups` are restored once all topics
+//! exist.
 
 mod catalog;
 mod concurrent;
@@ -39,15 +40,15 @@ use self::{
 };
 use super::{error::TierError, TierContext, TierGroups};
 
-/// How long a command may take. The longest is the restore of a topic with thousands of partitions.
+/// The timeout of a command. The slowest command is the restore of a topic with thousands of partitions.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
-/// How long other nodes may take for each step.
+/// The timeout of each step that depends on other nodes.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(25);
-/// How long a reclaim waits to report that the cluster is the owner again.
+/// How long `norn tier reclaim` waits for the cluster to become the owner again before it responds.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most take-overs in a row that a command follows.
+/// The longest chain of take-overs that a command follows.
 const SUCCESSORS_MAX: usize = 256;
-/// The commands that use the store at once. Each holds some manifests or objects.
+/// The maximum number of commands that use the store at a time. Each holds some manifests or objects in memory.
 const COMMANDS_AT_ONCE: u64 = 2;
 
 pub(crate) struct TierAdmin {
@@ -65,13 +66,13 @@ impl TierAdmin {
         }
     }
 
-    /// Returns the result that [`Command`] names.
+    /// Executes a command, and returns the result that [`Command`] documents.
     pub async fn execute(&self, command: Command) -> Result<Value, Failure> {
         let uses_store = !matches!(command, Command::Status { .. });
         self.limited(uses_store, Box::pin(self.dispatch(command))).await
     }
 
-    /// Returns the result that [`ExtendedCommand`] names.
+    /// Executes a command, and returns the result that [`ExtendedCommand`] documents.
     pub async fn execute_extended(&self, command: ExtendedCommand) -> Result<Value, Failure> {
         let uses_store = !matches!(command, ExtendedCommand::Waiting { .. });
         // A topic may be deleted while its purge waits for a permit.
@@ -91,12 +92,15 @@ impl TierAdmin {
         work: impl Future<Output = Result<Value, Failure>>,
     ) -> Result<Value, Failure> {
         let permitted = async {
-            // The status is needed most while the store hangs.
+            // The status command needs no permit, because it matters most while the store hangs.
             let _permit = if uses_store { Some(self.permits.acquire(1).await) } else { None };
             work.await
         };
         clock::timeout_at(clock::now() + COMMAND_TIMEOUT, permitted).await.unwrap_or_else(|_| {
-            let message = format!("the remote storage has taken more than {} s", COMMAND_TIMEOUT.as_secs());
+            let message = format!(
+                "the remote storage did not complete the command within {} s",
+                COMMAND_TIMEOUT.as_secs()
+            );
             Err(Failure { code: ErrorCode::RequestTimedOut, message })
         })
     }
@@ -144,12 +148,17 @@ impl TierAdmin {
                 json!(purge(context, &source, None, Mode::Check).await?)
             }
             ExtendedCommand::Reclaim {} => json!(reclaim(context).await?),
-            _ => return Err(refusal(format!("one command verifies at most {VERIFIED_AT_ONCE} partitions"))),
+            _ => {
+                return Err(refusal(format!(
+                    "a single command can verify at most {VERIFIED_AT_ONCE} partitions"
+                )))
+            }
         })
     }
 }
 
-/// A client without states restores each folder that is not the cluster's own. So it sees no other that must be named.
+/// Describes a folder for a client that does not know topic states. Such a client restores every folder that is not the
+/// cluster's own, so folders that must be restored explicitly are hidden from it.
 async fn describe(context: &TierContext, source: &Source, is_brief: bool) -> Result<Described, TierError> {
     let found = catalog::inspect(context, source, is_brief).await?;
     let is_own = catalog::is_known(&context.controller.image(), source.topic_id);
@@ -160,7 +169,7 @@ async fn describe(context: &TierContext, source: &Source, is_brief: bool) -> Res
 
 async fn entries(context: &TierContext, source: &Source, is_brief: bool) -> Result<Vec<Entry>, TierError> {
     let Some(found) = catalog::inspect_records(context, source, is_brief).await? else { return Ok(vec![]) };
-    // The record of a take-over outlasts the objects.
+    // The marker of a take-over remains after the objects are deleted.
     if found.survey.topic.manifests == 0 && !has_objects(&context.store, source).await? {
         return Ok(vec![]);
     }
@@ -173,7 +182,7 @@ async fn entries(context: &TierContext, source: &Source, is_brief: bool) -> Resu
 
 async fn reclaim(context: &TierContext) -> Result<bool, Failure> {
     if context.controller.catch_up().await.tier_store().is_none() {
-        return Err(refusal("this cluster has never used a remote storage".to_owned()));
+        return Err(refusal("this cluster has never used remote storage".to_owned()));
     }
     context.reclaim().await?;
     Ok(context.await_owner(clock::now() + RECLAIM_TIMEOUT).await.is_ok())

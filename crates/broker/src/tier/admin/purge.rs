@@ -1,4 +1,5 @@
-//! Ends the delay of deletions. Leaders and the purger then delete the objects, and the client repeats the command until they have.
+//! Skips the deletion delay. The leaders and the purger then delete the objects, and the client repeats the command until they
+//! are done.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +34,7 @@ pub(super) enum Mode {
     Check,
 }
 
-/// Returns whether the topic has left the store. `asked_state` is its state when the command arrived.
+/// Returns whether the topic's objects are gone from the store. `asked_state` is the topic's state when the command arrived.
 pub(super) async fn purge(
     context: &TierContext,
     source: &Source,
@@ -93,12 +94,15 @@ async fn is_emptied(context: &TierContext, source: &Source) -> Result<bool, Tier
 }
 
 fn foreign() -> Failure {
-    refusal("it is not this cluster's: only the owner of a topic purges it".to_owned())
+    refusal(
+        "the topic does not belong to this cluster: only the cluster that owns a topic can purge it"
+            .to_owned(),
+    )
 }
 
 fn taken() -> Failure {
     let advice = "complete that restore if it was interrupted, and purge that topic";
-    refusal(format!("its objects belong to a topic that was restored from it: {advice}"))
+    refusal(format!("the topic's objects belong to a topic that was restored from it: {advice}"))
 }
 
 /// Purges a folder that the metadata does not have.
@@ -117,7 +121,7 @@ async fn purge_unknown(
         found.state == TopicState::Fork && !is_written_here && owns_parent(context, &found).await?;
     match found.state {
         TopicState::Taken => Err(taken()),
-        // The leaders delete the fork's objects once they miss its manifests.
+        // The leaders delete the fork's objects once they notice that its manifests are gone.
         _ if is_inherited_fork => {
             check_unread(context, image, &found).await?;
             if mode == Mode::Check {
@@ -142,12 +146,12 @@ async fn purge_unknown(
         }
         _ => {
             let advice = "restore it with --take-over, and then delete it";
-            Err(refusal(format!("this cluster does not know it, and nobody has deleted it: {advice}")))
+            Err(refusal(format!("the topic is unknown to this cluster and was never deleted: {advice}")))
         }
     }
 }
 
-/// Whether this cluster is the last to have taken over the topic from which a fork has forked.
+/// Returns whether this cluster was the last to take over the fork's parent topic.
 async fn owns_parent(context: &TierContext, fork: &Found) -> Result<bool, TierError> {
     let Some(mut topic) = fork.survey.parent.clone() else { return Ok(false) };
     let mut is_own = false;
@@ -164,26 +168,30 @@ async fn check_unread(context: &TierContext, image: &Image, found: &Found) -> Re
     let origin = found.survey.owned.iter().copied().find(|origin| image.topic(*origin).is_some());
     let user = origin.or(Readers::default().find(context, image, &found.source, None).await?);
     if let Some(topic) = user.and_then(|id| image.topic(id)) {
-        return Err(refusal(format!("topic {} reads its objects: delete that first", topic.name)));
+        return Err(refusal(format!(
+            "topic {} still reads this topic's objects: delete that topic first",
+            topic.name
+        )));
     }
     check_parent_is_whole(context, image, found).await?;
-    // An empty mount point passes both checks.
+    // An empty mount point would pass both checks above, so the marker is checked too.
     Ok(check_marker(context).await?)
 }
 
-/// Fails if a fork's topic misses objects. The fork's writer may have merged them, and readers then find them through the fork.
+/// Fails if the fork's parent topic is missing objects. The fork's writer may have merged them, and readers then find the
+/// records through the fork.
 async fn check_parent_is_whole(context: &TierContext, image: &Image, found: &Found) -> Result<(), Failure> {
     let (TopicState::Fork, Some(parent)) = (found.state, &found.survey.parent) else { return Ok(()) };
     let Some(topic) = image.topic(parent.topic_id).filter(|topic| topic.is_tiered()) else { return Ok(()) };
     for partition in catalog::partitions(&context.store, &found.source).await? {
         let prefix = catalog::prefix_of(parent, partition);
         let missing = first_missing(context, &prefix).await?;
-        // The leader may have replaced the object during the first look.
+        // The leader may have replaced the object during the first check, so the check is repeated.
         if missing.is_some() && missing == first_missing(context, &prefix).await? {
             let advice =
-                "copy them out with a consumer, and trim past the offsets that `norn tier verify` names";
+                "copy them out with a consumer, and trim past the offsets that `norn tier verify` reports";
             return Err(refusal(format!(
-                "it may have the only copy of records of {}-{partition}: {advice}",
+                "it may hold the only copy of records of {}-{partition}: {advice}",
                 topic.name
             )));
         }
@@ -203,21 +211,27 @@ async fn first_missing(context: &TierContext, prefix: &Prefix) -> Result<Option<
     Ok(owned.map(|object| manifest.name_of(object)).find(|name| !stored.contains(name)))
 }
 
-/// Gives an interrupted restore up. The purger would also empty the folders that its manifests take over.
+/// Abandons an interrupted restore. The purger cannot do this, because it would also empty the folders that the restore's
+/// manifests take over.
 async fn remove_unfinished(context: &TierContext, found: &Found, mode: Mode) -> Result<(), Failure> {
     let age_ms = clock::wall_ms().saturating_sub(found.survey.topic.written_ms);
     if age_ms < COMMAND_TIMEOUT.as_millis() as i64 {
         let minutes = COMMAND_TIMEOUT.as_secs() / 60;
-        return Err(refusal(format!("its restore may still run: repeat the command in {minutes} minutes")));
+        return Err(refusal(format!(
+            "a restore of the topic may still be running: repeat the command in {minutes} minutes"
+        )));
     }
 
     let Source { cluster, topic_id } = &found.source;
     if let Some(parent) = &found.survey.parent {
-        // Only a topic that has existed deletes the manifests of its source, and its own are then the only ones.
+        // The source's manifests are deleted only by a topic that was actually created. That topic's manifests are then the
+        // only ones.
         let original = catalog::inspect(context, parent, false).await?;
         let manifests = original.map_or(0, |original| original.survey.topic.manifests);
         if found.survey.owned.contains(&parent.topic_id) && manifests < found.survey.topic.manifests {
-            return Err(refusal("no other manifests list its records: restore it by its id".to_owned()));
+            return Err(refusal(
+                "no other manifests list the topic's records: restore it by its id".to_owned(),
+            ));
         }
     }
     if mode == Mode::Check {

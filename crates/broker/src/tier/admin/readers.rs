@@ -1,4 +1,4 @@
-//! Finds the topics of this cluster that read the objects of another folder. Only their manifests tell.
+//! Finds the topics of this cluster that read the objects of another folder. Only their manifests record this.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,14 @@ use crate::tier::{error::TierError, TierContext};
 
 #[derive(Default)]
 pub(super) struct Readers {
-    /// The origins of the partitions that were checked. A partition gets no further ones, so a take-over of many topics need not
-    /// read all manifests for each of them.
+    /// The cached origins of the partitions that were checked. A partition never gains origins, so a take-over of many topics
+    /// reads each manifest only once.
     origins: Mutex<BTreeMap<(TopicId, i32), Vec<TopicId>>>,
 }
 
 impl Readers {
-    /// A topic other than `except` that was restored from the folder, and still has objects from before that.
+    /// Finds a topic other than `except` that was restored from the folder and still references objects from before the
+    /// restore.
     pub async fn find(
         &self,
         context: &TierContext,
@@ -71,7 +72,7 @@ impl Readers {
             // One topic's lost manifest must not stop the restore of all others.
             _ => return Ok(vec![]),
         };
-        // The newest origin comes first. Those behind the oldest one with objects were copied, or have expired.
+        // The newest origin comes first. The objects of origins beyond the oldest referenced one were copied, or have expired.
         let oldest = manifest.objects.iter().map(|object| object.origin as usize).max().unwrap_or_default();
         let origins: Vec<TopicId> =
             manifest.origins.iter().take(oldest).map(|origin| origin.prefix.topic_id).collect();

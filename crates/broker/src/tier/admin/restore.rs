@@ -1,5 +1,6 @@
-//! Decides what a restore is: a drill, a take-over, the return of a deleted topic, or the repetition of one of these. Nothing is
-//! written to a topic's folder before all checks have passed, and a dry run ends there.
+//! Decides which kind of restore a command is: a drill (a restore without take-over), a take-over, the recovery of a deleted
+//! topic, or a retry of one of these. Nothing is written to a topic's folder until all checks have passed, and a dry run ends
+//! at that point.
 
 use std::sync::Arc;
 
@@ -53,7 +54,7 @@ pub(super) async fn restore(
         warnings.push(check_without_manifests(context, asked, &mut found).await?);
     }
 
-    // The source goes on deleting its objects, whoever else reads them.
+    // A source that still exists keeps deleting its objects even if another topic reads them, so they must be copied.
     let copies = image.topic(found.source.topic_id).is_some();
     let records = Box::pin(StoredRecords::read(context, &image, &found, copies)).await?;
     if records.survey.topic.manifests == 0 {
@@ -71,7 +72,7 @@ pub(super) async fn restore(
     warnings.extend(source_warnings(asked, &found, owns, copies));
     let obstacle = obstacle_to_groups(context, asked, &found);
     if let Some(obstacle) = obstacle {
-        warnings.push(format!("the offsets of its groups do not come back, since {obstacle}"));
+        warnings.push(format!("the offsets of its consumer groups are not restored, because {obstacle}"));
     }
 
     let mut stored = fitted.topic;
@@ -127,7 +128,7 @@ async fn check_without_manifests(
             "it has records, but no manifest with its name: restore it alone, with `--as NAME -- {id}`"
         )));
     }
-    Ok("it has no manifest, so its settings are unknown, and it may have had further partitions".to_owned())
+    Ok("it has no manifest, so its settings are unknown, and it may have had more partitions".to_owned())
 }
 
 fn no_such_topic(context: &TierContext) -> Failure {
@@ -140,18 +141,20 @@ fn too_large(context: &TierContext, found: &Found) -> Failure {
     // Without a delay, the deletion of the topic would be final.
     if context.settings.delete_delay.is_zero() {
         return refusal(format!(
-            "it is too large for a copy beside it: restore it in another cluster with --from={cluster}"
+            "the topic is too large to be copied within this cluster: restore it in another cluster with \
+             --from={cluster}"
         ));
     }
     let switch = if found.state == TopicState::SwitchedOff { "switch its tiering on, " } else { "" };
     refusal(format!(
-        "it is too large for a copy beside it. To get its records back in place, stop its clients, {switch}wait for LAG 0 in \
-         `norn tier status`, delete it, and restore it with --with-deleted. Or restore it in another cluster with --from={cluster}, and \
-         copy the records out there. Deleted records stay only for remote.log.delete.delay.ms"
+        "the topic is too large to be copied within this cluster. To get its records back in place, stop \
+         its clients, {switch}wait for LAG 0 in `norn tier status`, delete it, and restore it with \
+         --with-deleted. Or restore it in another cluster with --from={cluster}, and copy the records out \
+         there. Deleted records are kept only for remote.log.delete.delay.ms"
     ))
 }
 
-/// Makes sure that this cluster can have the topic, and returns its current metadata.
+/// Checks that this cluster can host the topic, and returns the current metadata image.
 async fn prepare(context: &TierContext, asked: &TopicRestore) -> Result<Arc<Image>, Failure> {
     if !asked.restore.is_dry_run {
         probe_store(&context.controller, clock::now() + CLUSTER_TIMEOUT).await?;
@@ -171,9 +174,10 @@ async fn prepare(context: &TierContext, asked: &TopicRestore) -> Result<Arc<Imag
     Ok(image)
 }
 
-/// The folder whose manifests now describe the records. A successor deletes those of the topic that it has taken over.
+/// Returns the folder whose manifests now describe the records. A successor deletes the manifests of the topic that it took
+/// over.
 ///
-/// The result is taken only if its successor is `existing`, or was never created.
+/// The result is marked as taken over only if its successor is `existing`, or was never created.
 async fn follow_successors(
     context: &TierContext,
     asked: &TopicRestore,
@@ -197,16 +201,22 @@ async fn follow_successors(
         let is_last = next.as_ref().is_none_or(|next| next.taken.is_none());
         if found.is_taken_here && was_created && is_last {
             return Err(refusal(format!(
-                "this cluster has restored it already, with the id {topic_id}: `norn tier list` shows that topic"
+                "this cluster has already restored the topic, with the id {topic_id}: `norn tier list` \
+                 shows that topic"
             )));
         }
         let Some(next) = next else { return Ok(found) };
         if is_last {
-            warnings.push(format!("it was taken over, so it is restored as cluster {cluster} has it"));
+            warnings.push(format!(
+                "the topic was taken over, so it is restored from the data of cluster {cluster}"
+            ));
         }
         found = next;
     }
-    Err(refusal(format!("it was taken over many times: restore it with --from={}", found.source.cluster)))
+    Err(refusal(format!(
+        "the topic was taken over too many times to follow: restore it with --from={}",
+        found.source.cluster
+    )))
 }
 
 /// Fails if the folder must not be restored in this way. Returns whether the new topic owns its objects.
@@ -219,14 +229,15 @@ async fn check_source(
     let id = found.source.topic_id;
     if image.topic(id).is_some() {
         if asked.new_name.is_none() {
-            let advice = "restore its stored records beside it with --as NAME";
-            return Err(refusal(format!("it is this cluster's own, and exists: {advice}")));
+            let advice = "restore its stored records as a separate topic with --as NAME";
+            return Err(refusal(format!("it is this cluster's own topic, and still exists: {advice}")));
         }
         return Ok(false);
     }
     if image.tier_purged_ms(id).is_some() {
         return Err(refusal(
-            "its objects are being deleted, since it was purged or remote.log.delete.delay.ms has passed"
+            "the topic's objects are being deleted, because it was purged or remote.log.delete.delay.ms \
+             has passed"
                 .to_owned(),
         ));
     }
@@ -234,11 +245,13 @@ async fn check_source(
         image.require_level(FeatureLevel::GUARDED_STORE, "The restore of a deleted topic")?;
     }
 
-    // The objects of a fork belong to the topic from which it has forked.
+    // The objects of a fork belong to its parent topic.
     let is_ownable = found.state != TopicState::Fork && (found.taken.is_none() || found.is_taken_here);
     let owns = is_ownable && (found.is_own || asked.restore.takes_over);
     if found.state == TopicState::Unfinished && !is_whole(context, found).await? {
-        return Err(refusal("an interrupted restore has left it: restore the original topic".to_owned()));
+        return Err(refusal(
+            "the topic was left behind by an interrupted restore: restore the original topic".to_owned(),
+        ));
     }
     match found.survey.owned.iter().find(|origin| catalog::is_known(image, **origin)) {
         Some(origin) if owns => Err(refusal(format!(
@@ -261,14 +274,15 @@ async fn check_no_drill(
     if let Some(drill) = drill.and_then(|id| image.topic(id)) {
         let name = &drill.name;
         return Err(refusal(format!(
-            "topic {name} reads its objects, and would lose those that their new owner deletes: leave out --take-over, or \
-             delete that topic first"
+            "topic {name} reads this topic's objects, and would lose any that the new owner deletes: omit \
+             --take-over, or delete that topic first"
         )));
     }
     Ok(())
 }
 
-/// Whether an unfinished restore has done all that comes before the creation of its topic, which may then have existed.
+/// Returns whether an unfinished restore completed every step before the creation of its topic. If so, the topic may have
+/// existed.
 async fn is_whole(context: &TierContext, found: &Found) -> Result<bool, TierError> {
     let survey = &found.survey;
     if survey.topic.manifests < survey.topic.partitions {
@@ -280,7 +294,8 @@ async fn is_whole(context: &TierContext, found: &Found) -> Result<bool, TierErro
     Ok(sealed::taken(&context.store, parent).await?.is_some_and(|taken| taken.successor == found.source))
 }
 
-/// Handles a name that a topic has. Only a topic that was restored from this very folder can change, by taking that over.
+/// Handles a restore under the name of an existing topic. That topic can change only if it was restored from this same folder,
+/// in which case it takes the folder over.
 async fn repeat(
     context: &TierContext,
     asked: &TopicRestore,
@@ -293,13 +308,14 @@ async fn repeat(
     let is_successor = found.taken.as_ref().is_some_and(|taken| taken.successor.topic_id == existing.id);
     if !is_successor && !late::descends(context, existing.id, &found.source).await? {
         return Err(exists(format!(
-            "another topic {name} exists, and a restore overwrites nothing. Restore this one beside it with --as NAME. Or, if a \
-             client has created that topic, stop the clients, delete it, and repeat the command"
+            "another topic {name} exists, and a restore never overwrites a topic. Restore this one under \
+             another name with --as NAME. Or, if a client has created that topic, stop the clients, delete \
+             it, and repeat the command"
         )));
     }
     // The purger of this cluster may be deleting the source, and only the creation of a topic cancels that.
     if !is_successor && (!owns || found.is_own) {
-        return Err(exists(format!("it is restored already, as topic {name}")));
+        return Err(exists(format!("the topic is already restored, as topic {name}")));
     }
 
     let mut warnings = vec!["it was restored before, and keeps its records and settings".to_owned()];
@@ -316,7 +332,7 @@ async fn repeat(
     Ok(Restored { topic, warnings })
 }
 
-/// A take-over that was interrupted goes on with its id, which the controller gives to one topic at most.
+/// Returns the id for the new topic. An interrupted take-over reuses its id, which the controller assigns to at most one topic.
 fn new_id(found: &Found) -> TopicId {
     match &found.taken {
         Some(taken) if found.is_taken_here => taken.successor.topic_id,
@@ -349,16 +365,19 @@ fn source_warnings(asked: &TopicRestore, found: &Found, owns: bool, copies: bool
         let until = "until `norn tier purge` deletes that";
         warnings.push(format!("it reads the objects of a fork {until}"));
     } else if is_deleted || asked.with_deleted {
-        let advice = "copy their records out before remote.log.delete.delay.ms has passed";
+        let advice = "copy their records out before remote.log.delete.delay.ms expires";
         warnings.push(format!("it reads objects that await deletion, and does not own them: {advice}"));
     } else if found.is_own {
-        warnings
-            .push(format!("it reads the objects of topic {}, and loses those that this deletes", topic.name));
+        warnings.push(format!(
+            "it reads the objects of topic {}, and loses any records that this source topic deletes",
+            topic.name
+        ));
     }
     warnings
 }
 
-/// Fits the topic to this cluster and to the command. Returns what the operator may not expect.
+/// Adapts the topic to this cluster and to the command's options. Returns warnings about effects that the operator may not
+/// expect.
 fn fit(
     context: &TierContext,
     image: &Image,
@@ -370,7 +389,9 @@ fn fit(
     let former = survey.topic.replication_factor;
     let brokers = i16::try_from(image.brokers().count()).unwrap_or(i16::MAX);
     if asked.restore.replication_factor.is_none() && brokers < former {
-        warnings.push(format!("it had {former} replicas, but this cluster has brokers for only {brokers}"));
+        warnings.push(format!(
+            "it had {former} replicas, but this cluster has only enough brokers for {brokers}"
+        ));
     }
     survey.topic.replication_factor = asked.restore.replication_factor.unwrap_or(former.min(brokers));
 
@@ -379,7 +400,8 @@ fn fit(
     warnings.extend(survey.fit(asked, &here, is_home, now_ms));
     let checked = survey.check(&here, now_ms);
     if checked.map_err(|error| Failure { code: ErrorCode::InvalidConfig, message: error.to_string() })? {
-        warnings.push("its oldest records expire at once, by the retention.ms of --config".to_owned());
+        warnings
+            .push("its oldest records expire at once, because of the retention.ms of --config".to_owned());
     }
     Ok(warnings)
 }
@@ -394,14 +416,14 @@ fn obstacle_to_groups(context: &TierContext, asked: &TopicRestore, found: &Found
     } else if !context.is_guarded() {
         Some("this cluster is below feature level 7")
     } else if !asked.with_groups {
-        Some("this `norn` is older than the broker")
+        Some("this `norn` command is older than the broker")
     } else {
         None
     }
 }
 
 async fn validate(context: &TierContext, image: &Image, mut topic: CreatableTopic) -> Result<(), Failure> {
-    // The controller tiers no topic without a store, and a dry run puts no marker.
+    // The controller rejects a tiered topic while the cluster has no store, and a dry run does not create the store's marker.
     if image.tier_store().is_none() {
         topic.configs.retain(|(name, _)| name != TIERED_SETTING);
     }

@@ -1,4 +1,5 @@
-//! Saves records from their deletion: lists deleted objects in a restored partition, and copies those that it cannot own.
+//! Recovers records that are waiting for deletion: adds deleted objects to a restored partition, and copies those that the
+//! partition cannot own.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -22,7 +23,7 @@ use crate::tier::{
     TierContext,
 };
 
-/// The most offsets in one batch without records.
+/// The maximum number of offsets that one empty batch can span.
 const BATCH_OFFSETS_MAX: u64 = 1 << 31;
 
 /// The objects that were missing or corrupt when they were to be copied.
@@ -48,7 +49,8 @@ impl Uncopied {
     }
 }
 
-/// Lowers the start of a restored ledger as far as the store has records. Where no object fits, this puts one.
+/// Lowers the start offset of a restored ledger as far as the store has records. Where no existing object fits, it uploads a
+/// new one.
 pub(super) async fn revive(context: &TierContext, ledger: &mut Ledger) -> Result<(), Failure> {
     forget_missing(context, ledger).await?;
     let mut objects = vec![];
@@ -74,7 +76,7 @@ pub(super) async fn revive(context: &TierContext, ledger: &mut Ledger) -> Result
     Ok(())
 }
 
-/// Puts an object without records for each range of lost offsets, so that consumers pass it.
+/// Uploads an empty object for each range of lost offsets, so that consumers can skip the range.
 pub(super) async fn fill(
     context: &TierContext,
     manifest: &mut Manifest,
@@ -84,7 +86,7 @@ pub(super) async fn fill(
     for hole in holes {
         if hole.end.0.abs_diff(hole.start.0) > BATCH_OFFSETS_MAX {
             return Err(refusal(format!(
-                "too many offsets are missing before {}: move the older objects away",
+                "too many offsets are missing before {}: move the older objects out of the topic's folder",
                 hole.end
             )));
         }
@@ -97,13 +99,13 @@ pub(super) async fn fill(
     Ok(())
 }
 
-/// The id of the next object of a restore. Those that it has put so far have used the first ids.
+/// Returns the id for the restore's next object. The objects that the restore has already uploaded use the lowest ids.
 fn unused_id(manifest: &Manifest) -> ObjectId {
     let own = manifest.objects.iter().filter(|object| object.origin == 0).count() as u64;
     ObjectId { sequence: 0, nonce: manifest.id.nonce + own, ..manifest.id }
 }
 
-/// Replaces the objects of other folders by copies in the restored partition's own.
+/// Replaces the objects of other folders with copies in the restored partition's own folder.
 pub(super) async fn copy(context: &TierContext, manifest: &mut Manifest) -> Result<Uncopied, Failure> {
     let mut uncopied = Uncopied::default();
     let mut objects = manifest.objects.clone();
@@ -120,7 +122,7 @@ pub(super) async fn copy(context: &TierContext, manifest: &mut Manifest) -> Resu
                 *object = built.entry;
                 id.nonce += 1;
             }
-            // One lost object must not keep the others back. Readers report it, or find its replacement.
+            // One lost object must not block the copying of the others. Readers report it, or find its replacement.
             Err(failure) if failure.code == ErrorCode::CorruptMessage => {
                 warn!(topic_id = %manifest.prefix.topic_id, "a restore could not copy an object: {}", failure.message);
                 uncopied.add(Uncopied { count: 1, first_cause: Some(failure.message) });
@@ -132,7 +134,7 @@ pub(super) async fn copy(context: &TierContext, manifest: &mut Manifest) -> Resu
     Ok(uncopied)
 }
 
-/// A ledger still lists the objects that its leader has deleted since.
+/// Removes the objects that the ledger still lists although its leader has since deleted them.
 async fn forget_missing(context: &TierContext, ledger: &mut Ledger) -> Result<(), TierError> {
     if ledger.annex.dropped.is_empty() {
         return Ok(());
@@ -146,7 +148,8 @@ async fn forget_missing(context: &TierContext, ledger: &mut Ledger) -> Result<()
     Ok(())
 }
 
-/// A copy of an object, or of its first part if later offsets were uploaded again, as after tiering was switched off and on.
+/// Builds a copy of an object. Only the first part is copied if later offsets were uploaded again, for example after tiering
+/// was switched off and on.
 async fn rebuild(
     context: &TierContext,
     manifest: &Manifest,
@@ -171,10 +174,12 @@ async fn rebuild(
     })
 }
 
-/// A batch without records, with which readers pass the offsets that were deleted before their upload.
+/// Builds an object with an empty batch, which lets readers skip the offsets that were deleted before they were uploaded.
 fn gap(context: &TierContext, manifest: &Manifest, offsets: Range<Offset>, id: ObjectId) -> BuiltObject {
     let epoch = manifest.epoch_at(offsets.start).unwrap_or(LeaderEpoch(0));
     let mut builder = ObjectBuilder::new(offsets.start, context.settings.chunk_bytes);
-    builder.push(empty_batch(offsets.start, offsets.end, epoch).bytes).expect("the batch begins the object");
+    builder
+        .push(empty_batch(offsets.start, offsets.end, epoch).bytes)
+        .expect("the batch must be the first of the object");
     builder.finish(id, &Aborted::default())
 }

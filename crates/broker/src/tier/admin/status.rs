@@ -12,7 +12,7 @@ use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use super::catalog;
 use crate::tier::TierContext;
 
-/// The partitions that follow `after`, by the names of their topics.
+/// Returns the status of the partitions that follow `after`, ordered by topic name.
 pub(super) async fn page(
     context: &TierContext,
     is_led: bool,
@@ -56,7 +56,7 @@ fn status(
     }
 }
 
-/// What awaits its deletion in the partitions and the deleted topics that follow `after`.
+/// Returns the pending deletions of the partitions and deleted topics that follow `after`.
 pub(super) async fn waiting(
     context: &TierContext,
     is_led: bool,

@@ -1,7 +1,7 @@
-//! Finds all that the store has of a partition, and the records that it is known to lack.
+//! Finds everything that the store has of a partition, and the records that are known to be missing.
 //!
-//! A manifest may be missing or old, as in a backup of the store that was copied while the cluster ran. The footers of the objects
-//! then take its place.
+//! A manifest may be missing or outdated, for example in a backup of the store that was taken while the cluster was running.
+//! The objects' footers are then used instead.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -20,19 +20,20 @@ use super::{
 };
 use crate::tier::{error::TierError, footers::epochs_of, store::Store, TierContext};
 
-/// How often a partition with gaps is read. A running leader may have replaced its objects between two requests.
+/// The maximum number of times that a partition with gaps is read. A running leader may have replaced its objects between two
+/// requests.
 const READS_MAX: usize = 3;
-/// The footers of one partition that are read at once.
+/// The maximum number of footers per partition that are read concurrently.
 const FOOTERS_AT_ONCE: usize = 8;
-/// The gaps that one message names.
+/// The maximum number of gaps that one message lists.
 const NAMED_MAX: usize = 5;
 
-/// A partition as a restore gets it.
+/// The stored data of one partition, as a restore would recover it.
 pub(super) struct StoredPartition {
-    /// Lacks the leader epochs of the added objects until [`Self::into_ledger`].
+    /// The partition's ledger. It lacks the leader epochs of the added objects until [`Self::into_ledger`] reads them.
     pub ledger: Ledger,
     pub has_manifest: bool,
-    /// The offsets between the added objects.
+    /// The ranges of missing offsets between the added objects.
     pub holes: Vec<Range<Offset>>,
     /// The number of objects at the ledger's end that no manifest lists.
     added: usize,
@@ -42,10 +43,10 @@ pub(super) struct StoredPartition {
     has_unreadable: bool,
 }
 
-/// Records of one partition that a restore cannot bring back.
+/// Records of one partition that a restore cannot recover.
 pub(super) struct Gap {
     partition: i32,
-    /// `None` if they are unknown.
+    /// The missing offsets, or `None` if they are unknown.
     offsets: Option<Range<Offset>>,
     cause: &'static str,
 }
@@ -59,7 +60,7 @@ impl Gap {
     }
 }
 
-/// `None` if the folder has neither a manifest nor records.
+/// Reads a partition's folder. Returns `None` if it has neither a manifest nor records.
 pub(super) async fn read(store: &Store, prefix: &Prefix) -> Result<Option<StoredPartition>, TierError> {
     for _ in 1..READS_MAX {
         let stored = read_once(store, prefix).await?;
@@ -77,7 +78,7 @@ async fn read_once(store: &Store, prefix: &Prefix) -> Result<Option<StoredPartit
     let newest = catalog::newest(store, prefix.clone()).await?;
     let has_manifest = newest.is_some();
     let mut ledger = newest.unwrap_or_else(|| Ledger::empty(prefix));
-    // A listing that follows the manifest has all of its objects.
+    // A listing that is taken after the manifest was read includes all of the manifest's objects.
     let listed = store.listing(prefix).await?;
     let absent = absent_offsets(store, &ledger, &listed).await?;
 
@@ -115,7 +116,8 @@ async fn read_once(store: &Store, prefix: &Prefix) -> Result<Option<StoredPartit
     Ok(Some(StoredPartition { ledger, has_manifest, holes, added, absent, has_unreadable }))
 }
 
-/// Checks only the objects that the partition owns. The owner of any other may have replaced it, and readers follow that.
+/// Returns the offsets of missing objects, checking only those that the partition owns. Any other object may have been replaced
+/// by its owner, and readers follow such replacements.
 async fn absent_offsets(
     store: &Store,
     ledger: &Ledger,
@@ -149,13 +151,14 @@ impl StoredPartition {
         Ok(ledger)
     }
 
-    /// The gaps that no entry of the ledger covers. `image` knows what the deletion of the topic could not upload.
+    /// Returns the gaps that no entry of the ledger covers. `image` has the offsets that could not be uploaded before the topic
+    /// was deleted.
     pub fn gaps(&self, image: &Image) -> Vec<Gap> {
         let manifest = &self.ledger.manifest;
         let partition = manifest.prefix.partition;
         let mut gaps = vec![];
         for hole in &self.holes {
-            gaps.push(Gap { partition, offsets: Some(hole.clone()), cause: "no object has them" });
+            gaps.push(Gap { partition, offsets: Some(hole.clone()), cause: "no object contains them" });
         }
         if self.has_unreadable {
             gaps.push(Gap { partition, offsets: None, cause: "the footer of an object is corrupt" });
@@ -169,14 +172,14 @@ impl StoredPartition {
             let cause = "no leader could upload its newest records before the deletion";
             gaps.push(Gap { partition, offsets: None, cause });
         } else if first < unflushed.end {
-            let cause = "they could not be uploaded before the deletion";
+            let cause = "they could not be uploaded before the topic was deleted";
             gaps.push(Gap { partition, offsets: Some(first..unflushed.end), cause });
         }
         gaps
     }
 }
 
-/// All that a restore gets of a topic.
+/// Everything that a restore can recover of a topic.
 #[derive(Default)]
 pub(super) struct StoredRecords {
     pub survey: TopicSurvey,
@@ -186,7 +189,8 @@ pub(super) struct StoredRecords {
 }
 
 impl StoredRecords {
-    /// With `copies`, missing objects are no gaps: the source still exists, and the copy names them.
+    /// Reads all partitions. With `copies`, missing objects do not count as gaps: the source still exists, and the copy step
+    /// reports them.
     pub async fn read(
         context: &TierContext,
         image: &Image,
@@ -234,7 +238,8 @@ impl StoredRecords {
         }
         self.rebuilt += 1;
         if found.survey.parent.is_some() && manifest.start > Offset::ZERO {
-            let cause = "only its lost manifest lists the objects from before an earlier restore";
+            let cause =
+                "the objects from before an earlier restore are listed only in its manifest, which is lost";
             self.gaps.push(Gap { partition, offsets: None, cause });
         }
     }
@@ -244,8 +249,8 @@ impl StoredRecords {
         let mut warnings = vec![];
         if self.rebuilt > 0 {
             warnings.push(format!(
-                "{} of its partitions have no manifest, and are rebuilt from their objects: each begins with its oldest object, \
-                 which may have deleted records",
+                "{} of its partitions have no manifest, and are rebuilt from their objects: each begins \
+                 with its oldest object, which may contain records that had been deleted",
                 self.rebuilt
             ));
         }

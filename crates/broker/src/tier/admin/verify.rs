@@ -17,10 +17,11 @@ use norn_protocol::types::{Offset, PartitionIndex};
 use super::{catalog, stored};
 use crate::tier::{error::TierError, TierContext};
 
-/// A command ends after this time or `PROBLEMS_MAX` problems. Its client then shows its progress, and other commands get the permit.
+/// A verify command returns after this time, or after `PROBLEMS_MAX` problems. The client can then show its progress, and other
+/// commands can take the permit.
 const STEP: Duration = Duration::from_secs(5);
 const PROBLEMS_MAX: usize = 100;
-/// How often in a row an object's replacement may itself be replaced while it is read.
+/// The longest chain of replacements that is followed while an object is being read.
 const REPLACEMENTS_MAX: usize = 4;
 
 /// An object that fails to provide some offsets.
@@ -30,7 +31,7 @@ struct Problem {
     cause: String,
 }
 
-/// The manifest to verify, and the problems that none of its objects shows.
+/// The manifest to verify, and the problems that are not tied to one of its objects.
 struct Current {
     manifest: Manifest,
     problems: Vec<String>,
@@ -92,7 +93,8 @@ pub(super) async fn from_offset(
     Ok(verified)
 }
 
-/// The problems that readers have. Retention may have deleted an object since, or a merge or a repair may have replaced it.
+/// Returns the problems that really affect readers. Since the check, retention may have deleted an object, or a merge or a
+/// repair may have replaced it.
 async fn confirm(
     context: &TierContext,
     manifest: &Manifest,
@@ -126,7 +128,7 @@ async fn confirm(
     Ok(confirmed)
 }
 
-/// The partition's present manifest, and those of the origins whose objects another topic maintains.
+/// Returns the partition's current manifest, and the manifests of the origins whose objects another topic maintains.
 async fn newer_manifests(context: &TierContext, manifest: &Manifest) -> Result<Vec<Manifest>, TierError> {
     let mut newer = vec![];
     newer.extend(current_manifest(context, &manifest.prefix).await?.map(|current| current.manifest));
@@ -146,7 +148,7 @@ async fn newer_manifests(context: &TierContext, manifest: &Manifest) -> Result<V
 fn replaces(newer: &Manifest, verified: &Manifest, problem: &Problem, start: Offset) -> bool {
     let first = problem.offsets.start.max(start).max(verified.start);
     let Some(listed) = verified.object_at(first) else { return false };
-    // An origin has other records at the offsets that a later folder has added.
+    // At the offsets that a later folder added, an origin has different records.
     let is_source = |prefix: &Prefix| prefix == verified.prefix_of(listed);
     let has_history =
         is_source(&newer.prefix) || newer.origins.iter().any(|origin| is_source(&origin.prefix));
@@ -156,7 +158,8 @@ fn replaces(newer: &Manifest, verified: &Manifest, problem: &Problem, start: Off
     is_same && !newer.replacement_of(&problem.object).is_empty()
 }
 
-/// For a tiered topic of this cluster, the manifest that consumers need. For any other, the one that a restore would take.
+/// Returns the manifest to verify. For a tiered topic of this cluster, this is the one that consumers use. For any other topic,
+/// it is the one that a restore would use.
 async fn current_manifest(context: &TierContext, prefix: &Prefix) -> Result<Option<Current>, TierError> {
     let image = context.controller.catch_up().await;
     let topic = image.topic(prefix.topic_id).filter(|topic| topic.is_tiered());
@@ -177,7 +180,7 @@ async fn current_manifest(context: &TierContext, prefix: &Prefix) -> Result<Opti
     Ok(Some(Current { manifest, problems: vec![] }))
 }
 
-/// The bytes may have changed on their way.
+/// Checks an object, and repeats a failed check, because the bytes may have been corrupted in transit.
 async fn check_twice(
     context: &TierContext,
     manifest: &Manifest,
@@ -190,7 +193,7 @@ async fn check_twice(
     check(context, &name, entry).await
 }
 
-/// An error means that the store has failed.
+/// Checks one object. An error means that the request to the store failed, not that the object is corrupt.
 async fn check(context: &TierContext, name: &str, entry: &ObjectEntry) -> Result<Option<Problem>, TierError> {
     let objects = &context.store.objects;
     let problem = |offsets, cause| Problem { object: *entry, offsets, cause };
@@ -206,7 +209,7 @@ async fn check(context: &TierContext, name: &str, entry: &ObjectEntry) -> Result
     Ok(match task::compute(true, || verify_object(&object, entry)) {
         Ok(footer) => {
             let lost = footer.lost(entry).pop();
-            lost.map(|lost| problem(lost, "no replica had them when they were copied".to_owned()))
+            lost.map(|lost| problem(lost, "no replica had them at the time of the upload".to_owned()))
         }
         Err(cause) => Some(problem(offsets, format!("{name} is corrupt: {cause}"))),
     })

@@ -1,4 +1,5 @@
-//! Empties the folder of a partition that is no longer tiered: a tombstone, the wait, the purge, and a last look for late puts.
+//! Empties the folder of a partition that is no longer tiered: writes a tombstone, waits for the deletion delay, purges the
+//! folder, and lists it once more for late puts.
 
 use norn_core::{
     metadata::Tier,
@@ -13,7 +14,7 @@ use tracing::{info, warn};
 use super::draft::Draft;
 use crate::tier::{error::TierError, retired::RetiredFolder};
 
-/// The progress in one generation of the tier.
+/// The progress of the cleanup in one generation of the tier.
 #[derive(Default)]
 pub(super) struct Clearing {
     generation: u32,
@@ -39,7 +40,8 @@ impl Clearing {
 
         let _permit = context.permits.acquire(1).await;
         let mut folder = RetiredFolder::read(context, led.prefix.clone()).await?;
-        // So all that was listed is from before the switch, and none of it from a leader that has tiered the topic again.
+        // This check ensures that all listed objects predate the switch-off, and that none is from a leader that tiered the
+        // topic again.
         if !led.still_leads(tier).await? || led.snapshot().is_none_or(|snapshot| snapshot.topic.is_tiered()) {
             return Ok(());
         }
@@ -56,8 +58,8 @@ impl Clearing {
                 if !folder.is_empty() {
                     warn!(
                         log = %led.name,
-                        "tiering was switched off before this cluster took the remote storage over, so the objects stay: \
-                         `norn tier list` shows them"
+                        "tiering was switched off before this cluster took the remote storage over, so the \
+                         objects are not deleted: `norn tier list` shows them"
                     );
                 }
                 led.commit(tier, TierChange::Cleared).await;

@@ -1,4 +1,4 @@
-//! The work for a partition's next manifest, and what its leader remembers of the committed one.
+//! The pending changes for a partition's next manifest, and the leader's cached facts about the committed manifest.
 
 use norn_core::{
     metadata::Tier,
@@ -29,31 +29,33 @@ pub(super) struct Draft<'a> {
     recovery: Recovery,
 }
 
-/// All that holds for only one committed manifest. A restore or a take-over may commit another beside the leader.
+/// The state that is valid for only one committed manifest. A restore or a take-over may commit another manifest concurrently
+/// with the leader.
 #[derive(Default)]
 pub(super) struct Base {
     generation: u32,
     manifest: Option<ObjectId>,
-    /// `None` until the manifest has been read.
+    /// The summary of the manifest, or `None` until the manifest has been read.
     pub summary: Option<Summary>,
     pub amendments: Amendments,
     /// Whether a listing has shown all forks. Until then, a manifest or a deletion could destroy one.
     pub is_inspected: bool,
-    /// The uncommitted manifest that the next one must outrank.
+    /// An uncommitted manifest in the store, whose id the next manifest's id must exceed.
     pub rival: Option<ObjectId>,
-    /// Whether objects with later ids need a still later manifest, which makes them garbage.
+    /// Whether unreferenced objects with later ids exist. They become garbage only once a manifest with a still later id is
+    /// committed.
     pub has_orphans: bool,
     /// Whether the put of the next manifest has failed, as it does in a full store.
     pub is_blocked: bool,
-    /// The manifests that stay for their forks.
+    /// The manifests that are kept because forks need them.
     pub kept: Vec<ObjectId>,
-    /// What the committed manifest has made garbage.
+    /// The objects that became garbage with the committed manifest.
     pub garbage: Vec<String>,
 }
 
-/// The facts by which an idle partition knows when it has work. A whole ledger would take too much memory.
+/// The facts that an idle partition needs to tell when it has work. Keeping the whole ledger would take too much memory.
 pub(super) struct Summary {
-    /// `None` if another manifest is needed in any case.
+    /// The description in the committed manifest, or `None` if a new manifest is needed in any case.
     pub description: Option<Description>,
     pub oldest_deletion_ms: Option<i64>,
     pub has_straddler: bool,
@@ -79,9 +81,11 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Also discards the work for another manifest than the snapshot's. So it must not be called between a put and its entry here.
+    /// Takes a snapshot of the partition, and discards any pending work that is based on another manifest than the snapshot's.
+    /// It must therefore not be called between a put and the recording of that put in the draft.
     ///
-    /// A snapshot keeps the files of deleted segments open. So none is held in a queue, which a slow store can make hours long.
+    /// A snapshot keeps the files of deleted segments open. No snapshot is therefore held while waiting in a queue, which can
+    /// take hours with a slow store.
     pub fn snapshot(&mut self) -> Option<Snapshot> {
         let snapshot = self.led.snapshot()?;
         let tier = &snapshot.tier;
@@ -105,7 +109,8 @@ impl<'a> Draft<'a> {
         self.uploads.next_id(rand::u64())
     }
 
-    /// Reads the ledger from which the next one is made. The caller has a permit, and `snapshot` is the draft's last.
+    /// Reads the ledger on which the next one is based. The caller must hold a permit, and `snapshot` must be the draft's
+    /// latest.
     pub async fn ledger(&mut self, snapshot: &Snapshot) -> Result<Ledger, TierError> {
         let mut ledger = self.recovery.read(self.led, snapshot, &mut self.uploads).await?;
         self.base.amendments.apply(&mut ledger);
@@ -137,7 +142,7 @@ impl<'a> Draft<'a> {
         });
     }
 
-    /// The sources of the merges that are due.
+    /// Returns the source objects of each merge that is due.
     pub fn merges<'l>(&self, snapshot: &Snapshot, ledger: &'l Ledger) -> Vec<&'l [ObjectEntry]> {
         let context = &self.led.context;
         // Without deletions, a merge would only take more space.
@@ -149,7 +154,7 @@ impl<'a> Draft<'a> {
         limits.plan(&ledger.manifest, &snapshot.tier, |id| proofs.is_corrupt(id), clock::wall_ms())
     }
 
-    /// Puts an object with records, within the broker's rate. The caller has no permit.
+    /// Uploads an object with records, within the broker's rate limit. The caller must not hold a permit.
     pub async fn put(&mut self, object: BuiltObject) -> Result<(), TierError> {
         let led = self.led;
         let entry = object.entry;
@@ -169,7 +174,7 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    /// Begins the next draft, after the commit of `ledger`. `names` may be its garbage.
+    /// Starts the next draft after `ledger` was committed. `names` are the objects that may now be garbage.
     pub fn committed(&mut self, ledger: &Ledger, names: Vec<String>) {
         let former = std::mem::take(&mut self.base);
         self.uploads.committed();
@@ -182,7 +187,7 @@ impl<'a> Draft<'a> {
             kept: former.kept,
             ..Base::default()
         };
-        // A failure has kept the sweeper from it.
+        // A failure prevented the sweeper from deleting the previous garbage.
         self.needs_listing |= !former.garbage.is_empty();
 
         let snapshot = self.snapshot().filter(|snapshot| snapshot.tier.manifest == Some(ledger.manifest.id));

@@ -1,4 +1,4 @@
-//! What holds of a copier's uploads, listings and manifests. Only debug builds ask.
+//! Invariants of a copier's uploads, listings and manifests. Only debug builds check them.
 
 use norn_core::{
     metadata::Tier,
@@ -11,11 +11,14 @@ use super::draft::Draft;
 
 const CHECKED_BYTES_MAX: u64 = 64 << 10;
 
-/// Checks an object that was read from the log, and was to get about `bytes` of batches.
+/// Checks an object that was read from the log with a target size of `bytes`.
 pub(super) fn check_upload(object: &BuiltObject, last_stable: Offset, bytes: u64, chunk_bytes: u64) {
     let entry = &object.entry;
     let [.., last_read, footer] = object.parts.as_slice() else { return };
-    assert!(entry.bytes < bytes + last_read.len() as u64, "a full object gets no further batches: {entry:?}");
+    assert!(
+        entry.bytes < bytes + last_read.len() as u64,
+        "no batches may be added to a full object: {entry:?}"
+    );
     if entry.bytes > CHECKED_BYTES_MAX {
         return;
     }
@@ -25,22 +28,22 @@ pub(super) fn check_upload(object: &BuiltObject, last_stable: Offset, bytes: u64
     let headers: Vec<_> = batches.map(|(header, _)| header).collect();
     assert!(
         headers.iter().all(|header| header.base_offset < last_stable),
-        "only stable records are uploaded: {entry:?}"
+        "only records below the last stable offset may be uploaded: {entry:?}"
     );
     assert_eq!(
         entry.copied_ms == 0,
         headers.iter().all(|header| header.is_empty() || header.max_timestamp >= 0),
-        "an object expires by its timestamps, unless one is missing: {entry:?}"
+        "an object must record its upload time exactly if one of its batches has no timestamp: {entry:?}"
     );
 
     let Ok(Footer { chunks, .. }) = Footer::decode(footer, entry) else { return };
     for chunk in chunks.iter().filter(|chunk| u64::from(chunk.len) > chunk_bytes) {
         let is_one_batch = headers.iter().any(|header| header.total_len() == chunk.len as usize);
-        assert!(is_one_batch, "only a single batch exceeds the size of a chunk: {chunk:?}");
+        assert!(is_one_batch, "a chunk above the chunk size must consist of a single batch: {chunk:?}");
     }
     assert!(
         chunks.is_sorted_by(|one, next| u64::from(one.len) + u64::from(next.len) > chunk_bytes),
-        "no two chunks would fit into one: {chunks:?}"
+        "adjacent chunks must be too large to merge into one: {chunks:?}"
     );
 }
 
@@ -53,10 +56,10 @@ pub(super) fn check_listed(draft: &Draft<'_>, tier: &Tier, list_at: Option<Insta
     }
     assert!(
         !draft.needs_listing && draft.base.is_inspected,
-        "one listing resolves all doubts about a folder"
+        "a draft must be inspected and need no further listing after its folder was listed"
     );
     let latest = clock::now() + led.context.settings.sweep_interval;
-    assert!(list_at.is_some_and(|at| at <= latest), "a folder is listed once in each sweep interval");
+    assert!(list_at.is_some_and(|at| at <= latest), "a folder must be listed once per sweep interval");
 }
 
 /// The time of a leader's last commit of a manifest.
@@ -65,10 +68,13 @@ pub(super) struct LastCommit(Option<Instant>);
 
 /// Checks the draft that follows a commit.
 pub(super) fn check_committed(draft: &Draft<'_>, last: &mut LastCommit) {
-    assert!(draft.uploads.is_empty() && draft.base.amendments.is_empty(), "no work is committed twice");
+    assert!(
+        draft.uploads.is_empty() && draft.base.amendments.is_empty(),
+        "a draft must have no uploads or amendments left after its commit"
+    );
     let now = clock::now();
     if let Some(before) = last.0.replace(now) {
         let interval = draft.led.context.manifest_interval();
-        assert!(before + interval <= now, "each manifest serves its readers for an interval");
+        assert!(before + interval <= now, "manifests must be at least one manifest interval apart");
     }
 }

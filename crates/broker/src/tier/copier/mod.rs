@@ -1,10 +1,11 @@
-//! Changes the folder of a led partition: objects, then a manifest, then its commit, and later the deletion of what that has dropped.
+//! Modifies the folder of a partition that this broker leads: uploads objects, uploads a manifest, commits it, and later
+//! deletes the objects that the manifest dropped.
 //!
-//! The `uploader`, the `replacer` and the `sweeper` add their work to one `draft`, which the `publisher` commits. They run one after
-//! the other, so the ids of their puts rise. `clearing` takes their place once the topic is no longer tiered.
+//! The `uploader`, the `replacer` and the `sweeper` add their work to one `draft`, which the `publisher` commits. They run one
+//! after the other, so the ids of their objects increase. `clearing` takes their place once the topic is no longer tiered.
 //!
-//! The copier reads the partition's view like a Fetch, so no producer waits for it. It may be dropped at any point: the next leader
-//! continues at the committed manifest, and its first sweep finds what was left.
+//! The copier reads the partition's view like a Fetch, so no producer waits for it. It may be cancelled at any point: the next
+//! leader continues from the committed manifest, and its first sweep finds any leftover objects.
 //!
 //! # Design
 //!
@@ -69,16 +70,17 @@ struct Copier<'a> {
     publisher: Publisher,
     clearing: Clearing,
     reporter: Reporter,
-    /// When the garbage may go, and the next manifest may be written.
+    /// The earliest time at which the garbage may be deleted and the next manifest may be written.
     manifest_at: Instant,
     retry: Option<UpkeepRetry>,
 }
 
-/// The sweeper or the replacer has failed. Their pauses must not hold up uploads, whose successes must not hide the failure.
+/// The retry state after the sweeper or the replacer has failed. It is separate, so that their backoff does not delay uploads,
+/// and successful uploads do not hide the failure.
 struct UpkeepRetry {
     backoff: Backoff,
     at: Instant,
-    /// Stores fail single requests now and then.
+    /// Whether the failure has occurred more than once. Stores occasionally fail single requests.
     is_repeated: bool,
 }
 
@@ -118,7 +120,7 @@ pub(super) async fn run(led: &LedPartition) {
     }
 }
 
-/// Waits for the next look at a partition that has nothing to upload.
+/// Waits until the next check of a partition that has nothing to upload.
 async fn pause(led: &LedPartition) {
     if led.is_flushing() {
         task::idle(|| "the last records of a deleted topic".into(), clock::idle_for(POLL_INTERVAL)).await;
@@ -184,10 +186,10 @@ impl Copier<'_> {
     }
 
     async fn copy(&mut self, is_manifest_due: bool) -> Result<Uploaded, TierError> {
-        // Neither a failed put nor a failed deletion may keep earlier objects from their commit.
+        // Neither a failed put nor a failed deletion may prevent the commit of earlier objects.
         let uploaded = self.uploader.step(&mut self.draft, is_manifest_due).await;
         let is_flushing = self.draft.led.is_flushing();
-        // A flush needs no upkeep, except for the listing that precedes any manifest.
+        // A flush skips sweeps and merges, except for the listing that must precede any manifest.
         if is_manifest_due || (is_flushing && !self.draft.base.is_inspected) {
             let may_merge = !is_flushing && matches!(uploaded, Ok(Uploaded::Nothing | Uploaded::All));
             self.keep_up(may_merge).await;
@@ -218,7 +220,7 @@ impl Copier<'_> {
     }
 }
 
-/// Whether the store may have a manifest that the metadata must learn of.
+/// Returns whether the store may have a manifest that the metadata does not know yet.
 fn needs_look(led: &LedPartition, snapshot: &Snapshot, is_manifest_due: bool) -> bool {
     // The original of this cluster keeps replacing the manifest that readers need.
     let follows = snapshot.is_superseded() && (snapshot.tier.has_records() || led.context.is_guarded());

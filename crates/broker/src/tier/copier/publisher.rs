@@ -21,7 +21,8 @@ pub(super) struct Publisher {
     last_commit: invariants::LastCommit,
 }
 
-/// The defaults that follow from these dynamic settings. Resolving them costs more than the rest of a look at an idle partition.
+/// The cached defaults that result from these dynamic settings. Resolving them costs more than the rest of a check of an idle
+/// partition.
 struct Inherited {
     broker: ConfigMap,
     cluster: ConfigMap,
@@ -29,7 +30,7 @@ struct Inherited {
 }
 
 impl Publisher {
-    /// Commits the next manifest, if it would differ from the last. Returns whether it has.
+    /// Commits the next manifest if it would differ from the last one. Returns whether it committed one.
     pub async fn step(&mut self, draft: &mut Draft<'_>) -> Result<bool, TierError> {
         let led = draft.led;
         if self.due(draft).is_none() {
@@ -66,7 +67,7 @@ impl Publisher {
         norn_env::sometimes!("tier manifest put");
         if !commit(led, &tier, &next).await {
             draft.needs_listing = true;
-            // A new leader, a new setting or the commit of a restore is no failure.
+            // A rejection that is caused by a new leader, a new setting or the commit of a restore does not count as a failure.
             let is_overtaken = led.snapshot().is_none_or(|snapshot| {
                 snapshot.tier.generation != tier.generation || snapshot.tier.manifest != tier.manifest
             });
@@ -91,7 +92,7 @@ impl Publisher {
         self.last_commit = invariants::LastCommit::default();
     }
 
-    /// The partition and its description, if it needs a manifest and may have one.
+    /// Returns the partition's snapshot and description if it needs a new manifest and is allowed to write one.
     fn due(&mut self, draft: &mut Draft<'_>) -> Option<(Snapshot, Description)> {
         let snapshot = draft.owned_snapshot()?;
         let base = &draft.base;
@@ -134,7 +135,7 @@ async fn commit(led: &LedPartition, tier: &Tier, next: &Ledger) -> bool {
     }
     let written = Tier::of(&next.manifest);
     let change = if next.manifest.id.epoch > led.epoch {
-        // It outranks the manifest of a clone, and only this kind of commit raises the leader epoch above that.
+        // This manifest supersedes that of a clone, and only a `Found` commit raises the leader epoch above the clone's.
         TierChange::Found { newest: written, is_continued: true }
     } else {
         TierChange::Manifest { base: tier.manifest, written }

@@ -1,4 +1,4 @@
-//! Reads the committed manifest, and makes up for one that the store has lost.
+//! Reads the committed manifest, and rebuilds it if the store has lost it.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -22,7 +22,7 @@ use crate::tier::{
     store::{manifest_ids, put_ledger},
 };
 
-/// A rebuild reads all footers. One that fails is repeated after this multiple of its time, or of the manifest interval.
+/// A rebuild reads all footers. A failed rebuild is retried after this multiple of its duration, or of the manifest interval.
 const PAUSE_FACTOR: u32 = 10;
 
 #[derive(Default)]
@@ -31,7 +31,8 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    /// The tier's ledger. A tier without records may have none, and then gets the newest readable one, whose objects it drops.
+    /// Returns the tier's ledger. A tier without records may have no ledger. It then gets the newest readable one, with all
+    /// objects dropped.
     pub async fn read(
         &mut self,
         led: &LedPartition,
@@ -78,7 +79,7 @@ async fn read_base(led: &LedPartition, tier: &Tier) -> Result<Ledger, TierError>
     Ok(newest.unwrap_or_else(|| Ledger::empty(&led.prefix)))
 }
 
-/// Commits a manifest of the objects that are left, if they and the disks have all records of the tier.
+/// Commits a manifest of the remaining objects, if those objects and the local disks together have all records of the tier.
 async fn rebuild(led: &LedPartition, tier: &Tier, uploads: &mut Uploads) -> Result<(), TierError> {
     let context = &led.context;
     check_marker(context).await?;
@@ -87,7 +88,7 @@ async fn rebuild(led: &LedPartition, tier: &Tier, uploads: &mut Uploads) -> Resu
     ledger.manifest.id = uploads.next_id(rand::u64());
     ledger.describe(Publisher::default().describe(led, &snapshot));
 
-    // The mark causes a further manifest, which has the producers' states.
+    // Setting `is_trimmed` triggers another manifest, which includes the producer state.
     let newest = Tier { is_trimmed: true, ..Tier::of(&ledger.manifest) };
     let log = &snapshot.view.log;
     let has_same_end = newest.end < tier.end || newest.end_epoch == tier.end_epoch;
@@ -110,7 +111,7 @@ async fn rebuild(led: &LedPartition, tier: &Tier, uploads: &mut Uploads) -> Resu
 async fn assemble(led: &LedPartition, tier: &Tier) -> Result<Option<Ledger>, TierError> {
     let (older, found) = gather(led).await?;
     if Some(older.manifest.id) == tier.manifest {
-        // It has been put back meanwhile.
+        // The manifest has been restored in the meantime.
         return Ok(None);
     }
 

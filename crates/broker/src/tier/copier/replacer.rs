@@ -1,6 +1,7 @@
-//! Replaces objects by others with the same offsets: missing and corrupt ones, small ones, and one that straddles the tier's end.
+//! Replaces objects with new ones that cover the same offsets. This applies to missing, corrupt and small objects, and to an
+//! object that straddles the remote log end offset.
 //!
-//! The old objects may have the only copy, so each new one is read back before a manifest lists it.
+//! The old objects may hold the only copy of the records, so each new object is read back before a manifest lists it.
 
 use std::ops::Range;
 
@@ -26,9 +27,9 @@ use crate::tier::{
     TierContext,
 };
 
-/// How long a manifest waits for the replacements of other partitions.
+/// The longest time that a manifest is delayed while other partitions replace their objects.
 const QUEUE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The sources of a merge that are downloaded at once.
+/// The maximum number of a merge's source objects that are downloaded concurrently.
 const DOWNLOADS_AT_ONCE: usize = 8;
 
 #[derive(Default)]
@@ -37,7 +38,8 @@ pub(super) struct Replacer {
 }
 
 impl Replacer {
-    /// Begins no further replacement after half a manifest interval. Uploads then have a whole one.
+    /// Runs the due repairs and merges. No new replacement starts after half a manifest interval, and uploads then get a whole
+    /// interval.
     pub async fn step(&mut self, draft: &mut Draft<'_>, may_merge: bool) -> Result<(), TierError> {
         let led = draft.led;
         let context = &led.context;
@@ -85,7 +87,8 @@ impl Replacer {
         Ok(())
     }
 
-    /// Replaces a suspect that is indeed missing or corrupt, or the straddler.
+    /// Replaces a suspect object if it really is missing or corrupt, or replaces the object that straddles the remote log end
+    /// offset.
     async fn repair(
         &mut self,
         draft: &mut Draft<'_>,
@@ -112,7 +115,8 @@ impl Replacer {
                 return Ok(());
             }
             Some(bytes) if context.is_guarded() => {
-                // If the tier ends within one of its batches, the disks or the salvage provide the records.
+                // If the tier ends in the middle of one of the object's batches, the records come from the local disks or from
+                // the object's valid batches.
                 if let Ok(cut) = build(draft, vec![(*object, bytes)], offsets.clone()) {
                     let entry = put_proven(draft, manifest, cut).await?;
                     draft.base.amendments.replace(&[*object], vec![entry], tier);
@@ -120,7 +124,7 @@ impl Replacer {
                 }
             }
             None if !is_straddler && offsets.end <= local_start => {
-                // The object stays listed, so that the operator can put it back.
+                // The object stays in the manifest, so that the operator can restore it.
                 let lost = TierError::LostRecords { name, first: offsets.start, next: offsets.end };
                 error!(code = "tier-object-lost", log = %led.name, "{lost}");
                 context.metrics.tier.errors.inc();
@@ -147,14 +151,15 @@ impl Replacer {
             error!(
                 code = "tier-object-partly-lost",
                 log = %led.name,
-                "{name} is missing or corrupt, and the disks lack {lost} of its offsets: the others were uploaded again, and \
-                 `norn tier verify` names the lost ones"
+                "{name} is missing or corrupt, and the local disks lack {lost} of its offsets: the others \
+                 were uploaded again, and `norn tier verify` lists the lost ones"
             );
         }
         Ok(())
     }
 
-    /// Puts these offsets of an object, from the disks or else from its own valid batches. Also returns how many are lost.
+    /// Uploads these offsets of an object again, from the local disks or else from the object's valid batches. Also returns the
+    /// number of lost offsets.
     async fn copy_again(
         &mut self,
         draft: &mut Draft<'_>,
@@ -248,14 +253,14 @@ async fn merge(
             debug!(log = %led.name, objects = objects.len(), first = %entry.first, next = %entry.next, "objects merged");
         }
         Err(cause) => {
-            warn!(log = %led.name, "{} is not merged with the following objects: {cause}", manifest.name_of(first));
+            warn!(log = %led.name, "{} cannot be merged with the following objects: {cause}", manifest.name_of(first));
             led.proofs.lock().mark_lost(first.id);
         }
     }
     Ok(())
 }
 
-/// The result shares the memory of the sources, which is free again after its put.
+/// Builds the replacement object. It shares the memory of the source objects, which is freed after the upload.
 fn build(
     draft: &mut Draft<'_>,
     sources: Vec<(ObjectEntry, Bytes)>,
@@ -267,7 +272,7 @@ fn build(
     task::compute(bytes > LONG_BYTES, move || merge_objects(&sources, offsets, id, chunk_bytes))
 }
 
-/// The verified object; `None` if it is missing or corrupt.
+/// Downloads and verifies an object. Returns `None` if it is missing or corrupt.
 async fn download(
     context: &TierContext,
     manifest: &Manifest,

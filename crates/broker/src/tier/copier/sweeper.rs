@@ -1,4 +1,5 @@
-//! Deletes a partition's garbage and its due objects. Its listings also find forks, and objects that are missing or too short.
+//! Deletes a partition's garbage and the objects whose deletion delay has expired. Its listings also find forks, and objects
+//! that are missing or too short.
 //!
 //! It lists the folder at the start of the epoch, after a failed put, and daily.
 
@@ -30,9 +31,9 @@ const FORK_INTERVALS: u32 = 10;
 #[derive(Default)]
 pub(super) struct Sweeper {
     list_at: Option<Instant>,
-    /// The records below this offset were deleted without a wait, after a purge.
+    /// The records below this offset were purged, that is, deleted without the deletion delay.
     purged_below: Offset,
-    /// The first object that the last listing lacked, and of which the disks have nothing.
+    /// The first object that was missing from the last listing and whose records are not on the local disks.
     lost: Option<Lost>,
 }
 
@@ -87,7 +88,7 @@ impl Sweeper {
             || led.is_manifest_in_doubt.load(Relaxed)
     }
 
-    /// Deletes the objects whose wait is over. That needs no put, so it also frees a full store.
+    /// Deletes the objects whose deletion delay has expired. This needs no put, so it also works in a full store.
     async fn delete_due(
         &mut self,
         draft: &mut Draft<'_>,
@@ -101,7 +102,8 @@ impl Sweeper {
         let delay = led.delay(tier);
         let mut due = ledger.due_objects(&delay);
         if draft.base.is_blocked {
-            // A restore would miss these objects until the next manifest, so they go first only if that finds no space.
+            // A restore would find these objects missing until the next manifest. They are therefore deleted first only if the
+            // store has no space for that manifest.
             due.extend(ledger.trimmed_objects(delay.purged_below()));
         }
         let names: Vec<_> = due.iter().map(|object| ledger.manifest.name_of(object)).collect();
@@ -133,7 +135,7 @@ impl Sweeper {
         let manifests: Vec<_> =
             later.iter().filter(|name| name.kind == ObjectKind::Manifest).map(|name| name.id).collect();
         let foreign = manifests.iter().copied().filter(|id| id.epoch > led.epoch).max();
-        // It may be from a successor, of which this broker has not heard yet.
+        // The manifest may be from a newer leader that this broker has not heard of yet.
         if foreign.is_some() && !led.still_leads(&snapshot.tier).await? {
             return Ok(());
         }
@@ -207,7 +209,7 @@ impl Sweeper {
         }
     }
 
-    /// Fails until the operator has put the lost object back, or its records are deleted.
+    /// Fails until the operator has restored the lost object, or until its records are deleted.
     async fn report_lost(&mut self, draft: &mut Draft<'_>, tier: &Tier) -> Result<(), TierError> {
         let Some(Lost { name, object }) = &self.lost else { return Ok(()) };
         let led = draft.led;
@@ -238,12 +240,12 @@ async fn inspect(
     let tier = &snapshot.tier;
     let base = &mut draft.base;
     if let Some(rival) = while_mounted(context, context.store.newest_readable(&led.prefix, later)).await? {
-        // The records from before a switch were deleted on purpose.
+        // The records from before tiering was switched off were deleted on purpose.
         if !tier.is_switched_off() {
             let forked = forks::preserve(led, snapshot, ledger, &rival, &mut base.amendments).await?;
             base.amendments.preserve(forked, ledger);
         }
-        // Only now, since these entries show whether its writer has displaced records of this tier.
+        // This must come last, because these entries show whether the rival's writer has displaced records of this tier.
         base.amendments.preserve(ledger.forked_in(&rival), ledger);
         base.rival = Some(rival.manifest.id);
     }

@@ -1,4 +1,4 @@
-//! Uploads the stable records beyond the tier's end.
+//! Uploads the records between the remote log end offset and the last stable offset.
 
 use std::ops::Range;
 
@@ -14,7 +14,7 @@ use crate::tier::{
     source::Source,
 };
 
-/// How many of the waiting records a step has put.
+/// How much of the backlog a step has uploaded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Uploaded {
     Nothing,
@@ -38,7 +38,7 @@ impl Uploader {
         Uploader { source: Source::default(), timer: UploadTimer::new(copy_interval), measured: None }
     }
 
-    /// Puts the next object, if one is due. A short one is put only just before a manifest.
+    /// Uploads the next object, if one is due. An object below the target size is uploaded only just before a manifest.
     pub async fn step(
         &mut self,
         draft: &mut Draft<'_>,
@@ -79,7 +79,7 @@ impl Uploader {
             error!(
                 code = "tier-offsets-lost",
                 log = %led.name, first = %entry.first, next = %entry.next,
-                "no replica has these offsets: the remote storage lists them as lost"
+                "no replica has these offsets: they are recorded as lost in the remote storage"
             );
             context.metrics.tier.lost_offsets.inc_by(entry.next.0.abs_diff(entry.first.0));
         }
@@ -90,7 +90,7 @@ impl Uploader {
         Ok(Uploaded::All)
     }
 
-    /// The records that wait and the size of their next object, if that is due.
+    /// Returns the offsets that await upload and the size of the next object, if an upload is due.
     async fn due(&mut self, draft: &mut Draft<'_>, is_manifest_due: bool) -> Option<Measured> {
         let snapshot = draft.owned_snapshot()?;
         let view = &snapshot.view;
@@ -110,7 +110,8 @@ impl Uploader {
             }
         }
 
-        // In a recovered tier or an only replica the gap may be a loss. If its records have only expired, retention closes it.
+        // In a recovered tier or with a single replica, the gap may mean lost records. If the records have merely expired,
+        // retention closes the gap.
         if first < view.log.start
             && self.timer.waited(clock::now()) < 3 * draft.led.context.manifest_interval()
         {
@@ -121,12 +122,12 @@ impl Uploader {
         let is_urgent = is_due || draft.led.is_flushing();
         let waiting = self.measure(&snapshot, offsets.clone()).await;
         let full = draft.put_size.bytes();
-        // Corrupt records hide the size.
+        // The size cannot be measured if records are corrupt.
         let bytes = if waiting == 0 { full } else { waiting.min(full) };
         (is_urgent || waiting >= full).then_some(Measured { offsets, bytes })
     }
 
-    /// The bytes of these offsets. It reads nothing while the partition is idle.
+    /// Returns the size of the records at these offsets. It reads nothing while the partition is idle.
     async fn measure(&mut self, snapshot: &Snapshot, offsets: Range<Offset>) -> u64 {
         if let Some(measured) = self.measured.as_ref().filter(|measured| measured.offsets == offsets) {
             return measured.bytes;
@@ -144,7 +145,7 @@ fn waiting_offsets(draft: &Draft<'_>, snapshot: &Snapshot) -> Range<Offset> {
     draft.uploads.next_offset(&snapshot.tier, snapshot.view.log.start)..snapshot.view.last_stable
 }
 
-/// `None` if the batch cannot be read, which its upload then reports.
+/// Returns the timestamp of the batch at `offset`, or `None` if the batch cannot be read. The upload then reports the error.
 async fn timestamp_at(snapshot: &Snapshot, offset: Offset) -> Option<i64> {
     let batch = local_batch(&snapshot.view.log, offset).await.ok()??;
     Some(BatchHeader::parse(&batch).ok()?.records_max_timestamp())

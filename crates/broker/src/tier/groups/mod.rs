@@ -1,5 +1,6 @@
-//! The offsets of groups in tiered topics. The `writer` keeps what the `reader` gets from this broker's coordinators in the store,
-//! and a restore gives it back through the `setter`. [`norn_core::tier::groups`] has the rules.
+//! Saves and restores the offsets of groups in tiered topics. The `reader` gets them from this broker's coordinators, the
+//! `writer` uploads them to the store, and a restore applies them through the `setter`. [`norn_core::tier::groups`] has the
+//! rules.
 
 mod reader;
 mod setter;
@@ -17,7 +18,7 @@ use crate::{coordinator::Coordinators, rpc::RestoreOffsetsRequest};
 /// Creates an internal topic by a deadline, unless it exists.
 type CreateTopic = Box<dyn Fn(Instant) -> BoxFuture<'static, Result<(), ErrorCode>> + Send + Sync>;
 
-/// What tiered storage needs of the group coordinators.
+/// The interface between tiered storage and the group coordinators.
 pub(crate) struct TierGroups {
     pub context: Arc<TierContext>,
     pub coordinators: Arc<Coordinators>,

@@ -1,4 +1,4 @@
-//! Reads what a snapshot has: the offsets of one coordinator, and the high watermarks of all tiered topics.
+//! Reads the contents of an offset snapshot: the offsets of one coordinator, and the high watermarks of all tiered topics.
 
 use std::sync::Arc;
 
@@ -17,14 +17,14 @@ use crate::{
     tier::TierContext,
 };
 
-/// How long a coordinator or the leaders may take for one answer.
+/// The timeout of one request to a coordinator or to the leaders.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The offsets that a coordinator reads at once, in about a millisecond.
+/// The number of offsets that a coordinator reads per step, which takes about a millisecond.
 pub(super) const OFFSETS_AT_ONCE: usize = 1000;
 const OFFSET_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX / 2;
 const SHARE_OFFSETS_MAX: usize = 100_000;
 
-/// The offsets of one coordinator. The snapshot has no time and no ends yet.
+/// The offsets of one coordinator. The snapshot's time and end offsets are not filled in yet.
 #[derive(Default)]
 pub(super) struct Reading {
     pub snapshot: OffsetSnapshot,
@@ -32,7 +32,7 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// Whether offsets were left out for their size.
+    /// Returns whether offsets were omitted because of the size limit.
     pub fn is_full(&self) -> bool {
         self.bytes > OFFSET_BYTES_MAX
     }
@@ -93,20 +93,20 @@ fn is_tiered(image: &Image, topic: TopicId) -> bool {
     image.topic(topic).is_some_and(|topic| topic.is_tiered())
 }
 
-/// The tiered ends of all tiered topics.
+/// Returns the remote log end offsets of all tiered topics.
 pub(super) fn tiered_ends(image: &Image) -> Ends {
     let tiered = image.topics().filter(|topic| topic.is_tiered());
     tiered.map(|topic| (topic.id, topic.tiers().map(|(_, tier)| tier.end).collect())).collect()
 }
 
-/// The high watermarks of the topics among `tiers` that are still tiered, and whether all leaders have answered. The tiered end
-/// stands in for a missing one.
+/// Returns the high watermarks of the topics among `tiers` that are still tiered, and whether all leaders have answered. The
+/// remote log end offset replaces a missing high watermark.
 pub(super) async fn high_watermarks(context: &TierContext, image: &Image, tiers: &Ends) -> (Ends, bool) {
     let mut ends = tiered_ends(image);
     ends.retain(|topic, _| tiers.contains_key(topic));
     let mut led = vec![];
     for (id, offsets) in &mut ends {
-        let topic: &Topic = image.topic(*id).expect("the ends are from this image");
+        let topic: &Topic = image.topic(*id).expect("the end offsets were taken from this image");
         let (config, _) = context.settings_of(image, topic);
         if config.copies {
             let partitions = topic.partitions().filter(|(_, partition)| partition.leader.is_some());

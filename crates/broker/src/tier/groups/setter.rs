@@ -1,4 +1,4 @@
-//! Both ends of the call that gives a group its offsets in a restored topic.
+//! The client and server sides of the call that sets a group's offsets in a restored topic.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -29,11 +29,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The error of each offset that the group lacked or has otherwise; `None` for one that is set.
+/// The outcome for each offset that the group lacked or had with another value: an error, or `None` if the offset was set.
 type Outcomes = Vec<Option<ErrorCode>>;
 
 impl TierGroups {
-    /// Asks the group's coordinator, and repeats that while it starts or moves.
+    /// Sends the request to the group's coordinator, and retries while the coordinator is loading or moving.
     pub(in crate::tier) async fn set_offsets(
         &self,
         request: &RestoreOffsetsRequest,
@@ -102,7 +102,7 @@ impl Handler<RestoreOffsetsRequest> for TierGroups {
 
 fn respond(outcomes: Outcomes) -> RestoreOffsetsResponse {
     let set = outcomes.iter().filter(|error| error.is_none()).count() as u32;
-    // An offset of this cluster is no failure, so it must not hide one.
+    // An offset that was committed in this cluster is not a failure, so its code must not hide a real error.
     let error = outcomes.into_iter().flatten().min_by_key(|error| *error == CopyRequest::COMMITTED_HERE);
     RestoreOffsetsResponse { set, code: error.map_or(0, |error| error.code().into()) }
 }

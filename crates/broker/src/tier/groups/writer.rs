@@ -1,5 +1,5 @@
-//! The task that keeps the offsets of this broker's coordinators in the store. It has no queue, and may be dropped at any point:
-//! the next leader of a coordinator's partition lists its folder.
+//! The task that saves the offsets of this broker's coordinators in the store. It has no queue, and may be cancelled at any
+//! point, because the next leader of a coordinator's partition lists its folder.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,9 +41,9 @@ use crate::{
     },
 };
 
-/// The time between two rounds, in intervals of manifests.
+/// The time between two rounds, as a number of manifest intervals.
 const ROUND_INTERVALS: u32 = 2;
-/// The rounds for which a snapshot waits for a leader's high watermark.
+/// The maximum number of rounds that a snapshot waits for a leader's high watermark.
 const POSTPONED_MAX: u32 = 3;
 /// The longest pause between attempts to clean a store that no topic uses, and that may be gone.
 const UNUSED_PAUSE_MAX: Duration = Duration::from_secs(3600);
@@ -55,7 +55,7 @@ struct Shelf {
     owner_epoch: OwnerEpoch,
     began: Instant,
     history: History,
-    /// The temporary files of killed puts.
+    /// The temporary files that interrupted puts have left behind.
     unfinished: Vec<String>,
     list_at: Instant,
     /// Whether a put that has failed, or one of a former leader, may still arrive.
@@ -66,7 +66,7 @@ struct Writer<'a> {
     groups: &'a TierGroups,
     shelves: BTreeMap<PartitionIndex, Shelf>,
     postponed: u32,
-    /// The topics that used the store when `unknown` was begun.
+    /// The topics that used the store when the `unknown` cache was last reset.
     known: BTreeSet<TopicId>,
     /// Whether a restore may need the offsets in each topic that the metadata does not have.
     unknown: BTreeMap<TopicId, bool>,
@@ -104,7 +104,7 @@ pub(super) async fn run(groups: &TierGroups) {
             Ok(()) => reporter.succeeded(),
             Err(error) if is_used => reporter.failed(error).await,
             Err(error) => {
-                debug!("the offsets of groups may stay in the unused remote storage: {error}");
+                debug!("the offsets of groups may be left behind in the unused remote storage: {error}");
                 reporter.succeeded();
                 clean_at = clock::now() + unused.next_pause();
             }
@@ -128,12 +128,12 @@ impl Writer<'_> {
                 self.unknown.clear();
             }
         }
-        // A full store takes no snapshot, and must still lose the old ones.
+        // A full store accepts no new snapshot, but the old ones must still be deleted.
         let put = self.put_changed(&image).await;
         self.prune().await.and(put)
     }
 
-    /// Keeps a shelf for each coordinator that this broker leads.
+    /// Keeps one `Shelf` of snapshots for each coordinator that this broker leads.
     fn follow(&mut self, image: &Image, store: Uuid) {
         let context = &self.groups.context;
         let owner_epoch = image.tier_owner().epoch;
@@ -170,7 +170,7 @@ impl Writer<'_> {
         let mut outcome = Ok(());
         let mut changed = vec![];
         for (index, shelf) in &mut self.shelves {
-            // A coordinator that loads or ends has its turn in a later round, or on another broker.
+            // A coordinator that is loading or stopping is handled in a later round, or by another broker.
             let Ok(coordinator) = self.groups.coordinators.at(*index) else { continue };
             let Ok(reading) = reader::offsets(context, coordinator, image).await else { continue };
             if reading.is_full() {
@@ -222,7 +222,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// The topics of the snapshots whose records a restore can still get.
+    /// Returns the topics in the snapshots whose records can still be restored.
     async fn restorable(&mut self, image: &Image) -> Result<BTreeSet<TopicId>, TierError> {
         let mut known: BTreeSet<_> = image.deleted_tiers().collect();
         known.extend(image.topics().filter(|topic| topic.uses_store()).map(|topic| topic.id));
@@ -263,7 +263,7 @@ async fn is_in_store(context: &TierContext, topic_id: TopicId) -> Result<bool, T
 }
 
 impl Shelf {
-    /// Makes the history agree with the store.
+    /// Lists the store, and updates the history of snapshots to match.
     async fn list(&mut self, context: &TierContext) -> Result<(), TierError> {
         let store = &context.store;
         let folder = &self.folder;
@@ -302,7 +302,7 @@ impl Shelf {
         debug_assert_eq!(
             OffsetSnapshot::decode(&bytes).as_ref(),
             Ok(snapshot),
-            "a snapshot decodes as it was"
+            "a snapshot must decode to the value that was encoded"
         );
         let name = self.history.next_name(self.owner_epoch.number, rand::u64());
         context.confirm_owner().await?;

@@ -40,30 +40,30 @@ use crate::tier::{
     TierContext,
 };
 
-/// The lease must be renewed also while there is no controller, so a check waits only this long for one.
+/// The lease must be renewed even while there is no controller, so a check waits at most this long for one.
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(1);
-/// A broker without a lease has more time, and needs the controller to get one.
+/// The longer controller timeout for a broker without a lease, which needs the controller to get one.
 const JOINING_TIMEOUT: Duration = Duration::from_secs(5);
-/// A wait for the ownership that lasts this long is reported.
+/// A wait for ownership is reported once it has lasted this long.
 pub(super) const REPORTED_AFTER: Duration = Duration::from_secs(2);
-/// A wait for silence needs an operator after this number of checks, which is three times the usual one.
+/// The number of checks after which a wait for other leases to go silent needs an operator. It is three times the usual number.
 const WAITING_CHECKS_MAX: u32 = 36;
 const EPOCH_BYTES_MAX: u64 = 1024;
-/// An epoch's object has no checksum. It counts as foreign once this number of reads has brought the same other bytes.
+/// An epoch's object has no checksum. It counts as another cluster's once this many reads return the same unexpected bytes.
 const READS_OF_FOREIGN: usize = 3;
-/// Becoming the owner takes fewer checks in a row. A store that forgets what it has confirmed gets no more.
+/// The limit on consecutive checks without a pause, for a store that loses confirmed writes. Becoming the owner takes fewer.
 const CHECKS_AT_ONCE_MAX: u32 = 6;
 
 /// When the next check is due.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
     AtOnce,
-    /// After [`REPORTED_AFTER`] at the latest.
+    /// The next check is due after [`REPORTED_AFTER`] at the latest.
     Soon,
     Later,
 }
 
-/// What a broker keeps while it renews a lease.
+/// The state of a broker while it renews a lease.
 struct Tenure {
     epoch: OwnerEpoch,
     /// The folder's [`OwnerListing::reopenings`] before the taken topics were read.
@@ -88,7 +88,7 @@ pub(super) struct Keeper {
     named: Option<OwnerEpoch>,
     /// Whether the store has conditional puts, once that is known.
     is_fenced: Option<bool>,
-    /// The checks in a row in which a cluster that has not resigned has waited for silence.
+    /// The number of consecutive checks in which the cluster has waited for other leases to go silent, without resigning.
     waiting_checks: u32,
     checks_at_once: u32,
 }
@@ -124,7 +124,7 @@ impl Keeper {
         self.reach = Reach::default();
         self.candidate.end_wait();
         if self.tenure.take().is_some() {
-            // The next lease must outrank the released one.
+            // The next lease must have a higher renewal number than the released one.
             self.lease.renewal += 2;
         }
     }
@@ -133,7 +133,7 @@ impl Keeper {
         if cfg!(debug_assertions) {
             invariants::check_keeper(self);
         }
-        // A full store takes no lease, and its owner must still be able to delete.
+        // A full store accepts no lease, but its owner must still be able to delete objects.
         let renewed = self.renew().await;
         let is_full = renewed.as_ref().is_err_and(|error| self.may_be_full(error));
         // If this check fails before it reaches the controller, the broker may be fenced without knowing.
@@ -178,7 +178,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Commits a higher claim if this broker has changed the store, or if the next generation is due.
+    /// Commits a higher claim (fencing token) if this broker has modified the store, or if the next generation is due.
     async fn raise_claim(&self) {
         let standing = &self.context.standing;
         let controller = &self.context.controller;
@@ -200,7 +200,7 @@ impl Keeper {
         }
     }
 
-    /// `is_full` tells whether the store may have had no space for the last lease.
+    /// Decides on the next step and executes it. `is_full` tells whether the store may have had no space for the last lease.
     async fn decide(
         &mut self,
         listing: &OwnerListing,
@@ -220,12 +220,12 @@ impl Keeper {
             self.candidate.is_confirmed = true;
         }
 
-        // In an old image, the cluster's own epochs, claims and brokers can seem foreign. It only suffices to go on as the owner.
+        // A stale image can make the cluster's own epochs, claims and brokers seem foreign. It only lets an owner continue.
         if self.tenure.is_none() && current.is_err() {
             if self.candidate.has_announced() {
                 self.candidate.announce(&context, listing, &facts, LeaseState::Isolated).await;
             }
-            // The wait for the controller spaces these checks.
+            // The wait for the controller already adds a pause between these checks.
             self.checks_at_once = 0;
             return Ok(Next::AtOnce);
         }
@@ -252,7 +252,7 @@ impl Keeper {
         match step {
             OwnerStep::Own => self.own(listing, &facts, listed_at, is_full).await,
             OwnerStep::Create => self.begin_epoch(facts.epoch, listed_at).await,
-            // Deletions go on while the former owner gets its time to notice the new epoch.
+            // Deletions continue while the former owner is given time to notice the new epoch.
             OwnerStep::Wait if is_waiting && facts.is_named && is_provisional => {
                 self.confirm_provisionally(facts.epoch, listed_at);
                 Ok(Next::Later)
@@ -272,7 +272,7 @@ impl Keeper {
         self.found_store();
         let has_seen_renewal = self.watch.has_seen_renewal();
         let only_reads = facts.store.is_superseded || doubt == Some(Doubt::Moved);
-        // A drill beside its running original changes nothing in the store.
+        // A recovery drill must not modify the store while its original cluster is running.
         if self.watch.is_quiet(listing) || !(only_reads || has_seen_renewal) {
             let state = if only_reads { LeaseState::Isolated } else { self.lease.state };
             self.candidate.announce(&self.context, listing, facts, state).await;
@@ -334,7 +334,7 @@ impl Keeper {
         Ok(false)
     }
 
-    /// Executes a step of a broker that does not act for the owner at present.
+    /// Executes a step on a broker that is not currently acting for the owner.
     async fn execute(&mut self, step: OwnerStep, facts: &OwnerFacts) -> Result<Next, TierError> {
         self.step_down();
         let context = &*self.context;
@@ -351,7 +351,7 @@ impl Keeper {
             OwnerStep::Mark => {
                 self.check_mounted().await?;
                 put_marker_back(context, self.id, self.check_mounted()).await?;
-                info!("put the missing marker back into the remote storage {location}");
+                info!("recreated the missing marker in the remote storage {location}");
             }
             OwnerStep::Resign => context.request(TierRequest::Resign(facts.epoch)).await?,
             OwnerStep::Acquire { number, above } => {
@@ -481,7 +481,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Notes that this is the cluster's store, and that the metadata says whether it is older than the store.
+    /// Records that this is the cluster's store, and that the metadata now shows whether it is older than the store.
     fn found_store(&self) {
         self.context.verified.send_replace(Some(self.id));
         self.context.accept_records();
@@ -494,7 +494,7 @@ impl Keeper {
     }
 }
 
-/// The number of a process in its leases.
+/// Returns the number that identifies a process in its leases.
 pub(in crate::tier) fn holder(incarnation: Uuid) -> u64 {
     incarnation.as_u64_pair().1
 }

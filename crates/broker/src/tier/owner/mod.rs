@@ -1,7 +1,7 @@
 //! A broker's part in its cluster's ownership of the store. [`norn_core::tier::OwnerWatch`] decides.
 //!
-//! The `keeper` checks the store and renews the lease. It publishes its `standing`, which the other tasks consult before they change
-//! anything. During the `startup`, tiered partitions reject records.
+//! The `keeper` checks the store and renews the lease. It publishes its status (`standing`), which the other tasks consult
+//! before they change anything. During the `startup`, tiered partitions reject records.
 
 mod keeper;
 mod standing;
@@ -56,7 +56,7 @@ async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
         } else {
             Box::pin(checker.check()).await.map(|()| Next::Later)
         };
-        // Below level 7, the number of checks measures the original's silence, so none may come early.
+        // Below level 7, the original's inactivity is measured by counting checks, so no check may run early.
         if let (false, Err(error @ TierError::Superseded(_))) = (is_guarded, &outcome) {
             reporter.report(error);
             let pause = clock::idle_until(began + interval);
@@ -70,7 +70,7 @@ async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
                 reporter.succeeded();
                 interval = interval.min(REPORTED_AFTER);
             }
-            // These are states of the store, which an earlier check would not change.
+            // These errors describe the state of the store, so an earlier retry would not help.
             Err(
                 error @ (TierError::Superseded(_)
                 | TierError::Closed(_)

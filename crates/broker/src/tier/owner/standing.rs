@@ -1,4 +1,4 @@
-//! What a broker knows of its right to change the store, and how other tasks ask for it.
+//! Tracks whether this broker may modify the store, and lets other tasks query that status.
 
 use std::{
     collections::BTreeSet,
@@ -34,27 +34,28 @@ use crate::{
     },
 };
 
-/// How long a shutdown waits for the release of the lease. Without it, the next start waits for silence.
+/// How long a shutdown waits for the lease to be released. If it is not released, the next startup waits until the lease has
+/// gone silent.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a command keeps the ownership of a store that no topic uses. No command lasts longer.
 const WANTED_FOR: Duration = Duration::from_secs(900);
-/// The committed manifests by which a reclaim tries to recognise a directory.
+/// The maximum number of committed manifests that a reclaim looks for to recognise a directory as the cluster's store.
 const MANIFESTS_TRIED: usize = 100;
 
-/// The keeper's last finding that this broker acts for the owner.
+/// The keeper's latest confirmation that this broker acts for the owner.
 #[derive(Clone, Copy)]
 pub(super) struct Confirmation {
     pub epoch: OwnerEpoch,
-    /// When its listing began.
+    /// The start time of the listing on which the confirmation is based.
     pub at: Instant,
     pub may_delete: bool,
     /// Whether the store has not accepted this cluster's epoch or lease. The broker then only deletes.
     pub is_provisional: bool,
 }
 
-/// The state that the keeper shares with the other tasks. No field is locked across an await.
+/// The ownership status that the keeper shares with the other tasks. No lock is held across an await.
 pub(in crate::tier) struct Standing {
-    /// The store and the owner epoch in the metadata with which this process has started.
+    /// The store and the owner epoch that were in the metadata when this process started.
     at_start: Option<(Uuid, OwnerEpoch)>,
     is_vouched: AtomicBool,
     /// Whether this process has accepted records before its cluster resigned.
@@ -67,7 +68,7 @@ pub(in crate::tier) struct Standing {
     pub(super) taken: Mutex<BTreeSet<TopicId>>,
     /// The last lease that this process has tried to put, with its folder.
     pub(super) lease: Mutex<Option<(String, Lease)>>,
-    /// Whether this broker has changed the store since it has raised the claim.
+    /// Whether this broker has modified the store since it last raised the claim (fencing token).
     pub(super) has_changed_store: AtomicBool,
     /// Whether the keeper's last check had no reason to raise the claim.
     pub(super) is_idle: AtomicBool,
@@ -75,7 +76,8 @@ pub(in crate::tier) struct Standing {
 }
 
 impl Standing {
-    /// `image` must have this process's registration, and so all that was committed before the start.
+    /// Creates the status. `image` must include this process's registration, and thus everything that was committed before
+    /// startup.
     pub fn new(image: &Image) -> Standing {
         Standing {
             at_start: epoch_of(image),
@@ -98,12 +100,14 @@ impl Standing {
         self.is_vouched.load(SeqCst) || epoch_of(image) != self.at_start
     }
 
-    /// Notes that a peer is a member, or that the cluster has the store by the rules of feature level 6.
+    /// Records that a peer is a member of the owner epoch, or that the cluster owns the store under the rules of feature
+    /// level 6.
     pub fn set_vouched(&self, is_vouched: bool) {
         self.is_vouched.store(is_vouched, SeqCst);
     }
 
-    /// Whether this process has run in a cluster that had not resigned. One from an outdated backup resigns before that.
+    /// Returns whether this process has run in a cluster that had not resigned. A cluster from an outdated backup resigns
+    /// before that happens.
     pub fn has_served(&self) -> bool {
         self.has_served.load(SeqCst)
     }
@@ -130,7 +134,7 @@ impl TierContext {
         self.controller.image().has_level(FeatureLevel::GUARDED_STORE)
     }
 
-    /// Whether this broker acts for the store's owner. That stays so while the store is down.
+    /// Returns whether this broker acts for the store's owner. The result does not change while the store is down.
     pub(in crate::tier) fn may_change(&self) -> bool {
         let image = self.controller.image();
         if !self.is_verified() || image.tier_store().is_none_or(|store| store.is_superseded) {
@@ -140,7 +144,7 @@ impl TierContext {
         !image.has_level(FeatureLevel::GUARDED_STORE) || confirmed == Some(image.tier_owner().epoch)
     }
 
-    /// Whether it may also delete objects, which needs conditional puts or the operator's permission.
+    /// Returns whether this broker may also delete objects, which needs conditional puts or the operator's permission.
     pub(in crate::tier) fn may_delete(&self) -> bool {
         let is_permitted =
             self.standing.confirmation.borrow().is_some_and(|confirmation| confirmation.may_delete);
@@ -155,7 +159,7 @@ impl TierContext {
         Ok(())
     }
 
-    /// Ends the wait in which tiered partitions reject records after a start.
+    /// Ends the period after startup in which tiered partitions reject records.
     pub(super) fn accept_records(&self) {
         if self.controller.image().tier_store().is_some_and(|store| !store.is_superseded) {
             self.standing.has_served.store(true, SeqCst);
@@ -168,7 +172,8 @@ impl TierContext {
         self.standing.taken.lock().contains(&topic)
     }
 
-    /// Waits for a recent listing in which the store names this cluster. A broker that was paused may have been replaced since.
+    /// Waits for a recent listing that shows this cluster as the owner. If the broker was paused, another cluster may have
+    /// become the owner since.
     pub(in crate::tier) async fn confirm_owner(&self) -> Result<(), TierError> {
         if !self.is_guarded() {
             return Ok(());
@@ -186,7 +191,7 @@ impl TierContext {
         }
     }
 
-    /// Waits until this broker acts for the owner, also of a store that no topic uses yet.
+    /// Waits until this broker acts for the owner, even if no topic uses the store yet.
     pub(in crate::tier) async fn await_owner(&self, deadline: Instant) -> Result<(), TierError> {
         if self.controller.image().tier_store().is_some_and(|store| store.is_superseded) {
             return Err(TierError::Superseded(self.store.objects.location().to_owned()));
@@ -211,11 +216,11 @@ impl TierContext {
 
     fn not_owner(&self) -> TierError {
         let waiting =
-            "after a crash of all brokers, that takes twelve times remote.log.manager.task.interval.ms";
+            "after a crash of all brokers, this takes twelve times remote.log.manager.task.interval.ms";
         TierError::NotOwner(self.board.tier.cause(TierWork::Check).unwrap_or_else(|| waiting.to_owned()))
     }
 
-    /// Has the claim raised, so that metadata from before this change is known to be old.
+    /// Requests a higher claim (fencing token), so that metadata from before this change can be recognised as stale.
     pub(in crate::tier) fn note_change(&self) {
         self.standing.has_changed_store.store(true, SeqCst);
         // Further changes wait for the next regular check.
@@ -224,7 +229,8 @@ impl TierContext {
         }
     }
 
-    /// Confirms that this cluster is no drill, and opens its folder again. It still becomes the owner only after all other leases have fallen silent.
+    /// Confirms that this cluster is not a recovery drill, and reopens its folder. The cluster still becomes the owner only
+    /// after all other leases have gone silent.
     pub(in crate::tier) async fn reclaim(&self) -> Result<(), TierError> {
         let Some(store) = self.controller.image().tier_store() else { return Ok(()) };
         let objects = &self.store.objects;
@@ -238,7 +244,7 @@ impl TierContext {
 
         let names = self.store.list(&folder).await?;
         let closed = closed_name(&folder);
-        // Below level 7, the cluster would not spare the topics that were taken over.
+        // Below level 7, the cluster would also modify the topics that were taken over.
         if !self.is_guarded() && names.contains(&closed) {
             return Err(TierError::Closed(location));
         }
@@ -246,7 +252,7 @@ impl TierContext {
         if !has_marker {
             self.check_directory(store.id).await?;
         }
-        // Only a lease could show that this metadata is no old backup, so the leaders must look for newer manifests.
+        // Only a lease could prove that this metadata is not from an old backup, so the leaders must look for newer manifests.
         let has_expired = !names.iter().any(|name| *name == marker || Claim::of_name(name).is_some());
         if self.is_guarded() && has_expired {
             let epoch = self.controller.image().tier_owner().epoch;
@@ -292,7 +298,7 @@ impl TierContext {
         Err(TierError::EmptyStore { location, marker: marker_name(&folder), id })
     }
 
-    /// Tells the next start that this process no longer changes the store.
+    /// Releases the lease, which tells the next startup that this process no longer modifies the store.
     pub(crate) async fn release_lease(&self) {
         let former = self.standing.confirmation.send_replace(None);
         let was_owner = former.is_some_and(|confirmation| !confirmation.is_provisional);
@@ -308,11 +314,14 @@ impl TierContext {
         let name = lease.name(&folder);
         let put = put_while_mounted(self, &name, vec![self.lease_text()]);
         if !matches!(clock::timeout_at(clock::now() + RELEASE_TIMEOUT, put).await, Ok(Ok(()))) {
-            info!("the lease on the remote storage is not released, so uploads will wait after the next start of all brokers");
+            info!(
+                "the lease on the remote storage could not be released, so uploads will be delayed after \
+                 the next restart of all brokers"
+            );
         }
     }
 
-    /// The content of a lease, which only people read.
+    /// Returns the content of a lease object. It is meant for people, and never parsed.
     pub(super) fn lease_text(&self) -> Bytes {
         Bytes::from(format!("broker {}\n", self.controller.node()))
     }

@@ -1,7 +1,7 @@
-//! Ends the wait of tiered partitions after a start, if the store does not end it first.
+//! Ends the period after startup in which tiered partitions reject records, unless a check of the store ends it first.
 //!
-//! A restart cannot be told from a restored snapshot, whose next offsets the store may already have. A peer that has kept running
-//! knows the difference, so a rolling restart never waits for the store.
+//! A restart looks the same as a startup from a disk snapshot, after which the store may already have records at the next
+//! offsets. A peer that has kept running knows the difference, so a rolling restart never waits for the store.
 
 use futures::{future::join, stream::FuturesUnordered, StreamExt};
 use norn_env::{
@@ -39,7 +39,8 @@ pub(super) async fn run(context: &TierContext) {
 
 async fn learn_from_peers(context: &TierContext) {
     let mut backoff = Backoff::new(PAUSE_MIN, ASK_TIMEOUT);
-    // Also for an unused store. At its next use, this broker would otherwise begin an epoch, and wait for its own peers' silence.
+    // This also runs for an unused store. Otherwise this broker would start a new owner epoch at the store's next use, and wait
+    // for its own peers' leases to go silent.
     let mut is_first = true;
     while !has_learned(context) {
         if std::mem::take(&mut is_first) || context.standing.is_needed() {
@@ -93,7 +94,10 @@ async fn limit_wait(context: &TierContext) {
         let waited = clock::now() - began;
         let limit = context.effective_config.remote_startup_wait(&context.controller.image());
         if limit.is_some_and(|limit| waited >= limit) {
-            warn!("tiered partitions accept records without the remote storage, since remote.log.startup.wait.ms has passed");
+            warn!(
+                "tiered partitions accept records without the remote storage, because \
+                 remote.log.startup.wait.ms has elapsed"
+            );
             context.accept_records();
             break;
         }

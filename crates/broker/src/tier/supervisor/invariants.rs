@@ -1,4 +1,5 @@
-//! The tasks follow the changes between images, and must agree with the whole image. Only debug builds ask.
+//! Checks that the tasks, which are updated from the changes between images, agree with the whole image. Only debug builds run
+//! these checks.
 
 use super::Supervisor;
 
@@ -11,13 +12,17 @@ pub(super) fn check_tasks(supervisor: &Supervisor) {
     for (&(id, index), running) in leaders.iter().take(CHECKED_TASKS_MAX) {
         let partition = image.topic(id).and_then(|topic| topic.partition(index));
         let leadership = partition.map(|partition| (partition.leader, partition.leader_epoch));
-        assert_eq!(leadership, Some((Some(node), running.epoch)), "a tier's task ends with its epoch");
+        assert_eq!(
+            leadership,
+            Some((Some(node), running.epoch)),
+            "a partition's tiering task must end with its leader epoch"
+        );
         assert!(topics.contains(&id), "a tier's task ends when its topic leaves the store");
     }
     for id in topics.iter().take(CHECKED_TOPICS_MAX) {
         assert!(
             image.topic(*id).is_some_and(|topic| topic.uses_store()),
-            "a topic that has left the store is forgotten: {id}"
+            "a topic that no longer uses the store must not be tracked: {id}"
         );
     }
     for topic in image.topics().take(CHECKED_TOPICS_MAX).filter(|topic| topic.uses_store()) {
@@ -38,13 +43,16 @@ pub(super) fn check_tasks(supervisor: &Supervisor) {
     assert_eq!(
         owner.as_ref().map(|(id, _)| *id),
         store.map(|store| store.id),
-        "the present store is checked"
+        "the ownership checks must run for the current store"
     );
     if store.is_some_and(|store| !store.is_superseded) {
         let is_empty = topics.is_empty() && image.deleted_tiers().next().is_none();
-        assert_eq!(purger.is_none(), is_empty, "exactly a store in use is purged");
+        assert_eq!(purger.is_none(), is_empty, "the purge task must run if and only if the store is in use");
     } else {
-        assert!(purger.is_some() && supervisor.was_superseded, "deletions will resume after a take-over");
+        assert!(
+            purger.is_some() && supervisor.was_superseded,
+            "the purge task must run, and deletions must resume after a take-over"
+        );
     }
-    assert!(purger.is_none() || resumer.is_none(), "one task at a time purges the store");
+    assert!(purger.is_none() || resumer.is_none(), "at most one task may purge the store at a time");
 }

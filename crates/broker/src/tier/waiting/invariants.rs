@@ -1,4 +1,4 @@
-//! The history has the topics whose deletions wait, and no others. Only debug builds ask.
+//! Checks that the history has exactly the topics with pending deletions. Only debug builds run these checks.
 
 use norn_core::metadata::Image;
 use norn_protocol::types::TopicId;
@@ -18,10 +18,10 @@ pub(super) fn check_history(history: &History, former: &Image) {
         assert!(retired.contains_key(&topic.id), "a tombstone will know the last log start: {}", topic.name);
     }
     for (id, topic) in retired.iter().take(CHECKED_TOPICS_MAX) {
-        assert!(waits(*id), "a topic is remembered only while its objects wait: {id}");
-        assert!(topic.is_tiered(), "a topic is remembered with its tiers: {id}");
+        assert!(waits(*id), "a topic may be retained only while its objects await deletion: {id}");
+        assert!(topic.is_tiered(), "a retained topic must still be marked as tiered: {id}");
     }
     for id in purged.keys().take(CHECKED_TOPICS_MAX) {
-        assert!(image.topic(*id).is_some(), "a purge is forgotten with its topic: {id}");
+        assert!(image.topic(*id).is_some(), "a purge entry must be removed together with its topic: {id}");
     }
 }

@@ -1,5 +1,5 @@
-//! The part of a check that comes before the ownership: doubts about this cluster, announcements, and the report of the wait.
-//! [`norn_core::tier::candidacy`] has the design.
+//! The part of a store check that runs before the cluster is the owner: reasons not to take ownership, announcements, and
+//! reporting of the wait. [`norn_core::tier::candidacy`] has the design.
 
 use std::collections::BTreeSet;
 
@@ -21,11 +21,11 @@ const ANNOUNCE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 pub(super) enum Doubt {
     /// No broker of the last owner had this broker's endpoints.
     Moved,
-    /// Another cluster waits for the store too.
+    /// Another cluster is also waiting to own the store.
     Contested,
 }
 
-/// What a broker keeps while its cluster is not the owner.
+/// The state of a broker while its cluster is not the owner.
 pub(super) struct Candidate {
     folder: String,
     rivals: Rivals,
@@ -49,7 +49,8 @@ impl Candidate {
         }
     }
 
-    /// Must see each listing, since only several of them show a rival.
+    /// Returns the reason, if any, not to take ownership. It must be called for each listing, because detecting a rival takes
+    /// several listings.
     pub fn doubt(
         &mut self,
         context: &TierContext,
@@ -81,7 +82,8 @@ impl Candidate {
         self.announced_at.is_some()
     }
 
-    /// Shows that this broker runs. A failure has no consequence, since the store may be full or read-only for this cluster.
+    /// Writes an announcement, which shows that this broker is running. A failure is ignored, because the store may be full or
+    /// read-only for this cluster.
     pub async fn announce(
         &mut self,
         context: &TierContext,
@@ -112,7 +114,7 @@ impl Candidate {
         }
     }
 
-    /// The outcome of a check that has to wait. In a rolling restart, a peer ends the wait before it is reported.
+    /// Returns the outcome of a check that has to wait. In a rolling restart, a peer ends the wait before it is reported.
     pub fn wait(&mut self, doubt: Option<Doubt>, location: String) -> Result<Next, TierError> {
         let since = *self.waiting_since.get_or_insert_with(clock::now);
         if clock::now() < since + REPORTED_AFTER {

@@ -5,14 +5,14 @@ use norn_core::tier::generations::claim_of;
 use super::Keeper;
 use crate::tier::error::TierError;
 
-/// The names in one response. A folder with more present objects is listed in full.
+/// The maximum number of names per response. A folder with more current objects than this is listed in full.
 const NAMES_MAX: usize = 1000;
 
-/// The names in the keeper's folder that decide on its owner.
+/// Returns the names in the keeper's folder that determine its owner.
 pub(super) async fn list(keeper: &mut Keeper) -> Result<Vec<String>, TierError> {
     let Keeper { context, folder, generations, candidate, .. } = keeper;
     let store = &context.store;
-    // A directory keeps nothing of a deleted name, so it needs no generations.
+    // A directory keeps no delete markers, so it needs no generations.
     if store.objects.is_directory() {
         return store.list(folder).await;
     }

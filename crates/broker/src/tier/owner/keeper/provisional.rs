@@ -1,10 +1,11 @@
 //! Lets a restarted cluster free a store that accepts neither its owner epoch nor its lease.
 //!
-//! The cluster has passed every other test by then: the leases are released or silent, its endpoints are the last owner's, and no
-//! rival has announced itself. It becomes the *provisional* owner, which deletes but writes no records and no manifests. So the first
-//! free space goes to the epoch, and two clones cannot both extend a log.
+//! The cluster has passed every other test by then: the leases are released or silent, its endpoints are the last owner's, and
+//! no rival has announced itself. It becomes the *provisional* owner, which deletes but writes no records and no manifests. The
+//! first space that is freed therefore goes to the owner epoch's object, and two clones cannot both extend a log.
 //!
-//! A reserve object would keep the fence, but a store can exceed its quota by any amount.
+//! Reserving space with a placeholder object would preserve fencing, but it is unreliable, because a store can exceed its quota
+//! by any amount.
 
 use norn_core::tier::OwnerEpoch;
 use norn_env::{
@@ -43,7 +44,8 @@ impl Keeper {
         Err(TierError::Provisional(Box::new(error)))
     }
 
-    /// Whether a put may have failed for lack of space. Some stores deny puts above a quota, but so do the credentials of a drill.
+    /// Returns whether a put may have failed for lack of space. Some stores answer "access denied" above a quota, but so does a
+    /// store that a drill accesses with read-only credentials.
     pub(super) fn may_be_full(&self, error: &TierError) -> bool {
         let TierError::Store(cause) = error else { return false };
         match cause.kind() {
