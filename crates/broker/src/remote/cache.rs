@@ -1,8 +1,9 @@
 //! The cache of tiered records, and the task that fills it.
 //!
-//! - Readers look entries up and queue loads under a lock. Only the task asks the store, so a load outlives the request that caused it.
+//! - Readers look up entries and queue loads under a lock. Only the task accesses the store, so a load can outlive the request
+//!   that caused it.
 //! - The task starts loads in their order, as memory and the byte rate allow.
-//! - It begins with the first load, and ends when the cache is dropped.
+//! - The task starts with the first load, and ends when the cache is dropped.
 
 use std::sync::{Arc, OnceLock};
 
@@ -24,9 +25,9 @@ use super::{
 };
 use crate::{config::TierSettings, effective_config::EffectiveConfig, metrics::Metrics, objects::Objects};
 
-/// Requests to the store at once. Each takes a connection.
+/// The maximum number of concurrent requests to the store. Each uses a connection.
 const RUNNING_MAX: usize = 32;
-/// The number of waiting loads of chunks at which reading ahead pauses.
+/// The number of queued chunk loads at which read-ahead pauses.
 const QUEUED_FOR_READ_AHEAD_MAX: usize = 4;
 /// How often queued loads are tried again. No event signals that an entry's protection has ended, or that the byte rate allows
 /// a load.
@@ -41,7 +42,7 @@ struct Shared {
     metrics: Arc<Metrics>,
 }
 
-/// A broker's one cache of tiered records.
+/// The broker's single cache of tiered records.
 pub(crate) struct RemoteCache {
     shared: Arc<Shared>,
     task: OnceLock<task::Handle<()>>,
@@ -93,7 +94,7 @@ impl RemoteCache {
         self.shared.images.borrow().cluster_id().unwrap_or_default().into()
     }
 
-    /// The bytes that may be read ahead now. Half of the memory stays for the loads that readers wait for.
+    /// Returns how many bytes may be read ahead now. Half of the memory is reserved for the loads that readers are waiting for.
     pub(super) fn spare_bytes(&self, state: &State) -> u64 {
         if state.chunks.ready_count() >= QUEUED_FOR_READ_AHEAD_MAX {
             return 0;
@@ -103,7 +104,7 @@ impl RemoteCache {
     }
 }
 
-/// Whether the byte rate allows another load. Up to a second of the rate can be saved.
+/// Returns whether the rate limit allows another load. The token bucket holds up to one second of the rate.
 fn is_within_rate(bucket: &mut TokenBucket, rate: Option<u64>, now: Instant) -> bool {
     let Some(rate) = rate else {
         *bucket = TokenBucket::new(0.0, now);
@@ -111,7 +112,7 @@ fn is_within_rate(bucket: &mut TokenBucket, rate: Option<u64>, now: Instant) -> 
     };
     let rate = rate as f64;
     bucket.refill(rate, rate, now);
-    // The rate may have been lowered since the bytes were saved.
+    // The rate may have been lowered since the tokens were accumulated.
     bucket.limit_savings(rate);
     bucket.balance() >= 0.0
 }
@@ -143,7 +144,7 @@ async fn run(shared: Arc<Shared>) {
 }
 
 impl Shared {
-    // Never locked across an await.
+    // The lock is never held across an await.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
@@ -155,7 +156,7 @@ impl Shared {
 
         let state = self.state();
         let loads = state.queued() + running;
-        assert!(state.search_count() <= loads, "each search has a load that will end it");
+        assert!(state.search_count() <= loads, "each search must have a queued or running load");
         state.table.check_invariants(loads > 0, now);
     }
 
@@ -163,7 +164,7 @@ impl Shared {
         self.config.remote_fetch_rate(&self.images.borrow())
     }
 
-    /// Takes the next load if it may start, and frees its memory.
+    /// Returns the next load if it may start, after evicting entries to make space for it.
     fn next_load(&self, bucket: &mut TokenBucket, now: Instant) -> Option<Load> {
         let State { table, indexes, chunks, .. } = &mut *self.state();
         let has_records = indexes.is_empty();
@@ -173,7 +174,7 @@ impl Shared {
             return None;
         }
 
-        // Spent chunks serve only a reader that follows another closely, so they do not fill the cache.
+        // Fully read (spent) chunks help only a reader that closely follows another, so they may not fill the cache.
         while self.memory.is_half_used() {
             if !table.evict_spent() {
                 break;
@@ -197,7 +198,7 @@ impl Shared {
         let now = clock::now();
         let mut state = self.state();
         state.finish(outcome, now);
-        // A manifest may be longer than its guess.
+        // A manifest may be larger than its estimated size.
         while !self.memory.admits(0) {
             if !state.table.evict(now) {
                 break;
@@ -205,7 +206,7 @@ impl Shared {
         }
         debug_assert!(
             self.memory.admits(0) || state.table.is_all_protected(now),
-            "above its limit, the cache keeps only protected entries"
+            "a cache above its memory limit may contain only protected entries"
         );
     }
 }

@@ -1,7 +1,7 @@
-//! Says which object has an offset: the one in the committed manifest, or its replacement. It does no I/O.
+//! Maps an offset to its object: the one in the committed manifest, or its replacement. This module does no I/O.
 //!
-//! Another cluster may have written a replacement, and continued it with its own records. So each object is read only for the offsets
-//! that it stands for. Leader epochs and timestamps reveal a log that differs even there.
+//! Another cluster may have written a replacement and appended its own records to it. Each object is therefore read only for
+//! the offsets that it replaces. Leader epochs and timestamps reveal a log that differs even at those offsets.
 
 use std::ops::Range;
 
@@ -11,7 +11,7 @@ use norn_core::{
 };
 use norn_protocol::types::{LeaderEpoch, Offset};
 
-/// About the memory of an object and of a leader epoch in a manifest.
+/// The approximate memory use of one object, and of one leader epoch, in a manifest.
 const OBJECT_BYTES: usize = 68;
 const EPOCH_BYTES: usize = 12;
 
@@ -21,7 +21,8 @@ pub(super) struct Place {
     prefix: Prefix,
     pub entry: ObjectEntry,
     pub offsets: Range<Offset>,
-    /// A record at these offsets with a later timestamp belongs to another log. `None` if the committed manifest lists the object.
+    /// The latest valid timestamp: a record at these offsets with a later one belongs to another log. `None` if the committed
+    /// manifest lists the object.
     pub newest_ms: Option<i64>,
 }
 
@@ -55,11 +56,11 @@ pub(super) fn folder_of(manifest: &Manifest, origin: u32) -> &Prefix {
     index.and_then(|index| manifest.origins.get(index)).map_or(&manifest.prefix, |origin| &origin.prefix)
 }
 
-/// The objects of one partition below the end of its tier.
+/// The objects of one partition below its remote log end offset.
 pub(super) struct Catalog {
-    /// Its last object may reach beyond its end.
+    /// The manifest. Its last object may extend beyond the manifest's end offset.
     pub manifest: Manifest,
-    /// The time of the tier's newest record, if the manifest stands in for the committed one.
+    /// The timestamp of the tier's newest record, if this manifest is a substitute for the committed one.
     newest_ms: Option<i64>,
     /// The objects that are read instead of the manifest's, in the order of their offsets.
     replacements: Vec<Place>,
@@ -73,7 +74,8 @@ impl Catalog {
         Catalog { manifest, newest_ms: None, replacements: vec![] }
     }
 
-    /// Uses a later manifest instead of the tier's own, which is gone. `None` unless it continues the tier.
+    /// Builds a catalog from a later manifest, because the tier's own is gone. Returns `None` unless that manifest continues
+    /// the tier.
     pub fn substitute(later: Manifest, tier: &Tier) -> Option<Catalog> {
         let last_epoch = later.epoch_at(tier.end.plus(-1));
         let has_epoch = tier.end_epoch == LeaderEpoch::NONE || last_epoch == Some(tier.end_epoch);
@@ -104,7 +106,8 @@ impl Catalog {
         Some(Place::new(&self.manifest, entry, start..end, self.newest_ms))
     }
 
-    /// Where the `newer` manifest has the records of one of this catalog's objects. Empty if it lacks them.
+    /// Returns the places where the `newer` manifest has the records of one of this catalog's objects. The result is empty if
+    /// it lacks them.
     pub fn find_in(&self, newer: &Manifest, missing: &ObjectEntry) -> Vec<Place> {
         let offsets = missing.first..missing.next.min(self.manifest.end);
         let last = offsets.end.plus(-1);
@@ -119,10 +122,7 @@ impl Catalog {
     /// Adds a result of [`Self::find_in`]. Adjacent offsets of a merged object become one place, so that it is loaded once.
     pub fn add_replacement(&mut self, place: Place) {
         if let Some(last) = self.replacements.last_mut() {
-            assert!(
-                last.offsets.end <= place.offsets.start,
-                "replacements are added in the order of their offsets"
-            );
+            assert!(last.offsets.end <= place.offsets.start, "replacements must be added in offset order");
             if last.is_same_object(&place) && last.offsets.end == place.offsets.start {
                 last.offsets.end = place.offsets.end;
                 last.newest_ms = last.newest_ms.max(place.newest_ms);

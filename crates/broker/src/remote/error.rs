@@ -1,4 +1,4 @@
-//! Why a load from the store has failed.
+//! The errors of a load from the store.
 
 use norn_core::tier::FormatError;
 use norn_env::objects::{StoreError, StoreErrorKind};
@@ -9,7 +9,10 @@ pub(super) enum LoadError {
     Store(#[from] StoreError),
     #[error("the object {name:?} cannot be used: {cause}; `norn tier verify` checks all objects")]
     Invalid { name: String, cause: FormatError, checksum: u32 },
-    #[error("their object is gone, and {0:?} has another cluster's records in their place; `norn tier list` shows what can be restored")]
+    #[error(
+        "the object with these records is gone, and {0:?} has another cluster's records at the same \
+         offsets; `norn tier list` shows what can be restored"
+    )]
     Foreign(String),
 }
 
@@ -29,7 +32,7 @@ impl LoadError {
         }
     }
 
-    /// The checksum of the bytes, if they may be corrupt.
+    /// Returns the checksum of the received bytes, if they may be corrupt.
     pub fn checksum(&self) -> Option<u32> {
         match self {
             LoadError::Invalid { cause: FormatError::Version(_), .. } => None,

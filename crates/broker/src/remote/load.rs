@@ -1,4 +1,4 @@
-//! One job of the cache's task: a catalog, or adjacent pieces of an object, which take one request.
+//! One job of the cache's task: loading a catalog, or loading adjacent pieces of an object with one request.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub(super) struct Load {
 }
 
 pub(super) enum Job {
-    /// The catalog. With misses, the job is a search for their replacements, and the key has no entry yet.
+    /// Loads the catalog. If there are misses, the job searches for their replacements, and the key has no entry yet.
     Catalog {
         key: Key,
         misses: Vec<Miss>,
@@ -32,7 +32,7 @@ pub(super) enum Job {
     },
 }
 
-/// The end of a load.
+/// The result of a finished load.
 pub(super) struct Outcome {
     pub committed: Arc<Committed>,
     pub cost: Cost,
@@ -46,7 +46,7 @@ pub(super) enum Answer {
 }
 
 impl Load {
-    /// The key and the memory of each entry.
+    /// Returns the key and the memory size of each entry.
     pub fn entries(&self) -> Vec<(Key, u64)> {
         match &self.job {
             Job::Catalog { key, .. } => vec![(*key, ENTRY_BYTES + self.committed.manifest_bytes())],
@@ -60,13 +60,13 @@ impl Load {
         self.entries().iter().map(|(_, bytes)| bytes).sum()
     }
 
-    /// Asks the store. `charges` has the memory of each entry.
+    /// Runs the load against the store. `charges` holds the memory for each entry.
     pub async fn run(self, objects: Objects, mut charges: Vec<Charge>) -> Outcome {
         let Load { committed, job } = self;
         let (cost, answer) = match job {
             Job::Pieces { place, pieces } => read_pieces(&objects, place, pieces, charges).await,
             Job::Catalog { key, misses } => {
-                let mut charge = charges.pop().expect("a catalog is one entry");
+                let mut charge = charges.pop().expect("a catalog load has exactly one memory charge");
                 let mut reader =
                     ManifestReader { objects: &objects, committed: &committed, cost: Cost::default() };
                 let result = reader.catalog(&misses).await.map(|catalog| {

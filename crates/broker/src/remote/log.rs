@@ -1,7 +1,7 @@
-//! The tiered part of one partition: finds the chunk with an offset, and reads ahead. Nothing here waits.
+//! Reads the tiered part of one partition: finds the chunk that contains an offset, and reads ahead. No function here waits.
 //!
-//! A missing chunk needs its object's footer, and a missing footer needs the catalog. A reader asks again after each of these loads.
-//! A small object needs only the catalog.
+//! Loading a chunk requires its object's footer, and loading a footer requires the catalog. A reader retries after each of
+//! these loads. A small object requires only the catalog.
 
 use std::{ops::Range, sync::Arc};
 
@@ -21,11 +21,13 @@ use super::{
 };
 use crate::partition::{Partition, ReadySet, View};
 
-/// The partitions of one request that wait for loads or for space. More would fill the cache with chunks that are evicted before their turn.
+/// The maximum number of partitions per request that wait for loads or for memory. More would fill the cache with chunks that
+/// are evicted before they are read.
 pub(crate) const WAITING_MAX: usize = 16;
-/// The chunks of one request that reads ahead. A request for each would cost a store far more.
+/// The number of chunks per read-ahead request. One request per chunk would be far more expensive.
 const RUN_CHUNKS: usize = 8;
-/// Further loads begin while a reader has fewer chunks or small objects ahead of it, so that it never waits for the store's latency.
+/// Read-ahead continues while fewer than this many chunks or small objects are ahead of a reader, so that the reader never
+/// waits for the store.
 const AHEAD_CHUNKS: usize = 16;
 
 /// Whether only the object store has this offset.
@@ -33,14 +35,14 @@ pub(crate) fn is_remote(view: &View, offset: Offset) -> bool {
     (view.log_start..view.log.start).contains(&offset)
 }
 
-/// What happens if the cache lacks something.
+/// What to do on a cache miss.
 #[derive(Clone, Copy)]
 pub(crate) enum OnMiss<'a> {
     Nothing,
     Load,
-    /// The entry is loaded, and then this slot is added to the set.
+    /// Load the entry, and then add this slot to the set.
     Wake(&'a Arc<ReadySet>, u32),
-    /// As `Wake`, for a reader that waits only until this request is answered.
+    /// Like `Wake`, but for a reader that waits only until this request is answered.
     WakeDuring(&'a Arc<ReadySet>, u32, &'a OpenRequest),
 }
 
@@ -55,15 +57,15 @@ impl OnMiss<'_> {
     }
 }
 
-/// What a reader finds in the cache.
+/// The result of a reader's lookup in the cache.
 enum Found {
     Loaded(Value),
-    /// The entry is on its way, or this reader may not load it.
+    /// The entry is being loaded, or this reader may not load it.
     Pending,
     NeedsLoad,
 }
 
-/// Where the store has an offset.
+/// The location of an offset in the store.
 pub(super) enum Located {
     /// In a small object.
     Whole(Place),
@@ -72,7 +74,7 @@ pub(super) enum Located {
     LostUpTo(Offset),
 }
 
-/// What the store has at an offset.
+/// The store's content at an offset.
 pub(super) enum Stored {
     Records(Arc<Records>),
     LostUpTo(Offset),
@@ -87,8 +89,8 @@ pub(crate) struct RemoteLog<'a> {
 }
 
 impl RemoteLog<'_> {
-    /// The chunk with `offset`; `None` if it is not loaded yet. Fails with CORRUPT_MESSAGE if it is lost or corrupt, and else with
-    /// KAFKA_STORAGE_ERROR.
+    /// Returns the chunk that contains `offset`, or `None` if it is not loaded yet. Fails with CORRUPT_MESSAGE if the chunk is
+    /// lost or corrupt, and with KAFKA_STORAGE_ERROR for other errors.
     pub fn records(&self, offset: Offset, on_miss: OnMiss<'_>) -> Result<Option<Arc<Records>>, ErrorCode> {
         self.cache.with_state(|state| match self.stored(state, offset, on_miss)? {
             Some(Stored::Records(records)) => {
@@ -96,14 +98,14 @@ impl RemoteLog<'_> {
                 Ok(Some(records))
             }
             Some(Stored::LostUpTo(next)) => {
-                self.report(state, offset..next, "they were lost before their copy");
+                self.report(state, offset..next, "they were lost before they could be uploaded");
                 Err(ErrorCode::CorruptMessage)
             }
             None => Ok(None),
         })
     }
 
-    /// A reader has got the last batch of this chunk, and will probably go on.
+    /// Records that a reader has received the last batch of this chunk, and will probably continue with the next chunk.
     pub fn passed(&self, chunk: &Chunk) {
         self.cache.with_state(|state| {
             // The entry of a small object may have further chunks.
@@ -156,7 +158,7 @@ impl RemoteLog<'_> {
             }
             debug_assert!(
                 self.chunks_within(state, position, from) < AHEAD_CHUNKS,
-                "loads stay near their reader"
+                "read-ahead must stay within its limit of chunks"
             );
             ahead += pieces.len();
             self.load(state, Job::Pieces { place, pieces }, from, OnMiss::Load)?;
@@ -185,7 +187,7 @@ impl RemoteLog<'_> {
                     later => Stored::LostUpTo(later.map_or(next, |records| records.chunk.first)),
                 }));
             }
-            Found::Loaded(_) => unreachable!("an entry has the kind of its key"),
+            Found::Loaded(_) => unreachable!("a cache entry has the same kind as its key"),
             Found::Pending => return Ok(None),
             Found::NeedsLoad => {}
         }
@@ -200,7 +202,7 @@ impl RemoteLog<'_> {
         Ok(None)
     }
 
-    /// Where the store has `offset`; `None` if the catalog or the footer is not loaded yet.
+    /// Returns the location of `offset` in the store, or `None` if the catalog or the footer is not loaded yet.
     pub(super) fn locate(
         &self,
         state: &mut State,
@@ -216,7 +218,7 @@ impl RemoteLog<'_> {
                     if first <= offset { Located::Chunk(object, index) } else { Located::LostUpTo(first) };
                 return Ok(Some(located));
             }
-            Found::Loaded(_) => unreachable!("an entry has the kind of its key"),
+            Found::Loaded(_) => unreachable!("a cache entry has the same kind as its key"),
             Found::Pending => return Ok(None),
             Found::NeedsLoad => {}
         }
@@ -233,7 +235,7 @@ impl RemoteLog<'_> {
         Ok(None)
     }
 
-    /// The first stored offset after one that no object has. Fails unless the offsets between them are lost.
+    /// Returns the first stored offset after `offset`, which no object contains. Fails unless the offsets in between are lost.
     fn end_of_gap(&self, state: &mut State, catalog: &Catalog, offset: Offset) -> Result<Offset, ErrorCode> {
         let manifest = &catalog.manifest;
         if offset < manifest.start && catalog.is_substitute() {
@@ -245,7 +247,7 @@ impl RemoteLog<'_> {
         }
     }
 
-    /// A catalog that reaches `offset`; `None` if it is not loaded yet.
+    /// Returns a catalog that covers `offset`, or `None` if it is not loaded yet.
     pub(super) fn catalog(
         &self,
         state: &mut State,
@@ -254,12 +256,12 @@ impl RemoteLog<'_> {
     ) -> Result<Option<Arc<Catalog>>, ErrorCode> {
         match self.look_up(state, Kind::Manifest, offset, on_miss)? {
             Found::Loaded(Value::Manifest(catalog)) => return Ok(Some(catalog)),
-            Found::Loaded(_) => unreachable!("an entry has the kind of its key"),
+            Found::Loaded(_) => unreachable!("a cache entry has the same kind as its key"),
             Found::Pending => return Ok(None),
             Found::NeedsLoad => {}
         }
 
-        // A follower may learn of its local start before its image has the commit.
+        // A follower may learn its new local log start offset before its metadata image has the manifest's commit.
         let tier = self.view.tier.filter(|tier| offset < tier.end).ok_or(ErrorCode::KafkaStorageError)?;
         let key = self.key(Kind::Manifest, Offset::ZERO..tier.end);
         self.load(state, Job::Catalog { key, misses: vec![] }, offset, on_miss)?;
@@ -280,7 +282,7 @@ impl RemoteLog<'_> {
                 on_miss.watch(state, key);
                 Ok(Found::Pending)
             }
-            // A later manifest may have a repair.
+            // A later manifest may list a repaired object.
             Lookup::Failed(error, manifest) if committed <= Some(manifest) => Err(error),
             Lookup::Failed(..) | Lookup::Missing if matches!(on_miss, OnMiss::Nothing) => Ok(Found::Pending),
             Lookup::Failed(..) | Lookup::Missing => Ok(Found::NeedsLoad),

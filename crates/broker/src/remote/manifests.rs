@@ -1,7 +1,7 @@
 //! Reads a partition's catalog from the store, and looks for the replacements of objects that are missing or corrupt.
 //!
-//! The committed manifest knows the merges and repairs of this cluster. Another cluster may own the store or an origin, and its
-//! changes are only in the newest manifest of its folder.
+//! The committed manifest reflects the merges and repairs of this cluster. Another cluster may own the store or an origin, and
+//! its changes are only in the newest manifest of its folder.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,16 +23,16 @@ use super::{
 };
 use crate::objects::Objects;
 
-/// From this size on, a thread for blocking work checks an answer.
+/// A response of at least this size is verified on a thread for blocking work.
 pub(super) const CHECKED_HERE_MAX: usize = 64 << 10;
-/// A listing or a manifest with more objects takes longer than other tasks should wait.
+/// Processing a listing or a manifest with more objects than this would block other tasks for too long.
 const LONG_OBJECTS: usize = 2000;
-/// The tiered bytes for each byte of a manifest whose objects are half full.
+/// The bytes of tiered records per byte of manifest, assuming that the objects are half full.
 const BYTES_PER_MANIFEST_BYTE: u64 = 256 << 10;
-/// The older manifests that one search reads. Each fork keeps one in the partition's folder.
+/// The maximum number of older manifests that one search reads. Each fork keeps one in the partition's folder.
 const RIVALS_MAX: usize = 16;
 
-/// A partition as its reader has seen it in the metadata.
+/// A partition's committed tier, as its reader saw it in the metadata.
 pub(super) struct Committed {
     pub topic: Arc<str>,
     pub prefix: Prefix,
@@ -41,7 +41,7 @@ pub(super) struct Committed {
 }
 
 impl Committed {
-    /// A guess of the manifest's length.
+    /// Estimates the size of the manifest.
     pub fn manifest_bytes(&self) -> u64 {
         self.tier.bytes / BYTES_PER_MANIFEST_BYTE
     }
@@ -56,13 +56,13 @@ pub(super) struct Miss {
 }
 
 impl Miss {
-    /// Whether another object has the entry's last offset. Its first ones may have been deleted since.
+    /// Returns whether another object has the entry's last offset. The entry's first offsets may have been deleted since.
     pub fn is_replaced_in(&self, catalog: &Catalog) -> bool {
         catalog.place_at(self.key.next.plus(-1)).is_some_and(|place| !place.is_same_object(&self.place))
     }
 }
 
-/// The requests of a load, and the bytes that the store has sent.
+/// The number of requests that a load made, and the bytes that it received.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Cost {
     pub requests: u64,
@@ -76,7 +76,7 @@ struct Listing {
     manifests: BTreeSet<ObjectId>,
 }
 
-/// The requests for one catalog.
+/// Makes the requests that are needed to load one catalog.
 pub(super) struct ManifestReader<'a> {
     pub objects: &'a Objects,
     pub committed: &'a Committed,
@@ -84,7 +84,8 @@ pub(super) struct ManifestReader<'a> {
 }
 
 impl ManifestReader<'_> {
-    /// Reads the catalog, with all replacements that the store has if the manifest has none for `misses`.
+    /// Reads the catalog. If the manifest has no replacements for `misses`, the catalog also gets all replacements that the
+    /// store has.
     pub async fn catalog(&mut self, misses: &[Miss]) -> Result<Catalog, LoadError> {
         let committed = self.committed;
         let (has_forks, mut catalog) = match self.manifest(&committed.prefix, committed.manifest).await {
@@ -92,7 +93,7 @@ impl ManifestReader<'_> {
             Err(error) if error.is_lost_object() => (false, self.substitute().await.ok_or(error)?),
             Err(error) => return Err(error),
         };
-        // In place of a replacement, the manifest lists the object that was missed before.
+        // If a missed object was itself a replacement, the manifest lists only the object that was missing before it.
         if !misses.iter().all(|miss| miss.place.is_committed() && miss.is_replaced_in(&catalog)) {
             let failed: BTreeSet<_> = misses.iter().map(|miss| miss.place.entry.id).collect();
             let places = self.replacements(&catalog, &failed, has_forks).await;
@@ -113,10 +114,11 @@ impl ManifestReader<'_> {
         Catalog::substitute(newest.manifest, &committed.tier)
     }
 
-    /// The replacements of all objects that have `failed` or are absent, so that a long history needs only one search.
+    /// Finds the replacements of all objects that have `failed` or are absent, so that a long history needs only one search.
     ///
-    /// A cluster that has taken an origin over merges its objects into a folder of its own. So the search goes from the oldest origin
-    /// to the partition's folder. An origin never replaces the objects of a later folder, since it has other records there.
+    /// A cluster that has taken an origin over merges its objects into a folder of its own. So the search goes from the oldest
+    /// origin to the partition's folder. An origin never replaces the objects of a later folder, because it has different
+    /// records at those offsets.
     async fn replacements(
         &mut self,
         catalog: &Catalog,
@@ -148,7 +150,7 @@ impl ManifestReader<'_> {
             }
             let Some(newest) = self.newest(prefix, &listing).await else { continue };
             task::compute(is_long, || {
-                // The writer has other records in place of those that it has made a fork.
+                // The writer has different records at the offsets that it has turned into a fork.
                 let forked: BTreeSet<_> = forked_objects(&newest).map(|object| object.id).collect();
                 for missing in unusable.iter().filter(|missing| !forked.contains(&missing.id)) {
                     // In an origin, only the object's own id tells who wrote it.
@@ -166,7 +168,7 @@ impl ManifestReader<'_> {
         found.into_values().flatten().collect()
     }
 
-    /// The replacements by clones that have owned the store in between, for the records from before they diverged.
+    /// Finds the replacements written by clones that owned the store in between, for the records from before they diverged.
     async fn merged_by_rivals(
         &mut self,
         catalog: &Catalog,
@@ -200,7 +202,8 @@ impl ManifestReader<'_> {
         self.cost.requests += 1;
         let deadline = self.objects.deadline_for(self.committed.manifest_bytes());
         let listed = self.objects.list_all(&prefix.folder(), deadline).await;
-        let listed = listed.inspect_err(|error| debug!(%error, "cannot look for replaced objects")).ok()?;
+        let listed =
+            listed.inspect_err(|error| debug!(%error, "cannot search for replacement objects")).ok()?;
         let mut listing = Listing::default();
         task::compute(listed.len() > LONG_OBJECTS, || {
             for name in listed.iter().filter_map(|object| ObjectName::parse(&object.name)) {
@@ -221,7 +224,7 @@ impl ManifestReader<'_> {
             return None;
         }
         let read = self.manifest(prefix, id).await;
-        read.inspect_err(|error| debug!(%error, "cannot look for replaced objects")).ok()
+        read.inspect_err(|error| debug!(%error, "cannot search for replacement objects")).ok()
     }
 
     async fn manifest(&mut self, prefix: &Prefix, id: ObjectId) -> Result<Ledger, LoadError> {

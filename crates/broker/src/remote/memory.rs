@@ -1,4 +1,5 @@
-//! Counts the memory of the cache. An evicted chunk counts until the last response with a part of it is sent.
+//! Accounts for the memory of the cache. An evicted chunk still counts until the last response that contains part of it is
+//! sent.
 
 use std::sync::Arc;
 
@@ -7,20 +8,21 @@ use norn_env::clock::{self, Duration};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::Notify;
 
-/// How long one write of tiered records may take while a load waits for memory.
+/// The longest time that one socket write of tiered records may take while a load is waiting for memory.
 const STALL_MAX: Duration = Duration::from_secs(3);
 
-/// Tells connections that a load waits for memory. Consumers that stop reading their sockets would otherwise keep the whole cache.
+/// Tells connections that a load waits for memory. Consumers that stop reading their sockets could otherwise pin all of the
+/// cache's memory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shortage(Arc<Notify>);
 
 impl Shortage {
-    /// The cache's task repeats this as long as the load waits.
+    /// Signals the shortage. The cache's task repeats this for as long as the load waits.
     pub(super) fn announce(&self) {
         self.0.notify_waiters();
     }
 
-    /// Ends when a write that begins now has taken too long, and a load waits for memory.
+    /// Completes once a write that starts now has taken too long while a load is waiting for memory.
     pub async fn stalled(&self) {
         clock::idle_for(STALL_MAX).await;
         self.0.notified().await;
@@ -42,7 +44,8 @@ impl Memory {
         memory
     }
 
-    /// Whether further `bytes` fit. A batch of more than half the limit needs only that half, or it might never be read.
+    /// Returns whether `bytes` more fit. A batch larger than half the limit needs only half the limit to be free, or it might
+    /// never be read.
     pub fn admits(&self, bytes: u64) -> bool {
         self.used.get() as u64 + bytes.min(self.limit / 2) <= self.limit
     }
@@ -70,7 +73,7 @@ impl Charge {
         self.bytes = self.bytes.max(bytes);
     }
 
-    /// Keeps this charge as long as any slice of `bytes`.
+    /// Ties this charge to `bytes`, so that it is held as long as any slice of them exists.
     pub fn attach(self: Arc<Self>, bytes: Bytes) -> Bytes {
         Bytes::from_owner(Charged { bytes, _charge: self })
     }

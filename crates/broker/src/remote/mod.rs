@@ -1,4 +1,4 @@
-//! Reads the records that only the object store has: those from a partition's log start up to its local start.
+//! Reads the records that only the object store has: those from a partition's log start up to its local log start offset.
 //!
 //! # Eviction
 //!
@@ -34,13 +34,13 @@
 //! | `catalog` | the object with an offset, or its replacement |
 //! | `cache` | the task that starts loads, within the memory and the byte rate |
 //! | `state` | queues loads, and applies their results |
-//! | `queue` | lets other loads pass those of slow readers |
-//! | `table` | what is loaded or on its way, and what is evicted first |
+//! | `queue` | lets other loads overtake those of slow readers |
+//! | `table` | the loaded and loading entries, and their eviction order |
 //! | `waiters` | the readers of an entry that is loading |
-//! | `unread` | the chunks that were evicted before their readers came |
+//! | `unread` | the chunks that were evicted before they were read |
 //! | `load` | one job for the store |
 //! | `manifests` | reads a catalog, and looks for replacements |
-//! | `piece` | the checks of footers and chunks |
+//! | `piece` | verifies footers and chunks |
 //! | `memory` | counts bytes until their last reader drops them |
 
 mod cache;

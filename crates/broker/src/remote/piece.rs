@@ -1,4 +1,4 @@
-//! The parts of objects that the cache keeps, and their checks. Nothing unchecked enters the cache.
+//! The parts of objects that the cache holds, and their verification. Only verified data enters the cache.
 
 use std::{ops::Range, sync::Arc};
 
@@ -15,7 +15,7 @@ use super::{
     memory::Charge,
 };
 
-/// The memory of an entry beside its content, and that of each aborted transaction.
+/// The memory overhead of an entry, and the memory of each aborted transaction.
 pub(super) const ENTRY_BYTES: u64 = 512;
 const TRANSACTION_BYTES: u64 = 32;
 /// A slice keeps its whole chunk in memory, so a part below this fraction of it is copied.
@@ -24,8 +24,8 @@ const SLICED_FRACTION_MIN: usize = 8;
 /// An object with records, without its batches.
 pub(super) struct Object {
     pub place: Place,
-    /// The chunks with offsets of the place, each with its aborted transactions. A short [`Aborted`] would take far more
-    /// memory than the footer is charged.
+    /// The chunks that overlap the place's offsets, each with its aborted transactions. A short [`Aborted`] would take far more
+    /// memory than is charged for the footer.
     pub chunks: Vec<(Chunk, Box<[AbortedTransaction]>)>,
 }
 
@@ -43,7 +43,7 @@ impl Object {
 
 /// A verified chunk.
 pub(crate) struct Records {
-    /// Its offsets and its timestamp are those of `batches`, which may be a part of the stored chunk.
+    /// The chunk's description. Its offsets and timestamp describe `batches`, which may be only part of the stored chunk.
     pub chunk: Chunk,
     pub batches: Bytes,
     /// The aborted transactions that overlap the chunk. They are evicted with it, so no reader gets one without the other.
@@ -69,7 +69,7 @@ impl Records {
         own.ok_or_else(|| LoadError::Foreign(place.name()))
     }
 
-    /// The batches with these offsets. `None` if a batch reaches beyond them.
+    /// Returns the batches within these offsets, or `None` if a batch extends beyond them.
     fn within(self, offsets: Range<Offset>) -> Option<Records> {
         if offsets == (self.chunk.first..self.chunk.next) {
             return Some(self);
@@ -105,21 +105,21 @@ impl Records {
 pub(super) enum Value {
     Manifest(Arc<Catalog>),
     Footer(Arc<Object>),
-    /// One chunk, or all of a small object. The offsets below `next` that they lack are lost.
+    /// One chunk, or all chunks of a small object. Any offsets below `next` that they lack are lost.
     Chunks {
         chunks: Arc<[Arc<Records>]>,
         next: Offset,
     },
 }
 
-/// A value with its memory.
+/// A cached value with its memory charge.
 pub(super) type Cached = (Value, Arc<Charge>);
 
 /// The part of an object that one entry is made of.
 pub(super) enum Piece {
     Footer,
     Chunk(Chunk, Box<[AbortedTransaction]>),
-    /// The chunks and the footer of an object that is no longer than a chunk may be.
+    /// The chunks and the footer of an object that does not exceed the maximum chunk size.
     Whole,
 }
 
@@ -144,7 +144,7 @@ impl Piece {
         ENTRY_BYTES + content
     }
 
-    /// Checks the store's answer for [`Self::range`].
+    /// Verifies and decodes the bytes that the store returned for [`Self::range`].
     pub fn decode(self, place: &Place, bytes: Bytes, charge: Charge) -> Result<Cached, LoadError> {
         let charge = Arc::new(charge);
         let bytes = charge.clone().attach(bytes);

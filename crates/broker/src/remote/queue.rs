@@ -1,6 +1,7 @@
 //! The order in which the loads of chunks start. It has no clock and does no I/O.
 //!
-//! A slow reader's second load needs a reservation in the [`Table`]. It waits for that in a queue of its own, so other loads pass it.
+//! A slow reader's second load needs a reservation in the [`Table`]. It waits for that in a queue of its own, so other loads
+//! can overtake it.
 
 use std::collections::VecDeque;
 
@@ -8,9 +9,9 @@ use norn_env::clock::{Duration, Instant};
 
 use super::table::{Key, Table};
 
-/// The most loads that wait for a reservation. Further ones start without it.
+/// The maximum number of loads that wait for a reservation. Further loads start without one.
 const DEFERRED_MAX: usize = 1024;
-/// How often all deferred loads are checked for a fast reader that needs them too.
+/// The interval at which the deferred loads are checked for a fast reader that also needs them.
 const SCAN_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct ChunkQueue<T> {
@@ -25,12 +26,12 @@ impl<T> ChunkQueue<T> {
         ChunkQueue { ready: VecDeque::new(), deferred: VecDeque::new(), scanned_at: None }
     }
 
-    /// The number of all loads.
+    /// Returns the total number of queued loads.
     pub fn count(&self) -> usize {
         self.ready.len() + self.deferred.len()
     }
 
-    /// The number of the loads that a new one has to wait for.
+    /// Returns the number of loads that are ahead of a new one.
     pub fn ready_count(&self) -> usize {
         self.ready.len()
     }

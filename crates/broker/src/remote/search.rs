@@ -1,7 +1,7 @@
 //! Finds tiered offsets by timestamp and by leader epoch. The store is asked only if the metadata and the local log cannot answer.
 //!
-//! At its deadline a search fails with KAFKA_STORAGE_ERROR. Its loads go on, so the client's next attempt gets further.
-//! Objects may be merged meanwhile, so a search advances by offsets, and asks anew where each one is.
+//! A search fails with KAFKA_STORAGE_ERROR at its deadline. Its loads continue, so the client's next attempt gets further.
+//! Objects may be merged during a search, so it advances by offset and looks up each offset's location again.
 
 use std::{ops::Range, sync::Arc};
 
@@ -27,17 +27,19 @@ use crate::partition::ReadySet;
 /// A lookup in the cache, which returns `None` while a load is under way.
 type Find<T> = fn(&RemoteLog<'_>, &mut State, Offset, OnMiss<'_>) -> Result<Option<T>, ErrorCode>;
 
-/// What a manifest or a footer says about the records from one offset up to `next`.
+/// A summary, from a manifest or a footer, of the records from one offset up to `next`.
 struct Summary {
     next: Offset,
-    /// No record has a later timestamp.
+    /// An upper bound on the records' timestamps.
     max_timestamp: i64,
-    /// Whether one of the records has that timestamp. Otherwise it may be that of a deleted record, or of another cluster's.
+    /// Whether one of the records has that timestamp. Otherwise it may be the timestamp of a deleted record, or of another
+    /// cluster's record.
     is_exact: bool,
 }
 
 impl RemoteLog<'_> {
-    /// The first tiered record with a timestamp of at least `timestamp`. After `None`, the local log may have one.
+    /// Returns the first tiered record with a timestamp of at least `timestamp`. If the result is `None`, the local log may
+    /// have one.
     pub async fn offset_for_timestamp(
         &self,
         timestamp: i64,
@@ -75,7 +77,7 @@ impl RemoteLog<'_> {
         Ok(None)
     }
 
-    /// The first record with the largest timestamp of the partition, given that of its `local` log.
+    /// Returns the first record with the partition's largest timestamp, given the result for the `local` log.
     pub async fn max_timestamp(
         &self,
         local: Option<TimestampedOffset>,
@@ -138,8 +140,8 @@ impl RemoteLog<'_> {
         Ok(max)
     }
 
-    /// The epoch of the tiered record at the log start, if it is known without the store. Monitors ask for the start of all partitions all the
-    /// time, and a store that is down must not delay them.
+    /// Returns the leader epoch of the tiered record at the log start offset, if it is known without the store. Monitoring
+    /// tools constantly query the start offsets of all partitions, and a store outage must not delay them.
     pub fn first_epoch(&self) -> Option<LeaderEpoch> {
         let start = self.view.log_start;
         match self.cache.with_state(|state| self.catalog(state, start, OnMiss::Nothing)) {
@@ -148,7 +150,7 @@ impl RemoteLog<'_> {
         }
     }
 
-    /// As `LogView::end_of_epoch`, for the whole partition of a leader.
+    /// Like `LogView::end_of_epoch`, but for a leader's whole partition, including the tiered records.
     pub async fn end_of_epoch(
         &self,
         epoch: LeaderEpoch,
@@ -173,7 +175,7 @@ impl RemoteLog<'_> {
         Ok((up_to.last().map_or(epoch, |last| last.epoch), end))
     }
 
-    /// Whether a record that only the store has may have a timestamp of at least this.
+    /// Returns whether a record that only the store has may have a timestamp of at least `timestamp`.
     fn may_reach(&self, timestamp: i64) -> bool {
         let is_later =
             self.view.tier.is_some_and(|tier| self.view.log.start <= tier.end && tier.newest_ms < timestamp);
@@ -186,7 +188,7 @@ impl RemoteLog<'_> {
         &kept[..kept.partition_point(|object| object.first < self.view.log.start)]
     }
 
-    /// A catalog that reaches the local start.
+    /// Returns a catalog that reaches up to the local log start offset.
     async fn full_catalog(&self, deadline: Instant) -> Result<Arc<Catalog>, ErrorCode> {
         let find: Find<Arc<Catalog>> = |log, state, offset, on_miss| log.catalog(state, offset, on_miss);
         self.wait_for(find, self.view.log.start.plus(-1), deadline).await
@@ -210,7 +212,7 @@ impl RemoteLog<'_> {
         })
     }
 
-    /// The batches of one chunk from `offset` on that have a timestamp of at least this, and the offset after that chunk.
+    /// Returns the batches of one chunk, from `offset` onward, that reach the given timestamp, and the offset after that chunk.
     async fn batches(
         &self,
         offset: Offset,

@@ -1,6 +1,7 @@
-//! All that the cache's lock protects, and what the end of a load does to it.
+//! The state that the cache's lock protects, and how a finished load updates it.
 //!
-//! A missing or corrupt object fails no reader until a search for its replacement has ended. A partition has one search at a time.
+//! A missing or corrupt object causes no error for readers until the search for its replacement has ended. A partition runs one
+//! search at a time.
 
 mod invariants;
 
@@ -27,16 +28,17 @@ use super::{
 };
 use crate::metrics::Metrics;
 
-/// The most loads that wait. Further readers get an error, and try again.
+/// The maximum number of queued loads. Further readers get an error and retry.
 const QUEUED_MAX: usize = 1024;
-/// The most entries of a partition that wait for its next search. Further ones fail.
+/// The maximum number of entries per partition that wait for its next search. Further entries fail.
 const MISSES_MAX: usize = 256;
-/// The least time between two lines in the log.
+/// The minimum time between two warnings in the log.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct State {
     pub table: Table<Cached>,
-    /// Manifests and footers go first: they are small, and a manifest is deleted soon after it is replaced.
+    /// The queued loads of manifests and footers. They run first, because they are small and a manifest is deleted soon after
+    /// it is replaced.
     pub indexes: VecDeque<Load>,
     pub chunks: ChunkQueue<Load>,
     /// The partitions with a search under way, and their misses since it was queued.
@@ -176,7 +178,7 @@ impl State {
         self.search(later, now);
     }
 
-    /// Lets the readers of an entry begin again, if the loaded catalog has another object for them.
+    /// Makes the readers of an entry retry, if the loaded catalog has another object for them.
     fn redirect(&mut self, miss: &Miss, now: Instant) -> bool {
         let source = miss.key.source;
         // A shorter and older catalog may lead readers at the first offset to the same object again.
@@ -201,7 +203,7 @@ impl State {
         let count = self.table.failed(key, error.checksum(), committed.manifest, now);
         let has_timed_out =
             matches!(error, LoadError::Store(cause) if cause.kind() == StoreErrorKind::TimedOut);
-        // A single failure is usual: retention may just have deleted the object.
+        // A single failure is normal: retention may just have deleted the object.
         if count > 1 || has_timed_out {
             let Key { source, first, next, .. } = key;
             let topic = &committed.topic;
@@ -212,10 +214,10 @@ impl State {
         }
     }
 
-    /// Tells the operator why consumers get no records. The text begins with the partition.
+    /// Logs why consumers get no records. `cause` must begin with the partition's name.
     pub fn report(&mut self, cause: String, now: Instant) {
         if self.warnings.admit(now) {
-            warn!("consumers get no tiered records of {cause}");
+            warn!("consumers cannot read the tiered records of {cause}");
         }
         self.metrics.remote_reads.set_failure(Some(cause));
     }

@@ -1,10 +1,12 @@
-//! What the cache has, what is on its way, and what is evicted first. It has no clock and does no I/O.
+//! Tracks the loaded and loading entries of the cache, and their eviction order. This module has no clock and does no I/O.
 //!
-//! Entries are found by offset, and none depends on another. So a reader advances even if the cache holds only one of them at a time.
+//! Entries are found by offset, and none depends on another. A reader therefore makes progress even if the cache holds only one
+//! of them at a time.
 //!
-//! Between two requests, a slow reader looks like one that has left. So a chunk is protected only briefly at first, and for long once it
-//! has to be loaded again. Readers that leave then hardly delay the others, and slow ones advance at the cost of a second load.
-//! Such reservations take at most half of the cache, so the other half serves fast readers.
+//! Between two requests, a slow reader looks like one that has disconnected. A chunk is therefore protected from eviction only
+//! briefly at first, and for longer once it has to be loaded again. Readers that disconnect then barely delay the others, and
+//! slow readers make progress at the cost of a second load. These longer protections (*reservations*) take at most half of the
+//! cache, so the other half serves fast readers.
 
 mod invariants;
 
@@ -25,20 +27,21 @@ use super::{
     waiters::{Waiter, Waiters, OFFERED_FOR},
 };
 
-/// How long an entry stays for the next request of a slow reader.
+/// How long an entry is protected from eviction for the next request of a slow reader.
 const PROTECTED_FOR: Duration = Duration::from_secs(10);
-/// An entry that nobody uses for so long is dropped.
+/// An entry is dropped after it has been unused for this long.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// The pause after a failed load grows by this with each failure, up to the maximum.
+/// The backoff after a failed load grows by this step with each failure, up to the maximum.
 const RETRY_STEP: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// After this number of reads with the same invalid bytes, the object is corrupt, and not its transfer.
+/// Once this many reads have returned the same invalid bytes, the stored object counts as corrupt, rather than the transfer.
 const CORRUPT_AFTER: u32 = 3;
-/// After this number of replacements in a row an entry fails, since two unusable objects may lead to each other.
+/// An entry fails after this many consecutive redirects, because two unusable objects may be listed as each other's
+/// replacement.
 const REDIRECTS_MAX: u32 = 3;
 
-/// A partition in one leader epoch. Within that, an offset never gets another record, so an older manifest serves until an
-/// object is missed.
+/// A partition in one leader epoch. Within an epoch, the record at an offset never changes, so an older manifest can be used
+/// until an object turns out to be missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Source {
     pub topic_id: TopicId,
@@ -65,28 +68,29 @@ pub(super) struct Key {
     pub first: Offset,
 }
 
-/// See [`Table::evict`]. Within a rank, the least recently used entry is evicted first.
+/// The eviction priority of an entry; see [`Table::evict`]. Within a rank, the least recently used entry is evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rank {
-    /// A reader has passed its end.
+    /// A reader has read past the entry's end.
     Spent,
     /// The entry is partly read, or was read ahead.
     Useful,
-    /// The reader that has asked for it has not got it yet, and may have left.
+    /// The reader that requested the entry has not received it yet, and may have disconnected.
     Offered,
-    /// As `Offered`, for a manifest or a footer. They stay longer, since they are small, and a chunk's load needs both.
+    /// Like `Offered`, but for a manifest or a footer. These stay longer, because they are small and loading a chunk needs
+    /// both.
     Awaited,
-    /// As `Offered`, but the chunk was evicted unread before, and has a reservation.
+    /// Like `Offered`, but the chunk was evicted unread before, and has a reservation.
     Reserved,
 }
 
-/// The failed loads of an entry, in a row.
+/// The consecutive failed loads of an entry.
 #[derive(Clone, Copy, Debug, Default)]
 struct Failures {
     count: u32,
-    /// The checksum of the latest invalid bytes, and how often they came.
+    /// The checksum of the latest invalid bytes, and how many reads returned them.
     invalid: Option<(u32, u32)>,
-    /// The loads since the last failure whose objects were replaced.
+    /// The number of loads since the last failure that were redirected to a replacement object.
     redirects: u32,
 }
 
@@ -95,7 +99,7 @@ struct Failures {
 enum Reload {
     /// For a fast reader, the load may start without a reservation.
     Unreserved,
-    /// The last load was without a reservation, and in vain.
+    /// The last load ran without a reservation, and the chunk was evicted unread again.
     NeedsReservation,
     Reserved,
 }
@@ -151,12 +155,12 @@ impl<V> Entry<V> {
 pub(super) enum Lookup<V> {
     Loaded(V),
     Loading(Key),
-    /// The load has failed while this manifest was the committed one.
+    /// The load failed with this error while this manifest was the committed one.
     Failed(ErrorCode, ObjectId),
     Missing,
 }
 
-/// What has preceded the end of a load.
+/// What happened to an entry before its load ended.
 #[derive(Default)]
 pub(super) struct History {
     pub has_failed: bool,
@@ -188,7 +192,7 @@ impl<V: Clone> Table<V> {
         }
     }
 
-    /// The bytes of the entries that are loading, or that no reader has passed yet.
+    /// Returns the bytes of the entries that are loading, or that no reader has read to the end yet.
     pub fn needed_bytes(&self) -> u64 {
         self.needed_bytes
     }
@@ -201,14 +205,14 @@ impl<V: Clone> Table<V> {
             .map(|(key, _)| *key)
     }
 
-    /// The entry with `offset` that is loading, is loaded or has failed.
+    /// Returns the key of the entry that contains `offset`, whether it is loading, loaded or failed.
     pub fn key_at(&self, source: Source, kind: Kind, offset: Offset) -> Option<Key> {
         let key = self.above(source, kind, offset).next().filter(|key| key.first <= offset)?;
         let is_redirected = matches!(self.entries[&key].state, State::Redirected);
         (!is_redirected).then_some(key)
     }
 
-    /// The loaded entry with `offset`. Its protection goes on.
+    /// Returns the loaded entry that contains `offset`, without ending its protection.
     pub fn peek(&self, source: Source, kind: Kind, offset: Offset) -> Option<&V> {
         self.value(self.key_at(source, kind, offset)?)
     }
@@ -257,7 +261,7 @@ impl<V: Clone> Table<V> {
         self.entries.get(&key).is_some_and(|entry| entry.reload().is_some())
     }
 
-    /// Whether this chunk's load should start without a reservation.
+    /// Returns whether this chunk's load should start without waiting for a reservation.
     pub fn is_urgent(&self, key: Key, now: Instant) -> bool {
         match self.entries.get(&key).map(|entry| &entry.state) {
             Some(State::Loading { waiters, reload: Some(Reload::Unreserved) }) => {
@@ -267,7 +271,8 @@ impl<V: Clone> Table<V> {
         }
     }
 
-    /// Lets a chunk that is loading again stay until its reader comes. Returns false if the load has to wait for that.
+    /// Reserves memory for a reloaded chunk, so that it stays until its reader returns. Returns false if the load has to wait
+    /// for the reservation.
     pub fn reserve(&mut self, key: Key, now: Instant) -> bool {
         while let Some(&(wanted_at, oldest)) = self.by_rank[Rank::Reserved as usize].first() {
             if now < wanted_at + PROTECTED_FOR {
@@ -287,7 +292,7 @@ impl<V: Clone> Table<V> {
         *reload == Reload::Reserved
     }
 
-    /// Adds an entry that is loading, in place of those that would hide it from a reader at `offset`.
+    /// Adds a loading entry, and removes the entries that would hide it from a reader at `offset`.
     pub fn begin(&mut self, key: Key, offset: Offset, bytes: u64) {
         self.drop_predecessors(key.source);
         let hiding = self.above(key.source, key.kind, offset).take_while(|other| other.next <= key.next);
@@ -317,7 +322,7 @@ impl<V: Clone> Table<V> {
         }
     }
 
-    /// Ends a load.
+    /// Completes a load successfully.
     pub fn loaded(&mut self, key: Key, value: V, bytes: u64, now: Instant) -> History {
         let Some(before) = self.remove(key) else { return History::default() };
         let wanted_at = match &before.state {
@@ -339,14 +344,15 @@ impl<V: Clone> Table<V> {
         History { has_failed: before.failures.count > 0, was_evicted_unread }
     }
 
-    /// Adds a manifest that readers will need, in place of all that would hide it.
+    /// Adds a manifest that readers will need, and removes all entries that would hide it.
     pub fn replace(&mut self, key: Key, value: V, bytes: u64, now: Instant) {
         self.begin(key, key.first, bytes);
         self.loaded(key, value, bytes, now);
         self.set_rank(key, Rank::Awaited, now);
     }
 
-    /// Ends a load whose object was replaced, so that its readers ask again at once. `None` if the load has to fail instead.
+    /// Ends a load whose object was replaced, so that its readers retry at once. Returns `None` if the load has to fail
+    /// instead.
     pub fn redirect(&mut self, key: Key, now: Instant) -> Option<History> {
         let mut failures = self.entries.get(&key)?.failures;
         if !self.is_loading(key) || failures.redirects >= REDIRECTS_MAX {
@@ -361,7 +367,8 @@ impl<V: Clone> Table<V> {
         Some(History { has_failed: failures.count > 0, was_evicted_unread: false })
     }
 
-    /// Ends a load, which may have returned invalid bytes with this checksum. Returns how many have failed in a row.
+    /// Records a failed load, which may have returned invalid bytes with this checksum. Returns the number of consecutive
+    /// failures.
     pub fn failed(&mut self, key: Key, checksum: Option<u32>, manifest: ObjectId, now: Instant) -> u32 {
         if !self.is_loading(key) {
             return 0;
@@ -389,7 +396,7 @@ impl<V: Clone> Table<V> {
         failures.count
     }
 
-    /// A reader has passed the end of this entry.
+    /// Records that a reader has read past the end of this entry.
     pub fn spend(&mut self, key: Key, now: Instant) {
         self.set_rank(key, Rank::Spent, now);
     }
@@ -422,13 +429,13 @@ impl<V: Clone> Table<V> {
         self.remove(key).is_some()
     }
 
-    /// Drops the oldest entry that a reader has passed. Returns false if there is none.
+    /// Evicts the oldest entry that a reader has read to the end. Returns false if there is none.
     pub fn evict_spent(&mut self) -> bool {
         let oldest = self.by_rank[Rank::Spent as usize].first().copied();
         oldest.and_then(|(_, key)| self.remove(key)).is_some()
     }
 
-    /// Drops idle entries. Returns when the next one will be idle.
+    /// Drops idle entries. Returns the time at which the next entry becomes idle.
     pub fn expire(&mut self, now: Instant) -> Option<Instant> {
         loop {
             let (used, key) = *self.by_rank.iter().filter_map(BTreeSet::first).min()?;
@@ -452,7 +459,7 @@ impl<V: Clone> Table<V> {
         if let Some((rank, used)) = entry.rank {
             self.by_rank[rank as usize].insert((used, key));
         }
-        assert!(self.entries.insert(key, entry).is_none(), "an entry is removed before it is replaced");
+        assert!(self.entries.insert(key, entry).is_none(), "an entry must be removed before it is replaced");
     }
 
     /// Removes an entry, and wakes its waiters.

@@ -1,4 +1,5 @@
-//! The chunks that were evicted before their readers came for them. A new request for one shows that its reader is slow, and has not left.
+//! Remembers the chunks that were evicted before they were read. A new request for such a chunk shows that its reader is slow,
+//! but still connected.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,7 +8,7 @@ use norn_env::clock::{Duration, Instant};
 /// How long an eviction is remembered. A slow reader may need three requests to get back to its chunk, by way of the manifest
 /// and the footer.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
-/// The most keys that are remembered. They take about 3 MB, and stand for 16 GiB of chunks.
+/// The maximum number of remembered keys. They take about 3 MB, and correspond to 16 GiB of chunks.
 const KEYS_MAX: usize = 16 << 10;
 
 pub(super) struct Unread<K> {
@@ -33,10 +34,13 @@ impl<K: Copy + Ord> Unread<K> {
         }
         self.evicted_at.insert(key, now);
         self.oldest_first.push_back((key, now));
-        debug_assert!(self.evicted_at.len() <= self.oldest_first.len(), "each key will be forgotten");
+        debug_assert!(
+            self.evicted_at.len() <= self.oldest_first.len(),
+            "each remembered key must be in the expiry queue"
+        );
     }
 
-    /// Forgets a key. Returns whether it was added lately.
+    /// Removes a key. Returns whether it was added recently.
     pub fn take(&mut self, key: K, now: Instant) -> bool {
         self.evicted_at.remove(&key).is_some_and(|at| now < at + REMEMBERED_FOR)
     }

@@ -1,4 +1,4 @@
-//! The readers that have asked for an entry during its load, and whether one of them would take it at once.
+//! Tracks the readers that requested an entry during its load, and whether one of them would read it immediately.
 
 use std::sync::{Arc, Weak};
 
@@ -6,14 +6,14 @@ use norn_env::clock::{Duration, Instant};
 
 use crate::partition::ReadySet;
 
-/// How long a new chunk stays for the request that its load has woken.
+/// How long a new chunk is protected for the request that was woken by its load.
 pub(super) const OFFERED_FOR: Duration = Duration::from_millis(100);
-/// A request that is not answered within this time waits for records.
+/// A request that is still unanswered after this time is considered to be waiting for records.
 const WAITS_AFTER: Duration = Duration::from_millis(50);
-/// After this number of requests in a row, each within [`OFFERED_FOR`] of the last, the next one will probably be in time too.
+/// A reader counts as fast after this many consecutive requests, each within [`OFFERED_FOR`] of the previous one.
 const QUICK_REQUESTS: u32 = 4;
 
-/// Lives until a request is answered. The request's [`ReadySet`] may belong to a session, and live longer.
+/// A token that lives until a request is answered. The request's [`ReadySet`] may belong to a fetch session, and live longer.
 #[derive(Default)]
 pub(crate) struct OpenRequest(Arc<()>);
 
@@ -21,7 +21,7 @@ pub(crate) struct OpenRequest(Arc<()>);
 pub(super) struct Waiter {
     set: Weak<ReadySet>,
     slot: u32,
-    /// Without it, the reader counts as waiting for as long as its set exists.
+    /// The reader's open request. If `None`, the reader counts as waiting for as long as its set exists.
     request: Option<Weak<()>>,
 }
 
@@ -60,8 +60,8 @@ impl Waiters {
         self.all.push(waiter);
     }
 
-    /// When a reader last wanted the entry. Its protection counts from then, since the reader may have left. Otherwise that reader's
-    /// queued loads would fill the cache again and again.
+    /// Returns when a reader last wanted the entry. The entry's protection is measured from that time, because the reader may
+    /// have disconnected. Otherwise that reader's queued loads would fill the cache again and again.
     pub fn wanted_at(&self, now: Instant) -> Option<Instant> {
         if self.all.iter().any(Waiter::exists) {
             Some(now)
@@ -70,7 +70,7 @@ impl Waiters {
         }
     }
 
-    /// Whether a reader would take the entry while it is offered.
+    /// Returns whether a reader would read the entry during its brief initial protection.
     pub fn has_fast_reader(&self, now: Instant) -> bool {
         let Some(asked_at) = self.asked_at else { return false };
         let waits = asked_at + WAITS_AFTER <= now && self.all.iter().any(Waiter::is_waiting);

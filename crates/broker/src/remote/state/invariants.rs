@@ -1,8 +1,8 @@
-//! What holds at the end of each load. Only debug builds ask.
+//! Invariants that hold after each load. Only debug builds check them.
 
 use super::{Answer, Cached, Key, Kind, State, Value, MISSES_MAX};
 
-/// The entries that have waited for this answer. A release build gets none.
+/// Returns the keys of the entries that waited for this answer. In a release build the result is empty.
 pub(super) fn ended_keys(answer: &Answer) -> Vec<Key> {
     if !cfg!(debug_assertions) {
         return vec![];
@@ -19,9 +19,12 @@ pub(super) fn check_ended(state: &State, ended: &[Key]) {
         let search = state.searches.get(&key.source);
         assert!(
             search.is_some() || !state.table.is_loading(*key),
-            "only a search keeps readers beyond their load: {key:?}"
+            "readers may wait only for a running load or a search: {key:?}"
         );
-        assert!(search.is_none_or(|misses| misses.len() <= MISSES_MAX), "the misses are bounded: {key:?}");
+        assert!(
+            search.is_none_or(|misses| misses.len() <= MISSES_MAX),
+            "the number of misses must stay within its limit: {key:?}"
+        );
     }
     let counted = state.metrics.remote_reads.cache_used_bytes.get();
     state.table.check_memory(u64::try_from(counted).unwrap_or_default());
@@ -34,14 +37,17 @@ pub(super) fn check_value(key: Key, cached: &Cached) {
         Value::Manifest(catalog) => {
             let manifest = &catalog.manifest;
             let is_within = manifest.objects.last().is_none_or(|last| last.first < key.next);
-            assert!(is_within && manifest.end <= key.next, "a catalog has only committed records: {key:?}");
+            assert!(
+                is_within && manifest.end <= key.next,
+                "a catalog may list only committed records: {key:?}"
+            );
             (Kind::Manifest, catalog.memory())
         }
         Value::Footer(object) => {
-            assert_eq!(object.place.offsets, key.first..key.next, "a footer is found by its offsets");
+            assert_eq!(object.place.offsets, key.first..key.next, "a footer's offsets must match its key");
             let are_within =
                 object.chunks.iter().all(|(chunk, _)| key.first < chunk.next && chunk.first < key.next);
-            assert!(are_within, "a footer leads only to its own offsets: {key:?}");
+            assert!(are_within, "a footer's chunks must overlap the offsets of its key: {key:?}");
             (Kind::Footer, u64::from(object.place.entry.footer_bytes))
         }
         Value::Chunks { chunks, next } => {
@@ -52,6 +58,6 @@ pub(super) fn check_value(key: Key, cached: &Cached) {
             (Kind::Chunk, chunks.iter().map(|records| records.batches.len() as u64).sum::<u64>())
         }
     };
-    assert_eq!(kind, key.kind, "an entry has the kind of its key");
-    assert!(bytes <= charge.bytes, "all memory of an entry is charged: {key:?}");
+    assert_eq!(kind, key.kind, "a cache entry must have the same kind as its key");
+    assert!(bytes <= charge.bytes, "all memory of an entry must be charged to the cache: {key:?}");
 }

@@ -1,4 +1,4 @@
-//! What must hold of the cache's table. Only debug builds ask.
+//! Invariants of the cache's table. Only debug builds check them.
 
 use norn_core::tier::ObjectId;
 use norn_env::clock::Instant;
@@ -10,7 +10,7 @@ use super::{Entry, Key, Kind, Rank, State, Table, IDLE_MAX, OFFERED_FOR, PROTECT
 const CHECKED_ENTRIES_MAX: usize = 128;
 
 impl<V> Table<V> {
-    /// Whether each entry is loading, or is still kept for a reader that has not got it.
+    /// Returns whether each entry is either loading or still protected for a reader that has not received it.
     pub fn is_all_protected(&self, now: Instant) -> bool {
         self.entries
             .values()
@@ -22,7 +22,10 @@ impl<V> Table<V> {
     pub fn check_memory(&self, counted: u64) {
         let ended = self.entries.values().take(CHECKED_ENTRIES_MAX).filter(|entry| entry.rank.is_some());
         let loaded: u64 = ended.map(|entry| entry.bytes).sum();
-        assert!(loaded <= counted, "the cache counts what it holds: {counted} of {loaded} bytes");
+        assert!(
+            loaded <= counted,
+            "the cache must account for all loaded entries, but counts {counted} of {loaded} bytes"
+        );
     }
 
     /// Checks a table whose idle entries were dropped at `now`. `has_loads` says whether any load is queued or running.
@@ -34,8 +37,12 @@ impl<V> Table<V> {
         let mut ranked = 0;
         for (key, entry) in &self.entries {
             let is_loading = matches!(entry.state, State::Loading { .. });
-            assert!(!is_loading || has_loads, "a loading entry has a load that will end it: {key:?}");
-            assert_eq!(is_loading, entry.rank.is_none(), "only a loading entry has no rank: {key:?}");
+            assert!(!is_loading || has_loads, "a loading entry must have a queued or running load: {key:?}");
+            assert_eq!(
+                is_loading,
+                entry.rank.is_none(),
+                "an entry must have an eviction rank unless it is loading: {key:?}"
+            );
             assert!(entry.failures.redirects <= REDIRECTS_MAX, "redirects are bounded: {key:?}");
 
             let is_counted = match entry.state {
@@ -44,26 +51,32 @@ impl<V> Table<V> {
                 State::Failed { .. } => entry.failures.count > 0,
                 State::Redirected => entry.failures.redirects > 0,
             };
-            assert!(is_counted, "an entry counts its vain loads since the last success: {key:?}");
+            assert!(
+                is_counted,
+                "a failed or redirected entry must have a nonzero count of such loads: {key:?}"
+            );
             assert!(entry.reload().is_none() || key.kind == Kind::Chunk, "only chunks are reserved: {key:?}");
             let Some((rank, used)) = entry.rank else { continue };
             ranked += 1;
             assert!(self.by_rank[rank as usize].contains(&(used, *key)), "an entry can be evicted: {key:?}");
-            assert!(now < used + IDLE_MAX, "no idle entry stays: {key:?}");
+            assert!(
+                now < used + IDLE_MAX,
+                "an entry must be evicted once it exceeds the idle limit: {key:?}"
+            );
             let fits_kind = match rank {
                 Rank::Spent | Rank::Useful => true,
                 Rank::Offered | Rank::Reserved => key.kind == Kind::Chunk,
                 Rank::Awaited => key.kind != Kind::Chunk,
             };
-            assert!(fits_kind, "an entry has the protection of its kind: {key:?} is {rank:?}");
+            assert!(fits_kind, "an entry's eviction rank must suit its kind: {key:?} is {rank:?}");
         }
 
         let indexed: usize = self.by_rank.iter().map(|keys| keys.len()).sum();
-        assert_eq!(indexed, ranked, "the order of eviction has only present entries");
+        assert_eq!(indexed, ranked, "the eviction index must contain exactly the ranked entries");
         let needed: u64 = self.entries.values().map(Entry::needed_bytes).sum();
-        assert_eq!(self.needed_bytes, needed, "the needed bytes are the sum of the entries");
+        assert_eq!(self.needed_bytes, needed, "needed_bytes must equal the sum over all entries");
         let reserved: u64 = self.entries.values().map(Entry::reserved_bytes).sum();
-        assert_eq!(self.reserved_bytes, reserved, "the reserved bytes are the sum of the entries");
+        assert_eq!(self.reserved_bytes, reserved, "reserved_bytes must equal the sum over all entries");
     }
 }
 
@@ -76,7 +89,11 @@ impl<V: Clone> Table<V> {
             State::Failed { manifest, retry_at, .. } => retry_at <= now || manifest < committed,
             State::Redirected => true,
         });
-        assert!(is_needed, "only a failed load is repeated, after its pause or a new manifest: {key:?}");
+        assert!(
+            is_needed,
+            "a load is repeated only after a failure, once its backoff has elapsed or a new manifest \
+             exists: {key:?}"
+        );
     }
 }
 
@@ -92,7 +109,11 @@ fn is_protected(rank: Rank, since: Instant, now: Instant) -> bool {
 pub(super) fn check_begun<V: Clone>(table: &Table<V>, key: Key, offset: Offset) {
     let source = key.source;
     if (key.first..key.next).contains(&offset) {
-        assert_eq!(table.key_at(source, key.kind, offset), Some(key), "a reader finds its own load");
+        assert_eq!(
+            table.key_at(source, key.kind, offset),
+            Some(key),
+            "a lookup of the reader's offset must find the load started for it"
+        );
     }
     for (other, entry) in table.entries.range(..key).rev().take(CHECKED_ENTRIES_MAX) {
         if other.source.topic_id != source.topic_id || other.source.partition != source.partition {
@@ -107,8 +128,11 @@ pub(super) fn check_victim<V>(table: &Table<V>, key: Key, now: Instant) {
     let rank = table.entries.get(&key).and_then(|entry| entry.rank);
     assert!(
         rank.is_some_and(|(rank, since)| !is_protected(rank, since, now)),
-        "an entry stays for its reader: {key:?}"
+        "a protected entry stays for its reader and must not be evicted: {key:?}"
     );
     let [spent, ..] = &table.by_rank;
-    assert!(spent.is_empty() || matches!(rank, Some((Rank::Spent, _))), "spent entries go first: {key:?}");
+    assert!(
+        spent.is_empty() || matches!(rank, Some((Rank::Spent, _))),
+        "fully read entries must be evicted first: {key:?}"
+    );
 }
