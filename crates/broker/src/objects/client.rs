@@ -1,7 +1,8 @@
-//! Keeps the store's client up to date with the files of its keys.
+//! Keeps the object store client up to date with its key files.
 //!
-//! Only the store can tell a half-written key from a whole one. So changed files make a *candidate*, which requests try first. It
-//! replaces the former keys once the store has accepted it. Requests also read the files, so a broker that uses no store reads none.
+//! Only the store can tell a half-written key from a complete one. Changed files therefore produce a *candidate*, which
+//! requests try first. The candidate replaces the previous keys once the store has accepted it. The files are read as part of
+//! requests, so a broker that does not use the store never reads them.
 
 use std::future::Future;
 
@@ -18,18 +19,19 @@ use crate::config::TierSettings;
 
 /// The shortest time between two reads of the files.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a request waits for the files before it goes on with the former keys.
+/// How long a request waits for the files to be read before it continues with the previous keys.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// Health forgets a problem if no request has read the files for this long.
+/// A problem is dropped from the health report if no request has read the files for this long.
 const REPORTED_FOR: Duration = Duration::from_secs(300);
-/// A candidate's transient failures are reported once the former keys have succeeded in its place this often.
+/// A candidate's transient failures are reported once requests have fallen back to the previous keys successfully this many
+/// times.
 const FALLBACKS_REPORTED: u32 = 5;
 
-/// A broker has one, so that a reader that has long been idle also has the last keys that worked.
+/// The object store client. A broker has only one, so that even a long-idle reader uses the latest keys that worked.
 pub(super) struct StoreClient {
     url: String,
     options: Options,
-    /// The client with the settings as they are. It serves all requests unless the settings name a file.
+    /// The client that is built directly from the settings. It serves all requests unless the settings name a file.
     stated: ObjectStore,
     has_files: bool,
     state: Mutex<State>,
@@ -54,7 +56,7 @@ struct State {
     accepted: Option<Keys>,
     candidate: Option<Candidate>,
     read_at: Option<Instant>,
-    /// Why the files' present content is not in use.
+    /// The reason why the current content of the files is not in use.
     problem: Option<String>,
 }
 
@@ -87,7 +89,7 @@ impl StoreClient {
         self.stated.is_directory()
     }
 
-    /// A line for health, while the files cannot be used.
+    /// Returns a message for the health report while the files cannot be used.
     pub(super) fn trouble(&self) -> Option<String> {
         let state = self.state.lock();
         if clock::now() > state.read_at? + REPORTED_FOR {
@@ -96,7 +98,7 @@ impl StoreClient {
         state.problem.clone()
     }
 
-    /// Sends a request with the newest keys, and then with the former ones if those are all that work.
+    /// Sends a request with the newest keys, and falls back to the previous keys if the newest ones fail.
     pub(super) async fn attempt<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         send: &impl Fn(ObjectStore) -> F,
@@ -110,7 +112,7 @@ impl StoreClient {
             self.follow(read)?;
         }
         let Some(keys) = self.candidate() else {
-            let accepted = self.accepted().expect("a candidate stays until some keys are accepted");
+            let accepted = self.accepted().expect("candidate keys exist until some keys are accepted");
             return send(accepted).await;
         };
 
@@ -127,7 +129,7 @@ impl StoreClient {
         let outcome = send(former).await;
         let former_works = outcome.as_ref().err().is_none_or(proves_keys);
         self.reject(&keys, &cause, former_works);
-        // The former keys may be revoked already, which must not end a request that the candidate can still serve.
+        // The previous keys may already be revoked. That must not fail a request that the candidate may still serve on a retry.
         if !former_works && cause.is_transient() {
             return Err(cause);
         }
@@ -159,7 +161,7 @@ impl StoreClient {
         Some(deadline.min(now + READ_TIMEOUT))
     }
 
-    /// Applies a read of the files. Its failure fails the request only if there are no former keys.
+    /// Applies the result of reading the files. A failed read fails the request only if there are no previous keys.
     fn follow(&self, read: Result<KeyFiles, StoreError>) -> Result<(), StoreError> {
         let mut state = self.state.lock();
         let files = match read {
@@ -174,7 +176,7 @@ impl StoreClient {
         if state.accepted.as_ref().is_some_and(|keys| keys.files == files) {
             state.candidate = None;
             if state.problem.take().is_some() {
-                info!("the files of the remote storage have the keys that are in use again");
+                info!("the remote storage's key files match the keys in use again; reload error cleared");
             }
         } else if let Some(candidate) = state.candidate_with(&files) {
             candidate.is_suspended = false;

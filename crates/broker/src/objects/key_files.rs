@@ -16,7 +16,7 @@ use crate::config::file::{parse_properties, Entry};
 
 const CREDENTIALS_FILE: &str = "credentials.file";
 
-/// How the names of the options with a path end. A provider's name may precede them.
+/// The name suffixes of the options whose value is a path. A provider's name may precede the suffix.
 const FILES: [&str; 5] = [
     CREDENTIALS_FILE,
     "ssl.ca.location",
@@ -25,7 +25,8 @@ const FILES: [&str; 5] = [
     "application.credentials",
 ];
 
-/// How the names of the options in a credentials file end. Other options could lead a running broker to another store.
+/// The name suffixes of the options that a credentials file may set. Other options could redirect a running broker to another
+/// store.
 const CREDENTIALS: [&str; 8] = [
     "access.key.id",
     "access.key",
@@ -45,7 +46,8 @@ pub(super) type Options = Vec<(String, String)>;
 pub(super) struct KeyFiles {
     /// The broker's options, with the entries of the credentials file in place of its path.
     pub options: Options,
-    /// The contents of the other files, which a new client reads itself. A swapped symbolic link changes no date.
+    /// The contents of the other files, which a new client reads itself. Contents are compared because swapping a symbolic link
+    /// changes no modification time.
     contents: Vec<Bytes>,
 }
 
@@ -58,7 +60,7 @@ impl KeyFiles {
                 continue;
             }
             let content = read_file(path, deadline).await.map_err(|cause| {
-                StoreError::settings(format!("cannot read the file that rsm.config.{name} names: {cause}"))
+                StoreError::settings(format!("cannot read the file named by rsm.config.{name}: {cause}"))
             })?;
             if name.eq_ignore_ascii_case(CREDENTIALS_FILE) {
                 options.retain(|(other, _)| other != name);
@@ -89,14 +91,14 @@ async fn read_file(path: &str, deadline: Instant) -> io::Result<Bytes> {
 fn apply_credentials(options: &mut Options, content: &[u8]) -> Result<(), StoreError> {
     let invalid = |line: usize, reason: &str| {
         StoreError::settings(format!(
-            "line {line} of the file that rsm.config.{CREDENTIALS_FILE} names {reason}"
+            "line {line} of the file named by rsm.config.{CREDENTIALS_FILE} {reason}"
         ))
     };
     let text = text::decode(content).map_err(|error| invalid(error.line, "is not UTF-8"))?;
     let entries = parse_properties(&text).map_err(|error| invalid(error.line, "has a malformed escape"))?;
     if entries.is_empty() {
         return Err(StoreError::settings(format!(
-            "the file that rsm.config.{CREDENTIALS_FILE} names has no keys"
+            "the file named by rsm.config.{CREDENTIALS_FILE} has no keys"
         )));
     }
 

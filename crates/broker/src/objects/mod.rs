@@ -1,4 +1,4 @@
-//! The broker's only way to the object store. It repeats requests that fail or stall, and follows the files with the store's keys.
+//! The broker's only interface to the object store. It retries requests that fail or stall, and reloads the store's key files.
 //!
 //! An abandoned attempt may still take effect after its call has returned, even after a success. So two changes of one name may
 //! arrive in either order.
@@ -25,12 +25,12 @@ use crate::{config::TierSettings, metrics::Metrics};
 
 /// A request of this size may take twice as long as an empty one.
 const BYTES_PER_TIMEOUT: f64 = 32.0 * 1024.0 * 1024.0;
-/// The requests in flight for one call that deletes in a bucket.
+/// The maximum number of concurrent requests for one delete call on a bucket.
 const DELETES_AT_ONCE: usize = 20;
-/// Further pages do not extend a listing's deadline. A page has up to 1,000 names.
+/// The maximum number of pages that extend a listing's deadline. A page has up to 1,000 names.
 const EXTENDING_PAGES_MAX: usize = 10_000;
 
-/// An [`ObjectStore`] whose calls make as many attempts as they need. Cheap to clone.
+/// An [`ObjectStore`] that retries failed calls. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Objects {
     client: Arc<StoreClient>,
@@ -47,13 +47,13 @@ impl Objects {
         Objects { client, repeater, timeout: settings.request_timeout }
     }
 
-    /// The same store, with a limit of its own for the large reads that are in flight twice.
+    /// Returns a handle to the same store with a separate limit on hedged (duplicated) large reads.
     pub fn with_own_limit(&self, metrics: &Metrics) -> Objects {
         let repeater = Arc::new(Repeater::new(self.client.clone(), metrics.store.retries.clone()));
         Objects { repeater, ..self.clone() }
     }
 
-    /// A line for health, while the files with the keys cannot be used.
+    /// Returns a message for the health report while the key files cannot be used.
     pub fn trouble(&self) -> Option<String> {
         self.client.trouble()
     }
@@ -101,7 +101,7 @@ impl Objects {
         deadline: Instant,
     ) -> Result<Vec<Bytes>, StoreError> {
         let bytes: u64 = ranges.iter().map(|range| range.end.saturating_sub(range.start)).sum();
-        // The store would not be asked, so the answer must not count as a proof of new keys.
+        // No request would reach the store, so the result must not count as proof that new keys work.
         if bytes == 0 {
             return Ok(vec![Bytes::new(); ranges.len()]);
         }
@@ -156,7 +156,7 @@ impl Objects {
             return self.delete_together(names, deadline).await;
         }
 
-        // A bucket fails names one by one, so a long list would never succeed as a whole.
+        // In a bucket, each name can fail separately, so a long list would never succeed as a whole.
         let mut running = FuturesUnordered::new();
         for name in names {
             running.push(self.delete_together(std::slice::from_ref(name), deadline));
@@ -170,7 +170,7 @@ impl Objects {
 
     /// The space of a directory's file system. `None` if the store states no size.
     pub async fn space(&self, deadline: Instant) -> Result<Option<Space>, StoreError> {
-        // A bucket would not be asked, so the answer must not count as a proof of new keys.
+        // No request would reach a bucket, so the result must not count as proof that new keys work.
         if !self.is_directory() {
             return Ok(None);
         }
@@ -183,7 +183,7 @@ impl Objects {
         self.repeater.run(Transfer::Small, deadline, delete).await
     }
 
-    /// Reads a listing to its end. A page that fails is repeated alone.
+    /// Reads all pages of a listing. If a page fails, only that page is retried.
     async fn all_pages<T: Ord, F: Future<Output = Result<Page<T>, StoreError>>>(
         &self,
         mut deadline: Instant,

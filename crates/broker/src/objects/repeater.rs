@@ -20,17 +20,18 @@ use super::StoreClient;
 
 /// Up to this size, the time of a request does not depend on the link's bandwidth.
 const SMALL_BYTES_MAX: u64 = 64 << 10;
-/// The number of large reads that may be in flight twice. Their callers have memory for one answer, and the link may be the cause.
+/// The maximum number of large reads that are hedged, that is, in flight twice. Their callers have reserved memory for only one
+/// response, and the link's bandwidth may be the cause of the delay.
 const HEDGED_DOWNLOADS_MAX: usize = 2;
 
-/// How much a request moves, and in which direction.
+/// The size class and direction of a request's data transfer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Transfer {
     Small,
     Download {
         bytes: u64,
     },
-    /// Socket buffers hide an upload's progress, so it is never taken for stalled.
+    /// Socket buffers hide an upload's progress, so an upload is never treated as stalled.
     Upload,
 }
 
@@ -77,7 +78,7 @@ impl Repeater {
         loop {
             let due = attempts.due().map(|due| began + due);
             if due.is_none() && running.is_empty() {
-                return Err(last_failure.expect("only a failure leaves no attempt in flight"));
+                return Err(last_failure.expect("if no attempt is in flight, one has failed"));
             }
 
             let error = match next_outcome(&mut running, due).await {
@@ -85,7 +86,7 @@ impl Repeater {
                 Some(Err(error)) => error,
                 None => {
                     if attempts.sends(clock::now() - began) {
-                        // The oldest attempt stays, since a store that is only slow answers it first.
+                        // The oldest attempt is kept, because a store that is merely slow answers it first.
                         running.truncate(1);
                         let needs_permit = transfer != Transfer::Small && !running.is_empty();
                         running.push(Box::pin(self.attempt(&send, needs_permit, deadline)));
