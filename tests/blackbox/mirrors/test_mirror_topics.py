@@ -114,7 +114,7 @@ def test_a_dry_run_names_each_setting_that_cannot_be_kept(answers, source, targe
 
 
 def test_a_topic_that_cannot_be_compared_fails_a_dry_run_and_is_named_by_the_deletion(answers, source, target):
-    error = "topic t: the source does not describe its settings"
+    error = "topic t: the source did not return the topic's settings"
     source.create("t")
     answers.update(described({}))
     mirror = Mirror("old", source, target)

@@ -20,7 +20,7 @@ use crate::{
     security::keys::{Platform, SettingError},
 };
 
-/// What a profile is made of. Equal inputs give equal profiles.
+/// The inputs from which a profile is built. Equal inputs give equal profiles.
 #[derive(PartialEq)]
 pub(super) enum Inputs {
     /// The mirror has no file, and uses this address with plaintext and no login.
@@ -34,7 +34,7 @@ pub(super) enum Inputs {
 }
 
 impl Inputs {
-    /// `path` is `None` if this node has no directory for the files of mirrors.
+    /// Reads the inputs. `path` is `None` if this node has no directory for the files of mirrors.
     pub async fn read(path: Option<&Path>, address: Option<&str>) -> Result<Inputs, ClientSettingsError> {
         let source = match path {
             Some(path) => match files::read(path).await {
@@ -69,7 +69,8 @@ impl Inputs {
 
 /// The addresses and the credentials for a source. Its connections share their tokens.
 pub(super) struct Profile {
-    /// They are read before the connector reads its stores, so a change in between shows at the next comparison.
+    /// The inputs are read before the connector reads its key stores, so a change in between is detected at the next
+    /// comparison.
     pub inputs: Inputs,
     pub address: String,
     pub connector: Arc<Connector>,
@@ -100,7 +101,8 @@ impl Profile {
     }
 }
 
-/// The providers of placeholders cannot wait for a file. So each attempt names the next one that they need.
+/// Resolves the placeholders. Their providers cannot read files asynchronously, so each attempt reports the next file that they
+/// need.
 async fn resolve_placeholders(layers: Vec<Layer>) -> Result<Vec<Layer>, ClientSettingsError> {
     let mut read = ReadFiles::default();
     loop {

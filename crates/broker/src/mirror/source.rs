@@ -1,5 +1,5 @@
-//! Connects to the source of a mirror. Its secrets are in a file on each node, and that file has the address too, so that no request
-//! can send them elsewhere.
+//! Connects to the source of a mirror. Its secrets are in a file on each node, and that file has the address too, so that no
+//! request can redirect the secrets to another host.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
@@ -17,9 +17,9 @@ use crate::{
     security::keys::Platform,
 };
 
-/// The characters of an explanation. A source chooses a part of them.
+/// The maximum length of an explanation in characters. Part of the text comes from the source.
 const EXPLANATION_CHARS_MAX: usize = 600;
-/// How long the source may take to accept changed settings, and the pause after it has not.
+/// The timeout for testing changed settings against the source, and the pause after a failed test.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const TRIAL_PAUSE: Duration = Duration::from_secs(2);
 
@@ -43,7 +43,7 @@ struct Known {
     unusable: Option<Unusable>,
 }
 
-/// What the metadata say of a mirror's source.
+/// The metadata's description of a mirror's source.
 #[derive(Clone)]
 struct Target {
     address: Option<String>,
@@ -102,8 +102,8 @@ impl Sources {
         verified(client, cluster).await.ok()
     }
 
-    /// Whether a client of a running mirror should be kept. That ends once the mirror's files have changed, and the source accepts
-    /// what they say now. A half-written file may be valid, so only a login can tell.
+    /// Returns whether a running mirror's client should be kept. It is replaced once the mirror's files have changed and the
+    /// source accepts their new content. A half-written file may be syntactically valid, so only a login can verify it.
     pub async fn is_current(&self, name: &str, client: &Client) -> bool {
         self.keeps(name, client.settings()).await
     }
@@ -166,7 +166,7 @@ impl Sources {
     ) -> Result<Client, ClientError> {
         let opened =
             Box::pin(find_cluster(addresses(&profile.address), profile.connector.clone(), cluster)).await;
-        // The system's authorities are not among a profile's inputs, so the next attempt must read them again.
+        // The system's certificate authorities are not among a profile's inputs, so the next attempt must read them again.
         if matches!(opened, Err(ClientError::Tls { .. })) {
             if let Some(known) = self.known.lock().get_mut(name) {
                 known.profile = None;
@@ -207,7 +207,8 @@ impl Sources {
     }
 }
 
-/// Passes over the addresses at which another cluster answers, since that of a retired broker may be reused. The last one is not checked.
+/// Connects to the cluster, skipping addresses at which another cluster answers, because the address of a retired broker may be
+/// reused. The last address is not checked.
 async fn find_cluster(
     mut left: Vec<String>,
     connector: Arc<Connector>,
@@ -247,17 +248,18 @@ pub(super) fn require_cluster(response: &MetadataResponse, cluster: &str) -> Res
         id => Err(ClientError::Rejected {
             what: "the source".to_owned(),
             code: ErrorCode::InconsistentClusterId,
-            message: Some(format!("it is the cluster {id}, and not {cluster}")),
+            message: Some(format!("it is cluster {id}, not {cluster}")),
         }),
     }
 }
 
-/// An error as one line of bounded length. The client's advice is for commands, so this names the mirror's file in its place.
+/// Formats an error as one line of bounded length. The client's advice refers to command-line options, so this replaces them
+/// with the mirror's file.
 pub(crate) fn explain(name: &str, error: &ClientError) -> String {
     let text = match error {
         ClientError::Frame { address, source: FrameError::TooLarge { size, max } } => format!(
-            "{address} announced a response of {size} bytes, and the limit is {max}: is it a Kafka broker? If it has batches that \
-             long, raise mirror.buffer.bytes"
+            "{address} announced a response of {size} bytes, and the limit is {max}: is it a Kafka broker? \
+             If its batches are that large, raise mirror.buffer.bytes"
         ),
         other => other.to_string().chars().take(EXPLANATION_CHARS_MAX).collect(),
     };

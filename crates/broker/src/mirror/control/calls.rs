@@ -1,4 +1,4 @@
-//! Both ends of the calls that brokers make to each other about mirrors.
+//! The client and server sides of the mirror calls between brokers.
 
 use std::collections::BTreeMap;
 
@@ -33,47 +33,47 @@ pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Call {
-    /// To each broker, before a mirror is created.
+    /// Sent to each broker before a mirror is created, to test its access to the source.
     Probe {
         name: String,
         options: MirrorOptions,
         #[serde(default)]
         exclusions: Exclusions,
     },
-    /// To the supervisor.
+    /// Sent to the supervisor, to get its report and optionally to request a planned promotion.
     Report {
         mirror: Uuid,
         order: Option<Order>,
-        /// Random, and equal in all copies of a call with an order. Older builds neither send nor read it.
+        /// A random id that is the same in all duplicates of a call with an order. Older versions neither send nor read it.
         #[serde(default)]
         call_id: Option<u64>,
     },
-    /// To the leader of these partitions.
+    /// Sent to the leader of these partitions, to get their copy progress.
     Copied(Vec<PartitionId>),
-    /// To the coordinator of these groups.
+    /// Sent to the coordinator of these groups, to store their offsets.
     Store { mark: CopyMark, is_last: bool, groups: Vec<GroupOffsets> },
-    /// To the coordinator of these groups, from feature level 7 on.
+    /// Sent to the coordinator of these groups, to read their offsets. Requires feature level 7.
     LookUp(Vec<GroupOffsets>),
-    /// To the coordinator of these share groups, from feature level 7 on.
+    /// Sent to the coordinator of these share groups, to create their missing partition states. Requires feature level 7.
     AddShares(Vec<GroupOffsets>),
-    /// To the coordinator of these share groups, from feature level 7 on.
+    /// Sent to the coordinator of these share groups, to find partitions that they do not list. Requires feature level 7.
     UnlistedShares(Vec<GroupOffsets>),
-    /// To each broker, from feature level 7 on.
+    /// Sent to each broker, to get its default settings. Requires feature level 7.
     Defaults,
 }
 
-/// Why a broker cannot use a source, as a line for the operator.
+/// The reason why a broker cannot use a source, as a message for the operator.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ProbeFailure(pub String);
 
 fn encoded(message: &impl Serialize) -> MirrorCall {
-    MirrorCall { json: serde_json::to_vec(message).expect("a call has a form in JSON") }
+    MirrorCall { json: serde_json::to_vec(message).expect("a call can be serialized as JSON") }
 }
 
 impl Handler<MirrorCall> for Mirrors {
     async fn handle(&self, call: MirrorCall, deadline: Instant) -> Answer<MirrorCall> {
-        let call =
-            serde_json::from_slice(&call.json).map_err(|_| Status::invalid_argument("an unknown call"))?;
+        let call = serde_json::from_slice(&call.json)
+            .map_err(|_| Status::invalid_argument("unknown mirror call"))?;
         Ok(match call {
             Call::Probe { name, options, exclusions } => {
                 let probed = Box::pin(self.probe_here(&name, &options, &exclusions)).await;
@@ -83,7 +83,7 @@ impl Handler<MirrorCall> for Mirrors {
                 &self
                     .mailboxes
                     .ask(mirror, order, call_id)
-                    .ok_or_else(|| Status::unavailable("not the supervisor"))?,
+                    .ok_or_else(|| Status::unavailable("this broker is not the mirror's supervisor"))?,
             ),
             Call::Defaults => encoded(&defaults::of_this_broker(self)),
             Call::Copied(partitions) => encoded(&self.copied_here(&partitions).await),
@@ -102,7 +102,7 @@ impl Handler<MirrorCall> for Mirrors {
 }
 
 impl Mirrors {
-    /// `None` if the node has not answered by the deadline.
+    /// Sends a call to a node. Returns `None` if the node has not answered by the deadline.
     pub(super) async fn ask<T: DeserializeOwned>(
         &self,
         node: NodeId,
@@ -113,7 +113,7 @@ impl Mirrors {
         serde_json::from_slice(&answer.json).ok()
     }
 
-    /// What a mirror with this definition is to copy.
+    /// Returns the selection of what a mirror with this definition copies.
     pub(super) fn selection(
         &self,
         name: &str,
@@ -138,7 +138,8 @@ impl Mirrors {
     }
 
     async fn copied_here(&self, partitions: &[PartitionId]) -> Vec<(PartitionId, Copied)> {
-        // The stale high watermark of a new leader would limit the offsets of groups. After this wait it is still better than no report.
+        // A new leader's stale high watermark would cap the offsets of groups, so this waits briefly. After the wait, a stale
+        // value is still better than no report.
         let until = clock::now() + REPORT_TIMEOUT / 4;
         for (topic, index) in partitions {
             let Ok(partition) = self.partitions.table().resolve(None, *topic, index.0) else { continue };

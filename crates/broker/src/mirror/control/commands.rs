@@ -1,4 +1,4 @@
-//! Executes the commands of `norn mirror`, on whichever broker gets them.
+//! Executes the commands of `norn mirror`, on whichever broker receives them.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ use super::{
 };
 use crate::controller::LEADERS_TIMEOUT;
 
-/// The notes in one request to the controller, which decides nothing else meanwhile.
+/// The maximum number of notes per controller request. The controller handles nothing else during a request.
 const NOTES_AT_ONCE: usize = 1000;
 const SILENT: &str = "the broker that supervises the mirror does not answer";
 
@@ -107,7 +107,7 @@ impl Mirrors {
     pub(super) async fn record(&self, request: MirrorRequest, deadline: Instant) -> Result<(), Failure> {
         match self.controller.request(Request::ChangeMirrors(request), deadline).await {
             Ok(_) => Ok(()),
-            // The controller has rejected this broker, and not the command.
+            // The controller has rejected this broker, not the command.
             Err(error) if !self.controller.is_registered() => {
                 Err(Failure { code: ErrorCode::NotController, message: error.to_string() })
             }
@@ -115,7 +115,7 @@ impl Mirrors {
         }
     }
 
-    /// Has the controller store a note for each subject. Without subjects it sends nothing.
+    /// Asks the controller to store a note for each subject. Sends nothing if there are no subjects.
     pub(super) async fn store_notes<T: Clone>(
         &self,
         mirror: Uuid,
@@ -130,7 +130,7 @@ impl Mirrors {
         Ok(())
     }
 
-    /// Asks the supervisor and the leaders. Without their answers the image still says much.
+    /// Queries the supervisor and the leaders. If they do not answer, the metadata image still provides much of the status.
     async fn inquire(&self, image: &Image, mirror: &Mirror, order: Option<Order>) -> (Reply, Copies) {
         let call_id = order.is_some().then(rand::u64);
         let call = Call::Report { mirror: mirror.id, order, call_id };
@@ -175,7 +175,7 @@ impl Mirrors {
         Ok(CheckedStatus::new(image, status, &reply.differences, &names))
     }
 
-    /// The answer has the mirror's last status, since nothing reports its differences afterwards.
+    /// Deletes a mirror. The response has the mirror's last status, because its incompatibilities cannot be queried afterwards.
     async fn delete(
         &self,
         image: &Image,
@@ -200,7 +200,7 @@ impl Mirrors {
             }
         }
 
-        // A promotion leaves this step out if it is interrupted, or if a broker is down.
+        // A promotion skips this step if it is interrupted, or if a broker is down.
         let ids: Vec<_> = image.topics_of_mirror(name).iter().map(|(topic, _)| topic.id).collect();
         let warning = defaults::inherit(self, image, &ids, deadline).await;
         last.status
@@ -229,12 +229,12 @@ impl Mirrors {
 
         let after = self.controller.current_image(deadline).await?;
         let mut status = describe(&after, mirror, &reply.report, &copies);
-        // Once all topics are forced, the image no longer shows that some were earlier.
+        // Once all topics are force-promoted, the image no longer shows that some were promoted before the others.
         if forced_alone(&after, mirror).is_none() {
             status.warnings.extend(forced_alone(image, mirror));
         }
         if waits.is_empty() && !order.dry_run {
-            // A producer that starts right after the command must not meet a leader that still rejects it.
+            // A producer that starts right after the command must not reach a leader that still rejects it.
             let ids: Vec<_> = topics.iter().map(|topic| topic.id).collect();
             self.partitions.wait_until_usable(&ids, deadline.min(clock::now() + LEADERS_TIMEOUT)).await;
             let warning = defaults::inherit(self, &after, &ids, deadline).await;
@@ -248,14 +248,14 @@ impl Mirrors {
             .filter(|difference| difference.concerns(&order.topics))
             .cloned()
             .collect();
-        // In the later image, the differences of the topics that were just forced are past.
+        // In the later image, the incompatibilities of the topics that were just force-promoted no longer apply.
         let checked = CheckedStatus::new(image, status, &differences, &accepted.unwrap_or_default());
         let failure = refusal.map(Failure::from);
         Ok(Executed { mirrors: vec![checked], waits, failure, begins_promotion: reply.is_new_order })
     }
 }
 
-/// The mirror's topics with these names, or all without any.
+/// Returns the mirror's topics with these names, or all of its topics if no names are given.
 fn select<'a>(
     image: &'a Image,
     mirror: &str,

@@ -90,8 +90,8 @@ pub(super) async fn create(
     Ok(checked)
 }
 
-/// Lets each broker try the source, since each has its own file and its own way there. The result is that of the broker with the
-/// lowest id, which will supervise the mirror.
+/// Makes each broker probe the source, because each has its own config file and its own network path. Returns the result of the
+/// broker with the lowest id, which will supervise the mirror.
 async fn probe_all(
     mirrors: &Mirrors,
     image: &Image,
@@ -120,7 +120,9 @@ async fn probe_all(
         let answer = answer.ok_or_else(|| retry(format!("broker {node} does not answer")))?;
         let probed = answer.map_err(|ProbeFailure(reason)| unusable(&reason))?;
         if first.as_ref().is_some_and(|first| first.cluster_id != probed.cluster_id) {
-            return Err(unusable("it finds another cluster there than the other brokers"));
+            return Err(unusable(
+                "it finds another cluster at that address than the one that the other brokers find",
+            ));
         }
         first.get_or_insert(probed);
     }

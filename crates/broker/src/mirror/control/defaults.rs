@@ -17,12 +17,13 @@ use super::{
     Mirrors,
 };
 
-/// The answers of the other brokers. Each holds until its broker registers again.
+/// The cached answers of the other brokers. Each is valid until its broker registers again.
 #[derive(Default)]
 pub(super) struct KnownDefaults(BTreeMap<(NodeId, BrokerEpoch), ConfigMap>);
 
 impl KnownDefaults {
-    /// Asks the active brokers that have not answered yet. Below the level, which has that call, only this broker's defaults count.
+    /// Asks the active brokers that have not answered yet. Below the feature level that introduced this call, only this
+    /// broker's defaults count.
     pub async fn refresh(&mut self, mirrors: &Mirrors, image: &Image) -> Defaults {
         let own = mirrors.controller.node();
         self.0.retain(|(node, epoch), _| image.broker(*node).is_some_and(|broker| broker.epoch == *epoch));

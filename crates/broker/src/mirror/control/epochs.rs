@@ -1,4 +1,4 @@
-//! Keeps the leader epochs of copies high enough for a promotion to begin above those of their source.
+//! Keeps the leader epochs of mirrored partitions high enough that a promotion starts above the epochs of their source.
 
 use norn_core::{
     controller::MirrorStep,
@@ -12,7 +12,7 @@ use super::{
     round::{request, Round},
 };
 
-/// The partitions in one request to the controller, which decides nothing else meanwhile.
+/// The maximum number of partitions per controller request. The controller handles nothing else during a request.
 const RAISES_AT_ONCE: usize = 1000;
 
 /// Raises the epochs of the copies whose source was itself promoted.
@@ -27,7 +27,8 @@ pub(super) async fn follow_epochs(round: &mut Round<'_>) -> Result<(), RoundErro
         raises.extend(epochs::raises(topic, &source.leaders));
         if !source.leaders.iter().all(|(_, epoch)| epochs::has_era_after(*epoch)) {
             round.findings.warning(format!(
-                "topic {} has used up its leader epochs at the source: restart its consumers when they move here",
+                "topic {} has exhausted its leader epochs at the source: restart its consumers when they \
+                 move to this cluster",
                 topic.name
             ));
         }

@@ -1,4 +1,4 @@
-//! Why a round or a probe, or one of their steps, fails. Each message is a line for the operator.
+//! The errors of a round, a probe, or one of their steps. Each message is meant for the operator.
 
 use norn_core::acl::InvalidAcl;
 use norn_core::controller::Failure;
@@ -9,16 +9,16 @@ use crate::controller::RequestError;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum RoundError {
-    /// A request to the source has got no response. The client's errors cannot be cloned, so this has their explanation.
+    /// A request to the source got no response. The client's errors cannot be cloned, so this holds their explanation.
     #[error("{explanation}")]
     Source { explanation: String },
     #[error("at the address that the source advertises for broker {broker}: {cause}")]
     Advertised { broker: NodeId, cause: Box<RoundError> },
     #[error("the source has not answered all requests within {seconds} s")]
     SlowProbe { seconds: u64 },
-    #[error("the comparison with the source takes too long")]
+    #[error("the comparison with the source timed out")]
     SlowRound,
-    #[error("the mirror has changed")]
+    #[error("the mirror's definition has changed")]
     Redefined,
     #[error(transparent)]
     Definition(#[from] MirrorError),
@@ -31,33 +31,33 @@ pub(super) enum RoundError {
     OldSource,
     #[error("broker {broker} of the source is older than Kafka 2.5")]
     OldBroker { broker: NodeId },
-    #[error("the source names no cluster id")]
+    #[error("the source reports no cluster id")]
     NoClusterId,
     #[error("the source lists {count} brokers, and a mirror needs 1 to {max}")]
     BrokerCount { count: usize, max: usize },
-    #[error("the source's brokers disagree about their cluster")]
+    #[error("the source's brokers report different clusters")]
     ClusterDisputed,
     #[error("topic {topic} has just changed at the source")]
     TopicChanged { topic: String },
-    #[error("the controller has not answered each change of a topic")]
+    #[error("the controller has not answered all topic change requests")]
     ChangesUnanswered,
     #[error(transparent)]
     Controller(#[from] Failure),
-    #[error("the source is another cluster now: its id was {expected}, and is {seen}")]
+    #[error("the source is another cluster now: its id changed from {expected} to {seen}")]
     SourceReplaced { expected: String, seen: String },
     #[error("the source's brokers disagree about topic {topic}")]
     TopicDisputed { topic: String },
-    #[error("the source omits group {group}")]
+    #[error("the source's response omits group {group}")]
     GroupOmitted { group: String },
     #[error("the offsets of the groups take more than {max} bytes: narrow --groups")]
     OffsetsTooLarge { max: usize },
-    #[error("the source has no authorizer, and so no ACLs: leave out --acls")]
+    #[error("the source has no authorizer, and so no ACLs: omit --acls")]
     NoAuthorizer,
     #[error("the source does not list its ACLs")]
     AclsUnlisted,
     #[error("the source's brokers disagree about its ACLs")]
     AclsDisputed,
-    #[error("the source has an ACL of an unknown kind: remove it there, or leave out --acls")]
+    #[error("the source has an ACL of an unknown kind: remove it there, or omit --acls")]
     UnknownAcl,
     #[error("the source has an ACL that is invalid here: {0}")]
     InvalidAcl(InvalidAcl),

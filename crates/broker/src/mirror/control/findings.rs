@@ -1,4 +1,5 @@
-//! What has gone wrong in a round. A round goes on after most errors, so that one topic or broker does not hold up the others.
+//! Collects the problems that a round finds. A round continues after most errors, so that one topic or broker does not block
+//! the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,20 +19,20 @@ use norn_core::{
 };
 use norn_protocol::{types::TopicId, ErrorCode};
 
-/// Each finding concerns the topic of its key, or all topics. Only the first of each is kept.
+/// Findings by topic, where the key `None` means all topics. Only the first finding per key is kept.
 type ByTopic = BTreeMap<Option<String>, String>;
 
 #[derive(Default)]
 pub(super) struct Findings {
     errors: ByTopic,
-    /// What is normal for a mirror, and yet prevents a planned promotion.
+    /// Conditions that are normal for a mirror, but block a planned promotion.
     obstacles: ByTopic,
     /// The first error that is a missing grant.
     pub denial: Option<String>,
     differences: Differences,
     warnings: Vec<String>,
     troubles: Vec<String>,
-    /// The differences that the round's order accepts, beside those in the metadata.
+    /// The incompatibilities that the round's promotion request accepts, in addition to those accepted in the metadata.
     accepted: BTreeSet<String>,
     /// The topics in which a leader has skipped offsets.
     skipped: BTreeSet<TopicId>,
@@ -60,7 +61,7 @@ impl Findings {
         self.warnings.push(one_line(&text.to_string()));
     }
 
-    /// Adds a warning that health reports too once it has lasted. It delays no promotion.
+    /// Adds a warning that also appears in the health report if it persists. It does not delay a promotion.
     pub fn trouble(&mut self, text: impl Display) {
         self.troubles.push(one_line(&text.to_string()));
     }
@@ -76,7 +77,8 @@ impl Findings {
         self.denial.get_or_insert(text);
     }
 
-    /// Whether the source's code is a success. `operation` and `resource` are the grant that the request needs.
+    /// Returns whether the source's error code means success, and records an error otherwise. `operation` and `resource` name
+    /// the permission that the request needs.
     pub fn check(&mut self, topic: Option<&str>, code: i16, operation: Operation, resource: &str) -> bool {
         use ErrorCode::{ClusterAuthorizationFailed, GroupAuthorizationFailed, TopicAuthorizationFailed};
         match ErrorCode::try_from_code(code) {
@@ -84,7 +86,7 @@ impl Findings {
             Some(ClusterAuthorizationFailed | GroupAuthorizationFailed | TopicAuthorizationFailed) => {
                 self.deny(topic, operation, resource);
             }
-            Some(code) => self.error(topic, format!("the source answers {code:?} for {resource}")),
+            Some(code) => self.error(topic, format!("the source returned {code:?} for {resource}")),
         }
         false
     }
@@ -98,7 +100,7 @@ impl Findings {
         !self.errors.is_empty()
     }
 
-    /// Whether the round has read all that concerns these topics, or the mirror as a whole.
+    /// Returns whether the round has read everything about these topics and about the mirror as a whole.
     pub fn has_compared(&self, topics: &[String]) -> bool {
         !self.errors.contains_key(&None::<String>) && !topics.iter().any(|topic| self.has_error(topic))
     }
@@ -107,12 +109,12 @@ impl Findings {
         self.differences.iter().cloned().collect()
     }
 
-    /// The differences, with those for records that the mirror's topics have lost.
+    /// Returns the incompatibilities, including those for records that the mirror's topics have lost.
     pub fn differences_and_losses(&self, image: &Image, mirror: &str) -> Differences {
         self.differences().into_iter().chain(losses::differences(image, mirror, &self.skipped)).collect()
     }
 
-    /// All warnings, beginning with the troubles.
+    /// Returns all warnings, starting with those that are health issues.
     pub fn warnings(&self) -> Vec<String> {
         self.troubles.iter().chain(&self.warnings).cloned().collect()
     }
@@ -125,8 +127,8 @@ impl Findings {
         &self.skipped
     }
 
-    /// Whether these topics may be promoted as planned. Without any, the question is about all. `image` must have what the round
-    /// has stored.
+    /// Returns whether a planned promotion of these topics is allowed. An empty list means all topics. `image` must include
+    /// what the round has stored.
     pub fn permits(&self, image: &Image, mirror: &str, topics: &[String]) -> bool {
         let differences = self.differences_and_losses(image, mirror);
         self.waits(topics).is_empty()
@@ -137,7 +139,7 @@ impl Findings {
         lines(self.errors.iter())
     }
 
-    /// What the promotion of these topics waits for. Without any, it is that of all.
+    /// Returns what the promotion of these topics is waiting for. An empty list means all topics.
     pub fn waits(&self, topics: &[String]) -> Vec<String> {
         let concerns = |topic: &Option<String>| {
             topics.is_empty() || topic.as_ref().is_none_or(|name| topics.contains(name))

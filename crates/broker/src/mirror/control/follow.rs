@@ -1,4 +1,4 @@
-//! The part of a round in which topics, their settings and the ACLs follow the source.
+//! The part of a round that copies topics, their settings and the ACLs from the source.
 
 use std::collections::BTreeMap;
 
@@ -29,10 +29,10 @@ use super::{
     round::{late, request, Round},
 };
 
-/// The changes in one request to the controller, which decides nothing else meanwhile.
+/// The maximum number of changes per controller request. The controller handles nothing else during a request.
 const CHANGES_AT_ONCE: usize = 50;
 
-/// What this part keeps from round to round.
+/// The state that this part keeps between rounds.
 #[derive(Default)]
 pub(super) struct FollowMemory {
     defaults: KnownDefaults,
@@ -119,7 +119,7 @@ async fn ask_each_broker(
     }
 }
 
-/// Has the controller make the changes. One that fails is an error of its topic.
+/// Asks the controller to make the changes. A failed change is recorded as an error of its topic.
 pub(super) async fn change(
     round: &mut Round<'_>,
     changes: Vec<(String, TopicChange)>,
@@ -161,7 +161,7 @@ fn log(mirror: &str, topic: &str, update: &TopicUpdate) {
     match &update.change {
         TopicChange::Create { .. } => info!("mirror {mirror} has created topic {topic}"),
         TopicChange::Grow { total, .. } => {
-            info!("mirror {mirror} has grown topic {topic} to {total} partitions")
+            info!("mirror {mirror} has expanded topic {topic} to {total} partitions")
         }
         TopicChange::Configure { configs, .. } if !configs.is_empty() => {
             info!("mirror {mirror} has set {configs:?} on topic {topic}")
@@ -208,7 +208,7 @@ async fn follow_acls(round: &mut Round<'_>, image: &Image, defaults: &Defaults) 
     let more = added.len();
     let fewer = removed.len();
     if more + fewer > 0 {
-        // One broker with old metadata must not bring back a revoked grant.
+        // One broker with stale metadata must not restore a revoked permission.
         for broker in &view.brokers {
             if round.reader.acls(Some(*broker), round.findings).await?.known != wanted.known {
                 return Err(RoundError::AclsDisputed);
@@ -221,7 +221,7 @@ async fn follow_acls(round: &mut Round<'_>, image: &Image, defaults: &Defaults) 
     Ok(())
 }
 
-/// Compares the denials of the topics that the mirror has got after the end of its move.
+/// Compares the deny ACLs of the topics that the mirror gained after its migration ended.
 async fn compare_denials(round: &mut Round<'_>, image: &Image) -> Result<(), RoundError> {
     if image.mirror_is_promoted(&round.mirror.name) {
         return Ok(());
@@ -237,7 +237,7 @@ pub(super) fn note_unreadable(listing: &Listing, names: &[String], findings: &mu
     for name in names {
         match listing.get(name) {
             Some(Listed::Denied) => findings.deny(Some(name), Operation::Read, &format!("topic {name}")),
-            _ => findings.error(Some(name), "not all brokers of the source describe it"),
+            _ => findings.error(Some(name), "some brokers of the source do not return its metadata"),
         }
     }
 }

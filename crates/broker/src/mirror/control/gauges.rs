@@ -22,17 +22,19 @@ const GAUGES: [(&str, &str, Measure); 8] = [
     ("norn_mirror_topics", "Topics that the mirror is copying", |_, topics| {
         topics.iter().filter(|topic| topic.is_copying()).count() as i64
     }),
-    ("norn_mirror_halted_topics", "Topics of the mirror that the source no longer continues", |_, topics| {
-        topics.iter().filter_map(|topic| topic.halt()).count() as i64
-    }),
+    (
+        "norn_mirror_halted_topics",
+        "Topics that the mirror has halted because the source no longer continues the copied log",
+        |_, topics| topics.iter().filter_map(|topic| topic.halt()).count() as i64,
+    ),
     (
         "norn_mirror_behind_seconds",
-        "The mirror has all records that its source had this long ago",
+        "Replication delay: the mirror has all records that its source had this many seconds ago",
         |health, _| health.caught_up_at_ms.map_or(0, |at| clock::wall_ms().saturating_sub(at).max(0) / 1000),
     ),
     (
         "norn_mirror_last_contact_seconds",
-        "Time since the source has answered the mirror's supervisor",
+        "Seconds since the source last answered the mirror's supervisor",
         |health, _| clock::now().saturating_duration_since(health.contact_at).as_secs() as i64,
     ),
     (
@@ -42,17 +44,17 @@ const GAUGES: [(&str, &str, Measure); 8] = [
     ),
     (
         "norn_mirror_skipped_groups",
-        "Groups whose offsets are not copied, since they have members or commits here",
+        "Groups whose offsets are not copied, because they have members or committed offsets in this cluster",
         |health, _| health.skipped_groups as i64,
     ),
     (
         "norn_mirror_late_offsets",
-        "Offsets that the source has got after the planned promotion of their topics",
+        "Offsets appended at the source after the planned promotion of their topics",
         |health, _| health.late_offsets.try_into().unwrap_or(i64::MAX),
     ),
     (
         "norn_mirror_lasting_warnings",
-        "Warnings of the mirror that health reports, such as offsets of groups that are held back",
+        "Mirror warnings that appear in the health report, such as group offsets that are held back",
         |health, _| health.lasting_warnings as i64,
     ),
 ];
@@ -79,7 +81,7 @@ impl Collector for MirrorGauges {
             }
         }
 
-        let help = "Differences from the source that prevent a planned promotion until they are accepted";
+        let help = "Incompatibilities with the source that block a planned promotion until they are accepted";
         let mut family =
             encoder.encode_descriptor("norn_mirror_unaccepted_differences", help, None, MetricType::Gauge)?;
         for (mirror, health) in &mirrors {

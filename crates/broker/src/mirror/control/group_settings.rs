@@ -18,7 +18,7 @@ const ISOLATION_LEVEL: &str = "share.isolation.level";
 const DELIVERY_LIMIT: &str = "share.delivery.count.limit";
 const COMPARED: [&str; 3] = [OFFSET_RESET, ISOLATION_LEVEL, DELIVERY_LIMIT];
 
-/// Each of `groups` has the mirrored topics that it reads.
+/// Compares the settings of the share groups. `groups` lists the mirrored topics that each group reads.
 pub(super) async fn compare(
     mirrors: &Mirrors,
     reader: &mut Reader,
@@ -42,8 +42,8 @@ pub(super) async fn compare(
         };
         if let Some(code) = ErrorCode::try_from_code(result.error_code) {
             let text = format!(
-                "the source answers {code:?} for the settings of share group {id}: grant the mirror's user {} on the group, \
-                 or compare them yourself",
+                "the source returned {code:?} for the settings of share group {id}: grant the mirror's \
+                 user {} on the group, or compare them yourself",
                 Operation::DescribeConfigs
             );
             if code.is_retriable() {
@@ -58,7 +58,10 @@ pub(super) async fn compare(
         for config in &result.configs {
             let name = config.name.as_str();
             if let Some(value) = config.value.as_deref().filter(|value| differs(&here, name, value)) {
-                let text = format!("share group {id} has {name}={value} only at the source: set that here with `norn group config`");
+                let text = format!(
+                    "share group {id} has {name}={value} only at the source: set it in this cluster with \
+                     `norn group config`"
+                );
                 findings.difference(difference(name, &text));
             }
         }

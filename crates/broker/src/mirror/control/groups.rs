@@ -1,4 +1,4 @@
-//! Reads the groups of a source: their offsets, whether this cluster serves their kind, and before a promotion their members.
+//! Reads the source's groups: their offsets, whether this cluster supports their type, and, before a promotion, their members.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,9 +39,9 @@ use super::{
 /// From this version on, OffsetFetch takes several groups.
 const BATCHED_SINCE: i16 = 8;
 pub(super) const GROUPS_AT_ONCE: usize = 50;
-/// The memory for the offsets of one round: more than half a million.
+/// The memory limit for the offsets of one round. It is enough for more than half a million offsets.
 const COMMIT_BYTES_MAX: usize = 48 << 20;
-/// The time of a probe for the groups at the source, and again for those here.
+/// A probe's timeout for reading the groups at the source, and again for reading the groups in this cluster.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The offsets of groups at the source, by the names of their topics.
@@ -103,7 +103,7 @@ pub(super) struct GroupReader<'a> {
     findings: &'a mut Findings,
     /// Whether a promotion depends on the result.
     is_strict: bool,
-    /// The groups of the present broker that have offsets, each with those of its topics that are being copied.
+    /// The current broker's groups that have offsets, each with those of its topics that are being copied.
     topics_of: BTreeMap<GroupId, Vec<String>>,
     matched: usize,
     bytes: usize,
@@ -129,7 +129,7 @@ impl<'a> GroupReader<'a> {
         }
     }
 
-    /// Returns the brokers that have given offsets.
+    /// Reads the groups from all brokers. Returns the brokers that returned offsets.
     pub async fn read_all(&mut self, brokers: &BTreeSet<NodeId>, selection: &Selection) -> BTreeSet<NodeId> {
         let mut coordinators = BTreeSet::new();
         for broker in brokers {
@@ -149,7 +149,10 @@ impl<'a> GroupReader<'a> {
                 .dedup_by(|one, other| (&one.group, one.partition) == (&other.group, other.partition));
             if read.commits.len() < count {
                 read.is_partial = true;
-                self.findings.obstacle(Some(topic), "two brokers of the source coordinate one of its groups");
+                self.findings.obstacle(
+                    Some(topic),
+                    "two brokers of the source both act as the coordinator of one of its groups",
+                );
             }
         }
         coordinators
@@ -163,7 +166,7 @@ impl<'a> GroupReader<'a> {
         self.matched += groups.len();
         self.topics_of.clear();
 
-        // Members come before offsets, since a member commits before it leaves.
+        // Members are read before offsets, because a member commits before it leaves.
         let active = if self.is_strict {
             members::read(self.reader, broker, &groups, self.findings).await?
         } else {
@@ -202,7 +205,7 @@ impl<'a> GroupReader<'a> {
         }
     }
 
-    /// Adds a difference for a group whose members could not join here.
+    /// Records an incompatibility for a group whose members could not join in this cluster.
     fn check_kind(&mut self, group: &ListedGroup) {
         let kind = kind_of(group);
         let advice = match kind.as_str() {
@@ -309,7 +312,8 @@ impl<'a> GroupReader<'a> {
         }
         if let Some((topic, index)) = undecided {
             self.findings.warning(format!(
-                "the source has stored no start offset of share group {shared} in {topic}-{index}, so share.auto.offset.reset will choose one"
+                "the source has no stored start offset of share group {shared} in {topic}-{index}, so \
+                 share.auto.offset.reset will choose one"
             ));
         }
         Ok(())
@@ -344,7 +348,7 @@ impl<'a> GroupReader<'a> {
     }
 }
 
-/// The group's type in lower case. A source that names none has classic groups.
+/// Returns the group's type in lower case. If the source reports no type, the group is classic.
 pub(super) fn kind_of(group: &ListedGroup) -> String {
     match (group.group_type.as_str(), group.protocol_type.as_str()) {
         ("", "share") => "share".to_owned(),
@@ -353,7 +357,7 @@ pub(super) fn kind_of(group: &ListedGroup) -> String {
     }
 }
 
-/// Whether the source's code for a group is a success.
+/// Returns whether the source's error code for a group means success.
 pub(super) fn check(findings: &mut Findings, id: &GroupId, code: i16) -> bool {
     // The group may have been deleted since it was listed.
     code != ErrorCode::GroupIdNotFound.code()

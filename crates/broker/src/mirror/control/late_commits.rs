@@ -19,7 +19,7 @@ use super::{
 /// The offsets that the source had in each topic at its promotion, as far as this supervisor knows them.
 pub(super) type LastOffsets = BTreeMap<TopicId, Arc<TopicOffsets>>;
 
-/// `promoted` has the source's present offsets.
+/// Reports the groups with late commits. `promoted` has the source's current offsets.
 pub(super) async fn report(round: &mut Round<'_>, image: &Image, promoted: &BTreeMap<TopicId, TopicOffsets>) {
     let known = &mut round.memory.last_offsets;
     known.retain(|id, _| image.topic(*id).is_some_and(|topic| topic.mirrored().is_none()));
@@ -39,7 +39,8 @@ pub(super) async fn report(round: &mut Round<'_>, image: &Image, promoted: &BTre
     }
 
     let text = format!(
-        "these groups have committed at the source after the promotion of their topics: {}. Move their consumers, which will repeat that work here",
+        "these groups have committed at the source after the promotion of their topics: {}. Move their \
+         consumers, which will process those records again in this cluster",
         listed(&late)
     );
     if is_planned {
@@ -61,8 +62,8 @@ fn planned_ends(topic: &Topic) -> Option<&[Offset]> {
     }
 }
 
-/// Learns the last offsets of the topics that this supervisor has not promoted. They are the present ones, unless a planned
-/// promotion has left other copies here.
+/// Determines the last offsets of the topics that another supervisor promoted. They are the source's current offsets, unless a
+/// planned promotion stored different offsets in this cluster.
 async fn recover(
     mirrors: &Mirrors,
     image: &Image,
@@ -78,7 +79,7 @@ async fn recover(
         let mut last = present.clone();
         if let Some(ends) = planned_ends(topic) {
             let found = offsets::look_up(mirrors, &GroupOffsets::of(&topic.name, *id, present)).await;
-            // A silent coordinator costs a round only one timeout.
+            // An unresponsive coordinator thus costs a round only one timeout.
             if found.iter().any(|found| found.as_ref().is_err_and(|code| code.is_retriable())) {
                 return;
             }

@@ -1,4 +1,5 @@
-//! Where a supervisor leaves its last report, and finds the promotion that an operator asks for. No command waits for a round.
+//! The mailbox through which a supervisor publishes its last report and receives an operator's promotion request (an *order*).
+//! No command waits for a round.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -20,31 +21,32 @@ use super::{
     verdict::{Verdict, COMPARING},
 };
 
-/// An order lapses unless it is repeated within this time, so that an interrupted command leaves nothing behind.
+/// An order expires unless it is repeated within this time, so that an interrupted command has no lasting effect.
 const ORDER_LASTS: Duration = Duration::from_secs(3);
-/// The calls with orders that a mailbox remembers. A command makes far fewer while a copy of one is in the network.
+/// The number of call ids that a mailbox remembers to detect duplicates. A command makes far fewer calls while a duplicate can
+/// be in the network.
 const CALL_IDS_MAX: usize = 1024;
 
 /// A request for a planned promotion.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Order {
-    /// Empty for all.
+    /// The topics to promote. An empty list means all topics.
     pub topics: Vec<String>,
     pub dry_run: bool,
-    /// Names of differences, or `KIND:*`.
+    /// The incompatibilities to accept, by name or as `KIND:*`.
     #[serde(default)]
     pub accept: Vec<String>,
 }
 
-/// How much a supervisor knows of its mirror's differences.
+/// How completely a supervisor has checked its mirror for incompatibilities (differences).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) enum Coverage {
-    /// Its build is one for feature level 6, and does not look for any.
+    /// The supervisor runs a version for feature level 6, which does not look for incompatibilities.
     #[default]
     Unsupported,
-    /// Its first round has not ended.
+    /// The supervisor's first round has not ended.
     Pending,
-    /// None of its rounds could read the whole source.
+    /// None of the supervisor's rounds could read the whole source.
     Partial,
     Complete,
 }
@@ -52,10 +54,13 @@ pub(super) enum Coverage {
 impl Coverage {
     pub fn warning(self) -> Option<&'static str> {
         match self {
-            Coverage::Unsupported => Some("the broker that supervises the mirror has an older build, which finds no differences"),
-            Coverage::Pending | Coverage::Partial => {
-                Some("the present supervisor has not read the whole source yet, so there may be unknown differences")
-            }
+            Coverage::Unsupported => Some(
+                "the broker that supervises the mirror runs an older version that cannot detect differences",
+            ),
+            Coverage::Pending | Coverage::Partial => Some(
+                "the current supervisor has not read the whole source yet, so there may be unknown \
+                     differences",
+            ),
             Coverage::Complete => None,
         }
     }
@@ -83,7 +88,7 @@ pub(super) struct Reply {
     pub coverage: Coverage,
 }
 
-/// What a supervisor knows after a round.
+/// The results that a supervisor publishes after a round.
 pub(super) struct Published {
     pub report: Report,
     pub contact_at: Option<Instant>,
@@ -107,7 +112,8 @@ struct Pending {
     order: Order,
     until: Instant,
     verdict: Verdict,
-    /// Whether a round has begun since the order arrived. An earlier round may have had an equal order, and has read an older source.
+    /// Whether a round has started since the order arrived. An earlier round may have had an identical order, but it read an
+    /// older state of the source.
     has_round: bool,
 }
 
@@ -136,7 +142,7 @@ impl Mailbox {
 
 /// The mailboxes of the mirrors that this broker supervises, by their ids.
 pub(crate) struct Mailboxes {
-    /// Never locked across an await.
+    /// The lock is never held across an await.
     all: Mutex<BTreeMap<Uuid, Mailbox>>,
     /// Permits one probe at a time, which bounds the memory for the responses of sources.
     pub(super) probing: Budget,
@@ -158,7 +164,7 @@ impl Mailboxes {
         self.all.lock()
     }
 
-    /// The result is notified of each new order.
+    /// Opens a mirror's mailbox. The returned `Notify` is signalled for each new order.
     pub(super) fn open(&self, mirror: Uuid) -> Arc<Notify> {
         self.all().entry(mirror).or_default().ordered.clone()
     }
@@ -167,7 +173,8 @@ impl Mailboxes {
         self.all().remove(&mirror);
     }
 
-    /// `None` unless this broker supervises the mirror.
+    /// Returns the supervisor's last report, and submits the order if there is one. Returns `None` unless this broker
+    /// supervises the mirror.
     pub(super) fn ask(&self, mirror: Uuid, order: Option<Order>, call_id: Option<u64>) -> Option<Reply> {
         let mut all = self.all();
         let now = clock::now();
@@ -177,8 +184,8 @@ impl Mailboxes {
             None => Reply { coverage: Coverage::Pending, ..Reply::default() },
         };
         let Some(order) = order else { return Some(reply) };
-        // A late copy must neither place a refused order again, nor take the verdict that its command waits for.
-        // If the first answer was lost instead, the command asks again in a new call.
+        // A late duplicate must neither resubmit a rejected order, nor consume the verdict that its command is waiting for. If
+        // the first response was lost instead, the command asks again with a new call id.
         if call_id.is_some_and(|id| !mailbox.record_call(id)) {
             return Some(Reply { verdict: Verdict::waiting(COMPARING), ..reply });
         }
@@ -213,7 +220,7 @@ impl Mailboxes {
         self.order(mirror)
     }
 
-    /// The order to work on. A refused one must not be executed while its command fails.
+    /// Returns the order to work on. A rejected order is not returned, because it must not be executed while its command fails.
     pub(super) fn order(&self, mirror: Uuid) -> Option<Order> {
         let all = self.all();
         let pending = all.get(&mirror)?.pending.as_ref().filter(|pending| pending.has_round)?;
@@ -230,7 +237,7 @@ impl Mailboxes {
         pending.verdict.accepted.clone()
     }
 
-    /// `verdict` is the outcome of the order with which the round has begun.
+    /// Publishes the result of a round. `verdict` is the outcome of the order with which the round started.
     pub(super) fn publish(&self, mirror: Uuid, published: Published, verdict: Option<(Order, Verdict)>) {
         let mut all = self.all();
         let Some(mailbox) = all.get_mut(&mirror) else { return };

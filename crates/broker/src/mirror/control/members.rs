@@ -56,10 +56,13 @@ impl Members {
         Some(members)
     }
 
-    /// What a promotion says while it waits for these members.
+    /// Returns the message that a promotion shows while it waits for these members.
     pub fn obstacle(&self, group: &str) -> String {
         if self.are_static {
-            format!("group {group} has static members at the source, which leave only session.timeout.ms after they have stopped")
+            format!(
+                "group {group} has static members at the source, which remain members for \
+                 session.timeout.ms after they stop"
+            )
         } else {
             format!("group {group} has members at the source: stop them")
         }
@@ -87,7 +90,8 @@ pub(super) async fn read(
     }
 
     let mut described = |id: &GroupId, code: i16, members: Option<Members>| {
-        // A group that also reads hidden topics is not described. Its offsets show whether it matters.
+        // The source does not describe a group that also reads topics which the mirror's user may not see. The group's offsets
+        // show whether it matters.
         if code == ErrorCode::TopicAuthorizationFailed.code() || !check(findings, id, code) {
             return;
         }

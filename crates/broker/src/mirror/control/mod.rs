@@ -1,9 +1,9 @@
-//! Everything of a mirror but its records: topics, settings, the offsets of groups, ACLs, and the promotion.
+//! Mirrors everything except the records: topics, settings, group offsets and ACLs. This module also runs promotions.
 //!
-//! - Any broker takes the operator's `commands`. Before the `creation` of a mirror, each broker does a `probe` of the source.
-//! - One broker runs a `supervisor` for each mirror. In each `round` it reads the source (`reader`, `survey`), has the controller and
-//!   the coordinators (`positions`) store what differs, and gives its `verdict` on a planned promotion.
-//! - Commands and supervisors meet at the `mailbox`. All travel between brokers as `calls`.
+//! - Any broker accepts the operator's `commands`. Before the `creation` of a mirror, each broker does a `probe` of the source.
+//! - One broker runs a `supervisor` for each mirror. In each `round` it reads the source (`reader`, `survey`), makes the controller
+//!   and the coordinators (`positions`) store the changes, and gives its `verdict` on a planned promotion.
+//! - Commands and supervisors communicate through the `mailbox`. All messages between brokers are `calls`.
 //!
 //! A round reads the source in several requests, between which a topic can be recreated or a broker can lag.
 //! Settings and offsets are read by name, so the round reads the topic ids again before it uses them. A topic
@@ -61,7 +61,7 @@ use crate::{
 /// Creates an internal topic by a deadline, as the first client of a group would.
 pub(crate) type CreateInternalTopic = Box<dyn Fn(Instant) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// What commands, supervisors and the calls of other nodes share on one broker.
+/// The state that commands, supervisors and calls from other nodes share on one broker.
 pub(crate) struct Mirrors {
     pub controller: Controller,
     /// The settings with which this broker would decide as the controller.

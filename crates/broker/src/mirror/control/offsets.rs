@@ -1,4 +1,5 @@
-//! Takes the offsets that a round has read to the coordinators of their groups, and asks those what they have.
+//! Sends the offsets that a round has read to the coordinators of their groups, and reads the offsets that those coordinators
+//! have.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,14 +32,15 @@ use crate::{
 };
 
 pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The offsets of one append. With metadata of the default limit they take half a MiB.
+/// The maximum number of offsets per append. With offset metadata at the default size limit, they take half a MiB.
 const OFFSETS_AT_ONCE: usize = 128;
-/// The appends of one call. They share group commits, and leave space for clients in the coordinators' queues.
+/// The maximum number of appends per call. They share group commits, and the limit leaves space for clients in the
+/// coordinators' queues.
 const APPENDS_AT_ONCE: usize = 64;
 
-/// Whether all of some offsets are stored.
+/// The result of storing a set of offsets.
 pub(super) type Stored = Result<(), ErrorCode>;
-/// What a group has here in the partitions of some offsets. The error is INVALID_GROUP_ID if it is of another kind here.
+/// A group's offsets in this cluster for a set of partitions. The error is INVALID_GROUP_ID if the group has another type here.
 pub(super) type Found = Result<Vec<LocalOffset>, ErrorCode>;
 
 /// The offsets of all groups in one topic of the source.
@@ -57,14 +59,14 @@ impl TopicOffsets {
         self.commits.binary_search_by(|commit| str::cmp(&commit.group, group)).is_ok()
     }
 
-    /// The offsets as far as the partitions here reach.
+    /// Returns the offsets, capped at the end offsets of the partitions in this cluster.
     pub fn capped(&self, copied: &[Option<Copied>]) -> TopicOffsets {
         let capped = |commit: &Commit| Some(Commit { offset: commit.capped(copied)?, ..commit.clone() });
         let commits = self.commits.iter().filter_map(capped).collect();
         TopicOffsets { commits, share_groups: self.share_groups.clone(), ..*self }
     }
 
-    /// The commits in the parts that [`GroupOffsets::of`] makes.
+    /// Returns the commits, split into the same parts as [`GroupOffsets::of`] makes.
     pub fn parts_mut(&mut self) -> impl Iterator<Item = &mut [Commit]> {
         self.commits
             .chunk_by_mut(|one, next| one.group == next.group)
@@ -79,7 +81,7 @@ pub(super) struct GroupOffsets {
     pub topic: String,
     pub topic_id: TopicId,
     pub partitions: Vec<(PartitionIndex, Offset, String)>,
-    /// Never set in [`Call::Store`].
+    /// Whether the group is a share group. It is never set in [`Call::Store`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_share: bool,
 }
@@ -110,7 +112,7 @@ pub(super) fn outcome_of(code: i16) -> Stored {
     ErrorCode::try_from_code(code).map_or(Ok(()), Err)
 }
 
-/// Returns each of `all` with its outcome.
+/// Stores the offsets, and returns each element of `all` with its outcome.
 pub(super) async fn store(
     mirrors: &Mirrors,
     mark: CopyMark,
@@ -159,7 +161,7 @@ pub(super) async fn look_up(mirrors: &Mirrors, all: &[GroupOffsets]) -> Vec<Foun
     found.collect()
 }
 
-/// Returns an answer for each of `all`. Other nodes know the call from `level` on, and below it the error is UNSUPPORTED_VERSION.
+/// Returns an answer for each of `all`. The call requires feature level `level`, below which the error is UNSUPPORTED_VERSION.
 pub(super) async fn ask_coordinators<T: DeserializeOwned + Clone>(
     mirrors: &Mirrors,
     all: &[GroupOffsets],
@@ -183,7 +185,7 @@ pub(super) async fn ask_coordinators<T: DeserializeOwned + Clone>(
     for (node, places) in by_node {
         for places in places.chunks(APPENDS_AT_ONCE) {
             let call = call(places.iter().map(|place| all[*place].clone()).collect());
-            // A silent node costs only one timeout.
+            // An unresponsive node thus costs only one timeout.
             let Some(answered) = mirrors.ask::<Vec<T>>(node, call, clock::now() + STORE_TIMEOUT).await else {
                 break;
             };
@@ -266,7 +268,7 @@ async fn submit(
     let Response::CommitOffsets(response) = await_response(response, deadline).await? else {
         return Err(ErrorCode::UnknownServerError);
     };
-    // A promotion may go ahead over a local commit and over long metadata, so neither must hide another outcome.
+    // A promotion may proceed despite a local commit or oversized metadata, so neither error must hide another one.
     let errors =
         response.topics.into_iter().flat_map(|(_, outcomes)| outcomes).filter_map(|outcome| outcome.error);
     errors

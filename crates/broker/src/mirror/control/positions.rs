@@ -1,4 +1,5 @@
-//! Keeps the groups of this cluster in step with those of the source, and says which of them would not go on where they were.
+//! Keeps the group offsets of this cluster in sync with the source, and reports the groups that would not resume at their
+//! position.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,11 +33,12 @@ use super::{
 pub(super) type GroupIds = BTreeSet<String>;
 type ByTopic = BTreeMap<TopicId, Arc<TopicOffsets>>;
 
-/// What a supervisor remembers of the groups. It outlasts the source, since a forced promotion needs it most.
+/// A supervisor's knowledge of the groups. It is kept when the source becomes unreachable, because a forced promotion needs it
+/// most.
 #[derive(Default)]
 pub(super) struct Positions {
     holdback: Holdback<Arc<TopicOffsets>>,
-    /// The brokers of the source that have given the offsets which wait.
+    /// The brokers of the source that returned the offsets that are being held back.
     coordinators: BTreeSet<NodeId>,
     delay: Option<Delay>,
     /// The groups that lack an offset here which they have at the source. `None` until a round has compared them.
@@ -58,7 +60,7 @@ impl Positions {
         self.holdback.released().get(&topic).is_some_and(|released| released.commits == offsets.commits)
     }
 
-    /// Whether other offsets than the released ones wait for their results.
+    /// Returns whether any offsets that differ from the released ones are held back until their groups' output is copied.
     pub fn awaits_new_offsets(&self) -> bool {
         self.holdback.waiting().any(|(topic, offsets)| !self.is_released(*topic, offsets))
     }
@@ -79,7 +81,7 @@ impl Positions {
         }
     }
 
-    /// Adds a difference if the group's own offsets would repeat or skip work.
+    /// Records an incompatibility if the group's offsets in this cluster would make it repeat or skip records.
     fn note_drift(
         &mut self,
         offsets: &GroupOffsets,
@@ -104,7 +106,8 @@ impl Positions {
         }
         let Some(lacking) = &self.lacking else {
             return findings.warning(
-                "it is unknown whether all groups have offsets here, since this supervisor has not read the source's groups",
+                "it is unknown whether all groups have offsets here, because this supervisor has not read \
+                 the source's groups",
             );
         };
 
@@ -113,14 +116,16 @@ impl Positions {
         if let Some(delay) = &self.delay {
             if is_lasting || delay.is_stalled || !lacking.is_empty() || findings.has_errors() {
                 lines.push(format!(
-                    "the newest offsets of groups are held back until these partitions are copied, which may have their results: {}",
+                    "the newest offsets of groups are held back until these partitions, which may contain \
+                     the groups' output, are copied: {}",
                     listed(&delay.lags)
                 ));
             }
         }
         if !lacking.is_empty() {
             lines.push(format!(
-                "these groups have no offsets here in some partitions, and would begin there at the first record (share groups) or by their auto.offset.reset: {}",
+                "these groups have no offsets here in some partitions, and would start those partitions at \
+                 the first record (share groups) or according to their auto.offset.reset: {}",
                 listed(lacking)
             ));
         }
@@ -146,7 +151,8 @@ pub(super) fn listed(items: impl IntoIterator<Item = impl std::fmt::Display>) ->
     names
 }
 
-/// Stores the offsets whose results are copied, and compares the newest ones with those here. `copies` are later than `survey`.
+/// Stores the offsets whose groups' output has been copied, and compares the newest offsets with those in this cluster.
+/// `copies` must have been read after `survey`.
 pub(super) async fn follow(round: &mut Round<'_>, image: &Image, survey: &Survey, copies: &Copies) {
     let mut copied = Ends::new();
     for (id, reports) in copies {
@@ -169,7 +175,7 @@ pub(super) async fn follow(round: &mut Round<'_>, image: &Image, survey: &Survey
         !newest.commits.is_empty()
             && released.get(id).is_none_or(|released| released.commits != newest.commits)
     });
-    // A source that fails within a round must not take the warnings with it.
+    // The warnings must be kept if the source fails during a round.
     let is_partial = round.findings.has_errors();
     if has_newer || delay.is_none() {
         positions.delay = delay;
@@ -286,8 +292,9 @@ async fn compare(
     provisional
 }
 
-/// Offset 0 for each partition in which a share group has no start here. It is ahead of no result, and a member that comes before
-/// the first copy then skips nothing. A consumer group has no such offset, since one below the log start makes it reset.
+/// Returns offset 0 for each partition in which a share group has no start offset in this cluster. Offset 0 is never ahead of
+/// the group's output, and a member that joins before the first offset is copied then skips nothing. A consumer group gets no
+/// such offset, because an offset below the log start offset makes it reset.
 fn provisional_starts(image: &Image, offsets: &GroupOffsets, here: &[LocalOffset]) -> Option<GroupOffsets> {
     if !offsets.is_share {
         return None;
@@ -306,11 +313,12 @@ fn provisional_starts(image: &Image, offsets: &GroupOffsets, here: &[LocalOffset
     Some(GroupOffsets { partitions, ..offsets.clone() })
 }
 
-/// Reports why a coordinator here has not stored or shown these offsets. A cause that no retry removes is a difference.
+/// Reports why a local coordinator did not store or return these offsets. A cause that a retry cannot fix is an
+/// incompatibility.
 pub(super) fn note_failure(offsets: &GroupOffsets, code: ErrorCode, findings: &mut Findings) {
     let text = match code {
-        ErrorCode::InvalidGroupId => "is not copied, since a group of another kind has its id here: delete that group".to_owned(),
-        ErrorCode::OffsetMetadataTooLarge => "has offsets whose metadata are too long here: raise offset.metadata.max.bytes".to_owned(),
+        ErrorCode::InvalidGroupId => "is not copied, because a group of another type has its id here: delete that group".to_owned(),
+        ErrorCode::OffsetMetadataTooLarge => "has offsets whose metadata is too long here: raise offset.metadata.max.bytes".to_owned(),
         ErrorCode::UnsupportedVersion if offsets.is_share => format!(
             "is a share group, whose start offsets need feature level {}: run `norn cluster upgrade`, or set them here with `norn group reset-offsets --share`",
             FeatureLevel::CHECKED_MIRRORS.0
@@ -318,7 +326,7 @@ pub(super) fn note_failure(offsets: &GroupOffsets, code: ErrorCode, findings: &m
         // The offsets of other groups are stored at any level, and only the comparison is missing.
         ErrorCode::UnsupportedVersion => return,
         _ => {
-            let text = format!("the offsets of group {} are not stored here: {code:?}", offsets.group);
+            let text = format!("the offsets of group {} could not be stored here: {code:?}", offsets.group);
             return findings.error(Some(&offsets.topic), text);
         }
     };

@@ -1,4 +1,4 @@
-//! Tries on this broker what a new mirror will do at its source, and changes nothing.
+//! Tests from this broker the requests that a new mirror will send to its source, without changing anything.
 
 use kafka_protocol::messages::GroupId;
 use norn_core::{
@@ -27,19 +27,19 @@ use super::{
 };
 use crate::client::str_bytes;
 
-/// Longer than one request may take, so that the error names the silent address.
+/// The timeout of a probe. It exceeds the timeout of one request, so that the error names the unresponsive address.
 const PROBE_TIMEOUT: Duration = SOURCE_TIMEOUT.saturating_add(Duration::from_secs(4));
-/// The name that is asked for if a pattern begins with no plain text.
+/// The name to request if a pattern has no literal prefix.
 const ANY_NAME: &str = "any";
 const ALL_ACLS: &str = "--acls also copies ACLs on the cluster and on other topics, so the source's administrators decide who may use this cluster";
 
-/// What the mirror would copy.
+/// The result of a probe, which describes what the mirror would copy.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Probed {
     pub cluster_id: String,
     pub report: Report,
     pub acls: usize,
-    /// `None` from a build for feature level 6, which does not look for any.
+    /// The incompatibilities, or `None` from a version for feature level 6, which does not look for any.
     pub differences: Option<Vec<Difference>>,
 }
 
@@ -76,7 +76,10 @@ async fn probe(
     find_hidden_topics(&mut reader, &view, &options.topics, &mut findings).await?;
     let names = [&compared.new[..], &compared.continued].concat();
     if names.is_empty() {
-        findings.warning(format!("no topic to copy has a whole name that matches {}", options.topics));
+        findings.warning(format!(
+            "no topic to copy matches {}; the pattern must match the whole topic name",
+            options.topics
+        ));
     }
     let settings = reader.configs(&view, None, &names, &mut findings).await?;
     let mut plan = make_plan(&image, &defaults, &compared, &view, &settings);
@@ -124,7 +127,7 @@ async fn probe(
     Ok(Probed { cluster_id: view.cluster_id, report, acls, differences: Some(findings.differences()) })
 }
 
-/// Asks for the alternatives of the pattern of which the source shows nothing.
+/// Explicitly requests the alternatives of the topic pattern for which the source lists no topic.
 async fn find_hidden_topics(
     reader: &mut Reader,
     view: &View,
@@ -142,7 +145,7 @@ async fn find_hidden_topics(
     Ok(())
 }
 
-/// Asks for the alternatives of a pattern for which the source lists no group.
+/// Explicitly requests the alternatives of the group pattern for which the source lists no group.
 async fn find_hidden_groups(
     mirrors: &Mirrors,
     reader: &mut Reader,

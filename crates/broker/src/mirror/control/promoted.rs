@@ -1,5 +1,5 @@
-//! Remembers promoted topics below feature level 7, where the metadata forget a promotion when its topic is deleted. Each broker
-//! does so until it stops, since any may become the supervisor.
+//! Remembers promoted topics below feature level 7, where the metadata forgets a promotion when its topic is deleted. Each
+//! broker does so until it stops, since any may become the supervisor.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,8 @@ use uuid::Uuid;
 pub(super) struct PromotedNames(Mutex<BTreeMap<Uuid, BTreeSet<String>>>);
 
 impl PromotedNames {
-    /// Follows the step from one image to a later one. At level 7, only the supervisor keeps names, until it has stored them.
+    /// Updates the names for a change from one image to a later one. At level 7, only the supervisor keeps names, until it has
+    /// stored them.
     pub fn observe(&self, before: &Image, after: &Image, is_supervisor: bool) {
         let mut all = self.0.lock();
         all.retain(|id, _| after.mirrors().any(|mirror| mirror.id == *id));

@@ -1,5 +1,5 @@
-//! Reads a source's topics, settings, ends and ACLs. It asks one broker at a time, so that only one response is in memory, and
-//! trusts no name, index or count in a response.
+//! Reads a source's topics, settings, end offsets and ACLs. It asks one broker at a time, so that only one response is in
+//! memory, and trusts no name, index or count in a response.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,17 +42,17 @@ use crate::{
 
 /// How long the source may take to accept a connection, or to answer.
 pub(super) const SOURCE_TIMEOUT: Duration = Duration::from_secs(8);
-/// Each gets a connection.
+/// The maximum number of brokers of a source. Each needs a connection.
 const BROKERS_MAX: usize = 1000;
-/// The topics whose settings one request asks for.
+/// The maximum number of topics per request for settings.
 const CONFIGS_AT_ONCE: usize = 250;
-/// The topics whose permitted operations one request asks for.
+/// The maximum number of topics per request for authorized operations.
 const GRANTS_AT_ONCE: usize = 2000;
-/// The size of all ACLs of a source, as the bound on the image counts it.
+/// The maximum total size of a source's ACLs, measured in the same way as for the size limit of the metadata image.
 const ACL_BYTES_MAX: usize = 24 << 20;
-/// The version of OffsetFetch that Kafka 2.5 has added, which waits for transactions.
+/// The version of OffsetFetch that Kafka 2.5 added, which can wait for pending transactional offsets.
 const OFFSET_FETCH_MIN: i16 = 7;
-/// The first version of Metadata with the permitted operations. Event Hubs has an earlier one.
+/// The first version of Metadata that returns authorized operations. Event Hubs supports only earlier versions.
 const METADATA_WITH_GRANTS: i16 = 8;
 // Codes of Kafka's protocol.
 const TOPIC_RESOURCE: i8 = 2;
@@ -73,7 +73,7 @@ pub(super) struct View {
 /// The ACLs of a source.
 pub(super) struct SourceAcls {
     pub known: BTreeSet<Acl>,
-    /// The number of those with a type of resource or an operation that Norn lacks.
+    /// The number of ACLs with a resource type or an operation that Norn does not support.
     pub unknown: usize,
 }
 
@@ -116,7 +116,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Makes this broker the one for requests to any, if it can be reached.
+    /// Uses this broker, if it is reachable, for the requests that may go to any broker.
     pub async fn prefer(&mut self, broker: NodeId) {
         until(clock::now() + SOURCE_TIMEOUT, self.client.prefer(broker.0)).await;
     }
@@ -152,7 +152,7 @@ impl Reader {
         Ok(connection.version_of::<R>().is_ok())
     }
 
-    /// All topics that the mirror's user may describe. Only for the selected ones does the source check whether it may read them.
+    /// Returns all topics that the mirror's user may describe. The source checks read permission only for the selected ones.
     pub async fn view(&mut self, selection: &Selection) -> Result<View, RoundError> {
         let request = self.metadata_request(None).await?;
         let mut view = view_of(answered(&self.mirror, self.client.metadata(&request)).await?)?;
@@ -168,7 +168,7 @@ impl Reader {
         Ok(view)
     }
 
-    /// The view with the present brokers, and with the present state of these topics. No grants are checked.
+    /// Returns the view with the current brokers and the current state of these topics. No permissions are checked.
     pub async fn refreshed(&mut self, view: &View, names: &[String]) -> Result<View, RoundError> {
         // A request for a topic that the user may not describe would be logged as a denial.
         let names: Vec<_> = names.iter().filter(|name| view.topics.contains_key(*name)).cloned().collect();
@@ -235,7 +235,8 @@ impl Reader {
             .with_include_topic_authorized_operations(has_grants && names.is_some()))
     }
 
-    /// Fails if one of these topics is no longer that of the view. Settings and offsets are read by name, and may then be another's.
+    /// Fails if one of these topics has been replaced since the view was read. Settings and offsets are read by name, so they
+    /// could then belong to another topic.
     pub async fn confirm(&mut self, view: &View, names: &[String]) -> Result<(), RoundError> {
         let now = self.look_up(view, None, names).await?;
         let id = |listing: &Listing, name: &str| found(listing, name).map(|topic| topic.id);
@@ -245,7 +246,8 @@ impl Reader {
         }
     }
 
-    /// The settings of those topics for which the source has answered. All are asked for, so that none is left behind unnoticed.
+    /// Returns the settings of the topics for which the source answered. All settings are requested, so that none is omitted
+    /// unnoticed.
     pub async fn configs(
         &mut self,
         view: &View,
@@ -284,7 +286,7 @@ impl Reader {
                     Some(settings) => {
                         all.insert(name.clone(), settings);
                     }
-                    None => findings.error(Some(name), "the source does not describe its settings"),
+                    None => findings.error(Some(name), "the source did not return the topic's settings"),
                 }
             }
         }
@@ -336,7 +338,7 @@ impl Reader {
         ends
     }
 
-    /// All ACLs or none, since a grant must not be copied without the denial that limits it.
+    /// Reads all ACLs or none, because an allow rule must not be copied without the deny rule that limits it.
     pub async fn acls(
         &mut self,
         broker: Option<NodeId>,
@@ -362,7 +364,7 @@ impl Reader {
         let mut unknown = 0;
         let mut bytes = 0;
         for (of, acl) in response.resources.iter().flat_map(|of| of.acls.iter().map(move |acl| (of, acl))) {
-            // No request here needs an unknown resource or operation.
+            // No request in this cluster needs permission for an unknown resource type or operation.
             let Some((resource_type, operation)) =
                 ResourceType::from_code(of.resource_type).zip(Operation::from_code(acl.operation))
             else {
@@ -419,7 +421,8 @@ fn view_of(response: MetadataResponse) -> Result<View, RoundError> {
     Ok(View { cluster_id: cluster_id.to_string(), brokers, topics, replicas })
 }
 
-/// A partition that is being moved lists its former and its future replicas. So more than the other partitions have count only in sync.
+/// Returns a topic's replication factor. A partition that is being reassigned lists both its old and its new replicas. Replicas
+/// beyond the number that the other partitions have therefore count only if they are in sync.
 fn replication_factor(topic: &MetadataResponseTopic) -> usize {
     let fewest = topic.partitions.iter().map(|partition| partition.replica_nodes.len()).min();
     let most_in_sync = topic.partitions.iter().map(|partition| partition.isr_nodes.len()).max();

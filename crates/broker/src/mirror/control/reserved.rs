@@ -1,4 +1,4 @@
-//! Keeps automatic creation from taking the name of a topic that a mirror is about to copy.
+//! Prevents automatic topic creation from taking the name of a topic that a mirror is about to copy.
 
 use futures::{
     future::{join_all, BoxFuture},
@@ -22,7 +22,7 @@ use super::{error::RoundError, reader::Reader, Mirrors};
 
 /// How long automatic creation waits for a source. After a failover the source is gone, and must not prevent new topics.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Clients repeat their request several times a second.
+/// The minimum time between log lines about reserved names. Clients repeat their request several times a second.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Limits the log lines about reserved names.
@@ -55,7 +55,8 @@ impl Mirrors {
         names
     }
 
-    /// What the source says about the topics that `names` would block. Empty if it does not answer in time.
+    /// Returns the source's metadata for the topics that `names` would block. The result is empty if the source does not answer
+    /// in time.
     async fn blocked_at_source(&self, reservation: &Reservation<'_>, names: &[String]) -> Listing {
         let blocked: Vec<String> = names.iter().flat_map(|name| reservation.blocked_by(name)).collect();
         if blocked.is_empty() {
@@ -88,8 +89,9 @@ impl Mirrors {
         let Some(first) = names.iter().find(|name| is_reserved(name)) else { return };
         if self.reserved_log.0.lock().admit(clock::now()) {
             info!(
-                "topic {first} is not created automatically, since mirror {} may copy a topic of that name: if it is a local topic, \
-                 create it with `norn topic create`, or leave it out of the mirror with --exclude-topics",
+                "topic {first} is not created automatically, because mirror {} may copy a topic of that \
+                 name: if it is a local topic, create it with `norn topic create`, or exclude it from the \
+                 mirror with --exclude-topics",
                 mirror.name
             );
         }

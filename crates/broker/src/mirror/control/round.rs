@@ -1,4 +1,5 @@
-//! One comparison of a mirror with its source: first topics and ACLs, then offsets and ends, and last a planned promotion.
+//! One comparison of a mirror with its source: first topics and ACLs, then group offsets and end offsets, and last a planned
+//! promotion.
 
 mod invariants;
 
@@ -38,10 +39,10 @@ use super::{
 use crate::groups::OFFSETS_TOPIC;
 
 pub(super) const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The metadata learn when a topic was caught up once in this number of rounds, which is hourly by default.
+/// The time at which a topic was caught up is written to the metadata once in this many rounds, which is hourly by default.
 const ROUNDS_PER_NOTE: u32 = 720;
 
-/// What a supervisor keeps from round to round.
+/// The state that a supervisor keeps between rounds.
 #[derive(Default)]
 pub(super) struct Memory {
     pub report: Report,
@@ -123,7 +124,8 @@ impl Round<'_> {
         Err(error)
     }
 
-    /// Compares the readings with the partitions here. Returns the topics that could be promoted, and the reports of the leaders.
+    /// Compares the source's end offsets with the partitions in this cluster. Returns the topics that could be promoted, and
+    /// the leaders' reports.
     async fn measure(
         &mut self,
         image: &Image,
@@ -162,7 +164,7 @@ impl Round<'_> {
         (ready, copies)
     }
 
-    /// Tells the metadata when the topics were caught up, where that is due.
+    /// Records in the metadata when the topics were caught up, for the topics where that is due.
     async fn note(&mut self, image: &Image) -> Result<(), RoundError> {
         let interval = self.mirrors.interval * ROUNDS_PER_NOTE;
         let mut notes = vec![];
@@ -194,7 +196,8 @@ impl Round<'_> {
             return Ok(());
         }
 
-        // A broker that has lost its cluster still answers, with ends and offsets that no longer change.
+        // A broker that is partitioned from its cluster still answers, with end offsets and group offsets that no longer
+        // change.
         let names: Vec<_> = ready.keys().cloned().chain([OFFSETS_TOPIC.to_owned()]).collect();
         for broker in &self.view.brokers {
             let listing = self.reader.look_up(self.view, Some(*broker), &names).await?;
@@ -215,8 +218,8 @@ impl Round<'_> {
             return Ok(());
         }
 
-        // The order is done only after the next round, which reads the ends again.
-        self.findings.obstacle(None, "the source is checked for late records");
+        // The order completes only after the next round, which reads the end offsets again.
+        self.findings.obstacle(None, "checking the source for late records");
         if self.mirrors.mailboxes.order(self.mirror.id).as_ref() == Some(order) {
             norn_env::sometimes!("mirror has stored the last offsets before a promotion");
             let count = ready.len();

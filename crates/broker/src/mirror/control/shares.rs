@@ -1,4 +1,4 @@
-//! Takes the start offsets of share groups to the share coordinators, by the rules of [`starts`].
+//! Sends the start offsets of share groups to the share coordinators, following the rules of [`starts`].
 
 use std::sync::Arc;
 
@@ -25,10 +25,10 @@ use crate::{
     share::state::ShareStates,
 };
 
-/// A share group queues this number of requests, and rejects further ones. It gets one for each of its topics.
+/// The number of requests that a share group queues before it rejects further ones. It receives one request per topic.
 const ADDITIONS_AT_ONCE: usize = 16;
 
-/// The state of each partition of some offsets, if it has one.
+/// The share state of each partition in a set of offsets, if the partition has one.
 type States = Result<Vec<Option<Snapshot>>, ErrorCode>;
 
 fn key(offsets: &GroupOffsets, partition: PartitionIndex) -> ShareKey {
@@ -59,10 +59,10 @@ pub(super) async fn read(mirrors: &Mirrors, all: &[GroupOffsets]) -> Vec<States>
     states
 }
 
-/// As [`read`], after the groups' coordinators have listed the partitions and created the missing states.
+/// Like [`read`], but only after the groups' coordinators have listed the partitions and created the missing states.
 async fn read_or_create(mirrors: &Mirrors, all: &[GroupOffsets]) -> Vec<States> {
     let mut states = read(mirrors, all).await;
-    // A state outlasts the group's record of it if `__consumer_offsets` loses records.
+    // A state can exist without the group's record of it if `__consumer_offsets` loses records.
     let unlisted: Vec<Result<bool, ErrorCode>> =
         ask_coordinators(mirrors, all, FeatureLevel::CHECKED_MIRRORS, Call::UnlistedShares).await;
     let mut places = vec![];
@@ -121,7 +121,7 @@ pub(super) async fn store(
         return outcomes;
     }
 
-    // A successor that writes after this check changes the versions, which were read before it.
+    // If a later supervisor writes after this check, it changes the state versions, which were read before the check.
     if !is_supervising(mirrors, mark, all).await {
         return vec![Err(ErrorCode::CoordinatorNotAvailable); all.len()];
     }
@@ -130,7 +130,7 @@ pub(super) async fn store(
     for (place, written) in places.into_iter().zip(written) {
         match written {
             Ok(_) => {}
-            // The next round reads who has written meanwhile.
+            // The next round reads the state again, and sees who wrote in the meantime.
             Err(StateError::Stale | StateError::Deposed) => {
                 outcomes[place] = Err(ErrorCode::FencedStateEpoch)
             }
@@ -140,7 +140,7 @@ pub(super) async fn store(
     outcomes
 }
 
-/// Whether the cluster's newest metadata say that all topics are still copied, in the epoch of `mark`.
+/// Returns whether the cluster's newest metadata shows that all topics are still being copied, in the epoch of `mark`.
 async fn is_supervising(mirrors: &Mirrors, mark: CopyMark, all: &[GroupOffsets]) -> bool {
     let Ok(image) = mirrors.controller.current_image(clock::now() + STORE_TIMEOUT).await else {
         return false;
@@ -153,7 +153,7 @@ async fn is_supervising(mirrors: &Mirrors, mark: CopyMark, all: &[GroupOffsets])
     })
 }
 
-/// Returns for each of `groups` whether its list may lack one of the partitions.
+/// Returns, for each of `groups`, whether the group's list of partitions may lack one of these partitions.
 pub(super) async fn unlisted_here(
     coordinators: &Coordinators,
     groups: Vec<GroupOffsets>,
@@ -177,7 +177,7 @@ async fn is_unlisted(
     await_response(response, deadline).await?
 }
 
-/// Has each group create the states that it lacks. Returns a code for each of `groups`.
+/// Makes each group create its missing states. Returns an error code for each of `groups`.
 pub(super) async fn add_here(
     coordinators: &Coordinators,
     groups: Vec<GroupOffsets>,
@@ -204,7 +204,7 @@ async fn add(coordinators: &Coordinators, offsets: &GroupOffsets, deadline: Inst
     };
     let failures = result.map_err(|refusal| match refusal.code {
         ErrorCode::GroupIdNotFound => ErrorCode::InvalidGroupId,
-        // A group with too many partitions must not pass for one with its own offsets, which has the same code.
+        // A group with too many partitions must not be mistaken for one with its own offsets, which has the same error code.
         ErrorCode::PolicyViolation => ErrorCode::InvalidCommitOffsetSize,
         code => code,
     })?;

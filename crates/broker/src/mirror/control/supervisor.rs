@@ -1,8 +1,9 @@
-//! The tasks that keep mirrors in step with their sources. They work on the broker that [`Image::mirror_supervisor`] names.
+//! The tasks that keep mirrors in sync with their sources. They run on the broker that [`Image::mirror_supervisor`] names.
 //!
-//! - Each owns the connections to one source, and what it remembers of earlier rounds.
-//! - Nobody sends to it: it follows the image, and its mailbox.
-//! - It sends to the controller, to leaders and to coordinators. The mirror's epoch fences a former supervisor at the first and the last.
+//! - Each task owns the connections to one source, and the state from earlier rounds.
+//! - It has no queue: it watches the metadata image and its mailbox.
+//! - It sends to the controller, to leaders and to coordinators. The controller and the coordinators use the mirror's epoch to
+//!   fence a former supervisor.
 //! - It ends when its mirror is changed or deleted, or when another broker takes over.
 
 mod invariants;
@@ -48,9 +49,9 @@ use crate::status::MirrorHealth;
 
 /// The pause between rounds while a promotion waits.
 const PROMOTION_PAUSE: Duration = Duration::from_millis(500);
-/// Ends a round whose source answers each of many requests just in time.
+/// The timeout of a whole round. It matters if the source answers each of many requests just before that request's timeout.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(600);
-/// The lasting warnings of one mirror that health shows.
+/// The maximum number of persistent warnings per mirror in the health report.
 const TROUBLES_SHOWN: usize = 3;
 
 /// Starts and ends the supervisors of this broker.
@@ -71,7 +72,7 @@ pub(crate) async fn supervise(mirrors: Arc<Mirrors>) {
                 continue;
             }
             let Running { mirror, task, .. } = supervisor;
-            // Once it has ended, it publishes nothing more.
+            // Waiting for the task's end ensures that it publishes nothing afterwards.
             task.abort();
             let _ = task.await;
             mirrors.mailboxes.close(id);
@@ -123,7 +124,8 @@ struct Supervisor {
     mirrors: Arc<Mirrors>,
     mirror: Arc<Mirror>,
     exclusions: Exclusions,
-    /// It is kept through errors, as long as the source answers it with the same cluster and no new brokers.
+    /// The connections to the source. They are kept after errors, as long as the source reports the same cluster and no new
+    /// brokers.
     reader: Option<Reader>,
     brokers: BTreeSet<NodeId>,
     memory: Memory,
@@ -194,7 +196,7 @@ impl Supervisor {
             Ok(()) => self.warnings = findings.warnings(),
             Err(error) => {
                 findings.error(None, error);
-                // The leaders may go on copying, and forget what they have skipped at their next election.
+                // The leaders may continue copying, and they forget the skipped offsets at their next election.
                 let image = self.mirrors.controller.image();
                 findings.note_skipped(&self.mirrors.copies(&image, &self.mirror.name).await);
             }
@@ -208,7 +210,7 @@ impl Supervisor {
         debug_assert_eq!(
             losses::differences(&image, &self.mirror.name, findings.skipped()),
             losses::differences(&image, &self.mirror.name, &self.skipped),
-            "each loss outlasts the round that has found it"
+            "each recorded loss must persist after the round that found it"
         );
         self.memory.positions.report(
             &image,
@@ -254,14 +256,14 @@ impl Supervisor {
             }
         };
 
-        // The brokers take turns, since one that has lost its controller answers with old metadata and no error.
+        // The brokers are queried in turn, because one that has lost its controller returns stale metadata without an error.
         if let Some(broker) = self.brokers.iter().nth(self.rounds as usize % self.brokers.len().max(1)) {
             reader.prefer(*broker).await;
         }
 
         let view = reader.view(selection).await?;
         let memory = &mut self.memory;
-        // Only what answers at the mirror's own addresses may halt its topics.
+        // Only the cluster at the mirror's own addresses may cause its topics to halt.
         if view.cluster_id != cluster_id {
             return Err(RoundError::ForeignBroker);
         }
@@ -284,7 +286,8 @@ impl Supervisor {
         outcome
     }
 
-    /// Begins an epoch of the mirror, unless the present one is this supervisor's.
+    /// Starts a new epoch of the mirror, which fences earlier supervisors, unless this supervisor already owns the current
+    /// epoch.
     async fn claim(&mut self) -> Result<u64, RoundError> {
         let controller = &self.mirrors.controller;
         let image = controller.current_image(clock::now() + CONTROLLER_TIMEOUT).await?;
@@ -296,7 +299,7 @@ impl Supervisor {
         Ok(*self.memory.epoch.insert(epoch + 1))
     }
 
-    /// Moves what only this broker remembers into the metadata, once their level allows that.
+    /// Writes the facts that only this broker remembers to the metadata, once the feature level allows it.
     async fn store_notes(&mut self) -> Result<(), Failure> {
         let mirrors = &*self.mirrors;
         let mirror = &*self.mirror;
@@ -363,7 +366,7 @@ impl Supervisor {
         self.mirrors.board.mirrors.send_modify(|all| {
             let before = all.get(name).map_or(0, |former| former.problems.len());
             match health.problems.len() {
-                0 if before > 0 => info!("mirror {name} has no problems with its source any more"),
+                0 if before > 0 => info!("mirror {name} no longer has problems with its source"),
                 now if now > before => {
                     for problem in &health.problems {
                         warn!("{problem}");
@@ -385,7 +388,8 @@ impl Supervisor {
         }
     }
 
-    /// The round's troubles, once there have been some for a while. A round with errors does not show that they have ended.
+    /// Returns the round's health issues once issues have persisted for a while. A round with errors does not prove that they
+    /// have ended.
     fn lasting_troubles<'a>(&mut self, findings: &'a Findings) -> &'a [String] {
         let now = clock::now();
         if !findings.troubles().is_empty() {
@@ -402,7 +406,8 @@ impl Supervisor {
         }
     }
 
-    /// The first error, once the rounds have had errors for a while. After the move, the source may be taken apart.
+    /// Returns the first error once the rounds have had errors for a while. Errors are ignored after the promotion, when the
+    /// source may be dismantled.
     fn lasting_error(&mut self, image: &Image) -> Option<String> {
         if self.memory.report.errors.is_empty() || image.mirror_is_promoted(&self.mirror.name) {
             self.failing_since = None;
@@ -432,7 +437,8 @@ impl Supervisor {
         late.retain(|topic| topic.state == TopicState::Promoted && !topic.behind.is_empty());
         problems.extend(late.first().map(|topic| {
             format!(
-                "the source of mirror {name} has got records for {} after the promotion: move its producers, see `norn mirror status {name}`",
+                "the source of mirror {name} has received records for {} after the promotion: move its \
+                 producers, see `norn mirror status {name}`",
                 topic.name
             )
         }));

@@ -1,5 +1,5 @@
-//! What a round reads of its source: first the offsets of groups, then the topics, and last their ends. In that order the ends lie
-//! beyond the results of all work that the offsets cover.
+//! Reads the source for a round: first the group offsets, then the topics, and last their end offsets. This order ensures that
+//! the end offsets include the output of all work that the group offsets cover.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +27,7 @@ use super::{
 };
 use crate::groups::OFFSETS_TOPIC;
 
-/// The differences that keep a topic from being created here.
+/// The incompatibilities that prevent a topic from being created in this cluster.
 const NEVER_CREATED: [DifferenceKind; 2] = [DifferenceKind::Taken, DifferenceKind::Rejected];
 
 #[derive(Default)]
@@ -38,13 +38,13 @@ pub(super) struct Survey {
     pub offsets: BTreeMap<TopicId, Arc<TopicOffsets>>,
     /// The offsets in promoted topics, which show late commits.
     pub promoted: BTreeMap<TopicId, TopicOffsets>,
-    /// The ends of the topics that are being copied or about to be.
+    /// The end offsets of the topics that are being copied or are about to be.
     pub ends: Ends,
-    /// The brokers of the source that have given the offsets.
+    /// The brokers of the source that returned the group offsets.
     pub coordinators: BTreeSet<NodeId>,
-    /// The brokers that knew no later leaders than those which have given the ends.
+    /// The brokers that confirmed that they know no newer leaders than those that returned the end offsets.
     pub consulted: BTreeSet<NodeId>,
-    /// Whether these offsets and the waiting ones equal the released ones, so that no broker had to be consulted.
+    /// Whether these offsets and the held-back ones equal the released ones, so that no broker had to be consulted.
     pub is_unchanged: bool,
 }
 
@@ -53,7 +53,7 @@ pub(super) async fn read(round: &mut Round<'_>, image: &Image) -> Result<Survey,
     let mut survey = Survey { coordinators, ..Survey::default() };
     round.memory.report.groups = groups::count(&offsets);
 
-    // A group may have written to a topic or partition that is younger than the round's view.
+    // A group may have written to a topic or partition that is newer than the round's view.
     let has_offsets = offsets.values().any(|topic| !topic.commits.is_empty());
     let later =
         if has_offsets { Some(newest_view(round, image, &offsets, &mut survey).await?) } else { None };
@@ -61,7 +61,8 @@ pub(super) async fn read(round: &mut Round<'_>, image: &Image) -> Result<Survey,
 
     let coming = coming_topics(round, image, view);
     let mut names: Vec<_> = offsets.keys().chain(&coming).cloned().collect();
-    // A broker lists only the groups that it coordinates. So all are listed only if each of their partitions is led.
+    // A broker lists only the groups that it coordinates. The list is therefore complete only if each partition of the offsets
+    // topic has a leader.
     if !round.mirror.options.groups.is_empty() && round.order.is_some() {
         names.push(OFFSETS_TOPIC.to_owned());
     }
@@ -71,7 +72,7 @@ pub(super) async fn read(round: &mut Round<'_>, image: &Image) -> Result<Survey,
     }
 
     for name in coming {
-        round.findings.obstacle(Some(&name), "it is not created here yet");
+        round.findings.obstacle(Some(&name), "it has not been created in this cluster yet");
         let ends = all_ends.remove(&name).unwrap_or_default();
         survey.ends.insert(name, ends);
     }
@@ -92,9 +93,10 @@ pub(super) async fn read(round: &mut Round<'_>, image: &Image) -> Result<Survey,
             *known = end.or(*known);
         }
         if matches!(origin.stage, MirrorStage::Promoted { is_forced: false, .. }) && ends.contains(&None) {
-            round
-                .findings
-                .obstacle(Some(name), "it is promoted, and the source must say whether it has late records");
+            round.findings.obstacle(
+                Some(name),
+                "it is promoted, and the source has yet to report whether it has late records",
+            );
         }
 
         if origin.is_copying() {
@@ -109,7 +111,8 @@ pub(super) async fn read(round: &mut Round<'_>, image: &Image) -> Result<Survey,
     Ok(survey)
 }
 
-/// The topics and leaders that any broker knows. By the old metadata of one, a deposed leader would give too low an end.
+/// Returns the newest topics and leaders that any broker knows. One broker's stale metadata could name a deposed leader, whose
+/// end offset would be too low.
 async fn newest_view(
     round: &mut Round<'_>,
     image: &Image,
@@ -119,12 +122,12 @@ async fn newest_view(
     let first = round.view;
     let names: Vec<_> = offsets.keys().cloned().chain([OFFSETS_TOPIC.to_owned()]).collect();
     let mut view = round.reader.refreshed(first, &names).await?;
-    // The offsets in promoted topics wait for no results.
+    // The offsets in promoted topics are not held back for any output.
     if round.memory.report.groups == 0 {
         return Ok(view);
     }
 
-    // The results of released offsets are copied already, so too low an end cannot release anything early.
+    // The output for released offsets is already copied, so an end offset that is too low cannot release anything early.
     let is_unchanged = offsets.iter().filter(|(_, read)| !read.is_promoted).all(|(name, read)| {
         image.topic_by_name(name).is_some_and(|topic| round.memory.positions.is_released(topic.id, read))
     });
@@ -146,7 +149,7 @@ async fn newest_view(
     Ok(view)
 }
 
-/// Returns an entry for each topic that the source still has, unless it has halted, and the brokers that have given offsets.
+/// Returns an entry for each topic that the source still has and that has not halted, and the brokers that returned offsets.
 async fn read_groups(round: &mut Round<'_>, image: &Image) -> (SourceOffsets, BTreeSet<NodeId>) {
     let mut offsets = SourceOffsets::new();
     for (topic, origin) in image.topics_of_mirror(&round.mirror.name) {
@@ -159,7 +162,7 @@ async fn read_groups(round: &mut Round<'_>, image: &Image) -> (SourceOffsets, BT
         return (offsets, BTreeSet::new());
     }
 
-    // After the last promotion, the groups of the source are no obstacle and no difference any more.
+    // After the last promotion, the source's groups no longer block anything or count as incompatibilities.
     let is_copying = offsets.values().any(|topic| !topic.is_promoted);
     let mut ignored = Findings::default();
     let findings = if is_copying { &mut *round.findings } else { &mut ignored };

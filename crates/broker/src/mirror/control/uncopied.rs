@@ -1,4 +1,5 @@
-//! Warns before a move of what the source has and the mirror does not select: service topics, quotas and passwords.
+//! Warns, before a migration, about things that the source has but the mirror does not copy: service topics, quotas and
+//! passwords.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ use super::{
 /// The mirror needs neither quotas nor users, so a source that does not answer must not fail the probe.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The mirror's user need not be allowed to list quotas and users. The source then shows none.
+/// Adds the warnings. The mirror's user may lack permission to list quotas and users, in which case the source shows none.
 pub(super) async fn note(
     reader: &mut Reader,
     view: &View,

@@ -1,4 +1,5 @@
-//! Concludes a round for the planned promotion that has ordered it: what the order accepts, waits for, or fails over.
+//! Evaluates a round for the planned promotion that requested it: which incompatibilities the order accepts, what it waits for,
+//! and why it fails.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +18,12 @@ use super::{findings::Findings, mailbox::Order, round::CONTROLLER_TIMEOUT, Mirro
 
 pub(super) const COMPARING: &str = "the topics are compared with the source";
 
-/// The state of an order after its last round. The order is done once it has no waits.
+/// The state of an order after its last round. The order is complete once `waits` is empty.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Verdict {
     pub waits: Vec<String>,
-    /// The differences that the order accepts. Its first complete round fixes them, so that `KIND:*` covers no later one.
+    /// The incompatibilities that the order accepts. They are determined in its first complete round, so that `KIND:*` does not
+    /// cover later ones.
     pub accepted: Option<BTreeSet<String>>,
     pub refusal: Option<AcceptError>,
 }
@@ -31,13 +33,13 @@ impl Verdict {
         Verdict { waits: vec![text.to_owned()], ..Verdict::default() }
     }
 
-    /// A broker for feature level 6 that has the command knows only the waits.
+    /// Builds a rejection. The error is also put in `waits`, the only field that a broker for feature level 6 understands.
     fn refused(error: AcceptError, accepted: Option<BTreeSet<String>>) -> Verdict {
         Verdict { waits: vec![error.to_string()], accepted, refusal: Some(error) }
     }
 }
 
-/// `accepted` comes from the order's former verdict.
+/// Returns the order's verdict after a round. `accepted` comes from the order's previous verdict.
 pub(super) async fn conclude(
     mirrors: &Mirrors,
     mirror: &Mirror,
@@ -82,7 +84,8 @@ async fn accept(
         .cloned()
         .collect();
     let mut words = order.accept.clone();
-    // A command that is repeated after its promotion names differences that are past, and that level 6 has not stored.
+    // A command that is repeated after its promotion may name incompatibilities that no longer exist, and that level 6 has not
+    // stored.
     if is_executed(&image, &mirror.name, order) {
         words.retain(|word| word.ends_with(":*") || present.contains(word));
     }
@@ -92,7 +95,9 @@ async fn accept(
     if !order.dry_run && acceptance::check_level(&image).is_ok() {
         let deadline = clock::now() + CONTROLLER_TIMEOUT;
         let stored = mirrors.store_notes(mirror.id, &names, NoteChange::Accept, deadline).await;
-        stored.map_err(|failure| Verdict::waiting(&format!("the acceptance is not stored: {failure}")))?;
+        stored.map_err(|failure| {
+            Verdict::waiting(&format!("the accepted differences could not be stored: {failure}"))
+        })?;
     }
     Ok(names)
 }

@@ -23,11 +23,11 @@ use crate::client::{by_topic, ClientError, Connection};
 const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
 const LIST_TIMEOUT_MS: i32 = 15_000;
-/// The codes with which a broker may say that it keeps no epochs.
+/// The error codes with which a broker may report that it does not track leader epochs.
 const NO_EPOCHS: [i16; 2] =
     [ErrorCode::UnsupportedVersion.code(), ErrorCode::UnsupportedForMessageFormat.code()];
 
-/// What a response has of one partition.
+/// One partition's data in a single response.
 #[derive(Clone, Copy)]
 struct Found {
     code: i16,
@@ -37,7 +37,7 @@ struct Found {
 
 const UNDEFINED: Found = Found { code: 0, epoch: LeaderEpoch::NONE, offset: Offset(-1) };
 
-/// What all responses have of one partition.
+/// One partition's data from all responses.
 struct Said {
     epoch_end: Found,
     start: Found,
@@ -46,7 +46,8 @@ struct Said {
     is_same_topic: bool,
 }
 
-/// The order matters. The start explains epochs that were missing before it was read, and cannot exceed an end that is read later.
+/// Queries the epochs and bounds. The order of the requests matters: the start offset explains epochs that were missing before
+/// it was read, and it cannot exceed an end offset that is read later.
 pub(super) async fn check(connection: &mut Connection, asked: &[Asked]) -> Result<Vec<Answer>, ClientError> {
     let epoch_ends = end_offsets(connection, asked, |asked| asked.at.epoch).await?;
     let starts = list_offsets(connection, asked, EARLIEST).await?;
@@ -54,11 +55,11 @@ pub(super) async fn check(connection: &mut Connection, asked: &[Asked]) -> Resul
     let mut high_watermarks = vec![UNDEFINED; asked.len()];
     if ends.iter().any(|end| end.code == 0 && end.offset <= Offset::ZERO) {
         high_watermarks = list_offsets(connection, asked, LATEST).await?;
-        // An empty log may just have got records, and must not pass for one without epochs.
+        // An empty log may just have received records, and must not be mistaken for a log without epochs.
         ends = end_offsets(connection, asked, |asked| asked.leader_epoch).await?;
     }
 
-    // The requests above name no topic id. The start of a recreated topic would delete the copy of the former one.
+    // The requests above carry no topic id. The start offset of a recreated topic would delete the copy of the previous topic.
     let request = leaders::request(asked.iter().map(|asked| &asked.original.topic).collect::<BTreeSet<_>>());
     let metadata = connection.call(&request).await?;
     let ids: BTreeSet<_> =
@@ -83,7 +84,7 @@ fn answer(asked: &Asked, said: Said) -> Result<Answer, ClientError> {
         accept(asked, found.code)?;
     }
     require(is_same_topic, ErrorCode::InconsistentTopicId)?;
-    // A source that has had epochs is not copied without the fencing that they give.
+    // Once a source has reported leader epochs, it is not copied without the fencing that they provide.
     require(asked.leader_epoch.0 >= 0 || asked.at.epoch.0 < 0, ErrorCode::UnknownLeaderEpoch)?;
 
     let is_known = asked.at.epoch.0 >= 0 && epoch_end.epoch.0 >= 0 && epoch_end.offset >= Offset::ZERO;

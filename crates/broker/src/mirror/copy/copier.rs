@@ -1,9 +1,9 @@
 //! The task that copies those partitions of one mirror that this broker leads.
 //!
 //! - It owns their cursors, and one connection to each of their leaders at the source.
-//! - Nobody sends to it. It reads the image and the partitions' views at each tick, and waits only for the work that it has started.
-//! - It sends to the partitions, within the node's budget for mirrors, and asks the controller for halts.
-//! - It ends with its mirror or its broker, at any moment: all its state follows from the logs.
+//! - It has no queue. It reads the image and the partitions' views at each tick, and waits only for the work that it has started.
+//! - It sends to the partitions, within the node's budget for mirrors, and asks the controller to halt topics.
+//! - It ends with its mirror or its broker. It can be cancelled at any moment, because all its state derives from the logs.
 
 mod invariants;
 
@@ -40,13 +40,13 @@ use super::{
 use crate::client::{Client, ClientError, Connection, Connector};
 
 const TICK: Duration = Duration::from_millis(250);
-/// The source's leaders are read at least this often, since a replaced one may be silent.
+/// The source's leaders are refreshed at least this often, because a deposed leader may not respond.
 const LOOKUP_INTERVAL_MAX: Duration = Duration::from_secs(5);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
-/// The positions that are read at once. Each takes the memory of one batch.
+/// The maximum number of positions that are read concurrently. Each read holds one batch in memory.
 const READS_MAX: usize = 16;
 
-/// The end of some work.
+/// The result of an operation that the copier started.
 enum Outcome {
     Located {
         id: PartitionId,
@@ -70,7 +70,7 @@ enum Outcome {
     HaltAsked,
 }
 
-/// An exchange as it was started.
+/// The parameters with which an exchange (a request to a source broker) was started.
 struct Sent {
     broker: i32,
     connector: Arc<Connector>,
@@ -86,12 +86,13 @@ struct Broker {
     address: String,
     connector: Arc<Connector>,
     connection: Option<Connection>,
-    /// When the next exchange may begin; `None` during one.
+    /// The earliest time of the next exchange, or `None` while one is in flight.
     ready_at: Option<Instant>,
     in_flight: Option<InFlight>,
-    /// Checks and fetches take turns, so that partitions which keep failing do not stop the others.
+    /// Whether the last exchange was a check. Checks and fetches alternate, so that failing partitions do not block the others.
     has_checked: bool,
-    /// So do the smallest and the largest groups; see [`Cursor::group_max`].
+    /// Whether the last fetch was for the smallest group of partitions. The smallest and the largest groups alternate too; see
+    /// [`Cursor::group_max`].
     has_fetched_few: bool,
 }
 
@@ -102,13 +103,13 @@ impl Broker {
     }
 }
 
-/// The reading of the source's leaders.
+/// The state of the lookup of the source's leaders.
 #[derive(Default)]
 struct Lookup {
     client: Option<Client>,
     is_running: bool,
     began_at: Option<Instant>,
-    /// The listed broker that answers next.
+    /// The broker that the next lookup queries.
     turn: Option<i32>,
 }
 
@@ -189,7 +190,7 @@ impl Copier {
         }
     }
 
-    /// Keeps a cursor for each partition that is copied, and led here. Another leader epoch gets a new one.
+    /// Keeps a cursor for each mirrored partition that this broker leads. A new leader epoch gets a new cursor.
     fn follow_image(&mut self, now: Instant) {
         let image = self.node.controller.image();
         let table = self.node.partitions.borrow().clone();
@@ -225,7 +226,7 @@ impl Copier {
         }
     }
 
-    /// Runs work with the source on a task of its own, which ends with this one.
+    /// Runs a request to the source on a separate task, which ends when the copier does.
     fn spawn(&self, what: &str, work: impl Future<Output = Outcome> + Send + 'static) {
         let running = task::spawn(format!("{what} of mirror {}", self.mirror.name), work);
         self.work.push(Box::pin(async move {
@@ -291,7 +292,8 @@ impl Copier {
         });
     }
 
-    /// Begins an exchange with each broker that is ready. Returns when the next of the others will be.
+    /// Starts an exchange with each broker that is ready. Returns the time at which the next of the other brokers becomes
+    /// ready.
     fn begin_exchanges(&mut self, now: Instant) -> Option<Instant> {
         let allowed_at = self.pace.allowed_at();
         let idle =
@@ -305,7 +307,7 @@ impl Copier {
 
     fn begin_exchange(&mut self, id: i32, now: Instant) {
         let Some(broker) = self.brokers.get_mut(&id) else { return };
-        debug_assert!(self.pace.allowed_at() <= now, "no exchange begins beyond the rate");
+        debug_assert!(self.pace.allowed_at() <= now, "no request may start while the rate limit is exceeded");
         let window = self.pace.window_bytes();
         let led = self.cursors.values_mut().filter(|cursor| cursor.broker() == Some(id));
         let mut led: Vec<_> = led.filter_map(|cursor| Some((cursor.need(window, now)?, cursor))).collect();
@@ -404,7 +406,7 @@ impl Copier {
                 .entry(id)
                 .or_insert_with(|| Broker { ready_at: Some(clock::now()), ..Broker::default() });
             broker.address = address;
-            // A connection keeps the user with which it has logged in.
+            // A connection keeps the credentials with which it authenticated.
             if !Arc::ptr_eq(&broker.connector, &connector) {
                 broker.connector = connector.clone();
                 broker.connection = None;
@@ -422,8 +424,9 @@ impl Copier {
             if !self.has_warned_of_epochs && matches!(answer, Answer::Log { has_epochs: false, .. }) {
                 self.has_warned_of_epochs = true;
                 tracing::warn!(
-                    "the source of mirror {} has no leader epochs for partitions such as {}: the mirror notices a loss of records \
-                     there only while the source's log is shorter than the copy",
+                    "the source of mirror {} has no leader epochs for partitions such as {}: the mirror \
+                     can detect a loss of records at the source only while the source's log is shorter \
+                     than the copy",
                     self.mirror.name,
                     cursor.local
                 );

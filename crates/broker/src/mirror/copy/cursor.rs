@@ -1,7 +1,8 @@
-//! How far one partition is copied, and what comes next for it.
+//! A cursor tracks how far one partition has been copied, and what to do next.
 //!
-//! A cursor is located in the local log, checked against the source's leader, and then advances with each fetch. It does not wait for
-//! its appends. A failure at the source leads back to the check, and one here back to the log.
+//! A cursor first reads its position from the local log, checks it against the source's leader, and then advances with each
+//! fetch. It does not wait for its appends. After a failure at the source it repeats the check, and after a local failure it
+//! reads the log again.
 
 mod invariants;
 
@@ -32,26 +33,26 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 /// An error that needs the operator is retried after two sync intervals, but within these bounds.
 const SLOW_PAUSE_MIN: Duration = Duration::from_secs(1);
 const SLOW_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// The uncommitted appends of a partition. More would only wait in its queue, and make small writes.
+/// The maximum number of uncommitted appends per partition. More would only wait in its queue, and make the writes smaller.
 const APPENDS_MAX: usize = 16;
 
-/// Numbers the work that a copier starts, so that a cursor ignores the outcomes that it no longer waits for.
+/// The sequence number of an operation that a copier starts. A cursor uses it to ignore results that it no longer waits for.
 pub(super) type Ticket = u64;
 
 #[derive(Clone, PartialEq)]
 enum Stage {
     Unchecked,
     Checked,
-    /// The topic has to halt for this reason, if the leader is the current one.
+    /// The topic must halt for this reason, if the leader that caused the suspicion is the current one.
     Suspected(Arc<str>),
 }
 
-/// What a cursor needs from its leader.
+/// The request that a cursor needs to send to its leader at the source.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
     Check,
     Fetch,
-    /// Nothing until some of its appends are committed.
+    /// The cursor needs nothing until some of its appends are committed.
     Space,
 }
 
@@ -60,18 +61,19 @@ pub(super) struct Cursor {
     pub original: Original,
     /// The position after all appends under way; `None` until it is read from the log.
     at: Option<Position>,
-    /// The read of that position, from which the appends descend.
+    /// The read that determined the position on which the appends build.
     read: Option<Ticket>,
     appends: usize,
     append_bytes: u64,
     leader: Option<Leader>,
     stage: Stage,
     exchange: Option<Ticket>,
-    /// The last exchange during which the source has named another leader or epoch.
+    /// The last exchange during which the source reported another leader or epoch.
     pub outdated: Option<Ticket>,
     /// The last exchange that brought records. Partitions with an earlier one come first in a fetch.
     pub served: Ticket,
-    /// The most partitions in a fetch with this one. It is halved to find the one whose batch makes responses too long.
+    /// The maximum number of partitions in a fetch that includes this one. It is halved repeatedly to find the partition whose
+    /// batch makes responses too large.
     pub group_max: usize,
     source_start: Offset,
     /// The source's log end at the last check.
@@ -82,7 +84,7 @@ pub(super) struct Cursor {
     slow_pause: Duration,
     retry_at: Instant,
     failing_since: Option<Instant>,
-    /// The log has not committed anything since it has rejected something.
+    /// Whether the local log has rejected an append and has committed nothing since.
     is_rejected: bool,
     progress: Progress,
     counts: Counts,
@@ -173,8 +175,8 @@ impl Cursor {
         self.leader.is_none() && self.retry_at <= now
     }
 
-    /// A broker with old metadata does not take a cursor from a leader that serves it. A source without epochs names
-    /// each new leader with the same epoch.
+    /// Updates the cursor's leader from a lookup. A broker with stale metadata cannot move a cursor away from a leader that is
+    /// serving it. A source without epochs reports the same epoch for each new leader.
     pub fn learn_leader(&mut self, said: Result<Leader, Failure>) {
         match (self.leader, said) {
             (Some(known), Ok(leader)) if leader == known || leader.epoch < known.epoch => {}
@@ -216,7 +218,7 @@ impl Cursor {
         self.exchange.take_if(|awaited| *awaited == ticket).is_some()
     }
 
-    /// Takes the answer for its position `at`, and returns what has to be appended.
+    /// Processes the source's answer for the position `at`, and returns the runs of batches to append.
     pub fn answered(&mut self, mirror: &str, at: Position, answer: Answer) -> Vec<Run> {
         let converted = match answer {
             Answer::Nothing => return vec![],
@@ -231,11 +233,11 @@ impl Cursor {
                 self.progress.source_stable = Some(last_stable);
                 self.progress.source_end = Some(high_watermark);
                 self.progress.contact_at = Some(clock::now());
-                // A response may have no space for this partition. That does not show that a lasting error has ended.
+                // A response may omit this partition for lack of space. That does not prove that a persistent error has ended.
                 let is_left_out = at.end < last_stable
                     && converted.as_ref().is_ok_and(|converted| converted.runs.is_empty());
                 let may_still_fail = is_left_out && self.attempts.has_lasting();
-                // An append that has timed out may have succeeded, and then no other one proves that the log works.
+                // An append that timed out may have succeeded. In that case no later append comes to prove that the log works.
                 let log_works =
                     !self.is_rejected || self.local.partition.view().high_watermark >= last_stable;
                 if converted.is_ok() && !may_still_fail && log_works {
@@ -270,9 +272,15 @@ impl Cursor {
             Continuity::StartsLater => {
                 norn_env::sometimes!("mirror skips what its source has deleted");
                 let gap = skip_to(at, log.start)?;
-                // What the source had deleted before the copying began is no loss. That gap is filled in multiples of 2^31 offsets.
+                // Records that the source deleted before copying began do not count as lost. That gap is filled in multiples of
+                // 2^31 offsets.
                 if at.end.0 % (1 << 31) != 0 || self.progress.contact_at.is_some() {
-                    warn!(partition = %self.local, "the source has deleted the offsets from {} to {} before they were copied", at.end, gap.next.end);
+                    warn!(
+                        partition = %self.local,
+                        "the source deleted the offsets from {} to {} before they were copied",
+                        at.end,
+                        gap.next.end
+                    );
                     let skipped = gap.next.end.0.abs_diff(at.end.0);
                     self.progress.skipped += skipped;
                     self.counts.skipped += skipped;
@@ -287,7 +295,7 @@ impl Cursor {
         Ok(Converted { runs: vec![], next: at })
     }
 
-    /// One of the runs from [`Cursor::answered`] is committed, or has failed.
+    /// Records that one of the runs from [`Cursor::answered`] was committed or has failed.
     pub fn appended(&mut self, bytes: u64, records: u64, result: Result<(), ErrorCode>) {
         if let Err(code) = result {
             return self.log_failed(code);
@@ -301,14 +309,15 @@ impl Cursor {
         }
     }
 
-    /// The offset to which the log start has to advance: the source's, as far as the log is committed.
+    /// Returns the offset to which the log start offset must advance: the source's start offset, capped at the committed end of
+    /// the log.
     pub fn next_start(&self) -> Option<Offset> {
         let view = self.local.partition.view();
         Some(self.source_start.min(view.high_watermark))
             .filter(|start| *start > view.log_start && !self.is_trimming)
     }
 
-    /// The reason to halt the topic, if it is time to have it confirmed.
+    /// Returns the reason to halt the topic, if it is time to confirm that reason with the source.
     pub fn take_suspicion(&mut self, now: Instant) -> Option<Suspicion> {
         let Stage::Suspected(reason) = self.stage.clone() else { return None };
         if now < self.retry_at {

@@ -33,9 +33,9 @@ use crate::{
 };
 
 const READ_COMMITTED: i8 = 1;
-/// A longer throttle time is not taken at its word. The broker enforces its quota anyway.
+/// The cap on the throttle time that the source reports. The source's broker enforces its quota anyway.
 const THROTTLE_MS_MAX: i32 = 30_000;
-/// Other tasks do not wait while a longer response is converted.
+/// A larger response is converted in a way that does not block other tasks.
 const LONG_BYTES: usize = 256 << 10;
 
 /// One partition of an exchange.
@@ -47,7 +47,7 @@ pub(super) struct Asked {
     pub at: Position,
 }
 
-/// What a broker has said of one partition.
+/// A broker's answer for one partition.
 pub(super) enum Answer {
     Log {
         log: SourceLog,
@@ -59,7 +59,7 @@ pub(super) enum Answer {
         high_watermark: Offset,
         converted: Result<Converted, ConvertError>,
     },
-    /// The response has nothing of it, as under a quota.
+    /// The response has no data for the partition, for example because of a quota.
     Nothing,
     Failed(ClientError),
 }
@@ -70,15 +70,15 @@ pub(super) struct Exchange {
     pub connector: Arc<Connector>,
     pub connection: Option<Connection>,
     pub budget: Budget,
-    /// `None` for a check.
+    /// The limits of the fetch, or `None` if the exchange is a check.
     pub fetch: Option<FetchSize>,
 }
 
 pub(super) struct Exchanged {
     pub connection: Connection,
-    /// In the order of the partitions that were asked.
+    /// The answers, in the order of the requested partitions.
     pub answers: Vec<Answer>,
-    /// For the length of a fetch's response.
+    /// The memory permit for the size of a fetch's response.
     pub permit: Permit,
 }
 
@@ -105,7 +105,8 @@ impl Exchange {
     }
 }
 
-/// Another cluster may have taken over the address since the metadata named it.
+/// Connects to a broker and checks its cluster id, because another cluster may have taken over the address since the metadata
+/// named it.
 async fn open(address: &str, connector: &Arc<Connector>, mirror: &Mirror) -> Result<Connection, ClientError> {
     let mut connection = Connection::open(address, connector).await?;
     let request = leaders::request([]);
@@ -121,7 +122,7 @@ pub(super) fn accept(asked: &Asked, code: i16) -> Result<(), ClientError> {
     )
 }
 
-/// A broker fills its response in the order of the request, so the request keeps that of `asked`.
+/// Builds a Fetch request. A broker fills its response in request order, so the request keeps the order of `asked`.
 fn fetch_request(asked: &[Asked], size: FetchSize) -> FetchRequest {
     let partition = |asked: &Asked| {
         FetchPartition::default()
@@ -154,7 +155,8 @@ fn convert_all(asked: &[Asked], response: FetchResponse, bytes: usize) -> Vec<An
         sent.extend(topic.partitions.iter().map(|data| ((name, data.partition_index), data)));
     }
 
-    // Gaps and a split batch make the result longer than the response. The partitions beyond its length are fetched again.
+    // Gaps and a split batch can make the result larger than the response. The partitions that exceed the response's size are
+    // fetched again.
     let mut space = bytes;
     let answers = asked.iter().map(|asked| {
         if space == 0 {
@@ -190,7 +192,7 @@ fn convert_one(asked: &Asked, data: &PartitionData) -> Answer {
     };
     let may_decompress = asked.at.epoch == LeaderEpoch::NONE && !fetched.records.is_empty();
     let converted = task::compute(may_decompress, || convert(asked.at, &fetched));
-    // A start above an offset that is being read would delete records on the word of a contradictory response.
+    // A start offset above the offset being read is contradictory, and must not cause records to be deleted.
     let start = if start <= asked.at.end { start } else { Offset::ZERO };
     Answer::Records { start, last_stable, high_watermark, converted }
 }

@@ -1,4 +1,4 @@
-//! The errors of copying, each as a line for the operator with its remedy.
+//! The errors of copying, each with a message for the operator and a remedy.
 
 use std::sync::Arc;
 

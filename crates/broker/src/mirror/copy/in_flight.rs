@@ -1,7 +1,7 @@
 //! Cancels an exchange that a broker of the source may never answer.
 //!
-//! A host that loses power resets no connection, and each broker gets one exchange at a time. So all its partitions would wait for the
-//! client's timeout, although their new leader epochs show that the broker is back.
+//! A host that loses power does not reset its connections, and each broker has only one exchange at a time. All of its
+//! partitions would therefore wait for the client's timeout, although their new leader epochs show that the broker is back.
 
 use futures::future::{AbortHandle, AbortRegistration};
 use norn_env::clock::{Duration, Instant};
@@ -19,7 +19,7 @@ pub(super) struct InFlight {
 }
 
 impl InFlight {
-    /// The exchange must run under the returned registration.
+    /// Starts tracking an exchange. The exchange must run under the returned abort registration.
     pub fn new(ticket: Ticket, sent_at: Instant) -> (InFlight, AbortRegistration) {
         let (abort, registration) = AbortHandle::new_pair();
         (InFlight { ticket, sent_at, abort }, registration)
@@ -29,8 +29,9 @@ impl InFlight {
         self.ticket
     }
 
-    /// Cancels a late exchange that no partition awaits, or that a new leader has outdated for one of them. A partition that fails
-    /// in this cluster is no reason: the source may only be slow or throttled, and the others need its response.
+    /// Cancels an overdue exchange if no partition awaits it, or if one of its partitions has a new leader. A local failure of
+    /// a partition is no reason to cancel: the source may only be slow or throttled, and the other partitions need the
+    /// response.
     pub fn cancel_if_outdated(
         &self,
         mut awaited: impl Iterator<Item = Ticket>,

@@ -1,4 +1,4 @@
-//! Reads who leads the partitions at a source, and halts a topic once its brokers agree on that.
+//! Looks up the leaders of the partitions at a source, and halts a topic once the source's brokers agree on its leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +24,7 @@ use crate::{
     mirror::source::{explain, require_cluster},
 };
 
-/// After this time any other broker may answer in place of the one whose turn it is.
+/// After this timeout, any other broker may answer instead of the one whose turn it is.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the source may take to accept a connection, or to name its leaders. No new leader is learned meanwhile.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
@@ -34,7 +34,7 @@ const HALT_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(super) struct Original {
     pub topic: Arc<str>,
-    /// `NONE` if the source had no ids when the topic was first copied.
+    /// The topic's id at the source, or `NONE` if the source had no ids when the topic was first copied.
     pub topic_id: TopicId,
     pub index: i32,
 }
@@ -42,11 +42,11 @@ pub(super) struct Original {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Leader {
     pub broker: i32,
-    /// `NONE` if the source's metadata have no epochs.
+    /// The leader epoch, or `NONE` if the source's metadata has no epochs.
     pub epoch: LeaderEpoch,
 }
 
-/// What one broker of the source has said of some topics.
+/// The leaders of some topics, as reported by one broker of the source.
 pub(super) struct Leaders {
     pub connector: Arc<Connector>,
     pub addresses: BTreeMap<i32, String>,
@@ -97,7 +97,7 @@ impl Leaders {
         if original.topic_id != TopicId::NONE && topic.id != original.topic_id {
             return Err(error(
                 ErrorCode::InconsistentTopicId,
-                "it has another id than the one that was copied",
+                "its topic id differs from that of the topic that was copied",
             ));
         }
         let leader =
@@ -118,7 +118,8 @@ async fn connect(node: &Node, mirror: &Mirror) -> Result<Client, ClientError> {
     node.sources.connect(&mirror.name, from, cluster).await
 }
 
-/// Reads the leaders of some topics. The brokers take turns, since an isolated one goes on naming itself, and causes no error.
+/// Reads the leaders of some topics. The brokers are queried in turn, because an isolated broker keeps reporting itself as
+/// leader without an error.
 pub(super) async fn read(
     node: &Node,
     mirror: &Mirror,
@@ -143,7 +144,7 @@ pub(super) async fn read(
     Ok((client, leaders))
 }
 
-/// A reason to halt a topic, and the leader that has given it.
+/// A reason to halt a topic, and the leader whose response caused it.
 pub(super) struct Suspicion {
     pub topic: TopicId,
     pub original: Original,
@@ -151,17 +152,20 @@ pub(super) struct Suspicion {
     pub reason: Arc<str>,
 }
 
-/// Halts the topic if all brokers of the source name that leader. One that was replaced may lack records without knowing it.
+/// Halts the topic if all brokers of the source report that same leader. A deposed leader may lack records without knowing it.
 pub(super) async fn halt_if_confirmed(node: &Node, mirror: &Mirror, suspicion: Suspicion) {
     match is_confirmed(node, mirror, &suspicion).await {
         Ok(true) => {
             norn_env::sometimes!("mirror confirms that its source has diverged");
             let halt = MirrorRequest::Halt { topic: suspicion.topic, reason: suspicion.reason.to_string() };
-            // The partition stays suspected until the image has the halt, so a failure is repeated.
+            // The partition stays suspected until the image shows the halt, so a failed request is retried.
             let _ = node.controller.request(Request::ChangeMirrors(halt), clock::now() + HALT_TIMEOUT).await;
         }
         Ok(false) => {}
-        Err(error) => tracing::debug!("a halt is not confirmed: {}", explain(&mirror.name, &error)),
+        Err(error) => tracing::debug!(
+            "could not confirm that the topic must be halted: {}",
+            explain(&mirror.name, &error)
+        ),
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a copier asks of a partition that this broker leads.
+//! The operations of a copier on a partition that this broker leads.
 
 use std::{fmt, future::Future, sync::Arc};
 
@@ -18,7 +18,8 @@ use tokio::sync::oneshot;
 
 use crate::partition::{MirroredAppend, Partition};
 
-/// Shorter than the time of a fetch, which may wait for the memory of an append.
+/// The timeout of a local operation. It is shorter than the timeout of a fetch, which may wait for the memory that an append
+/// holds.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A partition in one epoch of its leader.
@@ -35,11 +36,11 @@ impl fmt::Display for Local {
 }
 
 impl Local {
-    /// Reads where the log ends. A write in progress may outdate that, and then the next append is rejected.
+    /// Reads the log's end position. A write in progress may make the result stale, in which case the next append is rejected.
     pub async fn position(self) -> Result<Position, ErrorCode> {
         let view = self.partition.view();
         let mut log = view.log.clone();
-        // The last batch tells its epoch also after the log start has passed it.
+        // The last batch still provides the epoch after the log start offset has moved past it.
         log.start = log.segments[0].base();
         let unknown = Position { end: log.end, epoch: LeaderEpoch::NONE };
         if log.start >= log.end {
@@ -58,7 +59,7 @@ impl Local {
             Err(ReadError::Corrupt { .. }) if view.log.start >= log.end => Ok(unknown),
             Err(cause @ ReadError::Corrupt { first, .. }) => {
                 self.partition.log_read_error(&cause);
-                // The epoch is worth a wait while another replica may repair the batch.
+                // While another replica may still repair the batch, it is worth waiting for the epoch.
                 match view.corrupt_code(first) {
                     ErrorCode::CorruptMessage => Ok(unknown),
                     repairable => Err(repairable),

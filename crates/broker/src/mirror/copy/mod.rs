@@ -1,7 +1,8 @@
 //! Copies the records of the mirrored partitions that this broker leads.
 //!
-//! Each mirror has one `copier`, which owns a `cursor` for each partition. All that may wait runs beside it: `leaders` reads the source's
-//! metadata, `exchange` and `check` talk to one of its brokers, and `local` to a partition here.
+//! Each mirror has one `copier`, which owns a `cursor` for each partition. All operations that may block run concurrently with
+//! the copier: `leaders` reads the source's metadata, `exchange` and `check` talk to one of its brokers, and `local` to a
+//! partition here.
 //!
 //! # Design
 //!
@@ -51,12 +52,12 @@ use uuid::Uuid;
 use super::source::Sources;
 use crate::{config::Config, controller::Controller, metrics::Metrics, partition::PartitionTable};
 
-/// What the copiers of a node share.
+/// The state that the copiers of a node share.
 struct Node {
     controller: Controller,
     partitions: watch::Receiver<Arc<PartitionTable>>,
     sources: Sources,
-    /// For records from the first byte of their response until they are committed.
+    /// The memory budget for records, held from the first byte of their response until they are committed.
     budget: Budget,
     sync_interval: Duration,
     copying: Arc<Copying>,

@@ -1,16 +1,17 @@
-//! Decides how much a copier fetches at once, and when. Pure.
+//! Decides how much a copier fetches at a time, and when. This module does no I/O.
 
 use norn_core::token_bucket::TokenBucket;
 use norn_env::clock::{Duration, Instant};
 
-/// How long a source may hold a fetch. The short time is for one that lacks a partition which is about to be ready.
+/// The maximum wait time of a fetch. The short time applies to a fetch that omits a partition which is about to become ready.
 const WAIT: Duration = Duration::from_millis(500);
 const SHORT_WAIT: Duration = Duration::from_millis(20);
-/// A fetch names all its partitions, also the idle ones. Short responses are this far apart for each of them.
+/// The minimum interval after a small response, per partition in the fetch. A fetch lists all its partitions, including idle
+/// ones.
 const INTERVAL_PER_PARTITION: Duration = Duration::from_micros(100);
-/// A longer response is worth its request, and the next one follows at once.
+/// A response with more bytes per partition than this justifies its request, so the next fetch follows at once.
 const WORTHWHILE_BYTES_PER_PARTITION: u64 = 256;
-/// The partitions with a backlog that share one response. More would make the writes small.
+/// The maximum number of partitions with a backlog that share one response. More would make the writes small.
 const SHARING_MAX: u64 = 4;
 
 /// The limits of one fetch.
@@ -25,7 +26,7 @@ pub(super) struct Pace {
     buffer_bytes: u64,
     /// This broker's share of the mirror's bytes per second.
     rate: Option<u64>,
-    /// Counts the fetched bytes in seconds of the rate. An idle mirror saves nothing.
+    /// The token bucket, which counts fetched bytes in seconds of the rate. An idle mirror accumulates no tokens.
     seconds: TokenBucket,
 }
 
@@ -34,7 +35,7 @@ impl Pace {
         Pace { buffer_bytes, rate: None, seconds: TokenBucket::new(0.0, now) }
     }
 
-    /// A new rate applies at once, however long the old one would have paused.
+    /// Sets the rate. A new rate applies at once, even if the old one would have required a longer pause.
     pub fn set_rate(&mut self, rate: Option<u64>, now: Instant) {
         let rate = rate.map(|rate| rate.max(1));
         if std::mem::replace(&mut self.rate, rate) != rate {
@@ -44,8 +45,15 @@ impl Pace {
 
     /// Checks that this broker is limited exactly if its mirror is, and to no more than the mirror's rate.
     pub fn assert_share_of(&self, total: Option<u64>) {
-        assert_eq!(self.rate.is_some(), total.is_some(), "each broker follows the mirror's rate");
-        assert!(self.rate <= total.map(|total| total.max(1)), "a broker gets a share of the rate");
+        assert_eq!(
+            self.rate.is_some(),
+            total.is_some(),
+            "a broker must be rate-limited exactly when the mirror has a rate limit"
+        );
+        assert!(
+            self.rate <= total.map(|total| total.max(1)),
+            "each broker's share of the rate limit must be within the total"
+        );
     }
 
     /// The uncommitted bytes at which a partition is no longer fetched, so that a slow one leaves memory for the others.
@@ -72,7 +80,7 @@ impl Pace {
             self.seconds.charge(cost.as_secs_f64());
             debug_assert!(
                 self.allowed_at() + Duration::from_millis(1) >= sent_at + cost,
-                "a fetch delays the next by the time of its bytes, also after an idle period"
+                "a fetch must delay the next one in proportion to its bytes, even after an idle period"
             );
         }
         let interval = (INTERVAL_PER_PARTITION * partitions as u32).min(WAIT);

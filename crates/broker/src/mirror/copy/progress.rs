@@ -1,4 +1,4 @@
-//! Shows how copying goes: to the supervisor, in metrics and health, and in the log.
+//! Reports the progress of copying: to the supervisor, in metrics, in the health report and in the log.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,7 +15,7 @@ use crate::{budgets::label_value, metrics::MirrorLabel};
 const TROUBLE_INTERVALS: u32 = 6;
 const TROUBLE_AFTER_MAX: Duration = Duration::from_secs(60);
 
-/// What the leader of a mirrored partition knows of its source.
+/// The copy progress of a mirrored partition, as its leader knows it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Progress {
     /// The source's high watermark.
@@ -23,12 +23,12 @@ pub(crate) struct Progress {
     pub source_stable: Option<Offset>,
     /// The time of the last successful fetch.
     pub contact_at: Option<Instant>,
-    /// The offsets that the source has deleted before they were copied, since this broker leads.
+    /// The number of offsets that the source deleted before they were copied, counted since this broker became the leader.
     pub skipped: u64,
     pub error: Option<Arc<str>>,
 }
 
-/// What a cursor has done since the last report.
+/// A cursor's counters since the last report.
 #[derive(Default)]
 pub(super) struct Counts {
     pub bytes: u64,
@@ -100,7 +100,8 @@ impl Reporter {
         metrics.unusable_files.get_or_create(label).set(unusable.is_some().into());
         if let Some(files) = unusable.filter(|files| files.reason != first_error) {
             problems.push(format!(
-                "mirror {name} cannot use its changed files, and keeps its former login until they work: {}",
+                "mirror {name} cannot use its changed files, and keeps its previous credentials until the \
+                 files work: {}",
                 files.reason
             ));
         }
@@ -108,7 +109,7 @@ impl Reporter {
         let trouble = if problems.is_empty() { None } else { Some(problems.join("; ")) };
         match (std::mem::replace(&mut self.has_trouble, trouble.is_some()), &trouble) {
             (false, Some(trouble)) => warn!("{trouble}"),
-            (true, None) => info!("mirror {name} copies without problems again"),
+            (true, None) => info!("mirror {name} is copying without problems again"),
             _ => {}
         }
         metrics.failing.get_or_create(label).set(failing.len() as i64);

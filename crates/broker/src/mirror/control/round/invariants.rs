@@ -1,4 +1,4 @@
-//! What holds once a round has read both clusters, and has stored the offsets of groups. Only debug builds check this.
+//! Invariants that hold once a round has read both clusters and stored the group offsets. Only debug builds check them.
 
 use norn_core::{metadata::Image, mirror::status::Copies};
 
@@ -19,7 +19,7 @@ impl Round<'_> {
             check(!has_skipped || self.findings.skipped().contains(&topic.id), "skipped offsets are a loss");
 
             let Some((offsets, ends)) = survey.offsets.get(&topic.id).zip(ends) else { continue };
-            check(offsets.commits.is_sorted(), "offsets are sorted for their searches");
+            check(offsets.commits.is_sorted(), "offsets must be sorted for binary search");
             check(self.memory.trackers.contains_key(&topic.id), "each reading is tracked");
             let reported = self.memory.report.source_ends.get(&topic.id);
             for (index, end) in ends.iter().enumerate().filter(|(_, end)| end.is_some()) {
@@ -28,16 +28,29 @@ impl Round<'_> {
         }
 
         let has_offsets = survey.offsets.values().any(|offsets| !offsets.commits.is_empty());
-        assert_eq!(self.memory.report.groups > 0, has_offsets, "the status counts the groups with offsets");
+        assert_eq!(
+            self.memory.report.groups > 0,
+            has_offsets,
+            "the status must count the groups that have offsets"
+        );
         if has_offsets {
-            assert!(!survey.coordinators.is_empty(), "offsets come from coordinators");
+            assert!(!survey.coordinators.is_empty(), "offsets must have been read from known coordinators");
             let are_consulted = survey.coordinators.is_subset(&survey.consulted);
-            assert!(survey.is_unchanged || are_consulted, "new offsets wait for their coordinators' leaders");
-            assert!(!survey.is_unchanged || self.order.is_none(), "a promotion consults the brokers");
+            assert!(
+                survey.is_unchanged || are_consulted,
+                "new offsets require a query of the leaders of their coordinators"
+            );
+            assert!(
+                !survey.is_unchanged || self.order.is_none(),
+                "a promotion must query the source's brokers"
+            );
         }
         if is_caught_up(image, survey, copies) {
             for (id, offsets) in &survey.offsets {
-                assert!(self.memory.positions.is_released(*id, offsets), "offsets wait only for records");
+                assert!(
+                    self.memory.positions.is_released(*id, offsets),
+                    "offsets may be held back only for records that are not copied yet"
+                );
             }
             assert!(!self.memory.positions.awaits_new_offsets(), "no older offsets follow released ones");
         }

@@ -11,7 +11,7 @@ use super::{round, Coverage, Findings, Supervisor, TROUBLES_SHOWN};
 const DIFFERENCES_MAX: usize = 64;
 
 impl Supervisor {
-    /// `image` was read before the findings were published.
+    /// Checks the invariants. `image` must have been read before the findings were published.
     pub(super) fn check_invariants(&self, image: &Arc<Image>, findings: &Findings, began: Instant) {
         if !Arc::ptr_eq(image, &self.mirrors.controller.image()) {
             return;
@@ -29,27 +29,38 @@ impl Supervisor {
         let name = &self.mirror.name;
         for id in self.memory.trackers.keys() {
             let is_copy = image.topic(*id).is_some_and(|topic| topic.mirrored().is_some());
-            assert!(is_copy, "only copies are tracked");
+            assert!(is_copy, "only mirrored topics may be tracked");
         }
         for id in self.memory.report.source_ends.keys().chain(&self.logged_halts) {
-            assert!(image.topic(*id).is_some(), "a deleted topic is forgotten");
+            assert!(image.topic(*id).is_some(), "a deleted topic must not be tracked");
         }
         for (topic, origin) in image.topics_of_mirror(name) {
             assert!(origin.halt().is_none() || self.logged_halts.contains(&topic.id), "a halt is logged");
         }
 
         let is_failing = findings.has_errors() && !image.mirror_is_promoted(name);
-        assert_eq!(self.failing_since.is_some(), is_failing, "errors are timed until the move ends");
-        assert!(self.coverage != Coverage::Pending, "commands wait only for the first round");
+        assert_eq!(
+            self.failing_since.is_some(),
+            is_failing,
+            "the failure start time must be set exactly while the mirror is failing"
+        );
+        assert!(self.coverage != Coverage::Pending, "commands may wait only for the first round");
         assert!(
             self.coverage != Coverage::Complete || self.memory.contact_at.is_some(),
-            "an unread source may have unknown differences"
+            "coverage must not be complete before the source has been read"
         );
         if !findings.has_errors() {
-            assert!(self.memory.contact_at >= Some(began), "a successful round is a contact");
+            assert!(
+                self.memory.contact_at >= Some(began),
+                "a successful round must update the time of the last contact"
+            );
             assert!(self.coverage == Coverage::Complete, "a successful round finds all differences");
-            assert!(!self.brokers.is_empty(), "the brokers of the source take turns");
-            assert_eq!(self.troubled_since.is_none(), findings.troubles().is_empty(), "troubles are timed");
+            assert!(!self.brokers.is_empty(), "the list of the source's brokers must not be empty");
+            assert_eq!(
+                self.troubled_since.is_none(),
+                findings.troubles().is_empty(),
+                "health issues must have a start time exactly while they exist"
+            );
         }
     }
 
@@ -64,7 +75,10 @@ impl Supervisor {
         for listed in self.differences.iter().filter(|listed| listed.kind() != DifferenceKind::Records.word())
         {
             let is_found = found.iter().any(|difference| difference.name == listed.name);
-            assert!(is_found || findings.has_errors(), "a difference ends with its cause: {listed:?}");
+            assert!(
+                is_found || findings.has_errors(),
+                "a difference must be removed once its cause is gone: {listed:?}"
+            );
         }
     }
 
@@ -72,31 +86,44 @@ impl Supervisor {
         let Some(reply) = self.mirrors.mailboxes.ask(self.mirror.id, None, None) else { return };
         let report = &reply.report;
         assert!(reply.coverage == self.coverage, "commands see the last round");
-        assert_eq!(reply.differences, *self.differences, "commands see the present differences");
-        assert_eq!(!report.errors.is_empty(), findings.has_errors(), "commands see the present errors");
+        assert_eq!(reply.differences, *self.differences, "commands must see the current differences");
+        assert_eq!(!report.errors.is_empty(), findings.has_errors(), "commands must see the current errors");
         if findings.warnings().is_empty() {
-            assert!(report.warnings.is_empty() || findings.has_errors(), "a warning ends with its cause");
+            assert!(
+                report.warnings.is_empty() || findings.has_errors(),
+                "a warning must be removed once its cause is gone"
+            );
         } else {
-            assert!(!report.warnings.is_empty(), "commands see the present warnings");
+            assert!(!report.warnings.is_empty(), "commands must see the current warnings");
         }
     }
 
     fn check_health(&self, findings: &Findings, began: Instant) {
         let all = self.mirrors.board.mirrors.borrow();
-        let Some(health) = all.get(&self.mirror.name) else { panic!("each round shows in health") };
+        let Some(health) = all.get(&self.mirror.name) else {
+            panic!("each round must publish the mirror's health")
+        };
         let tolerance = round::tolerance(self.mirrors.interval);
         let troubled_since = if findings.troubles().is_empty() { None } else { self.troubled_since };
         for (since, is_shown) in
             [(self.failing_since, health.is_failing), (troubled_since, health.lasting_warnings > 0)]
         {
             let has_lasted = |until: Instant| since.is_some_and(|since| since + tolerance <= until);
-            assert!(is_shown || !has_lasted(began), "a lasting problem shows in health");
-            assert!(!is_shown || has_lasted(clock::now()), "a brief problem raises no alarm");
+            assert!(is_shown || !has_lasted(began), "a persistent problem must appear in the health report");
+            assert!(
+                !is_shown || has_lasted(clock::now()),
+                "a brief problem must not appear in the health report"
+            );
         }
 
         let causes = usize::from(health.is_failing)
             + usize::from(health.late_offsets > 0)
             + health.lasting_warnings.min(TROUBLES_SHOWN);
-        assert_eq!(health.problems.len(), causes, "health agrees with the gauges: {:?}", health.problems);
+        assert_eq!(
+            health.problems.len(),
+            causes,
+            "the health report must agree with the gauges: {:?}",
+            health.problems
+        );
     }
 }

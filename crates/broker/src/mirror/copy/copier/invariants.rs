@@ -1,4 +1,4 @@
-//! What holds for a copier after each tick, and before each wait. Only debug builds check this.
+//! Invariants of a copier after each tick and before each wait. Only debug builds check them.
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
@@ -19,7 +19,7 @@ struct Led {
     readable: Range<Offset>,
 }
 
-/// What a tick reads of other tasks. They may change it meanwhile, and then the tick is not compared with it.
+/// The state that a tick reads from other tasks. If they change it during the tick, the tick is not checked against it.
 pub(super) struct Inputs {
     image: Arc<Image>,
     led: BTreeMap<PartitionId, Led>,
@@ -77,15 +77,23 @@ impl Copier {
                 continue;
             };
             let due_at = ready_at.max(self.pace.allowed_at());
-            assert!(now < due_at && wake_at <= due_at, "an exchange begins once it may: {}", cursor.local);
+            assert!(
+                now < due_at && wake_at <= due_at,
+                "a request must start as soon as it is allowed: {}",
+                cursor.local
+            );
         }
     }
 
-    /// Checks that nothing waits for work that is not under way. Work may outlast its cursor.
+    /// Checks that each awaited operation is running. An operation may outlive its cursor.
     fn check_waits(&self) {
         let mut awaited = self.reads + usize::from(self.lookup.is_running) + usize::from(self.is_halting);
         for broker in self.brokers.values() {
-            assert_eq!(broker.ready_at.is_none(), broker.in_flight.is_some(), "only exchanges hold a broker");
+            assert_eq!(
+                broker.ready_at.is_none(),
+                broker.in_flight.is_some(),
+                "a source broker must be marked busy exactly while a request to it is in flight"
+            );
             awaited += usize::from(broker.in_flight.is_some());
         }
         for cursor in self.cursors.values() {
@@ -100,44 +108,62 @@ impl Copier {
 
         let reading = self.cursors.values().filter(|cursor| cursor.is_reading()).count();
         assert!((reading..=READS_MAX).contains(&self.reads), "each read counts against the limit");
-        assert!(awaited <= self.work.len(), "all that a copier waits for is under way");
+        assert!(awaited <= self.work.len(), "each operation that the copier waits for must be running");
     }
 
     fn check_due_work(&self, now: Instant) {
         let is_looking = self.lookup.is_running;
         let has_looked = self.lookup.began_at.is_some_and(|at| now < at + LOOKUP_INTERVAL_MAX);
-        assert!(self.cursors.is_empty() || is_looking || has_looked, "leaders are read regularly");
-        assert!(!is_looking || self.lookup.began_at.is_some(), "a lookup delays the next one");
+        assert!(
+            self.cursors.is_empty() || is_looking || has_looked,
+            "the source's leaders must be refreshed regularly"
+        );
+        assert!(
+            !is_looking || self.lookup.began_at.is_some(),
+            "a leader lookup must record its start time, which delays the next one"
+        );
 
         for cursor in self.cursors.values().filter(|cursor| cursor.is_due(now)) {
             let check = |holds: bool, rule: &str| assert!(holds, "{rule}: {}", cursor.local);
             check(cursor.read_ticket().is_some() || self.reads == READS_MAX, "an unknown position is read");
             if cursor.broker().is_some() {
-                check(!cursor.is_suspected() || self.is_halting, "a suspicion is put to the source");
+                check(
+                    !cursor.is_suspected() || self.is_halting,
+                    "a suspected divergence must be checked with the source",
+                );
             } else {
-                check(is_looking, "an unknown leader is looked up");
+                check(is_looking, "an unknown leader must be looked up");
             }
         }
     }
 
     fn check_connections(&self) {
-        assert!(!self.cursors.is_empty() || self.lookup.client.is_none(), "an unused copier has no client");
+        assert!(
+            !self.cursors.is_empty() || self.lookup.client.is_none(),
+            "an idle copier must have no client"
+        );
         for (id, broker) in &self.brokers {
             let is_used = self.cursors.values().any(|cursor| cursor.broker() == Some(*id));
-            assert!(is_used || broker.in_flight.is_some(), "a broker that leads nothing is forgotten");
+            assert!(
+                is_used || broker.in_flight.is_some(),
+                "a source broker that leads no copied partition must be dropped"
+            );
         }
     }
 
     fn check_logs(&self, inputs: &Inputs) {
         assert!(
             self.cursors.keys().eq(inputs.led.keys()),
-            "exactly the copies that are led here have cursors"
+            "exactly the mirrored partitions that this broker leads must have cursors"
         );
         for (cursor, Led { epoch, readable }) in self.cursors.values().zip(inputs.led.values()) {
             let local = &cursor.local;
-            assert_eq!(local.epoch, *epoch, "a cursor ends with its leader epoch: {local}");
+            assert_eq!(local.epoch, *epoch, "a cursor must end with its leader epoch: {local}");
             let serves_deleted = !readable.is_empty() && cursor.has_source_deleted(readable.start);
-            assert!(!serves_deleted || cursor.is_trimming, "a copy follows each deletion: {local}");
+            assert!(
+                !serves_deleted || cursor.is_trimming,
+                "a record deletion at the source must be applied to the copy: {local}"
+            );
         }
 
         let rate = inputs.image.mirror(&self.mirror.name).and_then(|mirror| mirror.options.rate);
@@ -165,15 +191,25 @@ impl Copier {
             check(shown.error == progress.error, "the supervisor sees the present error");
 
             let has_appended = cursor.served > 0 && cursor.awaited_writes() == 0;
-            check(!has_appended || bytes > 0 || errors > 0, "the outcome of an append is counted");
-            check(progress.error.is_none() || errors > 0, "an error is counted");
+            check(
+                !has_appended || bytes > 0 || errors > 0,
+                "the result of an append must be counted in the metrics",
+            );
+            check(progress.error.is_none() || errors > 0, "an error must be counted in the metrics");
             check(progress.skipped <= skipped, "skipped offsets are counted");
 
             let missing = progress.source_end.map_or(0, |end| end.0.saturating_sub(led.readable.end.0));
             lag = lag.saturating_add(missing.max(0));
             failing += i64::from(progress.error.is_some());
         }
-        assert_eq!(metrics.lag.get_or_create(&label).get(), lag, "the lag is that of all partitions");
-        assert!(metrics.failing.get_or_create(&label).get() <= failing, "a failing partition has an error");
+        assert_eq!(
+            metrics.lag.get_or_create(&label).get(),
+            lag,
+            "the lag metric must equal the total lag of all partitions"
+        );
+        assert!(
+            metrics.failing.get_or_create(&label).get() <= failing,
+            "each partition that is counted as failing must have an error"
+        );
     }
 }
