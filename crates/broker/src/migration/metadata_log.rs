@@ -1,5 +1,5 @@
-//! Stages the new metadata log. A quorum of this node alone writes it, so it is a log like any other: the records follow the empty
-//! founding snapshot, which a node that joins later writes by itself.
+//! Stages the new metadata log. A single-node quorum writes it, so it is an ordinary log: the records follow the empty
+//! bootstrap snapshot, which a node that joins later writes by itself.
 
 use norn_core::metadata::{Batch, FeatureLevel, Record};
 use norn_env::clock::{self, Duration};
@@ -13,7 +13,7 @@ use crate::controller::MetadataMachine;
 const ENTRY_RECORDS_MAX: usize = 10_000;
 /// The most bytes in one entry, unless a single record is longer. One message to another node carries this much.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
-/// How long the election, one entry or the end of the quorum may take. Each is a few syncs.
+/// The timeout of the election, of one entry, and of the quorum's shutdown. Each takes a few fsyncs.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Writes a metadata log with these records, durably.
@@ -32,7 +32,7 @@ pub(super) async fn stage(dir: &OlderDir, records: &[Record]) -> Result<(), Migr
         task.await
     };
 
-    // The error that has ended the quorum tells more than that of a proposal.
+    // The error that stopped the quorum is more informative than the error of a proposal.
     match clock::timeout_at(clock::now() + STEP_TIMEOUT, closed).await {
         Ok(Ok(Ok(()))) => written.map_err(|cause| MigrationError::stopped(disk, cause)),
         Ok(Ok(Err(error))) => Err(MigrationError::stopped(disk, error)),

@@ -1,7 +1,8 @@
 //! Migrates the data directories of version 0.1 (format 1) when a broker starts, before any of them is opened.
 //!
-//! All directories are read before the first is changed, and all are staged before the first is committed; [`OlderDir`] has these
-//! steps. Only the metadata need to know of several directories. So one whose disk is away now is migrated when it returns.
+//! All directories are read before the first is changed, and all are staged before the first is committed; [`OlderDir`] has
+//! these steps. Only the metadata depends on several directories. A directory whose disk is absent now can therefore be
+//! migrated when it returns.
 
 mod metadata_log;
 mod old_files;
@@ -41,7 +42,7 @@ impl UsedDir {
     }
 }
 
-/// What a directory has to stage.
+/// The data to stage in one directory.
 struct Plan {
     logs: OlderLogs,
     /// The records of its new metadata log, if it has one.
@@ -72,7 +73,7 @@ pub(crate) async fn migrate(config: &Config, used: &[UsedDir]) -> Result<(), Bro
     }
     for (dir, plan) in plans {
         if let Err(error) = stage(dir, plan).await {
-            // This frees space on a full disk. Otherwise the next start does it.
+            // This frees space on a full disk. If it fails, the next startup removes the staged files.
             let _may_fail = dir.unstage().await;
             return Err(error.into());
         }
@@ -127,8 +128,8 @@ async fn plan(dir: &OlderDir, is_first: bool, used: &[UsedDir]) -> Result<Plan, 
     Ok(Plan { logs, metadata: Some(metadata.records(&node, directory_of)) })
 }
 
-/// The id of the data directory of each log. A log without a valid `partition.metadata` has the id [`TopicId::NONE`]. Of two copies,
-/// format 1 used that in the later directory.
+/// Returns the id of the data directory of each log. A log without a valid `partition.metadata` has the id [`TopicId::NONE`].
+/// If a log exists in two directories, format 1 used the copy in the later one.
 async fn find_logs(used: &[UsedDir]) -> Result<BTreeMap<LogId, Uuid>, MigrationError> {
     let mut found = BTreeMap::new();
     for UsedDir { disk, meta, .. } in used {

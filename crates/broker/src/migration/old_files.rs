@@ -50,8 +50,9 @@ pub(super) async fn read_metadata(disk: &Disk, was_closed: bool) -> Result<Metad
 
     let mut records = vec![];
     let found = wal::read(disk, METADATA_DIR, &mut |record| records.push(record.payload)).await;
-    let invalid =
-        |file: &str, at: u64| MigrationError::corrupt(disk, file, format!("byte {at} begins no valid frame"));
+    let invalid = |file: &str, at: u64| {
+        MigrationError::corrupt(disk, file, format!("no valid frame starts at byte {at}"))
+    };
     match found.map(|found| found.torn_tail) {
         // A clean shutdown leaves no torn write, so the frame was acknowledged.
         Ok(Some((file, at, _))) if was_closed => return Err(invalid(&file, at)),
@@ -68,7 +69,7 @@ struct JournalFile {
     path: String,
     bytes: Bytes,
     frames: Vec<Frame>,
-    /// The sequence of the last frame that follows invalid bytes; 0 if none does.
+    /// The sequence number of the last frame that follows invalid bytes, or 0 if there is none.
     after_invalid: u64,
 }
 
@@ -91,7 +92,8 @@ impl JournalFile {
         JournalFile { path, bytes, frames, after_invalid }
     }
 
-    /// Whether frames after the `newest` one follow an invalid checkpoint. A single one was written together with it, and may be torn.
+    /// Returns whether frames after the `newest` one follow an invalid checkpoint. A single such frame does not count, because
+    /// it was written together with the checkpoint, and the write may be torn.
     fn has_lost_checkpoint(&self, newest: u64) -> bool {
         self.frames.is_empty()
             && matches!(frames::scan(&self.bytes, 0, Some(newest)).tail,
