@@ -1,4 +1,4 @@
-//! Why a node's part of a recovery fails.
+//! The errors of one node's part of a recovery.
 
 use norn_core::recovery::PlanError;
 use norn_log::{dir::DirError, LogError};
@@ -10,21 +10,24 @@ use crate::{controller::StoredMetadataError, error::BrokerError};
 /// Why a recovery has failed. The messages are for operators. The recovery can be repeated after each of them.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    #[error("{dirs} has no data of a cluster: pass the settings with which the node is started, above all node.id and log.dirs")]
+    #[error(
+        "{dirs} has no data of a cluster: pass the settings that the node is normally started with, \
+         especially node.id and log.dirs"
+    )]
     NoData { dirs: String },
     #[error(
-        "this node runs, since {dir} is in use by another process. If a majority of the voters is lost for good, stop all nodes \
-         that are left, and repeat the command"
+        "this node runs already: {dir} is in use by another process. If a majority of the voters is \
+         permanently lost, stop all surviving nodes, and repeat the command"
     )]
     Runs { dir: String },
     #[error(
-        "node {node} of this cluster runs, so nothing was changed. If a majority of the voters is lost for good, stop all nodes that \
-         are left, and pass their reports with --survivor"
+        "node {node} of this cluster runs, so nothing was changed. If a majority of the voters is \
+         permanently lost, stop all surviving nodes, and pass their reports with --survivor"
     )]
     NodeRuns { node: u64 },
     #[error(
-        "the data directories of node {node} have changed since its report, so nothing was changed: make the reports of all \
-         survivors again"
+        "the data directories of node {node} have changed since its report, so nothing was changed: create \
+         new reports on all surviving nodes"
     )]
     ReportOutdated { node: NodeId },
     #[error(transparent)]

@@ -34,10 +34,10 @@ use crate::{
 };
 use report::Inventory;
 
-/// Bytes of one chunk of the new snapshot.
+/// The size of one chunk of the new snapshot.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// A stopped node with its data directories open. Its futures are boxed to be compiled in this crate.
+/// A stopped node with its data directories open. Its futures are boxed, so that they are compiled in this crate.
 pub struct Survivor {
     open: OpenDirs,
     inventory: Inventory,
@@ -46,7 +46,7 @@ pub struct Survivor {
     transport: PeerTransport,
 }
 
-/// What [`Survivor::carry_out`] has done.
+/// The result of [`Survivor::carry_out`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CarriedOut {
     /// The path of the former metadata log, if there was one.
@@ -54,7 +54,7 @@ pub struct CarriedOut {
 }
 
 impl Survivor {
-    /// Opens the node's data directories and reads them. Their logs are recovered as in a start.
+    /// Opens the node's data directories and reads them. Their logs are recovered as they are at startup.
     ///
     /// # Errors
     /// Also if the node runs.
@@ -75,7 +75,7 @@ impl Survivor {
         .boxed()
     }
 
-    /// What the node had when it was opened.
+    /// Returns the report of the node's state at the time it was opened.
     pub fn report(&self) -> &Report {
         &self.inventory.report
     }
@@ -125,10 +125,11 @@ impl Survivor {
         .boxed()
     }
 
-    /// The other nodes of the cluster that run with a metadata log, each with the number of the recovery that began it.
+    /// Returns the other nodes of the cluster that are running with a metadata log, each with the number of the recovery that
+    /// created that log.
     async fn running_nodes(&self) -> Vec<(u64, u32)> {
         let Inventory { report, members, .. } = &self.inventory;
-        // A greeting without a log would ask for admission.
+        // A handshake from a node without a log would be a request to join the cluster.
         let (Some(members), Some(copy)) = (members, &report.metadata) else { return vec![] };
         let image = copy.state.image();
         let Some(own) = image.broker(report.node).and_then(|own| own.rpc.clone()) else { return vec![] };

@@ -26,10 +26,10 @@ use crate::{
     data_dirs::{self, OpenDirs},
 };
 
-/// Logs that are open at once.
+/// The maximum number of logs that are open at a time.
 const OPEN_LOGS_MAX: usize = 32;
 
-/// The report of a node, and what only that node needs.
+/// A node's report, together with the data that only this node needs.
 pub(super) struct Inventory {
     pub report: Report,
     /// The members in the node's metadata log.
@@ -74,7 +74,7 @@ pub(super) async fn take_inventory(config: &Config, open: &mut OpenDirs) -> Resu
     Ok(Inventory { report, members, dirs_of_logs })
 }
 
-/// The cluster of the data directories. Opening them would format those that are empty.
+/// Returns the cluster id of the data directories without opening them, because opening would format any that are empty.
 async fn cluster_id(config: &Config) -> Result<String, RecoveryError> {
     let paths = &config.storage.log_dirs;
     for path in paths {
@@ -89,7 +89,7 @@ async fn cluster_id(config: &Config) -> Result<String, RecoveryError> {
     Err(RecoveryError::NoData { dirs: dirs.join(",") })
 }
 
-/// Reads the metadata log. `None` if there is no log, or only the founding snapshot with which a learner begins.
+/// Reads the metadata log. Returns `None` if there is no log, or only the bootstrap snapshot with which a learner begins.
 async fn read_metadata(disk: &Disk) -> Result<Option<(MetadataCopy, Members)>, StoredMetadataError> {
     recovery::finish_installation(disk, METADATA_DIR).await?;
     let Some(stored) = StoredMetadata::read(disk).await? else { return Ok(None) };
