@@ -1,7 +1,8 @@
-//! The task that notes on the health board which removals cannot go on.
+//! The task that reports blocked node removals on the health board.
 //!
-//! Every node runs it, and it works on the active broker with the lowest id. The controller would not do: `norn cluster health` cannot
-//! ask a dedicated one. Nobody sends to it, it asks the brokers for their usage, and it ends with the broker.
+//! Every node runs the task, but it is active only on the active broker with the lowest id. It cannot run on the controller,
+//! because `norn cluster health` cannot query a dedicated controller. The task receives no messages, asks the brokers for their
+//! disk usage, and ends with the broker.
 
 use std::{collections::BTreeMap, sync::Arc};
 

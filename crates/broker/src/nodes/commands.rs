@@ -1,4 +1,4 @@
-//! Carries out the operator's commands, on whichever broker gets them.
+//! Executes the operator's node commands on whichever broker receives them.
 
 use norn_core::{
     controller::{Failure, NodeError, NodeRequest, Request},
@@ -75,10 +75,10 @@ pub(crate) async fn execute(
 async fn record(controller: &Controller, request: NodeRequest, deadline: Instant) -> Result<(), Failure> {
     match controller.request(Request::ChangeNodes(request.clone()), deadline).await {
         Ok(_) => {
-            info!("an operator has asked for {request:?}");
+            info!("an operator requested {request:?}");
             Ok(())
         }
-        // The controller has rejected this broker, which is removed or replaced, and not the command.
+        // The controller has rejected this broker, because it was removed or replaced. It has not rejected the command itself.
         Err(error) if !controller.is_registered() => {
             Err(Failure { code: ErrorCode::NotController, message: error.to_string() })
         }
@@ -99,7 +99,7 @@ async fn add(controller: &Controller, node: NodeId, deadline: Instant) -> Result
     Ok(controller.change_members(Change::Promote(id), deadline).await?)
 }
 
-/// Marks the node, unless its removal has begun or ended before. Returns warnings.
+/// Marks the node for removal, unless its removal has already started or finished. Returns warnings.
 async fn remove(
     controller: &Controller,
     meter: &Meter,

@@ -1,7 +1,8 @@
-//! Spreads a new internal topic to the brokers that start soon after its creation.
+//! Adds replicas of a new internal topic on the brokers that start soon after its creation.
 //!
-//! A waiting client has the first broker of a new cluster create the topic, before the others have registered. That broker adds the
-//! missing replicas. After its restart, and for brokers that join later, health asks the operator for a balance instead.
+//! A waiting client can make the first broker of a new cluster create the topic before the other brokers have registered. That
+//! broker then adds the missing replicas. After it restarts, and for brokers that join later, the health report asks the
+//! operator to run a balance instead.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,7 +22,8 @@ use tracing::{info, warn};
 
 use crate::{config::InternalReplicas, controller::Controller};
 
-/// How long a new topic grows. A later broker may be meant to replace another, which a higher factor would keep from leaving.
+/// How long after its creation a topic gains replicas. A later broker may be meant to replace another one, and a higher
+/// replication factor would block the old broker's removal.
 const GROWS_FOR: Duration = Duration::from_secs(15 * 60);
 /// Pause between two checks of a topic.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
@@ -62,7 +64,7 @@ async fn grow(controller: Controller, replicas: InternalReplicas, first_factor: 
             add_replicas(&controller, replicas, image).await
         };
         if let Err(failure) = outcome {
-            warn!("{name} cannot spread to further brokers now: {failure}");
+            warn!("{name} cannot be replicated to more brokers right now: {failure}");
             task::idle(|| format!("the next attempt to spread {name}"), clock::sleep(RETRY_PAUSE)).await;
         } else if is_complete {
             return;
@@ -94,7 +96,7 @@ async fn add_replicas(
         return Ok(());
     }
     info!(
-        "{} partitions of {} get replicas on brokers that have started since its creation",
+        "{} partitions of {} get additional replicas on brokers that started after the topic was created",
         moves.len(),
         replicas.topic
     );
@@ -119,7 +121,7 @@ async fn raise_min_isr(
     ask(controller, Request::AlterConfigs { resources, validate_only: false }).await
 }
 
-/// Sends a request to the controller. Fails also if one of its items does.
+/// Sends a request to the controller. Also fails if one of the request's items fails.
 async fn ask(controller: &Controller, request: Request) -> Result<(), Failure> {
     match controller.request(request, clock::now() + REQUEST_TIMEOUT).await? {
         Response::Items(results) => results.into_iter().collect(),

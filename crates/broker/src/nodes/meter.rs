@@ -24,7 +24,7 @@ use crate::{
 
 /// How long the disks may take to measure their space.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long another node may take to report. Without its report, its space limits no plan.
+/// The timeout for another node's report. Without a report, that node's free space does not constrain the plan.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The source of this node's [`UsageReport`].
@@ -34,7 +34,7 @@ pub(crate) struct Meter {
     /// `log.dir.min.free.bytes`
     min_free_bytes: u64,
     founds_alone: bool,
-    /// Each plan needs these replication factors beside the usage.
+    /// The replication factors of the internal topics, which each plan needs in addition to the usage.
     pub(super) internal_factors: InternalFactors,
 }
 

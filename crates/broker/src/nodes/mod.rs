@@ -1,8 +1,8 @@
 //! Removes nodes and balances replicas, as `norn_core::nodes` decides.
 //!
-//! Any broker takes the operator's `commands`, and has them recorded in the metadata. The `supervisor` on the controller's node
-//! does what the metadata then ask for. Each node measures its disks for both (`meter`). One broker reports the removals
-//! that are `blocked`. New internal topics spread to further brokers without a command (`growth`).
+//! Any broker accepts the operator's `commands` and records them in the metadata. The `supervisor` on the controller's node
+//! then carries out what the metadata requests. Each node measures its disks for both (`meter`). One broker reports the
+//! removals that are `blocked`. New internal topics gain replicas on further brokers without a command (`growth`).
 
 mod blocked;
 mod commands;
@@ -32,7 +32,7 @@ fn roster(controller: &Controller) -> Roster {
     }
 }
 
-/// Ends when this node has to shut down, since its removal is almost complete. The image may have skipped that stage.
+/// Completes when this node has to shut down because its removal is almost complete. The image may have skipped that stage.
 pub(crate) async fn dismissed(controller: &Controller) {
     let mut images = controller.images();
     let node = controller.node();

@@ -1,7 +1,7 @@
-//! The task that continues removals and balances. Every node runs it, and it works while its node leads the quorum.
+//! The task that continues removals and balances. Every node runs it, but it is active only while its node leads the quorum.
 //!
 //! - It owns the [`Mover`], and drops it when the term or the work ends.
-//! - Nobody sends to it: it follows the image.
+//! - It has no queue: it watches the metadata image.
 //! - It sends to the controller and to the quorum, and asks the brokers for their usage.
 //! - It ends with the broker.
 
@@ -27,7 +27,7 @@ use crate::{controller::Controller, handover};
 
 /// The longest pause between two checks. Time, free space and members change without a new image.
 const TICK: Duration = Duration::from_millis(200);
-/// How long one step may take. The quorum needs some seconds to tell that a change is unsafe.
+/// The timeout of one step. The quorum needs a few seconds to determine that a change is unsafe.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a step has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -40,7 +40,8 @@ pub(crate) async fn supervise(controller: Controller, meter: Arc<Meter>) {
         let elected =
             async { status.wait_for(|status| status.leader == own).await.map(|status| status.term) };
         let Ok(term) = task::idle(|| "this node to lead the quorum".into(), elected).await else { return };
-        // The end of the term comes first, so that no step of a former controller goes on after a pause of its process.
+        // The end of the term is checked first, so that a former controller does not continue a step after its process was
+        // paused.
         let deposed =
             async { status.wait_for(|status| status.leader != own || status.term != term).await.is_ok() };
         let is_running = select! {
@@ -60,7 +61,7 @@ async fn work(controller: &Controller, meter: &Meter, images: &mut watch::Receiv
         return false;
     }
     let ended = async { images.wait_for(|image| !image.node_changes().is_under_way()).await.is_ok() };
-    // Side by side, since a refused change of the voters takes seconds.
+    // These run concurrently, because a rejected change of the voters takes seconds.
     select! {
         is_running = task::idle(|| "the end of removals and balances".into(), ended) => is_running,
         () = move_replicas(controller, meter) => true,
@@ -93,7 +94,10 @@ async fn move_replicas(controller: &Controller, meter: &Meter) {
         };
         match &request {
             NodeRequest::TakeBack { partitions } => {
-                warn!("{} moves are taken back, since they wait for brokers that are down", partitions.len());
+                warn!(
+                    "cancelling {} reassignments, because they are waiting for brokers that are down",
+                    partitions.len()
+                );
             }
             NodeRequest::EndBalance { .. } => {
                 handover::elect_all_preferred(controller).await;
@@ -106,7 +110,7 @@ async fn move_replicas(controller: &Controller, meter: &Meter) {
         failures
             .retry_after(
                 failure
-                    .map(|failure| format!("replicas cannot move now: {failure}"))
+                    .map(|failure| format!("cannot reassign replicas right now: {failure}"))
                     .into_iter()
                     .collect::<Vec<_>>(),
             )
@@ -128,7 +132,7 @@ async fn end_nodes(controller: &Controller) {
             if due().contains(&step) {
                 let node = step.0;
                 if let Err(failure) = take_step(controller, node, step.1).await {
-                    failed.push(format!("the removal of node {node} waits: {failure}"));
+                    failed.push(format!("the removal of node {node} is blocked: {failure}"));
                 }
             }
         }
@@ -151,7 +155,7 @@ async fn take_step(controller: &Controller, node: NodeId, step: Step) -> Result<
     Ok(controller.change_members(change, clock::now() + STEP_TIMEOUT).await?)
 }
 
-/// Sends a request to the controller. Fails also if one of the request's moves does.
+/// Sends a request to the controller. Also fails if one of the request's moves fails.
 async fn ask(controller: &Controller, request: NodeRequest) -> Result<(), Failure> {
     match controller.request(Request::ChangeNodes(request), clock::now() + STEP_TIMEOUT).await? {
         Response::Items(results) => results.into_iter().collect(),
