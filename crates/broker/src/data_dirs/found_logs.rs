@@ -32,8 +32,9 @@ pub(crate) fn had_metadata(dirs: &[LogDir], logs: &[FoundLogs], is_only_voter: b
     let is_renewed = dirs.first().is_some_and(|dir| dir.meta().metadata_log_id.is_some());
     if has_data && !had_log && !is_renewed && !is_only_voter {
         warn!(
-            "the first data directory never had a metadata log, and others have data: this node copies the metadata from other nodes. \
-             If the disk that was there still exists, stop this broker, mount it, and start again"
+            "the first data directory never had a metadata log, but other data directories have data: this \
+             node copies the metadata from other nodes. If the original disk still exists, stop this \
+             broker, mount it, and start again"
         );
     }
     had_log || (has_data && is_only_voter)
@@ -54,7 +55,7 @@ pub(crate) async fn find_logs(
         unfinished.extend(logs.unfinished.into_iter().map(|log| (log, index)));
         for log in logs.logs {
             let Some(other) = identified.insert(log.clone(), index) else { continue };
-            // A replica that was copied anew while its disk was away must not be replaced by what the disk had.
+            // If a replica was copied again while its disk was absent, the older log on that disk must not replace the new one.
             let is_other_assigned = is_assigned(&image.borrow(), node, &log, dirs, other);
             let used = if is_other_assigned { other } else { index };
             let unused = if is_other_assigned { index } else { other };
@@ -72,7 +73,7 @@ pub(crate) async fn find_logs(
     LogsOnDisk { identified, unidentified }
 }
 
-/// Removes what interrupted creations have left. The topic may have been deleted since, and otherwise its log is created anew.
+/// Removes the leftovers of interrupted log creations. Either the topic has been deleted since, or its log is created again.
 async fn discard_unfinished(dirs: &[LogDir], unfinished: Vec<(LogId, usize)>) {
     for (log, dir) in unfinished {
         norn_env::sometimes!("interrupted creation of a log discarded");

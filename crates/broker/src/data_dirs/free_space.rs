@@ -23,7 +23,8 @@ use crate::{config::Config, metrics::Metrics};
 /// Pause between two measurements. Appends reduce the last measured value in the meantime.
 const MEASURE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Fits the defaults to the smallest volume of the data directories. Ignores disk errors, which opening the directory will report.
+/// Scales the default settings to the smallest volume of the data directories. Ignores disk errors, which opening the directory
+/// will report.
 pub(crate) async fn fit_defaults(config: &mut Config) {
     let disks: Vec<Disk> = config.storage.log_dirs.iter().filter_map(|path| Disk::open(path).ok()).collect();
     for disk in disks {
@@ -69,7 +70,8 @@ impl FreeSpace {
         self.0.bytes.load(Relaxed) >= self.0.min / 2
     }
 
-    /// Which writes the last measurement admits. Appends do not count, so that leadership moves at most once per measurement.
+    /// Returns which writes the last measurement allows. Appends since then do not count, so that leadership moves at most once
+    /// per measurement.
     pub fn headroom(&self) -> Headroom {
         let measured = self.0.measured.load(Relaxed);
         if measured >= self.0.min {
@@ -111,9 +113,10 @@ impl FreeSpace {
                     norn_env::sometimes!("producers rejected for want of disk space");
                     metrics.low_on_space(1);
                     warn!(
-                        "{root} has {free} bytes of free space, less than log.dir.min.free.bytes={min}: producers are \
-                         rejected until there is more, unless a replica with space can take their partition over. Remove other files, \
-                         lower the retention of its topics, or lower that setting"
+                        "{root} has {free} bytes of free space, less than log.dir.min.free.bytes={min}: \
+                         producers are rejected until there is more, unless a replica with space can take \
+                         over leadership. Remove other files, lower the retention of its topics, or lower \
+                         that setting"
                     );
                 } else if was_low && !is_low {
                     metrics.low_on_space(-1);

@@ -1,13 +1,13 @@
 //! The data directories of this broker (`log.dirs`), one file for each question about them:
 //!
-//! - `open`: which of them are usable? At the start, before any log is opened.
+//! - `open`: which of them are usable? This is checked at startup, before any log is opened.
 //! - `found_logs`: which logs do they contain, and which partitions are those?
 //! - `old_copies`: is one of them older than the directory that this node last used?
 //! - `replicas`: are the replicas in the directories that the metadata image names (KIP-858)?
-//! - `status`: are they online, and how large are their volumes? For requests.
+//! - `status`: are they online, and how large are their volumes? Requests report this.
 //! - `free_space`: do they have space for more records?
 //! - `stalls`: do their disks respond?
-//! - `unavailable`: which of those that the start lacked are still needed?
+//! - `unavailable`: which of those that were unavailable at startup are still needed?
 //!
 //! An open directory is identified by its index in [`OpenDirs::dirs`].
 

@@ -1,8 +1,9 @@
-//! Keeps old copies of data directories out of clean elections.
+//! Prevents replicas in old copies of data directories from winning clean elections.
 //!
-//! The controller knows the directory of each replica by its id, and stops counting on a replica whose directory is missing. A copy
-//! has the id of its original. So a directory that is found to be a copy gets a new id, which also makes the finding durable. Its logs
-//! are then [outdated](is_outdated), like those of a disk that returns after its replicas were copied to another one.
+//! The controller knows the directory of each replica by its id, and stops relying on a replica whose directory is missing. A
+//! copy has the id of its original. So a directory that is found to be a copy gets a new id, which also persists that
+//! discovery. Its logs are then [outdated](is_outdated), like those of a disk that returns after its replicas were copied to
+//! another one.
 //!
 //! Each directory records the broker epoch in which it was last used. The record is removed before a registration and written after
 //! it. So a crash or a full disk leaves a directory without a record, but never with an old one.
@@ -24,11 +25,11 @@ use norn_protocol::types::{NodeId, PartitionIndex};
 use tracing::warn;
 use uuid::Uuid;
 
-/// How long the directories may take together to record a run.
+/// The total timeout for recording a run in all directories.
 const NOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Gives each directory that has missed a run of this node a new id, and removes the recorded runs. `former` is the registration
-/// that the caller is about to replace.
+/// Assigns a new id to each directory that has missed a run of this node, and removes the recorded runs. `former` is the
+/// registration that the caller is about to replace.
 pub(crate) async fn disown_old_copies(
     dirs: &mut [LogDir],
     former: Option<&Broker>,
@@ -42,8 +43,9 @@ pub(crate) async fn disown_old_copies(
         if is_old {
             norn_env::sometimes!("old copy of a data directory found");
             warn!(
-                "{} is an old copy: this node has run since it was made. Its replicas lead again when they have caught up with \
-                 other replicas. If the current directory still exists, stop this broker and mount that one",
+                "{} is an old copy: this node has run since the copy was made. Its replicas can become \
+                 leaders again once they have caught up with other replicas. If the current directory \
+                 still exists, stop this broker and mount that one",
                 dir.disk().root().display()
             );
             dir.renew_id().await?;
@@ -53,7 +55,7 @@ pub(crate) async fn disown_old_copies(
     Ok(())
 }
 
-/// Whether the `former` registration has used a later state of the directory than the one that has recorded `run`.
+/// Returns whether the `former` registration used a later state of the directory than the state that recorded `run`.
 fn has_missed(run: LastRun, directory: Uuid, former: &Broker, recovery: u32) -> bool {
     // An older build leaves the record unchanged.
     let records_runs = former.features.max >= FeatureLevel::SAFEGUARDS.0;
@@ -61,7 +63,7 @@ fn has_missed(run: LastRun, directory: Uuid, former: &Broker, recovery: u32) -> 
     records_runs && is_earlier && former.directories.contains(&directory)
 }
 
-/// Records the new registration in each directory. A failure only weakens the next check, so the start continues.
+/// Records the new registration in each directory. A failure only weakens the next check, so startup continues.
 pub(crate) async fn note_run(dirs: &[LogDir], run: LastRun) {
     let noted = join_all(dirs.iter().map(|dir| async move {
         if let Err(error) = dir.note_run(run).await {
@@ -71,7 +73,8 @@ pub(crate) async fn note_run(dirs: &[LogDir], run: LastRun) {
     let _result = clock::timeout_at(clock::now() + NOTE_TIMEOUT, noted).await;
 }
 
-/// Whether a log in `dirs[dir]` must not stand in for the replica: the partition counts on a newer log in a missing directory.
+/// Returns whether a log in `dirs[dir]` must not be used for the replica, because the partition relies on a newer log in a
+/// missing directory.
 pub(crate) fn is_outdated(image: &Image, node: NodeId, log: &LogId, dirs: &[LogDir], dir: usize) -> bool {
     let Some(topic) = image.topic(log.topic_id) else { return false };
     let Some(partition) = topic.partition(PartitionIndex(log.partition)) else { return false };

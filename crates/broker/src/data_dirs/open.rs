@@ -18,10 +18,10 @@ use crate::{
     migration::{self, UsedDir},
 };
 
-/// How long data directories may take to close after a failed start.
+/// How long the data directories may take to close after a failed startup.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long the notes about a registration may take together.
+/// The total timeout for recording a registration in all directories.
 const NOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The configured data directories that are open.
@@ -37,7 +37,7 @@ pub(crate) struct OpenDirs {
 }
 
 /// Opens all data directories whose disks work, and adds them to `open`. The first one contains the metadata, so its disk must
-/// work. The caller closes those that are open after an error, or if it does not wait for the end.
+/// work. The caller must close the open directories after an error, or if it cancels the call.
 ///
 /// # Errors
 /// Also if any of them is in use, or belongs to another node or cluster.
@@ -73,8 +73,8 @@ pub(crate) async fn open_all(config: &Config, open: &mut OpenDirs) -> Result<(),
     Ok(())
 }
 
-/// Closes the directories of a start that ends before it has opened a log. So they keep their clean-shutdown markers, even if
-/// one of the other directories hangs.
+/// Closes the directories when startup ends before any log was opened. They thus keep their clean-shutdown markers, even if one
+/// of the other directories hangs.
 pub(crate) async fn close_unused(dirs: &[LogDir]) {
     let closing = join_all(dirs.iter().map(LogDir::close));
     let _result = task::wait(
@@ -157,8 +157,9 @@ pub(crate) fn ids(dirs: &[LogDir]) -> Vec<Uuid> {
     dirs.iter().map(|dir| dir.meta().directory_id).collect()
 }
 
-/// Records in each directory that the controller knows of a possible loss of unsynced records; see [`LogDir::note_boot`]. If
-/// this fails, the next start reports the loss again, which is harmless. So the start waits only briefly for a disk that hangs.
+/// Records in each directory that the controller knows of a possible loss of unflushed records; see [`LogDir::note_boot`]. If
+/// this fails, the next startup reports the loss again, which is harmless. Startup therefore waits only briefly for a disk that
+/// hangs.
 pub(crate) async fn note_boot(dirs: &[LogDir]) {
     let noted = join_all(dirs.iter().map(|dir| async {
         if let Err(error) = dir.note_boot().await {

@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::{old_copies::is_outdated, open::ids};
 use crate::controller::{Controller, RequestError};
 
-/// Reports replicas to the controller whose logs an operator has moved to another data directory. Otherwise the controller
+/// Reports to the controller the replicas whose logs an operator has moved to another data directory. Otherwise the controller
 /// would consider them offline if the former directory is missing.
 pub(crate) async fn report_moved(
     controller: &Controller,
@@ -55,8 +55,8 @@ fn moved(
 /// Finds data directories that contain replicas of this broker according to the image, but are not open. Adds those to
 /// `unavailable` that are not in `log.dirs`.
 ///
-/// The id of a directory that could not be opened is unknown. So the first missing ids count as those already in
-/// `unavailable`.
+/// The id of a directory that could not be opened is unknown. The first missing ids are therefore assumed to be the directories
+/// that are already in `unavailable`.
 pub(crate) fn find_missing_dirs(
     image: &Image,
     node: NodeId,
@@ -83,8 +83,9 @@ pub(crate) fn find_missing_dirs(
         for (id, replicas) in &missing {
             error!(
                 code = "directory-missing",
-                "1 of {all} data directories of this node is missing (id {id}): its {replicas} replicas are offline. Mount \
-                 the disk that was there. To go on without their records, run an unclean leader election, or delete their topics"
+                "1 of {all} data directories of this node is missing (id {id}): its {replicas} replicas \
+                 are offline. Mount its disk. To continue without their records, run an unclean leader \
+                 election, or delete their topics"
             );
         }
         let reason = "it is missing: its disk is not mounted, or another disk or an old copy is in its place";

@@ -1,4 +1,4 @@
-//! Whether the disk of a data directory responds, as its partitions have found out.
+//! Tracks whether the disk of a data directory responds, as observed by its partitions.
 
 use tokio::sync::watch;
 

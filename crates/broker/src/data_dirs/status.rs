@@ -16,14 +16,14 @@ pub(crate) struct DataDirs(Vec<DataDir>);
 
 pub(crate) struct DataDir {
     path: String,
-    /// The directory's index among the open directories, and its handle. `None` if the start could not open it.
+    /// The directory's index among the open directories, and its handle. `None` if it could not be opened at startup.
     open: Option<(usize, LogDir)>,
     /// Permits one query of the volume at a time, so that queries do not accumulate while the disk hangs.
     query: Budget,
 }
 
 impl DataDirs {
-    /// `open` are the open directories, in the same order.
+    /// Creates the list. `open` has the open directories, in the same order as `configured`.
     pub fn new(configured: &[PathBuf], open: &[LogDir]) -> Self {
         let index_of = |path: &Path| open.iter().position(|dir| dir.disk().root() == path);
         let dirs = configured.iter().map(|path| DataDir {
@@ -57,7 +57,8 @@ impl DataDir {
         (*dir.health().borrow() == Health::Online).then_some(*index)
     }
 
-    /// The total and free space of its volume; `None` if the disk tells no size, or does not respond by the deadline.
+    /// Returns the total and free space of the volume, or `None` if the disk reports no size or does not respond by the
+    /// deadline.
     pub async fn space(&self, deadline: Instant) -> Option<Space> {
         let (_, dir) = self.open.as_ref()?;
         let space = async {

@@ -1,4 +1,4 @@
-//! The data directories that this broker has started without.
+//! The data directories that were unavailable when this broker started.
 
 use std::sync::Arc;
 
