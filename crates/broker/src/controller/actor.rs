@@ -2,7 +2,7 @@
 //!
 //! - It owns the state machine of `core::controller`, and executes its actions: proposals to the quorum, and responses.
 //! - All handlers and background tasks of this node send to it, through one bounded queue for requests. Another queue has the
-//!   news of brokers' processes.
+//!   liveness reports about brokers' processes.
 //! - While another node leads the quorum, it rejects requests. While no leader is known, requests wait in the queue.
 //! - It ends with the quorum. Callers that wait for a response then get [`RequestError::Stopped`](super::RequestError).
 
@@ -39,16 +39,16 @@ use crate::peers::{PeerContext, PeerReport};
 
 /// The length of the queue for requests. When it is full, each sender waits until its deadline.
 const REQUESTS_MAX: usize = 256;
-/// Batches that are proposed but not committed, and responses that wait for a ReadIndex. Less than the length of the quorum's
-/// queue. At this limit, requests stay in the queue.
+/// The maximum number of uncommitted batches plus responses that wait for a ReadIndex. It is less than the length of the
+/// quorum's queue. At this limit, requests stay in the queue.
 const IN_FLIGHT_MAX: usize = 64;
-/// How long the quorum may take to commit a batch. Then the controller resigns, and starts again if this node still leads.
+/// The timeout for committing a batch. After it, the controller resigns, and starts again if this node is still the leader.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a ReadIndex may take. Then its request is answered with [`NotController`].
+/// The timeout of a ReadIndex. After it, the request is answered with [`NotController`].
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before this node tries again to become the controller, if the quorum rejected the first batch of its term.
 const ELECTION_PAUSE: Duration = Duration::from_millis(50);
-/// How long a broker may take to say which process it is.
+/// The timeout for a broker to identify its process.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Proposal = BoxFuture<'static, Result<Bytes, ProposeError>>;
@@ -65,15 +65,15 @@ struct ControllerActor {
     state: watch::Receiver<State>,
     requests: mpsc::Receiver<Submission>,
     reports: mpsc::Receiver<PeerReport>,
-    /// Connects to other nodes; `None` if this one is its whole cluster.
+    /// The connections to other nodes, or `None` in a single-node cluster.
     peers: Option<Arc<PeerContext>>,
-    /// Attempts to reach brokers, for the controller to know whether they live.
+    /// The pending attempts to connect to brokers, which tell the controller whether they are alive.
     dials: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
     next_tick: Instant,
     /// The reply channels of requests without a response.
     unanswered: BTreeMap<Ticket, oneshot::Sender<Reply>>,
     next_ticket: u64,
-    /// Proposed batches in their order, in which they are also committed.
+    /// The proposed batches, in the order in which they were proposed and will be committed.
     proposals: FuturesOrdered<Proposal>,
     next_committed: u64,
     /// Responses to requests without a batch, each waiting for a ReadIndex.
@@ -81,10 +81,10 @@ struct ControllerActor {
     shown: PendingWork,
 }
 
-/// The quorum has ended.
+/// The error that means that the quorum has stopped.
 struct QuorumStopped;
 
-/// What the controller's task is started with.
+/// The arguments with which the controller's task starts.
 pub(crate) struct ControllerSetup {
     pub config: ControllerConfig,
     /// The incarnation of this process.
@@ -92,9 +92,9 @@ pub(crate) struct ControllerSetup {
     pub quorum: Quorum,
     /// The latest metadata.
     pub state: watch::Receiver<State>,
-    /// The queue for news of brokers' processes.
+    /// The queue for liveness reports about brokers' processes.
     pub reports: (mpsc::Sender<PeerReport>, mpsc::Receiver<PeerReport>),
-    /// `None` if this node is its whole cluster.
+    /// The connection to other nodes, or `None` in a single-node cluster.
     pub remote: Option<Remote>,
 }
 
@@ -136,7 +136,7 @@ impl ControllerActor {
                     && self.proposals.is_empty()
                     && self.confirmations.is_empty()
                     && self.dials.is_empty(),
-                "no work of a term outlasts the term"
+                "no proposal, confirmation or dial may outlive its term"
             );
             let status = *self.status.borrow_and_update();
             let ended = match status.leader {
@@ -178,7 +178,11 @@ impl ControllerActor {
         loop {
             duty.due_at(Some(self.next_tick));
             self.show_pending();
-            debug_assert_eq!(self.proposals.len(), self.controller.in_flight(), "each batch is proposed");
+            debug_assert_eq!(
+                self.proposals.len(),
+                self.controller.in_flight(),
+                "each batch in flight must have a proposal"
+            );
             let has_capacity = self.controller.in_flight() + self.confirmations.len() < in_flight_max;
             select! {
                 changed = self.status.changed() => {
@@ -203,7 +207,8 @@ impl ControllerActor {
                         return Ok(());
                     }
                 },
-                // News come before the tick, so that what arrived in time counts even if this task is late.
+                // Reports are handled before the tick, so that one that arrived in time counts even if this task is running
+                // late.
                 Some(report) = self.reports.recv() => self.report(report),
                 Some(dialed) = self.dials.next(), if !self.dials.is_empty() => {
                     if let Some(event) = dialed {
@@ -247,7 +252,7 @@ impl ControllerActor {
             // Reports from before this term are discarded.
         }
 
-        // The sessions' time-outs count from now.
+        // The session timeouts are measured from now.
         self.next_tick = clock::now();
         self.step(Event::Elected { term, state });
         true
@@ -265,7 +270,7 @@ impl ControllerActor {
         });
     }
 
-    /// Ends the term. The outcome of all unanswered requests is unknown, so their senders repeat them.
+    /// Ends the term. The outcome of all unanswered requests is unknown, so their senders retry them.
     fn resign(&mut self) {
         self.proposals = FuturesOrdered::new();
         self.step(Event::Deposed);
@@ -344,7 +349,7 @@ impl ControllerActor {
         }
     }
 
-    /// Where other nodes connect to this broker.
+    /// Returns the peer context and the endpoint at which other nodes connect to the given broker.
     fn reach(&self, node: NodeId) -> Option<(Arc<PeerContext>, Endpoint)> {
         let endpoint = self.state.borrow().image().broker(node)?.rpc.clone()?;
         Some((self.peers.clone()?, endpoint))
@@ -376,7 +381,7 @@ impl ControllerActor {
         self.step(event);
     }
 
-    /// Asks whether this incarnation of a broker lives.
+    /// Checks whether this incarnation of a broker is alive.
     fn probe(&mut self, node: NodeId, broker_epoch: BrokerEpoch, incarnation: Uuid) {
         let reach = self.reach(node);
         let probe = async move {

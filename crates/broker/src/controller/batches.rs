@@ -1,7 +1,7 @@
-//! Gathers the requests of many partitions into one.
+//! Batches the requests of many partitions into one.
 //!
-//! An item goes at once if no other is under way. Otherwise it joins the next batch, which waits for the answer to the previous one.
-//! The callers poll their batch, so no task is needed, and each partition bounds its own items.
+//! An item is sent at once if no other is in flight. Otherwise it joins the next batch, which waits for the response to the
+//! previous one. The callers poll their batch, so no task is needed, and each partition bounds its own items.
 
 use std::{future::Future, sync::Arc};
 
@@ -15,10 +15,10 @@ use norn_env::sync::Mutex;
 /// How long a batch waits for the previous one, whose answer may be lost.
 const GATHERING_MAX: Duration = Duration::from_millis(50);
 
-/// The items in one batch. The controller decides on them in a few milliseconds.
+/// The maximum number of items per batch. The controller decides on that many in a few milliseconds.
 pub(super) const ITEMS_MAX: usize = 1000;
 
-/// Gives an outcome for each item of a batch.
+/// The future of a batch in flight, which yields an outcome for each item.
 type Sending<O> = BoxFuture<'static, Arc<[O]>>;
 
 /// The items of a batch; `None` once it is sent.
@@ -36,7 +36,7 @@ impl<T, O> Default for Batches<T, O> {
 }
 
 impl<T: Send + 'static, O: Send + Sync + 'static> Batches<T, O> {
-    /// Returns the item's position in its batch, and the batch. `send` is called if the item begins one.
+    /// Returns the item's position in its batch, and the batch. `send` is called if the item starts a new batch.
     pub fn join<F>(
         &self,
         item: T,

@@ -1,4 +1,4 @@
-//! One linearizable read of the metadata for all who wait for it at the same time.
+//! Shares one linearizable read of the metadata among all callers that wait at the same time.
 //!
 //! Any client can cause such a wait, with a denied request or a login. Their reads must not fill the quorum's queue.
 
@@ -13,9 +13,9 @@ use norn_env::{
 };
 
 pub(super) struct SharedRead {
-    /// One permit, for whoever reads.
+    /// A single permit, held by the caller that performs the read.
     reader: Budget,
-    /// The numbers of the last read that has begun, and of the last that has succeeded.
+    /// The sequence numbers of the last read that has started, and of the last one that has succeeded.
     begun: AtomicU64,
     succeeded: AtomicU64,
 }
@@ -28,8 +28,8 @@ impl Default for SharedRead {
 }
 
 impl SharedRead {
-    /// Waits for the success of a read that begins after this call, but not beyond the deadline. `read` is polled only if no other
-    /// caller has made one, and says whether it has succeeded.
+    /// Waits until a read that starts after this call has succeeded, or until the deadline. `read` is polled only if no other
+    /// caller has made such a read, and returns whether it succeeded.
     pub async fn join(&self, deadline: Instant, read: impl Future<Output = bool>) {
         let before = self.begun.load(SeqCst);
         let Ok(_permit) = clock::timeout_at(deadline, self.reader.acquire(1)).await else { return };

@@ -24,11 +24,11 @@ pub(super) enum NotUnderstood {
 
 impl Forwarded {
     pub fn encode(&self) -> Bytes {
-        serde_json::to_vec(self).expect("a request has a form in JSON").into()
+        serde_json::to_vec(self).expect("a request can be serialized as JSON").into()
     }
 
-    /// Reads a request of any build. Without one of its fields it might mean something else, so an unknown one is an error, at any
-    /// depth. `deny_unknown_fields` would have to be remembered for each type within a request.
+    /// Decodes a request from any version. A request might mean something else without one of its fields, so an unknown field
+    /// at any depth is an error. `deny_unknown_fields` is not used, because it could be forgotten on one of the nested types.
     pub fn decode(bytes: &[u8]) -> Result<Forwarded, NotUnderstood> {
         let forwarded: Forwarded = serde_json::from_slice(bytes)?;
         let understood = forwarded.encode();

@@ -40,12 +40,12 @@ use crate::{peers::PeerReport, rpc::Calls};
 
 /// The timeout of each attempt, for requests that are repeated until the controller has decided.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the answer to a change, or a shutdown, may wait for brokers to know their partitions. A broker that hangs must not keep
-/// the client from the result.
+/// How long the response to a change, or a shutdown, waits for brokers to learn of their partitions. A hanging broker must not
+/// keep the result from the client.
 pub(crate) const LEADERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an answer may wait for the latest metadata.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long other members of the quorum may take to say where their logs end.
+/// The timeout for other quorum members to report their log end indexes.
 const LOG_ENDS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two attempts of a request.
 const DECISION_PAUSE: Duration = Duration::from_millis(500);
@@ -64,7 +64,7 @@ struct Inner {
     incarnation: Uuid,
     broker_epoch: BrokerEpoch,
     unanswered: Unanswered,
-    /// Bounds the requests that are under way.
+    /// Limits the number of requests in flight.
     in_flight: Budget,
     calls: Calls,
     shared_read: SharedRead,
@@ -169,13 +169,13 @@ impl Controller {
         self.inner.quorum.members()
     }
 
-    /// The way to other nodes; `None` if this one is its whole cluster.
+    /// Returns the connection to other nodes, or `None` in a single-node cluster.
     pub(super) fn remote(&self) -> Option<&Remote> {
         self.inner.sender.remote.as_ref()
     }
 
-    /// Whether responses to clients list the broker: it is not fenced, or its process has just ended without a shutdown.
-    /// Admin clients ask each broker that is listed.
+    /// Returns whether responses to clients list the broker. They do if it is not fenced, or if its process has just ended
+    /// without a clean shutdown. Admin clients query each listed broker.
     pub fn is_listed(&self, broker: &Broker) -> bool {
         let remote = self.remote();
         !broker.fenced
@@ -194,13 +194,13 @@ impl Controller {
         remote.metadata_log_ends(nodes.into_iter(), clock::now() + LOG_ENDS_TIMEOUT).await
     }
 
-    /// The client for calls to any node. It is kept here, since callers already need this handle to find their addressees in
-    /// the image.
+    /// Returns the client for calls to any node. It is kept here because callers already need this handle to look up the target
+    /// nodes in the image.
     pub fn calls(&self) -> &Calls {
         &self.inner.calls
     }
 
-    /// The id of this process, which each start draws anew.
+    /// Returns the id of this process, which is chosen at random at each startup.
     pub fn incarnation(&self) -> Uuid {
         self.inner.incarnation
     }
@@ -247,8 +247,8 @@ impl Controller {
         inner.sender.request(Some(header), request, deadline).await
     }
 
-    /// Waits while the metadata log hangs. Each request renews this broker's session, so retries would keep a broker unfenced that
-    /// turns its clients away.
+    /// Waits while the metadata log hangs. Each request renews this broker's session, so retries would prevent the fencing of a
+    /// broker that cannot serve its clients.
     async fn await_metadata_log(&self, deadline: Instant) -> Result<(), RequestError> {
         if !self.quorum().is_stalled {
             return Ok(());
@@ -269,7 +269,7 @@ impl Controller {
         self.inner.isr_batches.alter(change, may_batch, send).await
     }
 
-    /// Requests a change of the tier of a partition that this broker leads. Those of many partitions share a request.
+    /// Requests a change to the tier of a partition that this broker leads. The changes of many partitions share one request.
     pub async fn commit_tier(&self, commit: TierCommit) -> AlterOutcome {
         let this = self.clone();
         let (position, batch) =
@@ -297,8 +297,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Waits a moment for new leaders if a broker has just ended. A client that has lost its connection asks at once, and would
-    /// ask again much later if it got the former leaders.
+    /// Waits briefly for new leaders if a broker has just died. A client that has lost its connection requests metadata at
+    /// once, and if it got the old leaders, it would not ask again until much later.
     pub async fn await_elections(&self) {
         if let Some(remote) = self.remote() {
             remote.await_elections().await;
@@ -319,14 +319,14 @@ impl Controller {
         Ok(self.image())
     }
 
-    /// Waits for the [current image](Self::current_image), but no longer than a second: a description of the cluster is better old than
-    /// missing.
+    /// Waits for the [current image](Self::current_image), but no longer than a second: a stale description of the cluster is
+    /// better than none.
     pub async fn refresh(&self) {
         let _ = self.current_image(clock::now() + REFRESH_TIMEOUT).await;
     }
 
-    /// Like [`refresh`](Self::refresh), for waits that any client can cause: they share their reads. Without a known leader of the
-    /// quorum it returns the latest image at once.
+    /// Like [`refresh`](Self::refresh), but for waits that any client can trigger: concurrent callers share one read. If the
+    /// quorum has no known leader, it returns the latest image at once.
     pub async fn catch_up(&self) -> Arc<Image> {
         if self.remote().is_some() && self.quorum().leader.is_some() {
             let deadline = clock::now() + REFRESH_TIMEOUT;
@@ -362,7 +362,7 @@ impl Controller {
     pub fn heartbeat(&self) {
         let node = self.inner.node.0 as u64;
         let incarnation = self.inner.incarnation;
-        // A full queue contains recent news of the brokers.
+        // If the queue is full, it already contains recent reports about the brokers.
         let _ = self.inner.sender.reports.try_send(PeerReport::Heard { node, incarnation });
     }
 
@@ -378,7 +378,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Has this broker fenced for the rest of its incarnation, so that no other broker names it to clients.
+    /// Asks the controller to fence this broker for the rest of its incarnation, so that no other broker lists it to clients.
     pub async fn end_shutdown(&self, deadline: Instant) -> Result<(), RequestError> {
         let node = self.inner.node;
         let broker_epoch = self.inner.broker_epoch;
@@ -391,7 +391,10 @@ impl Controller {
         let broker_epoch = self.inner.broker_epoch;
         let request = Request::SetDirectories { node, broker_epoch, directories };
         if let Err(error) = self.request_until_answered(request).await {
-            warn!("the controller may place new replicas in offline data directories: it rejected their report: {error}");
+            warn!(
+                "the controller may place new replicas in offline data directories: it rejected this \
+                 broker's report of them: {error}"
+            );
         }
     }
 
@@ -408,9 +411,9 @@ impl Controller {
         self.request_until_decided(self.resignation(topic, partition, leader_epoch, is_offline)).await;
     }
 
-    /// As [`Self::resign_leadership`], but makes one attempt even while the metadata log hangs. That log often shares its disk with
-    /// the partition, whose producers should not wait until the broker is fenced. The attempt renews the session, so callers must
-    /// not repeat it.
+    /// Like [`Self::resign_leadership`], but makes one attempt even while the metadata log hangs. That log often shares its
+    /// disk with the partition, whose producers should not wait until the broker is fenced. The attempt renews the session, so
+    /// callers must not repeat it.
     pub async fn resign_at_once(
         &self,
         topic: TopicId,

@@ -1,4 +1,5 @@
-//! Sends the ISR changes of many partitions in one request. When a broker leaves or returns, all its leaders ask at once.
+//! Batches the ISR changes of many partitions into one request. When a broker leaves or returns, the leaders of all its
+//! partitions request changes at once.
 
 use std::{future::Future, sync::Arc};
 
@@ -17,7 +18,7 @@ const ALTER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct IsrBatches(Batches<IsrChange, AlterOutcome>);
 
 impl IsrBatches {
-    /// Requests a change. `send` is called if it begins a batch. Without `may_batch`, it goes alone and at once.
+    /// Requests a change. `send` is called if the change starts a new batch. Without `may_batch`, it is sent alone and at once.
     pub async fn alter<F>(
         &self,
         change: IsrChange,

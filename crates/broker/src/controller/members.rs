@@ -21,8 +21,8 @@ use super::{
 use crate::rpc::{Answer, ChangeRequest, ChangeResponse, Handler};
 
 impl Controller {
-    /// Makes a node a voter, takes its vote, or ends its membership. Returns when no restart can undo that, and this node has
-    /// applied it. May be repeated.
+    /// Promotes a node to voter, demotes it, or ends its membership. Returns when the change is durable and this node has
+    /// applied it. The call is idempotent.
     ///
     /// # Errors
     /// [`RequestError::Failed`] with the reason, if the change is impossible or not safe now. A learner that has not caught up gives
@@ -32,7 +32,8 @@ impl Controller {
         let is_made = members.fulfil(change).map_err(failure_of)?;
         let Some(remote) = self.remote() else {
             let message =
-                "This node has no port for other nodes: restart it with controller.quorum.voters.".to_owned();
+                "This node has no listener for other nodes: restart it with controller.quorum.voters."
+                    .to_owned();
             return if is_made {
                 Ok(())
             } else {
@@ -74,7 +75,7 @@ impl Controller {
 }
 
 impl Remote {
-    /// Asks the quorum's leader for the change. `None` if the outcome is unknown, and the change has to be repeated.
+    /// Asks the quorum's leader for the change. Returns `None` if the outcome is unknown and the change must be retried.
     async fn ask_leader(&self, change: Change, deadline: Instant) -> Option<Result<(), Failure>> {
         let leader = NodeId(self.status.borrow().leader? as i32);
         Some(self.call_leader(leader, ChangeRequest::from(change), deadline).await?.ok()?.into_outcome())
@@ -84,17 +85,21 @@ impl Remote {
 /// Makes the change, if this node leads.
 impl Handler<ChangeRequest> for Remote {
     async fn handle(&self, asked: ChangeRequest, deadline: Instant) -> Answer<ChangeRequest> {
-        let unknown =
-            || Status::invalid_argument(format!("no change of kind {}: upgrade this node", asked.kind));
+        let unknown = || {
+            Status::invalid_argument(format!(
+                "unknown membership change kind {}: upgrade this node",
+                asked.kind
+            ))
+        };
         let change = asked.change().ok_or_else(unknown)?;
         let (node, made) = match change {
-            Change::Promote(node) => (node, "votes in"),
-            Change::Demote(node) => (node, "has no vote in"),
+            Change::Promote(node) => (node, "is now a voter in"),
+            Change::Demote(node) => (node, "is now a non-voter in"),
             Change::End(node) => (node, "has left"),
         };
         match self.peers.change_members(change, deadline).await {
             Ok(()) => {
-                info!("node {node} {made} the metadata quorum, as an operator has asked");
+                info!("node {node} {made} the metadata quorum, at an operator's request");
                 Ok(ChangeResponse::default())
             }
             Err(ProposeError::Refused(refusal)) => {
@@ -106,7 +111,7 @@ impl Handler<ChangeRequest> for Remote {
     }
 }
 
-/// A refusal as clients see it.
+/// Converts the quorum's refusal to the error that clients see.
 fn failure_of(refusal: Refusal) -> Failure {
     let code = match refusal {
         Refusal::Level => ErrorCode::UnsupportedVersion,

@@ -1,4 +1,4 @@
-//! Sends requests to the controller, on this node or another, and repeats them until they have an answer.
+//! Sends requests to the controller, on this node or another, and retries them until they are answered.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,7 +44,7 @@ pub(crate) enum RequestError {
     /// The controller may or may not execute the request.
     #[error("The controller did not answer by the deadline.")]
     DeadlineExceeded,
-    #[error("The controller of this node has ended.")]
+    #[error("The controller on this node has stopped.")]
     Stopped,
     #[error("the response does not match the request: {0}")]
     Unexpected(String),
@@ -61,8 +61,8 @@ impl RequestError {
         }
     }
 
-    /// Whether the controller has decided against the request. It also fails requests that it has not looked at, with the code
-    /// that lets clients retry.
+    /// Returns whether the controller has rejected the request after evaluating it. The controller also fails requests that it
+    /// has not evaluated, with an error code that makes clients retry.
     pub fn is_decision(&self) -> bool {
         matches!(self, RequestError::Failed(failure) if failure.code != ErrorCode::RequestTimedOut)
     }
@@ -92,7 +92,7 @@ pub(super) struct Decided {
 
 pub(super) type Reply = Result<Decided, NotController>;
 
-/// How requests reach the controller while it runs on another node.
+/// The path by which requests reach the controller while it runs on another node.
 #[derive(Clone)]
 pub(crate) struct Remote {
     pub node: NodeId,
@@ -114,8 +114,8 @@ pub(super) struct Submission {
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How long a client's request waits for new leaders, so that the response does not name a broker that has just ended.
 const ELECTIONS_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long clients still see a broker whose process has ended. librdkafka drops the connection to a broker that is not listed,
-/// and then may miss for a second that its partitions are led elsewhere.
+/// How long clients still see a broker after its process has ended. librdkafka drops the connection to a broker that is not
+/// listed, and may then take a second to notice that its partitions have new leaders.
 const LISTED_AFTER_END: Duration = Duration::from_secs(5);
 /// The timeout of each attempt, for requests that are repeated until they have an answer.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -126,7 +126,7 @@ pub(crate) struct RequestSender {
     pub(super) queue: mpsc::Sender<Submission>,
     /// Reports about brokers' processes. They have their own queue, so that requests cannot delay them.
     pub(super) reports: mpsc::Sender<PeerReport>,
-    /// `None` if this node is its whole cluster.
+    /// The connection to other nodes, or `None` in a single-node cluster.
     pub(super) remote: Option<Remote>,
 }
 
@@ -142,7 +142,7 @@ impl RequestSender {
         let mut retries = Retries::begin("reach the controller", Awaited::Metadata);
         loop {
             if self.queue.is_closed() {
-                // With this node's quorum, all news of the leader and of the metadata have ended.
+                // This node's quorum has stopped, so there will be no further updates of the leader or the metadata.
                 return Err(RequestError::Stopped);
             }
             if clock::now() >= deadline {
@@ -296,7 +296,7 @@ impl Remote {
                 topics_of.entry(leader).or_default().push(topic.id.0.as_bytes().to_vec());
             }
         }
-        // A client that meets a partition too early tries again.
+        // A client that reaches a partition too early retries.
         self.await_brokers(&image, topics_of, deadline).await;
     }
 
@@ -322,7 +322,7 @@ impl Remote {
         join_all(calls).await;
     }
 
-    /// Where the metadata logs of these nodes end, by node and data directory, as far as they answer by the deadline.
+    /// Returns the end indexes of the metadata logs of the nodes that answer by the deadline, by node and data directory.
     pub async fn metadata_log_ends(
         &self,
         nodes: impl Iterator<Item = u64>,

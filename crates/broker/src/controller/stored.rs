@@ -1,4 +1,4 @@
-//! The cluster's metadata as they are on a node's disk, for tools and checks.
+//! Reads the cluster's metadata from a node's disk, for tools and checks.
 
 use norn_core::metadata::{Batch, Record, Restore, State};
 use norn_env::disk::Disk;
@@ -14,7 +14,7 @@ pub enum StoredMetadataError {
     Dir(#[from] DirError),
     #[error("metadata entry {index} cannot be read: {reason}")]
     Entry { index: u64, reason: String },
-    #[error("the log has the metadata after entries {first} to {last} only")]
+    #[error("the log has the metadata only as of entries {first} to {last}")]
     NotThere { first: u64, last: u64 },
 }
 
@@ -32,7 +32,7 @@ pub struct StoredBatch {
     pub term: u64,
     /// Whether the node knew, when it last wrote to its disk, that the entry is committed.
     pub committed: bool,
-    /// Empty for an entry of Raft itself.
+    /// The entry's records. The list is empty for Raft's internal entries.
     pub records: Vec<Record>,
 }
 

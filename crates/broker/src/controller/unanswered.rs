@@ -1,7 +1,8 @@
 //! Numbers a broker's requests to the controller, and tracks those without an answer.
 //!
-//! The controller keeps the outcome of each request from the oldest unanswered one on, and rejects requests beyond a limit. So the
-//! broker has to bound the distance from its oldest request to its newest, and not only how many are unanswered.
+//! The controller keeps the outcome of every request from the oldest unanswered one onward, and rejects requests beyond a
+//! limit. The broker must therefore bound the distance from its oldest request to its newest, not just the number of unanswered
+//! requests.
 
 use std::collections::VecDeque;
 
@@ -33,7 +34,7 @@ pub(super) struct Numbered<'a> {
 }
 
 impl Unanswered {
-    /// `outcomes_max`: how many outcomes the controller keeps.
+    /// Creates the tracker. `outcomes_max` is the number of outcomes that the controller keeps.
     pub fn new(outcomes_max: u64) -> Unanswered {
         let places =
             Budget::of_pending_work("outcomes that the controller keeps for this broker", outcomes_max);
