@@ -1,9 +1,9 @@
 //! The task that cleans the logs of one data directory, either those of internal topics or all others.
 //!
 //! - It owns the schedule of their passes, and runs one at a time, the most urgent first.
-//! - Partitions send to it through an inbox that has each of them once. It also checks all logs each `log.cleaner.backoff.ms`.
+//! - Partitions send to it through an inbox that holds each at most once. It also checks all logs every `log.cleaner.backoff.ms`.
 //! - It sends to the queues of partitions, whose tasks make all changes to their logs.
-//! - It ends when its handle is dropped. A pass that is interrupted has changed no key's last value.
+//! - It ends when its handle is dropped. An interrupted pass never changes the latest value of a key.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,11 +30,11 @@ use crate::{
     partition::{CleanerInbox, Partition},
 };
 
-/// A log whose passes fail waits twice as long each time, up to this number of doublings of `log.cleaner.backoff.ms`.
+/// The backoff after a failed pass starts at `log.cleaner.backoff.ms`, and doubles at most this many times.
 const DOUBLINGS_MAX: u32 = 5;
-/// A pass that reads less is logged only for debugging: a busy coordinator causes several each second.
+/// A pass that reads fewer bytes is logged only at debug level, because a busy coordinator causes several passes per second.
 const LOGGED_BYTES_MIN: u64 = 64 << 20;
-/// Logs that are checked between two yields. Most checks wait for nothing.
+/// The number of logs that are checked between two yields. Most checks never wait.
 const CHECKS_AT_ONCE: usize = 256;
 
 /// Why a log is checked.
@@ -42,7 +42,7 @@ const CHECKS_AT_ONCE: usize = 256;
 enum Occasion {
     /// All logs are checked once in `log.cleaner.backoff.ms`.
     Interval,
-    /// The log has changed, or may have since it became due.
+    /// The log has changed, or may have changed since it became due.
     Change,
 }
 
@@ -56,8 +56,8 @@ struct Failed {
 }
 
 impl Failed {
-    /// Whether the next pass has to wait. A repair ends the pause: the repair of another replica may need that pass, and block
-    /// producers until then.
+    /// Returns whether the next pass has to wait. A repair ends the backoff, because the repair of another replica may need
+    /// that pass and block producers until it has run.
     fn is_pausing(&self, repairs: u64, now: Instant) -> bool {
         now < self.retry_at && repairs == self.repairs
     }
@@ -152,13 +152,18 @@ impl Cleaner {
         debug_assert_eq!(
             self.node.setup.metrics.cleaner.shows_running(self.id),
             is_running,
-            "the metrics show whether a cleaner runs"
+            "the metrics must show whether the cleaner is running"
         );
-        debug_assert_eq!(self.due.by_urgency.len(), self.due.logs.len(), "each due log has one urgency");
-        debug_assert!(is_running || self.due.logs.is_empty(), "a cleaner that is off runs no pass");
+        debug_assert_eq!(
+            self.due.by_urgency.len(),
+            self.due.logs.len(),
+            "each log that is due must have exactly one urgency entry"
+        );
+        debug_assert!(is_running || self.due.logs.is_empty(), "a disabled cleaner must have no logs due");
     }
 
-    /// Forgets all logs. `is_level_missed`: a compacted one is not cleaned because of the feature level.
+    /// Clears the schedule. `is_level_missed` means that a compacted log is not being cleaned because the feature level is too
+    /// low.
     fn pause(&mut self, is_level_missed: bool) {
         (self.due, self.failed) = Default::default();
         self.node.setup.metrics.cleaner.update(self.id, |status| {
@@ -255,11 +260,11 @@ impl Cleaner {
             Ok(report) => {
                 self.count(&log, &report, clock::now() - began);
                 if self.failed.remove(&id).is_some() {
-                    info!(%log, "the log is compacted again");
+                    info!(%log, "compaction of the log succeeded again");
                 }
             }
             // The next check of all logs finds out what has changed.
-            Err(PassError::Cancelled) => return debug!(%log, "a pass of compaction was cancelled"),
+            Err(PassError::Cancelled) => return debug!(%log, "a compaction pass was cancelled"),
             Err(cause) => {
                 if let PassError::Corrupt { offset } = &cause {
                     partition.report_corrupt(*offset);
@@ -275,7 +280,7 @@ impl Cleaner {
                 self.failed.insert(id, Failed { reason, times, retry_at, repairs });
             }
         }
-        // A pass whose map was full leaves the log due.
+        // If the pass filled its key map, the log is still due.
         self.inbox.add(id);
     }
 
@@ -314,7 +319,7 @@ fn status_without_job(partition: &Partition) -> Option<LogStatus> {
         view.log.segments.iter().filter(|segment| segment.next_offset() > view.compaction.cleaned.offset);
     Some(LogStatus {
         uncleanable_bytes: dirty.map(|segment| segment.size()).sum(),
-        failure: Some(format!("no replica has the corrupt records at offset {offset}")),
+        failure: Some(format!("no replica has an intact copy of the corrupt records at offset {offset}")),
         ..LogStatus::default()
     })
 }

@@ -19,13 +19,13 @@ use super::{
 };
 use crate::partition::{internal_active_bytes, CleanerRequest, Partition, PassStart, View};
 
-/// How long a partition may take for a request. After this time its disk counts as hanging, and the pass ends.
+/// The timeout of a request to the partition. After it, the disk is assumed to hang, and the pass ends.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// The most memory for the key map of a pass over an internal topic. It comes on top of the directory's share, which another
-/// pass uses.
+/// The memory limit for the key map of a pass over an internal topic. It is in addition to the directory's share, which another
+/// pass may be using.
 const INTERNAL_MAP_BYTES: usize = 16 << 20;
 
-/// A log at one moment, and what is to be done about it.
+/// A snapshot of a log, and the cleaning work that it needs.
 pub(super) struct Job {
     partition: Arc<Partition>,
     pub view: Arc<View>,
@@ -93,19 +93,19 @@ impl Job {
             map_bytes: if partition.is_internal() { share.min(INTERNAL_MAP_BYTES) } else { share },
             load_factor: settings.load_factor,
             io_bytes: settings.io_bytes,
-            // A pass frees space, so it may take a part of what producers have to leave.
+            // A pass frees space, so it may use part of the free space that producers must leave.
             min_free_bytes: node.setup.min_free_bytes / 4 * 3,
         };
         pass::run(log, plan, resources, &mut PassHost { partition: &partition, node }).await
     }
 
-    /// Drops all other views, which would keep the files open that the pass replaces.
+    /// Drops all other views, which would keep open the files that the pass replaces.
     fn into_log(self) -> (Arc<Partition>, LogView) {
         (self.partition, self.target.log)
     }
 }
 
-/// Whether the active segment of an internal topic would take much of the time in which a new coordinator reads the log.
+/// Returns whether the active segment of an internal topic would account for much of a new coordinator's load time.
 fn slows_down_loads(log: &LogView) -> bool {
     let active = log.segments.last().map_or(0, |segment| segment.size());
     let clean = log.segments.iter().take_while(|segment| segment.next_offset() <= log.cleaning.cleaned);

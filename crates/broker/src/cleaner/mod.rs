@@ -1,7 +1,8 @@
 //! Compaction: the tasks that clean the logs of compacted topics.
 //!
-//! Each data directory has two: a long pass over another topic must not let `__consumer_offsets` grow, which a new coordinator
-//! has to read. `actor` schedules passes, `job` connects one to its partition, and `pass` reads and writes the segments.
+//! Each data directory has two cleaner tasks, because a long pass over another topic must not let `__consumer_offsets` grow,
+//! which a new coordinator has to read. `actor` schedules passes, `job` connects one to its partition, and `pass` reads and
+//! writes the segments.
 
 mod actor;
 mod job;

@@ -1,4 +1,4 @@
-//! What all cleaners of a broker share.
+//! The state that all cleaners of a broker share.
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use crate::{
     controller::Controller, effective_config::EffectiveConfig, metrics::Metrics, partition::PartitionTable,
 };
 
-/// How often a throttled pass asks whether it may go on. The rate may change meanwhile.
+/// The interval at which a throttled pass checks whether it may continue. The rate may change in the meantime.
 const THROTTLE_PAUSE: Duration = Duration::from_millis(50);
 
-/// What the cleaners are started with.
+/// The arguments with which the cleaners start.
 pub(crate) struct CleanerSetup {
     pub controller: Controller,
     pub partitions: watch::Receiver<Arc<PartitionTable>>,
@@ -55,7 +55,7 @@ impl Node {
         self.setup.metrics.cleaner.io_bytes.inc_by(bytes);
         let total = self.bucket().spend(bytes);
         loop {
-            // Bytes that pass while there is no limit must not count against a later limit.
+            // Bytes that are transferred while there is no limit must not count against a later limit.
             let Some(rate) = self.settings().bytes_per_s else { return self.bucket().forgive() };
             if self.bucket().has_paid(total, rate, clock::now()) {
                 return;

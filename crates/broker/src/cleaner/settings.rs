@@ -5,7 +5,7 @@ use norn_env::clock::Duration;
 
 use crate::config::BROKER_CONFIGS;
 
-/// A shorter interval between the checks of all logs would only keep a core busy.
+/// The minimum interval between checks of all logs. A shorter one would only keep a CPU core busy.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -21,9 +21,9 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// Reads the settings. A value that only another build accepts counts as the default.
+    /// Reads the settings. A value that only another version accepts is replaced by the default.
     pub fn resolve(layers: &ConfigLayers<'_>) -> Settings {
-        let def = |name| BROKER_CONFIGS.get(name).expect("the table has the settings of the cleaner");
+        let def = |name| BROKER_CONFIGS.get(name).expect("the config table defines the cleaner's settings");
         let number = |name| {
             let valid = layers.set_at(def(name)).find_map(|set| def(name).number(&set.value).ok());
             valid.expect("the default is valid").unsigned_abs()

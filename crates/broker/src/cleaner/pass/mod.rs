@@ -1,7 +1,7 @@
 //! One pass of the cleaner over one log: joins the rules of `norn_core::cleaner` with the files of `norn_log::cleaning`.
 //!
-//! A pass works on one view of the log. It reads and writes on the cleaner's task, and decodes on threads for blocking work. The
-//! partition only applies the finished steps.
+//! A pass works on one view of the log. It reads and writes on the cleaner's task, and decodes on threads for blocking work.
+//! The partition only applies the finished steps.
 
 mod error;
 mod run;

@@ -1,6 +1,6 @@
 //! Runs a planned pass: maps the keys, rewrites the segments oldest first, and saves the cleaned offset.
 //!
-//! The order makes each prefix of a pass safe: a record is removed only after all older ones of its key.
+//! This order makes it safe to interrupt a pass at any point: a record is removed only after all older records with its key.
 
 use std::{collections::BTreeSet, future::Future, ops::Range, sync::Arc};
 
@@ -17,7 +17,7 @@ use norn_protocol::{
 
 use super::error::PassError;
 
-/// What a pass needs besides its log.
+/// The inputs of a pass other than its log.
 #[derive(Debug)]
 pub(crate) struct Resources {
     /// The producers that have not expired, as of the log's view or later.
@@ -25,7 +25,7 @@ pub(crate) struct Resources {
     /// The aborted transactions, as of the last stable offset.
     pub aborted: Aborted,
     pub config: LogConfig,
-    /// The most memory of the key map.
+    /// The memory limit of the key map.
     pub map_bytes: usize,
     /// The share of the key map that may be filled.
     pub load_factor: f64,
@@ -35,15 +35,15 @@ pub(crate) struct Resources {
     pub min_free_bytes: u64,
 }
 
-/// The pass's way to its partition, and its throttle.
+/// The interface through which a pass reaches its partition and its throttle.
 pub(crate) trait Host: Send {
-    /// Has the partition apply a step. `None` if the partition is gone or offline.
+    /// Asks the partition to apply a step. Returns `None` if the partition is gone or offline.
     fn apply(&mut self, step: CleaningStep) -> impl Future<Output = Option<Applied>> + Send;
-    /// Waits until the pass may go on, after it has read or written this many bytes.
+    /// Waits until the pass may continue, after it has read or written this many bytes.
     fn throttle(&mut self, bytes: u64) -> impl Future<Output = ()> + Send;
 }
 
-/// What a complete pass has done.
+/// The statistics of a completed pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Report {
     /// The cleaned offset afterwards.
@@ -138,7 +138,7 @@ impl<H: Host> Pass<'_, H> {
         Ok(mapper)
     }
 
-    /// Replaces the first segment, together with as many more that begin below `end` as fit in one.
+    /// Replaces the first segment, merging in as many following segments that begin below `end` as fit into one.
     async fn replace_next(&mut self, end: Offset, filter: Filter) -> Result<Filter, PassError> {
         let segments = self.log.segments.clone();
         let count = segments.partition_point(|segment| segment.base() < end);

@@ -60,6 +60,6 @@ async fn first_timestamp(target: &Target, from: Offset) -> Option<Millis> {
     if target.rules.max_lag_ms == i64::MAX {
         return None;
     }
-    // A pass or a consumer reports a disk that fails to read.
+    // A read error is ignored here, because a pass or a consumer will report it.
     target.log.first_timestamp_from(from).await.ok().flatten().map(Millis)
 }
