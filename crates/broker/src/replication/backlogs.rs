@@ -1,8 +1,8 @@
-//! Appends that are too long to be sent at once.
+//! Queues the Appends that are too large to be sent at once.
 //!
-//! A follower that returns may lack gigabytes of one partition, while others wait for its acknowledgements on the same connection.
-//! So a long Append is sent in parts, between the messages of other partitions, and no faster than the follower writes.
-//! An Append that is throttled is *paused* before each part.
+//! A returning follower may lack gigabytes of one partition, while other partitions wait for its acknowledgements on the same
+//! connection. A large Append is therefore sent in parts, interleaved with the messages of other partitions, and no faster than
+//! the follower writes. A throttled Append is *paused* before each part.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,25 +17,29 @@ use tokio::sync::Notify;
 
 use super::links::ToReplica;
 
-/// Parts of one partition that the follower has not acknowledged. A part has up to 1 MiB.
+/// The maximum number of unacknowledged parts per partition. A part has up to 1 MiB.
 const PARTS_MAX: usize = 8;
-/// Unacknowledged parts of all partitions of all connections to a broker, which drops what exceeds its memory for records.
+/// The maximum number of unacknowledged parts across all partitions and connections to one broker. That broker drops records
+/// that exceed its memory limit.
 const ALL_PARTS_MAX: usize = 32;
-/// The least share of `ALL_PARTS_MAX` for one lane. With less, a single partition could not keep its connection busy.
+/// The minimum share of `ALL_PARTS_MAX` per lane (connection). With less, a single partition could not keep its connection
+/// busy.
 const LANE_PARTS_MIN: usize = 4;
 
-/// After this time without an acknowledgement the leader has ended the exchange: otherwise it would have opened it again by now.
+/// After this time without an acknowledgement, the leader must have ended the exchange, because it would otherwise have
+/// reopened it by now.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3);
 
 /// Debug builds check up to this number of backlogs for each write.
 const CHECKED_BACKLOGS_MAX: usize = 64;
 
-/// The long Appends of one data directory in one lane.
+/// The large Appends of one data directory on one lane (connection).
 pub(super) struct Backlogs {
     backlogs: BTreeMap<PartitionId, Backlog>,
     /// The partitions that may send a part, in this order.
     round_robin: VecDeque<PartitionId>,
-    /// The partitions that could send a part but for their limits. Both the limits and their partitions are served in order.
+    /// The partitions that could send a part if their rate limits allowed it. Both the limits and their partitions are served
+    /// in order.
     paused: VecDeque<(Limits, VecDeque<PartitionId>)>,
     /// Parts that are not acknowledged.
     unacknowledged: usize,
@@ -45,13 +49,13 @@ pub(super) struct Backlogs {
 }
 
 struct Backlog {
-    /// What is left of the Append. `None` while its next part is being sent.
+    /// The unsent remainder of the Append, or `None` while its next part is being sent.
     rest: Option<ToReplica>,
-    /// The partition's messages after it.
+    /// The partition's messages that are queued behind the Append.
     later: VecDeque<ToReplica>,
-    /// The ends of parts that are not acknowledged.
+    /// The end offsets of the unacknowledged parts.
     unacknowledged: VecDeque<Offset>,
-    /// When the follower has last acknowledged records, or was sent a part while it had acknowledged all.
+    /// When the follower last acknowledged records, or was sent a part while nothing was unacknowledged.
     progress_at: Instant,
 }
 
@@ -77,7 +81,7 @@ impl Backlogs {
         Backlogs { backlogs, round_robin, paused, unacknowledged: 0, unacknowledged_max, compared_with: None }
     }
 
-    /// Returns a message that can be sent now. Keeps one that follows a long Append.
+    /// Returns the message if it can be sent now. A message that follows a large Append is queued instead.
     pub fn add(&mut self, message: ToReplica) -> Option<ToReplica> {
         let backlog = self.backlogs.get_mut(&message.partition);
         let Some(backlog) = backlog else { return Some(message) };
@@ -87,7 +91,7 @@ impl Backlogs {
             backlog.later.push_back(message);
             return None;
         }
-        // The leader has opened the exchange again: the follower takes nothing of the former one.
+        // The leader has reopened the exchange, so the follower ignores all messages of the previous one.
         self.remove(message.partition);
         Some(message)
     }
@@ -97,7 +101,7 @@ impl Backlogs {
         self.unacknowledged >= self.unacknowledged_max
     }
 
-    /// Whether [`Backlogs::next`] has something.
+    /// Returns whether [`Backlogs::next`] would return an Append.
     pub fn can_send(&self) -> bool {
         !self.round_robin.is_empty() && !self.is_full()
     }
@@ -114,7 +118,7 @@ impl Backlogs {
         let checked = self.backlogs.values().take(CHECKED_BACKLOGS_MAX);
         debug_assert!(
             checked.filter_map(|backlog| backlog.rest.as_ref()).all(is_current),
-            "no outdated backlog keeps other partitions waiting"
+            "an outdated backlog must not keep other partitions waiting"
         );
     }
 
@@ -131,7 +135,7 @@ impl Backlogs {
         }
     }
 
-    /// Ends the backlogs that the follower no longer acknowledges. `delay` is the link's.
+    /// Ends the backlogs that the follower no longer acknowledges. `delay` is the link's current delay.
     pub fn end_abandoned(&mut self, now: Instant, delay: Duration) {
         let is_abandoned = |backlog: &Backlog| {
             !backlog.unacknowledged.is_empty() && backlog.progress_at + ABANDONED_AFTER + delay <= now
@@ -155,7 +159,7 @@ impl Backlogs {
         self.backlogs.get_mut(&partition)?.rest.take()
     }
 
-    /// Keeps an Append that could be sent now, until its limits allow that.
+    /// Holds back an Append that is otherwise ready, until its rate limits allow it.
     pub fn pause(&mut self, append: ToReplica, limits: Limits) {
         let partition = append.partition;
         self.backlog_of(partition).rest = Some(append);
@@ -196,7 +200,8 @@ impl Backlogs {
         Some((self.backlogs.get_mut(&partition)?.rest.take()?, limits))
     }
 
-    /// Asks again for the limits of each paused Append. One without any goes on, and `None` ends its backlog.
+    /// Re-evaluates the limits of each paused Append. An Append without limits resumes, and a result of `None` ends its
+    /// backlog.
     pub fn review_paused(&mut self, mut limits_of: impl FnMut(&ToReplica) -> Option<Limits>) {
         for partition in std::mem::take(&mut self.paused).into_iter().flat_map(|(_, partitions)| partitions) {
             let append = self.backlogs.get(&partition).and_then(|backlog| backlog.rest.as_ref());
@@ -209,8 +214,8 @@ impl Backlogs {
         }
     }
 
-    /// A part of an Append was sent, up to `end`. `rest` is what is left of it. Returns the partition's next messages once there is
-    /// nothing left.
+    /// Records that a part of an Append was sent, up to `end`. `rest` is the remainder. Once nothing remains, returns the
+    /// partition's queued messages.
     pub fn sent(
         &mut self,
         partition: PartitionId,
@@ -233,7 +238,7 @@ impl Backlogs {
         VecDeque::new()
     }
 
-    /// The follower has all records below `flushed`.
+    /// Records that the follower has flushed all records below `flushed`.
     pub fn acknowledged(&mut self, partition: PartitionId, flushed: Offset) {
         let Some(backlog) = self.backlogs.get_mut(&partition) else { return };
         let before = backlog.unacknowledged.len();
@@ -259,7 +264,7 @@ impl Backlogs {
         backlog.later
     }
 
-    /// Asserts what holds while no part is being sent. Production does not check it.
+    /// Asserts the invariants that hold while no part is being sent. Production builds do not check them.
     pub fn assert_at_rest(&self) {
         if !cfg!(debug_assertions) || self.backlogs.len() > CHECKED_BACKLOGS_MAX {
             return;
@@ -269,11 +274,14 @@ impl Backlogs {
         assert_eq!(self.unacknowledged, parts, "each unacknowledged part belongs to a backlog");
         for Backlog { rest, later, .. } in self.backlogs.values() {
             let exchange = rest.as_ref().map(|rest| rest.message.id);
-            assert!(exchange.is_some(), "each backlog has its Append");
+            assert!(exchange.is_some(), "each backlog must have an Append");
             let is_own = |waiting: &ToReplica| Some(waiting.message.id) == exchange;
             assert!(later.iter().all(is_own), "a message waits only for records of its own exchange");
         }
-        assert!(self.paused.iter().all(|(_, partitions)| !partitions.is_empty()), "no paused queue is empty");
+        assert!(
+            self.paused.iter().all(|(_, partitions)| !partitions.is_empty()),
+            "a paused queue must not be empty"
+        );
 
         let paused = self.paused.iter().flat_map(|(_, partitions)| partitions);
         let mut queued: Vec<_> = self.round_robin.iter().chain(paused).collect();

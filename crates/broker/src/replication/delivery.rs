@@ -18,15 +18,15 @@ use super::{
 };
 use crate::{partition::PartitionTable, peers::FrameSource};
 
-/// Messages that wait for their partitions, per connection.
+/// The maximum number of messages per connection that wait for their partitions to open.
 const EARLY_MAX: usize = 64 * 1024;
 
-/// The messages whose partitions are not open yet: the newest for each, since only that one counts then.
+/// The messages whose partitions are not open yet. Only the newest one per partition is kept, because only that one matters.
 #[derive(Default)]
 struct EarlyMessages(BTreeMap<PartitionId, Received>);
 
 impl EarlyMessages {
-    /// Passes a message that has arrived, and keeps it if `pass` returns it.
+    /// Delivers a newly arrived message with `pass`, and keeps it if `pass` returns it.
     fn arrived(&mut self, received: Received, pass: impl FnOnce(Received) -> Option<Received>) {
         // An older message must not follow this one: it belongs to an exchange that has ended.
         self.0.remove(&received.partition);
@@ -36,14 +36,14 @@ impl EarlyMessages {
         }
     }
 
-    /// Passes all that wait, and keeps what `pass` returns.
+    /// Delivers all waiting messages with `pass`, and keeps those that it returns.
     fn pass_all(&mut self, pass: impl Fn(Received) -> Option<Received>) {
         let waiting = std::mem::take(&mut self.0).into_values();
         self.0 = waiting.filter_map(pass).map(|received| (received.partition, received)).collect();
     }
 }
 
-/// The newest table of partitions, without the lock of its channel for each message. It keeps no former table alive.
+/// Caches the newest partition table, to avoid locking its channel for each message. It does not keep old tables alive.
 struct CurrentTable {
     tables: watch::Receiver<Arc<PartitionTable>>,
     last: Weak<PartitionTable>,
@@ -63,9 +63,10 @@ impl CurrentTable {
     }
 }
 
-/// Passes all messages until the connection ends. `pass` returns a message whose partition is not open yet, since the other broker
-/// was faster: it gets the message once it is open. `arrived` sees each message once, before that, and `None`
-/// for one of an unknown kind. That one counts as lost, which its partition alone notices.
+/// Delivers all messages until the connection ends. `pass` returns a message if its partition is not open yet, because the
+/// other broker was faster. That message is delivered again once the partition is open. `arrived` is called once per message
+/// before delivery, with `None` for a message of an unknown kind. Such a message is treated as lost, which affects only its own
+/// partition.
 pub(super) async fn pass_all(
     mut source: FrameSource,
     mut partitions: watch::Receiver<Arc<PartitionTable>>,
@@ -93,7 +94,7 @@ pub(super) async fn pass_all(
                 if !has_warned {
                     has_warned = true;
                     warn!(
-                        "another broker sent {error}, whose replication may not advance: upgrade this node"
+                        "another broker sent {error}, so its replication may not advance: upgrade this node"
                     );
                 }
                 arrived(None);

@@ -1,4 +1,5 @@
-//! Keeps the lanes to each other broker open. They open and close together, so a partition knows of one connection to each broker.
+//! Keeps the connections (lanes) to each other broker open. They open and close together, so a partition sees them as one
+//! connection per broker.
 
 use std::{collections::BTreeMap, io};
 
@@ -51,7 +52,7 @@ async fn keep_connected(node: NodeId, context: Connections) {
     let mut backoff = Backoff::default();
     let reach = context.reachability.track(node, Link::Replication, 0);
     loop {
-        // A broker before version 0.3 takes each connection for the successor of the one before.
+        // A broker before version 0.3 treats each new connection as a replacement for the previous one.
         let knows_lanes = context.images.borrow().has_level(FeatureLevel::GROUPS);
         let count = if knows_lanes { context.threads.lanes } else { 1 };
         let error = match connect_all(node, count, &context).await {
@@ -107,7 +108,7 @@ async fn connect_all(node: NodeId, count: usize, context: &Connections) -> io::R
     if lanes.iter().all(|lane| lane.epoch == lanes[0].epoch) {
         Ok(lanes)
     } else {
-        Err(io::Error::other(format!("two processes answer as node {node}")))
+        Err(io::Error::other(format!("two different processes answer as node {node}")))
     }
 }
 

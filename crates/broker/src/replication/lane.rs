@@ -1,4 +1,4 @@
-//! The connections from one broker to another are numbered, and each partition has one of them: its *lane*.
+//! The connections from one broker to another are numbered, and each partition is assigned to one of them: its *lane*.
 //!
 //! Each lane has a task at both ends, so encryption and CRC checks use several cores. The messages of one partition stay in order.
 
@@ -12,7 +12,7 @@ pub(super) struct Lane {
 }
 
 impl Lane {
-    /// The connection of a broker that opens no other.
+    /// The lane of a broker that opens only one connection.
     pub const ONLY: Lane = Lane { index: 0, count: 1 };
 
     pub fn carries(self, partition: PartitionId) -> bool {
@@ -22,7 +22,7 @@ impl Lane {
 
 /// The lane of a partition among `count`. Both brokers compute it, so it is part of their protocol.
 ///
-/// A broker leads every n-th partition of a topic. Fibonacci hashing spreads those evenly, which a remainder would not.
+/// A broker leads every n-th partition of a topic. Fibonacci hashing spreads those evenly, which a plain modulo would not.
 pub(super) fn lane_of(id: PartitionId, count: usize) -> usize {
     let (topic, partition) = id;
     let (high, low) = topic.0.as_u64_pair();

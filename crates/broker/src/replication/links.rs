@@ -23,11 +23,11 @@ use super::{
 };
 use crate::partition::ControlMailbox;
 
-/// Messages in one queue. Each partition has a few on their way.
+/// The base capacity of one queue. Each partition has a few messages in flight.
 const QUEUE_LEN: usize = 16 * 1024;
-/// Further places for each partition that the two brokers share: after a new connection, all of them send at once.
+/// The additional queue capacity per partition that the two brokers share. After a reconnect, all of them send at once.
 const QUEUE_LEN_PER_PARTITION: usize = 2;
-/// The capacity of the channels, which cannot grow with the partitions. Their unused places take no memory.
+/// The capacity of the underlying channels, which cannot be resized as partitions are added. Unused capacity takes no memory.
 const QUEUE_LEN_MAX: usize = 1 << 22;
 
 /// A message for the replica of a partition on another broker.
@@ -53,7 +53,7 @@ pub(crate) struct Records {
     pub chunks: Vec<Arc<Chunk>>,
 }
 
-/// The links to all other brokers. Clones share them. A node that is alone has none.
+/// The links to all other brokers. Clones share them. A single-node cluster has none.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Links {
     shared: Arc<Mutex<BTreeMap<NodeId, Arc<Link>>>>,
@@ -87,7 +87,7 @@ impl Links {
         Links { dir, ..self.clone() }
     }
 
-    /// What was sent under throttles.
+    /// Returns the token buckets that count the bytes sent under throttles.
     pub fn buckets(&self) -> &Buckets {
         &self.buckets
     }
@@ -96,7 +96,7 @@ impl Links {
         &self.tails
     }
 
-    /// As [`Routes::send`], for a rare message.
+    /// Like [`Routes::send`], for rare messages.
     pub fn send(&self, node: NodeId, message: ToReplica) {
         self.to(node).send(self.dir, message);
     }
@@ -141,12 +141,12 @@ impl Routes {
     pub fn send(&self, links: &Links, node: NodeId, message: ToReplica) {
         match self.to(node) {
             Some(link) => link.send(links.dir, message),
-            // The answer to a leader that is no replica in this node's image.
+            // This is the answer to a leader that this node's image does not list as a replica.
             None => links.send(node, message),
         }
     }
 
-    /// The brokers whose connections deliver the messages of this partition's leader late at present, with the delays.
+    /// Returns the brokers whose connections currently deliver the messages of this partition's leader late, with their delays.
     pub fn delays(&self, partition: PartitionId) -> Vec<(NodeId, Duration)> {
         let delay = |link: &Arc<Link>| {
             let queues = link.queues();
@@ -187,7 +187,7 @@ struct ToFollowers {
 /// The other ends of [`ToFollowers`], for the task of its lane.
 pub(super) struct LaneQueues {
     pub queues: Vec<mpsc::Receiver<Queued>>,
-    /// What is on its way on the connection.
+    /// The messages in flight on the connection.
     pub transit: Arc<Transit>,
 }
 
@@ -245,7 +245,7 @@ impl Link {
             matches!(message.message.body, Body::Open { .. } | Body::Diverged { .. } | Body::Append(_));
         let queues = self.queues();
         let partition = message.partition;
-        // The rest of the protocol expects losses.
+        // The send may fail, because the protocol tolerates lost messages.
         let _sent = if is_of_leader {
             let queue = queues.for_follower(partition).and_then(|lane| lane.queues.get(dir));
             queue.is_some_and(|queue| self.try_send(queue, (message, clock::now())))
@@ -267,7 +267,7 @@ impl Link {
         lanes
     }
 
-    /// The connections to the broker are closed.
+    /// Records that the connections to the broker are closed.
     pub fn disconnected(&self) {
         self.queues_mut().to_followers = vec![];
         self.notify(None);

@@ -32,7 +32,7 @@ struct IdentityFields {
     cluster_id: String,
     #[prost(uint32, tag = "5")]
     lane: u32,
-    /// The number of lanes less one. So both fields are 0, and not encoded, for a broker's only connection.
+    /// The number of lanes minus one. If a broker has only one connection, both fields are thus 0 and are not encoded.
     #[prost(uint32, tag = "6")]
     last_lane: u32,
     /// The id of the process; empty from a node before version 0.4.
@@ -63,7 +63,7 @@ struct MessageFields {
     high_watermark: i64,
     #[prost(int64, tag = "9")]
     log_start: i64,
-    /// The sender's own disk time in an Ack, and that of the others in an Append.
+    /// The sender's own disk latency in an Ack, or the other replicas' disk latency in an Append.
     #[prost(uint32, optional, tag = "10")]
     disk_time_us: Option<u32>,
     #[prost(uint32, optional, tag = "11")]
@@ -122,7 +122,8 @@ impl Identity {
         let fields = IdentityFields::decode(frame).map_err(|error| invalid(error.to_string()))?;
         if fields.version != VERSION {
             return Err(invalid(format!(
-                "node {} replicates in version {}, this one in {VERSION}: upgrade the older one",
+                "node {} uses the replication protocol in version {}, and this node in version {VERSION}: \
+                 upgrade the older one",
                 fields.node, fields.version
             )));
         }
@@ -133,7 +134,10 @@ impl Identity {
         let index = fields.lane as usize;
         let last = fields.last_lane as usize;
         if index > last || last >= LANES_MAX {
-            return Err(invalid(format!("node {} opens lane {index} of 0 to {last}", fields.node)));
+            return Err(invalid(format!(
+                "node {} opened replication connection {index}, with an invalid index or range 0 to {last}",
+                fields.node
+            )));
         }
 
         let node = NodeId(fields.node);
@@ -146,7 +150,7 @@ impl Identity {
     }
 }
 
-/// The frame of a message, without the records that end that of an Append.
+/// Encodes the frame of a message, without the records that follow in an Append's frame.
 pub(super) fn encode(id: PartitionId, message: &Message) -> Bytes {
     let (topic, partition) = id;
     let mut fields = MessageFields {
@@ -207,7 +211,7 @@ pub(super) fn encode(id: PartitionId, message: &Message) -> Bytes {
     frame
 }
 
-/// Asserts that a frame has each field of its message. Of the frequent kinds it checks those at every 16th offset.
+/// Asserts that a frame decodes to its message. For the frequent message kinds, it checks only those at every 16th offset.
 fn assert_decodes(frame: &Bytes, id: PartitionId, message: &Message) {
     let is_sampled = |offset: Offset| offset.0 % 16 == 1;
     let rounded = |time| from_us(to_us(time));
@@ -225,7 +229,11 @@ fn assert_decodes(frame: &Bytes, id: PartitionId, message: &Message) {
         other => other.clone(),
     };
     let decoded = decode(frame.clone()).ok().map(|received| (received.partition, received.message));
-    assert_eq!(decoded, Some((id, Message { id: message.id, body })), "a frame gives its message back");
+    assert_eq!(
+        decoded,
+        Some((id, Message { id: message.id, body })),
+        "a frame must decode to the message that was encoded"
+    );
 }
 
 /// A received message, and the records of an Append.
@@ -240,7 +248,7 @@ pub(super) struct Received {
 pub(super) fn decode(mut frame: Bytes) -> io::Result<Received> {
     let fields = MessageFields::decode_length_delimited(&mut frame);
     let fields = fields.map_err(|error| invalid(error.to_string()))?;
-    let topic = Uuid::from_slice(&fields.topic).map_err(|_| invalid("a topic id is not one"))?;
+    let topic = Uuid::from_slice(&fields.topic).map_err(|_| invalid("invalid topic id"))?;
     let id = OpenId { leader_epoch: LeaderEpoch(fields.leader_epoch), attempt: fields.attempt };
     let position = EpochEnd { epoch: LeaderEpoch(fields.epoch), end: Offset(fields.offset) };
     let partition_epoch = PartitionEpoch(fields.epoch);
@@ -285,7 +293,7 @@ pub(super) fn decode(mut frame: Bytes) -> io::Result<Received> {
     })
 }
 
-/// An Append with these batches, which say where it ends and which epochs begin in it.
+/// Builds an Append from these batches, which determine its end offset and the epochs that start in it.
 fn append(
     prev: EpochEnd,
     batches: &[Batch],

@@ -1,16 +1,17 @@
 //! Replication of partitions between brokers.
 //!
-//! A broker connects to each other one, in several `lane`s, and sends the messages of its own leaders to their followers there.
-//! Acknowledgements come back on the same connection. The tasks here only carry messages: `norn_core::replica`, in the partitions'
-//! tasks, decides what to send, truncate and acknowledge.
+//! A broker opens several connections (`lane`) to each other broker, and sends its leaders' messages to their followers over
+//! them. Acknowledgements come back on the same connection. The tasks here only carry messages: `norn_core::replica`, in the
+//! partitions' tasks, decides what to send, truncate and acknowledge.
 //!
 //! - `links` has the queue of each connection, and tells partitions when one of their replicas can be reached.
 //! - `dialer` keeps the connections to the brokers of followers open. `sender` owns one of them, and `receiver` one from a leader's
 //!   broker. `delivery` passes what arrives on either to the partitions.
-//! - `tail` has the records that a leader has just written. `records` reads all others, and verifies them. `backlogs` keeps what is
-//!   too long for one message.
-//! - `throttle` holds back the records for followers outside the ISR, where a rate is set. `pace` has what it shares with partitions.
-//! - `transit` measures the delay of a slow link, by which leaders postpone their repetitions.
+//! - `tail` has the records that a leader has just written. `records` reads all others, and verifies them. `backlogs` queues Appends
+//!   that are too large for one message.
+//! - `throttle` holds back the records for followers outside the ISR, where a rate is set. `pace` has the state that it shares
+//!   with partitions.
+//! - `transit` measures the delay of a slow link, which leaders add to their retry timeouts.
 
 mod backlogs;
 mod delivery;
@@ -52,17 +53,18 @@ use crate::{
     peers::NamedBrokers, security::tls::PeerTransport, status::Reachability,
 };
 
-/// A leader's idle connection sends an empty frame after this time, and a follower's a receipt.
+/// After this idle time, the leader's side of a connection sends an empty frame, and the follower's side sends a receipt (a
+/// transport-level ack).
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// A connection ends if no byte has arrived for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// How long a broker may take to accept a connection and to identify itself.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Above this size, verifying or copying records takes longer than other tasks should wait.
+/// Verifying or copying more bytes than this would block other tasks for too long.
 const LONG_BYTES: usize = 8 << 20;
 
-/// Whether a batch continues an Append from `first` on that has records up to `end`. Its first batch may begin earlier: a log may
-/// start within a batch (DeleteRecords, KIP-107), whose records are sent as a whole.
+/// Returns whether a batch continues an Append that starts at `first` and has records up to `end`. The first batch may begin
+/// before `first`, because a log can start within a batch (DeleteRecords, KIP-107), and a batch is always sent whole.
 fn continues(batch: &BatchHeader, first: Offset, end: Offset) -> bool {
     let starts_within = end == first && batch.base_offset < end && end < batch.next_offset();
     batch.base_offset == end || starts_within
@@ -78,7 +80,7 @@ pub(crate) struct Identity {
     pub cluster_id: String,
 }
 
-/// What all connections of this broker share.
+/// The state that all connections of this broker share.
 #[derive(Clone)]
 pub(crate) struct Connections {
     pub identity: Identity,
@@ -106,8 +108,8 @@ impl Identity {
 }
 
 impl Connections {
-    /// Fails unless `peer` is its node's registered process. Waits while the image may only lag: without that registration it has no
-    /// leadership of the process either, and no place for it in an ISR.
+    /// Fails unless `peer` is the registered process of its node. It waits in case the image is merely lagging. An image
+    /// without that registration cannot show the process as a leader or an ISR member either.
     async fn check_registered(&self, peer: &Identity, deadline: Instant) -> io::Result<()> {
         let node = peer.node;
         let epoch = peer.broker_epoch;

@@ -1,7 +1,7 @@
-//! What partitions share with the senders of their throttled Appends.
+//! The state that partitions share with the senders of their throttled Appends.
 //!
-//! A partition says why a follower may be throttled, in a [`Pace`] that its Appends carry. So the verdict can change while a long
-//! Append waits. All senders pay into the broker's [`Buckets`].
+//! A partition states why a follower may be throttled in a [`Pace`] that its Appends carry, so the decision can change while a
+//! large Append waits. All senders charge their bytes to the broker's [`Buckets`].
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,13 +13,13 @@ use norn_protocol::types::NodeId;
 /// How long a follower counts as throttled after a limit last applied to its records. Their acknowledgement may take this long.
 const HELD_FOR: Duration = Duration::from_secs(1);
 
-/// What a leader and the sender of its Appends know of one follower's throttle.
+/// The throttle state of one follower, shared by a leader and the sender of its Appends.
 #[derive(Debug, Default)]
 pub(crate) struct Pace(Mutex<PaceState>);
 
 #[derive(Debug, Default)]
 struct PaceState {
-    /// Written by the partition. `None` once the follower takes none of the Appends any more.
+    /// The throttle, set by the partition. It is `None` once the follower no longer accepts any of the Appends.
     throttle: Option<Throttle>,
     /// Written by the sender: when a limit last applied to an Append.
     held_at: Option<Instant>,
@@ -39,7 +39,7 @@ impl Pace {
         self.state().throttle
     }
 
-    /// A limit applies to an Append now.
+    /// Records that a limit applies to an Append now.
     pub(super) fn hold(&self) {
         self.state().held_at = Some(clock::now());
     }
@@ -48,20 +48,20 @@ impl Pace {
         self.state().throttle.is_some_and(|throttle| throttle.is_move)
     }
 
-    /// Whether a limit explains that the follower acknowledges nothing.
+    /// Returns whether throttling explains why the follower acknowledges nothing.
     pub fn is_held(&self, now: Instant) -> bool {
         self.state().held_at.is_some_and(|at| now < at + HELD_FOR)
     }
 }
 
-/// A limit, and the follower's broker if the limit is for one.
+/// A limit, and the follower's broker if the limit applies per broker.
 type BucketId = (Limit, Option<NodeId>);
 
 fn bucket_id(limit: Limit, follower: NodeId) -> BucketId {
     (limit, limit.is_of_follower().then_some(follower))
 }
 
-/// What this broker has sent under each limit. Clones share it.
+/// The bytes that this broker has sent under each limit. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Buckets(Arc<Mutex<BTreeMap<BucketId, Bucket>>>);
 
@@ -78,7 +78,7 @@ impl Buckets {
     }
 
     /// Credits bytes that producers added to a partition that moves to `follower`. These come on top of `reassignment.rate`, so
-    /// that the move ends at any load.
+    /// that the reassignment completes at any produce rate.
     pub fn credit_move(&self, follower: NodeId, bytes: u64) {
         for limit in [Limit::MoveOut, Limit::MoveIn] {
             self.with(limit, follower, |bucket| bucket.credit(bytes));

@@ -28,18 +28,19 @@ use crate::{
     rpc::Service,
 };
 
-/// Bytes of records that followers have not written yet, on a small machine. Beyond it, records are dropped, and their leader sends
-/// them again. The limit is divided among the data directories, so that one that hangs does not delay the others.
+/// The limit on received records that followers have not written yet, in bytes, on a small machine. Beyond it, records are
+/// dropped and their leader sends them again. The limit is divided among the data directories, so that one that hangs does not
+/// delay the others.
 const UNWRITTEN_BYTES_MAX: u64 = 128 << 20;
 
-/// The least share of a data directory.
+/// The minimum share of the limit per data directory.
 const UNWRITTEN_BYTES_MIN: u64 = 16 << 20;
 
 /// Serves connections for the followers among this broker's partitions. Clones are cheap.
 #[derive(Clone)]
 pub(crate) struct Receiver {
     connections: Connections,
-    /// One for each data directory.
+    /// The memory budget for unwritten records, one per data directory.
     unwritten: Arc<[Budget]>,
 }
 
@@ -53,7 +54,7 @@ impl Receiver {
         Receiver { unwritten: (0..connections.dirs).map(unwritten).collect(), connections }
     }
 
-    /// Takes the connections with records that this node accepts, until the result is dropped.
+    /// Registers this receiver for the replication connections that the node accepts, until the result is dropped.
     pub fn register(self, peers: &PeerContext) -> Service {
         peers.replication.serve(move |(source, sink, peers)| {
             let receiver = self.clone();
@@ -71,11 +72,12 @@ impl Receiver {
         let Connections { identity, links, images, partitions, .. } = &self.connections;
         let (leader, lane) = identity.decode(&source.next_by(clock::now() + SILENCE_MAX).await?)?;
         if let Err(error) = self.connections.check_registered(&leader, clock::now() + CONNECT_TIMEOUT).await {
-            // A process that has greeted this one is only ahead of the image, or about to end.
+            // If the process has completed the peer handshake with this one, it is merely ahead of the image, or about to exit.
             if leader.incarnation.is_some_and(|incarnation| !peers.knows(leader.node.0 as u64, incarnation)) {
-                peers
-                    .strangers
-                    .refused(leader.node, "it offers records, but is not registered in this cluster");
+                peers.strangers.refused(
+                    leader.node,
+                    "it tried to replicate records, but is not registered in this cluster",
+                );
             }
             return Err(error);
         }
@@ -108,7 +110,7 @@ impl Receiver {
         ended
     }
 
-    /// Passes a message to its partition. Returns an Open whose partition is not open.
+    /// Delivers a message to its partition. Returns the message if it is an Open and its partition is not open yet.
     fn pass(&self, from: NodeId, received: Received, table: &PartitionTable) -> Option<Received> {
         let Some(partition) = table.find(received.partition) else {
             return matches!(received.message.body, Body::Open { .. }).then_some(received);
@@ -121,7 +123,7 @@ impl Receiver {
 
         let bytes: usize = batches.iter().map(|batch| batch.bytes.len()).sum();
         self.connections.metrics.replicated_in(bytes);
-        // The last records may exceed the budget: a batch of its size would never find all of it free on a busy broker.
+        // The last records may exceed the budget. Otherwise, on a busy broker, a batch as large as the budget would never fit.
         let unwritten = &self.unwritten[partition.dir()];
         let permit = if bytes > 0 { unwritten.try_count(bytes) } else { None };
         if bytes == 0 || permit.is_some() {
@@ -131,7 +133,7 @@ impl Receiver {
     }
 }
 
-/// Sends the followers' answers, and receipts for the `messages` that have arrived.
+/// Sends the followers' answers, and transport-level acks (receipts) for the `messages` that have arrived.
 async fn answer_all(
     node: NodeId,
     mut queue: mpsc::Receiver<ToReplica>,

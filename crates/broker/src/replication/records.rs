@@ -11,10 +11,10 @@ use norn_protocol::{
 use super::{links::Records, tail::next_pieces};
 use crate::peers::Piece;
 
-/// The records that are read at once, unless a single batch is longer.
+/// The maximum number of bytes per read, unless a single batch is larger.
 const RECORDS_MAX: u64 = 1 << 20;
 
-/// As [`read_up_to`], if the leader has kept the next records since it wrote them.
+/// Like [`read_up_to`], but reads from the leader's in-memory tail, if that has the next records.
 pub(super) fn from_tail(records: &Records, prev: EpochEnd, bytes_max: u64) -> Option<(Vec<Piece>, EpochEnd)> {
     let is_small = norn_env::buggify!("kept records are replicated in small parts");
     let bytes_max = if is_small { 1 } else { bytes_max.min(RECORDS_MAX) };
@@ -33,7 +33,7 @@ pub(crate) async fn read_batches(
     read_up_to(records, prev, RECORDS_MAX).await
 }
 
-/// As [`read_batches`], with at most `bytes_max` unless the first batch is longer.
+/// Like [`read_batches`], but reads at most `bytes_max` unless the first batch is larger.
 pub(super) async fn read_up_to(
     records: &Records,
     prev: EpochEnd,
@@ -42,10 +42,10 @@ pub(super) async fn read_up_to(
     let Records { log, limit, .. } = records;
     let is_small = norn_env::buggify!("records are replicated in small parts");
     let bytes_max = if is_small { 1 } else { bytes_max.min(RECORDS_MAX) };
-    // A follower would close the connection for a corrupt batch, which other partitions use too.
+    // A corrupt batch would make the follower close the connection, which other partitions use too.
     let read = log.read_verified(prev.end, bytes_max, *limit).await;
     match read {
-        // A broker that has become a follower truncates its log, where messages of its leadership are still queued.
+        // A broker that has become a follower may truncate its log while messages from its time as leader are still queued.
         _ if log.is_truncated() => Ok(None),
         Ok(Some(batches)) => Ok(end_of(&batches).map(|last| (beginning_at(prev.end, batches), last))),
         // Retention has deleted them in the meantime.
@@ -66,7 +66,8 @@ fn end_of(batches: &[u8]) -> Option<EpochEnd> {
     Some(EpochEnd { epoch: header.leader_epoch, end: header.next_offset() })
 }
 
-/// Shortens an empty first batch that begins before `offset`. Compaction has merged batches there, of which the other replica has some.
+/// Shortens an empty first batch that begins before `offset`. Compaction has merged several batches into it, and the other
+/// replica already has some of them.
 fn beginning_at(offset: Offset, batches: Bytes) -> Bytes {
     let first = BatchIter::new(&batches).next().and_then(Result::ok).map(|(header, _)| header);
     let Some(first) = first.filter(|first| first.is_empty() && first.base_offset < offset) else {

@@ -212,16 +212,16 @@ async fn send_all(
     }
 }
 
-/// What a data directory without anything to send waits for.
+/// The event that ends the wait of a data directory with nothing to send.
 #[allow(
     clippy::large_enum_variant,
-    reason = "it is returned and never stored, and a box would cost each message"
+    reason = "the value is returned and never stored, and boxing it would cost an allocation per message"
 )]
 enum Next {
     Message(Queued),
-    /// A long Append may go on.
+    /// Parts were acknowledged, so a large Append may continue.
     Acknowledged,
-    /// Appends may have been abandoned, or their limits may allow them.
+    /// A timer has fired. Appends may have been abandoned, or their limits may now allow them.
     Idle,
 }
 
@@ -244,7 +244,7 @@ async fn next_message(
     task::idle(|| format!("records for node {node}"), next).await
 }
 
-/// Adds a message with its first records. If it has no more, also adds the messages of its partition that wait behind it.
+/// Adds a message with its first records. If no records remain, also adds the partition's messages that are queued behind it.
 ///
 /// Throttled records are paused. If the throttler has just released the message, `released` holds the limits that it is sent under.
 async fn push(
@@ -284,7 +284,7 @@ async fn push(
         context.metrics.copied_out(bytes, is_move, !limits.is_empty());
 
         let Some((end, rest)) = pushed else {
-            // The follower finds that the next message does not continue its log, and says so.
+            // The follower will notice that the next message does not continue its log, and report that.
             waiting.extend(backlogs.remove(partition));
             continue;
         };
@@ -298,10 +298,12 @@ async fn push(
     }
 }
 
-/// Adds the frame of one message, with the first records of an Append. Returns where these end, and the Append without them if it
-/// has more. Each part is a complete Append. Returns `None` if the message has no records, or if they cannot be read.
+/// Adds the frame of one message, with the first records of an Append. Returns the end offset of these records, and the
+/// remainder of the Append if there is one. Each part is a complete Append. Returns `None` if the message has no records, or if
+/// they cannot be read.
 ///
-/// `is_full` says that the follower has its limit of unacknowledged parts. A long Append then sends only its first batch.
+/// `is_full` means that the follower has reached its limit of unacknowledged parts. A large Append then sends only its first
+/// batch.
 async fn push_part(
     outgoing: ToReplica,
     frames: &mut Frames,
@@ -318,7 +320,7 @@ async fn push_part(
         Ok(Some(next)) => next,
         Ok(None) => return None,
         Err(cause) => {
-            // The follower gets no record beyond the unreadable one, and leaves the ISR in time.
+            // The follower gets no record beyond the unreadable one, and eventually leaves the ISR.
             if let Ok(leader) = context.partitions.borrow().get(id) {
                 leader.log_read_error(&cause);
             }

@@ -29,26 +29,26 @@ use norn_protocol::types::Offset;
 use super::LONG_BYTES;
 use crate::{budgets::charged, peers::Piece};
 
-/// The memory for the tails of all partitions, on a small machine. Beyond it, followers get records from the log.
+/// The memory limit for the tails of all partitions, on a small machine. Beyond it, followers get records from the log.
 const BYTES_MAX: usize = 32 << 20;
 /// Below this length of a batch, a copy costs less than the system calls for sendfile.
 const SEND_FILE_BYTES_MIN: usize = 64 << 10;
-/// Small batches are copied together until they have this length. A part of a long Append ends between two copies.
+/// Small batches are copied into one buffer up to this size. A part of a large Append ends at a boundary between such buffers.
 const COPY_BYTES: usize = 256 << 10;
-/// An empty tail keeps the places for this number of chunks.
+/// The capacity, in chunks, that an empty tail retains.
 const IDLE_CAPACITY: usize = 4;
 
-/// What the tails of all partitions share.
+/// The memory budget that the tails of all partitions share.
 #[derive(Clone, Debug)]
 pub(crate) struct TailMemory {
     budget: Budget,
-    /// Batches of this length stay in their file.
+    /// Batches of at least this size are not copied, but sent from their file.
     send_file_min: usize,
 }
 
 impl TailMemory {
-    /// Creates the shared budget. `scale` is that of the machine. TLS has to encrypt records in memory, so with it all batches
-    /// are copied.
+    /// Creates the shared budget. `scale` is the factor for the machine's size. TLS has to encrypt records in memory, so with
+    /// it all batches are copied.
     pub fn new(scale: usize, has_tls: bool) -> TailMemory {
         let bytes = norn_env::limit!("memory for the tails of leaders", BYTES_MAX * scale, 1..4_000);
         let large = norn_env::limit!("batches that are copied for followers", SEND_FILE_BYTES_MIN, 70..500);
@@ -126,7 +126,7 @@ struct InFile {
     len: usize,
 }
 
-/// The chunks of one leader that a follower in sync has not been sent yet, in their order. There may be gaps between them.
+/// The chunks of one leader that have not yet been sent to every in-sync follower, in order. There may be gaps between them.
 #[derive(Debug, Default)]
 pub(crate) struct Tail(VecDeque<Arc<Chunk>>);
 
@@ -159,7 +159,8 @@ impl Tail {
         self.0.range(first..).take_while(|chunk| chunk.last.end <= end).cloned().collect()
     }
 
-    /// Drops the chunks before `unsent`. With `None` no follower waits for any, as after the end of the leader's epoch.
+    /// Drops the chunks before `unsent`. `None` means that no follower needs any, for example after the leader's epoch has
+    /// ended.
     pub fn trim(&mut self, unsent: Option<Offset>) {
         while let Some(chunk) = self.0.front() {
             if unsent.is_some_and(|unsent| chunk.start >= unsent) {

@@ -10,15 +10,16 @@ use norn_protocol::types::NodeId;
 
 use super::{backlogs::Backlogs, links::ToReplica, Connections};
 
-/// How often a sender with throttled records checks whether it may send them. Far less than a bucket saves up.
+/// The interval at which a sender with throttled records checks whether it may send them. It is far shorter than a bucket's
+/// burst.
 pub(super) const REVIEW_INTERVAL: Duration = Duration::from_millis(25);
-/// How often the leaders that share a follower's rate are counted, at most.
+/// The minimum interval between counts of the leaders that share a follower's rate.
 const COUNT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Decides when the throttled Appends of one data directory are sent in one lane.
 pub(super) struct Throttler<'a> {
     follower: NodeId,
-    /// The lanes to that broker, which share what a bucket saves up.
+    /// The number of lanes to that broker, which share a bucket's burst.
     lanes: u64,
     pub context: &'a Connections,
     /// The rates, with the index of the image that they are from.
@@ -26,7 +27,7 @@ pub(super) struct Throttler<'a> {
     sources: Sources,
     /// The index of the image in which the leaders were counted, and when.
     counted: Option<(u64, Instant)>,
-    /// What each bucket must have paid before the next message.
+    /// For each limit, the byte total that its bucket must cover before the next message is sent.
     totals: BTreeMap<Limit, u64>,
     reviewed_at: Instant,
 }
@@ -48,7 +49,7 @@ impl<'a> Throttler<'a> {
         }
     }
 
-    /// The limits on a message now; `None` if it need not be sent at all.
+    /// Returns the limits that currently apply to a message, or `None` if it need not be sent at all.
     pub fn limits(&mut self, message: &ToReplica) -> Option<Limits> {
         let Some(pace) = &message.pace else { return Some(Limits::default()) };
         let throttle = pace.throttle()?;
@@ -83,7 +84,7 @@ impl<'a> Throttler<'a> {
         })
     }
 
-    /// The most bytes of records in one message under these limits.
+    /// Returns the maximum bytes of records per message under these limits.
     pub fn message_bytes(&self, limits: Limits) -> u64 {
         self.rates
             .map_or(u64::MAX, |(_, rates)| rates.message_bytes(limits, self.sources).div_ceil(self.lanes))

@@ -32,10 +32,10 @@ use super::{
 
 /// A write that follows the previous one within this time counts as a part of it.
 const RESOLUTION: Duration = Duration::from_millis(50);
-/// Writes without a receipt that are kept. Later ones count as a part of the last.
+/// The maximum number of tracked writes without a receipt. Later writes are merged into the last one.
 const WRITES_MAX: usize = 4096;
 
-/// A receipt is an answer for a partition that cannot exist, so that a broker which knows no receipts drops it.
+/// A receipt is encoded as an answer for a partition that cannot exist, so that a broker without support for receipts drops it.
 const NO_PARTITION: PartitionId = (TopicId::NONE, PartitionIndex(-1));
 
 /// The frame which says how many messages have arrived on this connection. The number wraps.
@@ -56,10 +56,10 @@ pub(super) struct Transit(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     sent: u32,
-    /// For each write, when its oldest message was queued, and the number of its last one.
+    /// For each write, the time at which its oldest message was queued, and the sequence number of its last message.
     writes: VecDeque<(Instant, u32)>,
-    /// The longest time of a message in the last receipt, whose answer may still be due. `None` before the first receipt, which a
-    /// broker before version 0.3 never sends.
+    /// The longest transit time among the messages of the last receipt, whose answers may still be pending. It is `None` before
+    /// the first receipt, and a broker before version 0.3 never sends one.
     last_transit: Option<Duration>,
 }
 
@@ -98,7 +98,8 @@ impl Transit {
         state.last_transit = Some(now.saturating_duration_since(arrived_from));
     }
 
-    /// How much longer than on a free link a message takes now. There its receipt comes within [`IDLE_INTERVAL`].
+    /// Returns how much longer a message currently takes than on an uncongested link, where its receipt arrives within
+    /// [`IDLE_INTERVAL`].
     pub fn delay(&self, now: Instant) -> Duration {
         let state = self.state();
         let Some(last_transit) = state.last_transit else { return Duration::ZERO };
