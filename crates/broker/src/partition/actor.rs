@@ -1,10 +1,10 @@
-//! One partition, as its shard advances it. Nothing here waits.
+//! One partition, driven by its shard. No function here blocks or awaits.
 //!
 //! - It owns the partition's log and its [`PartitionState`].
 //! - The manager and this broker's coordinators send to it through the control mailbox, which cannot fill up. Request handlers
 //!   and coordinators send data through a bounded queue.
 //! - It sends to the controller and to transaction coordinators, and to no other partition.
-//! - One write or other operation uses the log at a time. Control messages, syncs and deadlines are handled meanwhile, so a disk
+//! - One write or other operation uses the log at a time. Control messages, fsyncs and deadlines are handled meanwhile, so a disk
 //!   that hangs delays only writes.
 
 use std::{
@@ -44,19 +44,20 @@ use super::{
     write::{LogWrite, Written},
 };
 
-/// After this many events in one visit, the other partitions of the shard come first.
+/// The maximum number of events per visit. After that, the shard's other partitions get their turn.
 const EVENTS_PER_VISIT: usize = 16;
 
-/// The Produce requests in one write. Bounds how long the first of them waits for the last.
+/// The maximum number of Produce requests per write. It bounds how long the first request waits for the last.
 const REQUESTS_PER_WRITE: usize = 256;
 
 /// A follower stops adding Appends to a write at this size, since it acknowledges nothing until the write has ended.
 const RECEIVED_BYTES_PER_WRITE: usize = 256 << 10;
 
-/// The producer states in one reply. Callers request the rest in further messages, between which the partition appends.
+/// The maximum number of producer states per reply. Callers request the rest in further messages, and the partition can append
+/// in between.
 const PRODUCERS_PER_REPLY: usize = 1024;
 
-/// What a partition is started with.
+/// The arguments with which a partition starts.
 pub(super) struct ActorSetup {
     pub log: PartitionLog,
     pub dir: Arc<SharedDir>,
@@ -67,22 +68,22 @@ pub(super) struct ActorSetup {
     pub tier: Option<metadata::Tier>,
     /// Offsets of corrupt records that were found when the log was opened.
     pub corrupt: BTreeSet<Offset>,
-    /// The corrupt offsets of batches that the producers' states lack.
+    /// The offsets of corrupt batches that the producer state does not include.
     pub hidden: BTreeSet<Offset>,
     /// Whether the log has lost records that other replicas may have.
     pub is_incomplete: bool,
     pub state: StateSetup,
 }
 
-/// What a partition needs after a visit.
+/// The next step for a partition after a visit.
 pub(super) enum Next {
-    /// Another visit, when it is woken or at this deadline.
+    /// The partition needs another visit when it is woken, or at this deadline.
     Wait(Option<Instant>),
     Lend(Operation),
 }
 
 pub(super) struct Actor {
-    /// `None` while `write` has it, and after a stop has dropped that write.
+    /// The log. It is `None` while `write` owns it, and after a shutdown has dropped that write.
     pub log: Option<Box<PartitionLog>>,
     write: Option<BoxFuture<'static, Written>>,
     pub dir: Arc<SharedDir>,
@@ -91,17 +92,17 @@ pub(super) struct Actor {
     /// The wait for a permit to delete expired segments. The partition appends meanwhile.
     retention_permit: Option<BoxFuture<'static, OwnedSemaphorePermit>>,
     pub state: PartitionState,
-    /// Whether the log and the view have yet to follow the first assignment.
+    /// Whether the first assignment has yet to be applied to the log and the view.
     is_new: bool,
     /// Whether a deadline has passed since the last tick.
     is_due: bool,
-    /// The time of the latest event. A reader of the wait-for report causes visits without one.
+    /// The time of the latest event. Reading the wait-for report causes visits without an event.
     waits_since: Instant,
     events_per_visit: usize,
 }
 
 impl Actor {
-    /// A partition that has its first assignment.
+    /// Creates a partition with its first assignment.
     pub(super) fn new(setup: ActorSetup) -> Self {
         let ActorSetup {
             mut log,
@@ -152,7 +153,7 @@ impl Actor {
         format!("partition {}", self.state.context.id)
     }
 
-    /// What the partition has waited for since its last event.
+    /// Returns what the partition has been waiting for since its last event.
     pub fn wait(&self) -> MemberWait {
         let since = self.waits_since;
         let replica = &self.state.replica;
@@ -166,7 +167,7 @@ impl Actor {
         }
     }
 
-    /// Makes a tick precede the next message of the queue, if a deadline has passed.
+    /// If a deadline has passed, schedules a tick before the next message from the queue.
     pub fn check_deadline(&mut self, now: Instant) {
         self.is_due = next_deadline(&self.state).is_some_and(|deadline| deadline <= now);
     }
@@ -226,11 +227,12 @@ impl Actor {
         if self.write.is_none() || self.poll_write(cx) {
             return Poll::Ready(needed);
         }
-        // A write has begun, and its end changes the view anyway. But a request may have begun a call, which needs its first poll.
+        // A write has started, and its completion will update the view anyway. But a request may have started a call, which
+        // must be polled once.
         poll_event(&mut self.state, cx).map(|()| None)
     }
 
-    /// Lets the log and the view follow an event. Returns the operation that has to run before the next event.
+    /// Updates the log and the view after an event. Returns the operation that must run before the next event, if any.
     pub fn after_event(&mut self) -> Option<Operation> {
         let state = &mut self.state;
         let is_overdue = state.availability.is_stop_overdue();
@@ -249,7 +251,7 @@ impl Actor {
 
         let reason = state.availability.stop_reason(state.leadership.is_resigning())?;
         if is_overdue {
-            // Nothing polls the write from now on, so it must not keep what other logs wait for.
+            // The write will never be polled again, so it must release the resources that other logs wait for.
             self.write = None;
         }
         self.write.is_none().then_some(Operation::Stop(reason))
@@ -297,7 +299,7 @@ impl Actor {
     }
 
     fn handle(&mut self, message: Message) -> Option<Operation> {
-        let log = self.log.as_mut().expect("messages wait during a write");
+        let log = self.log.as_mut().expect("messages are not handled while a write holds the log");
         let state = &mut self.state;
         match message {
             Message::Produce(first) => self.produce(*first),
@@ -342,7 +344,7 @@ impl Actor {
         self.begin(write.map(LogWrite::Leader));
     }
 
-    /// As [`Actor::produce`], for the leader's Appends.
+    /// Like [`Actor::produce`], but for the leader's Appends.
     fn follow(&mut self, mut first: ReceivedAppend) {
         let mut permits = vec![];
         let mut bytes = first.bytes();

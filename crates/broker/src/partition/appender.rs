@@ -1,4 +1,4 @@
-//! Assigns offsets to the batches that a leader appends, and knows which coordinator may append.
+//! Assigns offsets to the batches that a leader appends, and tracks which coordinator may append.
 //!
 //! No step between the assignment of an offset and the write can fail, since a gap in the offsets would remain.
 
@@ -23,7 +23,8 @@ use super::{
 };
 use crate::ReplicaObservation;
 
-/// How long clients may still send batches to the previous leader. By default, they keep metadata for five minutes, and a batch for five more.
+/// How long clients may still send batches to the previous leader. By default, they cache metadata for five minutes, and retry
+/// a batch for five more.
 const PREVIOUS_LEADER_IN_USE: Duration = Duration::from_secs(600);
 
 /// The batches of one write, with their offsets.
@@ -55,11 +56,12 @@ pub(super) struct Appender {
     /// The offset of the next record, after those of the write in progress.
     next_offset: Offset,
     rejections: Rejections,
-    /// The time of this leader's election, while the batch before a client's may have gone to the previous leader.
+    /// The time of this leader's election. It is set while a client's preceding batch may still have gone to the previous
+    /// leader.
     elected_at: Option<Instant>,
     markers: Markers,
     suspects: Suspects,
-    /// The end of the log after a loss of power that may have taken acknowledged markers.
+    /// The log end offset after a power loss that may have lost acknowledged markers.
     end_after_power_loss: Offset,
     /// The newest coordinator that announced itself.
     coordinator: Option<CoordinatorIncarnation>,
@@ -82,7 +84,8 @@ impl Appender {
         self.next_offset
     }
 
-    /// The replica leads in another epoch, or in none. Copies of the markers so far name an earlier one.
+    /// Handles a change to another leader epoch, or the loss of leadership. Copies of the markers written so far carry an
+    /// earlier epoch.
     pub fn leader_changed(&mut self, context: &PartitionContext, replica: &Replica) {
         let is_later_leader = replica.leads_in() > Some(LeaderEpoch(0));
         if is_later_leader && context.controller.image().brokers().count() > 1 {
@@ -96,7 +99,7 @@ impl Appender {
         };
     }
 
-    /// The log has just been opened, and may have lost acknowledged records at its end.
+    /// Records that the log, which has just been opened, may have lost acknowledged records at its end.
     pub fn note_power_loss(&mut self) {
         self.end_after_power_loss = self.next_offset;
     }
@@ -113,7 +116,7 @@ impl Appender {
         self.markers.expire(now);
     }
 
-    /// The log was truncated, or has got records of the leader.
+    /// Sets the next offset after the log was truncated, or has received records from the leader.
     pub fn continue_at(&mut self, log_end: Offset) {
         self.next_offset = log_end;
     }
@@ -188,7 +191,7 @@ impl Appender {
                 (first, last, log_append_time.map(|_| timestamp.0))
             }
             Verdict::New if self.suspects.holds_batch(producers, &batch.header) => {
-                // Either sender repeats the batch after its error.
+                // Both kinds of sender retry the batch after this error.
                 let error = match admission.sender {
                     Sender::Client => ErrorCode::CoordinatorNotAvailable,
                     _ => ErrorCode::ConcurrentTransactions,
@@ -219,7 +222,7 @@ impl Appender {
         }
     }
 
-    /// As [`Appender::assign_offsets`], for a request whose batch is a marker.
+    /// Like [`Appender::assign_offsets`], but for a request whose batch is a marker.
     fn assign_marker(
         &mut self,
         producers: &mut ProducerTable,
@@ -257,7 +260,10 @@ impl Appender {
 
     /// Adds a batch of a mirror, which has the next offset already.
     pub fn add_mirrored(&mut self, producers: &mut ProducerTable, batch: Batch, write: &mut Write) {
-        assert_eq!(batch.header.base_offset, self.next_offset, "a mirror keeps the offsets of its source");
+        assert_eq!(
+            batch.header.base_offset, self.next_offset,
+            "a mirrored batch must keep the offsets of its source"
+        );
         let marker = EndMarker::of_batch(&batch.header, &batch.bytes);
         let header = self.add(batch, write);
         match marker {
@@ -289,7 +295,7 @@ impl Appender {
             Origin::Client | Origin::Transaction(_) => {
                 (Sender::Client, service == Service::Full, context.free_space.admits_clients())
             }
-            // Consumers wait for a marker, so it may use the space that clients must leave.
+            // Consumers wait for a marker, so it may use the disk space that is off limits to clients.
             Origin::Marker(_) => {
                 (Sender::Coordinator, service == Service::Full, context.free_space.admits_brokers())
             }

@@ -12,7 +12,7 @@ use super::{
     stall::{Stall, StallDetector},
 };
 
-/// How long a partition may take to stop, including its last write and sync. The manager waits a little longer.
+/// The timeout for a partition to stop, including its last write and fsync. The manager waits a little longer.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Why a log is offline. The task then serves nothing more, and never writes to this log again.
@@ -55,7 +55,8 @@ impl Availability {
         self.stopping.is_some()
     }
 
-    /// The error for reads and writes, if the partition serves none now. `leads`: whether its replica would serve them.
+    /// Returns the error for reads and writes if the partition cannot serve them now. `leads` tells whether its replica would
+    /// serve them.
     pub fn error(&self, leads: bool) -> Option<ErrorCode> {
         match self.failure {
             Some(_) => Some(ErrorCode::KafkaStorageError),
@@ -81,18 +82,18 @@ impl Availability {
         );
     }
 
-    /// The manager orders the task to stop.
+    /// Records that the manager has told the task to stop.
     pub fn order_stop(&mut self, reason: StopReason) {
         self.stopping = Some((reason, clock::now() + STOP_TIMEOUT));
     }
 
-    /// The task stops, by order or not. Returns its deadline.
+    /// Records that the task is stopping, whether or not it was told to. Returns its deadline.
     pub fn begin_stop(&mut self, reason: StopReason) -> Instant {
         self.stopping.get_or_insert((reason, clock::now() + STOP_TIMEOUT)).1
     }
 
-    /// Why the task has to stop now, if it has to. After a full disk it first waits until the controller knows of the
-    /// resignation.
+    /// Returns the reason why the task must stop now, if any. After a full disk, it first waits until the controller knows of
+    /// the resignation.
     pub fn stop_reason(&self, is_resigning: bool) -> Option<StopReason> {
         let disk_full = self.failure == Some(Failure::DiskFull) && !is_resigning;
         self.stopping.map(|(reason, _)| reason).or(disk_full.then_some(StopReason::DiskFull))

@@ -27,7 +27,7 @@ impl CleanerInbox {
         std::mem::take(&mut *self.0.partitions.lock())
     }
 
-    /// Returns once a partition was added since the last return.
+    /// Waits until a partition has been added since the previous call returned.
     pub async fn changed(&self) {
         self.0.added.notified().await;
     }

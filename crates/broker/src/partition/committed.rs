@@ -1,7 +1,8 @@
 //! Compares the logs of a starting broker with the high watermarks of the other replicas, before it can be elected.
 //!
-//! A snapshot of a running node looks like a crash to the node itself. But a replica in the ISR or ELR has flushed every committed
-//! record, so a higher watermark elsewhere proves a loss. Replicas that do not answer in time prove nothing, and the start continues.
+//! A disk snapshot of a running node looks like a crash to the node itself. But a replica in the ISR or ELR has flushed every
+//! committed record, so a higher high watermark elsewhere proves a loss. Replicas that do not answer in time prove nothing, and
+//! startup continues.
 //!
 //! The comparison misses a loss in these cases:
 //!
@@ -32,17 +33,17 @@ use crate::{
     rpc::{Answer, CommittedEnds, Handler, PartitionValue},
 };
 
-/// How long a start waits for the other replicas, which may be starting too.
+/// How long startup waits for the other replicas, which may be starting too.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The partitions in one call, which bounds its size.
+/// The maximum number of partitions per call, which bounds the call's size.
 const PARTITIONS_MAX: usize = 10_000;
 
-/// A log that lacks committed records, although no other replica may lead its partition.
+/// A log that lacks committed records, in a partition that no other replica may lead.
 pub(crate) struct ShortLog {
     /// The index of its data directory.
     pub dir: usize,
-    /// The proof, for the operator.
+    /// The evidence of the loss, as a message for the operator.
     pub evidence: String,
 }
 
@@ -52,7 +53,7 @@ struct Candidate {
     dir: usize,
     end: EpochEnd,
     last_unclean_epoch: LeaderEpoch,
-    /// The other replicas whose builds can answer.
+    /// The other replicas that run a version which supports the call.
     others: Vec<NodeId>,
 }
 
@@ -81,7 +82,7 @@ impl Handler<CommittedEnds> for PartitionService {
 }
 
 impl PartitionService {
-    /// Takes the replicas that lack committed records out of ISR and ELR. Returns those that the controller still counts on.
+    /// Takes the replicas that lack committed records out of ISR and ELR. Returns those that the controller still relies on.
     pub async fn find_short_logs(&self, config: &EffectiveConfig) -> Vec<ShortLog> {
         let mut candidates = self.candidates(&self.controller.image(), config);
         let mut short = vec![];
@@ -102,7 +103,7 @@ impl PartitionService {
                 let dir = own.dir;
                 candidates.remove(&id);
                 if self.resign(id).await {
-                    warn!("{evidence}: this replica leads again when it has caught up");
+                    warn!("{evidence}: this replica can become leader again once it has caught up");
                 } else {
                     short.push(ShortLog { dir, evidence });
                 }
@@ -127,7 +128,8 @@ impl PartitionService {
                 }
                 let Some(partition) = table.find((topic.id, index)) else { continue };
                 let view = partition.view();
-                // With `flush.mode=async`, a power loss may take committed records. A log that is being restored has reported its loss.
+                // With `flush.mode=async`, a power loss may lose committed records. A log that is being restored has reported
+                // its loss.
                 let mode = *flush_mode.get_or_insert_with(|| config.topic_config(image, topic).flush_mode);
                 if mode == FlushMode::Async || view.is_restoring {
                     continue;
@@ -192,8 +194,9 @@ fn position(view: &View, end: Offset) -> EpochEnd {
     EpochEnd { epoch: epoch.unwrap_or(LeaderEpoch::NONE), end }
 }
 
-/// Whether a log that ends at `own` lacks records that another replica knows as `committed`. A replica that has been away may still
-/// have records that the cluster has given up since. Their epoch is below that of an unclean election, or of later records.
+/// Returns whether a log that ends at `own` lacks records that another replica knows to be `committed`. A replica that was
+/// offline may still have records that the cluster has since discarded. Their epoch is lower than that of an unclean election,
+/// or than that of later records.
 fn lacks_committed(own: EpochEnd, committed: EpochEnd, last_unclean_epoch: LeaderEpoch) -> bool {
     committed.end > own.end && committed.epoch >= own.epoch.max(last_unclean_epoch)
 }

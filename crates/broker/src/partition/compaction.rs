@@ -1,4 +1,4 @@
-//! A partition's side of compaction: what it shows to its cleaner, and when it wakes the cleaner.
+//! A partition's side of compaction: the state that it publishes for its cleaner, and when it wakes the cleaner.
 
 use futures::{future::BoxFuture, FutureExt};
 use norn_core::{
@@ -15,8 +15,8 @@ use super::{
     view::{CompactionView, View},
 };
 
-/// A new coordinator reads all of its partition, at about 60 MB a second. So the active segment of an internal topic is closed for the
-/// cleaner at this size, unless the rest of the log is larger.
+/// Returns the size at which the active segment of an internal topic is rolled for the cleaner, unless the rest of the log is
+/// larger. A new coordinator reads its whole partition, at about 60 MB per second.
 pub(crate) fn internal_active_bytes() -> u64 {
     norn_env::limit!("bytes of an internal topic's active segment", 8 << 20, 4_096..32_768) as u64
 }
@@ -34,19 +34,19 @@ pub(crate) fn segment_facts(segment: &Segment) -> SegmentFacts {
 /// The state of compaction that a partition shows to its cleaner.
 #[derive(Default)]
 pub(super) struct Compaction {
-    /// How far another replica needs this log cleaned, to repair its own.
+    /// The offset up to which another replica needs this log cleaned in order to repair its own log.
     wanted_for_repair: Option<Offset>,
     /// How often corrupt records were replaced since the log was opened.
     repairs: u64,
-    /// What the latest view shows. `None` stands for the default, which most logs never leave.
+    /// The state in the latest view. `None` means the default, which most logs always have.
     shown: Option<Box<CompactionView>>,
-    /// The log when the cleaner was last woken for it.
+    /// The state of the log when the cleaner was last woken for it.
     woken_at: Option<Box<Milestone>>,
     /// The request that takes this replica out of ISR and ELR.
     leaving: Option<BoxFuture<'static, ()>>,
 }
 
-/// Changes when a pass may have become due for another reason than time.
+/// A summary of the log that changes whenever a pass may have become due for a reason other than time.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct Milestone {
     /// The segments that begin at or below the last stable offset.
@@ -71,7 +71,7 @@ impl Compaction {
         self.shown.as_deref().cloned().unwrap_or_default()
     }
 
-    /// Follows the replica. Returns whether the view has to change.
+    /// Updates the state from the replica. Returns whether the view has to change.
     pub fn update(&mut self, context: &PartitionContext, replica: &Replica, is_repairing: bool) -> bool {
         let config = &context.config;
         let cleaned = replica.cleaned();
@@ -129,7 +129,7 @@ impl Compaction {
         }
     }
 
-    /// Asks the controller to take this replica out of ISR and ELR, until it has decided.
+    /// Asks the controller to take this replica out of ISR and ELR, and retries until it has decided.
     pub fn give_up_eligibility(&mut self, context: &PartitionContext) {
         let controller = context.controller.clone();
         let id = context.id.clone();
@@ -152,7 +152,7 @@ impl Compaction {
     }
 }
 
-/// What the log's checkpoint says.
+/// Returns the cleaning state from the log's checkpoint.
 pub(super) fn stored_cleaned(log: &PartitionLog) -> Cleaned {
     let stored = log.cleaning();
     Cleaned {

@@ -1,4 +1,4 @@
-//! What all components of a partition read: its identity, its settings, and the services of the node.
+//! The data that all components of a partition read: its identity, its settings, and the services of the node.
 
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ impl PartitionContext {
             .is_some_and(|origin| origin.is_copying())
     }
 
-    /// Shows something to the simulator's checks.
+    /// Reports an observation to the simulator's checks.
     pub fn observe(&self, observation: impl FnOnce() -> ReplicaObservation) {
         norn_env::observe!(Observation::Replica(self.id.clone(), observation()));
     }

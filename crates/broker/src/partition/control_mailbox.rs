@@ -23,13 +23,13 @@ use tokio::sync::oneshot;
 
 use super::{message::CoordinatorIncarnation, standing::StandingMessages};
 
-/// The most messages of other replicas that the mailbox keeps. There are few, unless the task hangs.
+/// The maximum number of messages from other replicas in the mailbox. There are only a few unless the task hangs.
 const RECEIVED_MAX: usize = 256;
 
 /// Why a partition stops, which determines what it does with its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StopReason {
-    /// The broker shuts down: the task syncs the log, stores a producer snapshot and closes the log.
+    /// The broker shuts down: the task flushes the log, stores a producer snapshot and closes the log.
     Shutdown,
     /// The topic was deleted, or the replica was moved away: the task drops the log as it is.
     Deleted,
@@ -51,7 +51,7 @@ pub(super) struct Announcement {
 pub(super) struct ControlMessages {
     /// The partition's state in the metadata image.
     pub assignment: Option<Arc<metadata::Partition>>,
-    /// The partition's tier in the same image, if it has one. It counts only together with an assignment.
+    /// The partition's tier in the same image, if it has one. It is valid only together with an assignment.
     pub tier: Option<Box<Tier>>,
     /// The offset below which the leader of this epoch need not keep tiered records.
     pub local_start: Option<(LeaderEpoch, Offset)>,
@@ -60,7 +60,7 @@ pub(super) struct ControlMessages {
     pub stop: Option<StopReason>,
     /// Offsets of corrupt records in the log.
     pub corrupt: BTreeSet<Offset>,
-    /// How far another replica needs the log cleaned.
+    /// The offset up to which another replica needs the log cleaned.
     pub wanted_cleaned: Option<Offset>,
     /// Connections to other replicas that have opened, with the broker epoch at their other end, or closed.
     pub connections: BTreeMap<NodeId, Option<BrokerEpoch>>,
@@ -83,7 +83,7 @@ pub(crate) struct ControlMailbox {
 struct Content {
     messages: ControlMessages,
     has_messages: bool,
-    /// The waker of the last poll that found no message. It seldom changes, so it stays after its use.
+    /// The waker of the last poll that found no message. It rarely changes, so it is kept after it is used.
     waker: Option<Waker>,
 }
 
@@ -143,7 +143,7 @@ impl ControlMailbox {
         self.add(|messages| change(&mut messages.standing));
     }
 
-    /// Reports the offset of corrupt records. If the task is far behind, readers report it again.
+    /// Reports the offset of corrupt records. If the task is far behind, the report is dropped, and readers repeat it.
     pub(super) fn report_corrupt(&self, offset: Offset) {
         self.add(|messages| {
             if messages.corrupt.len() < CORRUPT_MAX {
@@ -158,19 +158,19 @@ impl ControlMailbox {
         });
     }
 
-    /// A connection to another replica has opened, to the broker with this epoch, or closed.
+    /// Reports that a connection to another replica has opened, to the broker with this epoch, or has closed.
     pub fn connection_changed(&self, node: NodeId, broker_epoch: Option<BrokerEpoch>) {
         self.add(|messages| {
             messages.connections.insert(node, broker_epoch);
         });
     }
 
-    /// A connection from the broker of another replica has opened or closed.
+    /// Reports that a connection from the broker of another replica has opened or closed.
     pub fn accepted_changed(&self) {
         self.change_standing(|messages| messages.has_link_changed = true);
     }
 
-    /// Passes a message of another replica. Drops it if the task is far behind: replicas send again what is lost.
+    /// Passes a message of another replica. Drops it if the task is far behind: replicas resend lost messages.
     pub fn receive_from(&self, node: NodeId, message: ReplicaMessage) {
         self.add(|messages| {
             if messages.received.len() < RECEIVED_MAX {

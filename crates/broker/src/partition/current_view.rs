@@ -12,12 +12,13 @@ pub(super) fn current_view(state: &PartitionState) -> View {
     view_with_position(state, state.log.snapshot().position_of(high_watermark))
 }
 
-/// As [`current_view`], with a given position of the high watermark. It reads no file.
+/// Like [`current_view`], but with a given position of the high watermark. It reads no file.
 pub(super) fn view_with_position(state: &PartitionState, high_watermark_at: FilePosition) -> View {
     let bounds = state.replica.bounds();
     let leads_in = state.replica.leads_in();
     let log = state.log.snapshot();
-    // The image with the new leader never arrives if the metadata log is on the same disk. So a resignation counts at once.
+    // If the metadata log is on the same stalled disk, the image with the new leader never arrives. A resignation therefore
+    // takes effect at once.
     let is_abandoned =
         state.availability.is_stalled() && (state.leadership.is_resigning() || leads_in.is_none());
 
@@ -29,7 +30,8 @@ pub(super) fn view_with_position(state: &PartitionState, high_watermark_at: File
     let lowered = before_repair.unwrap_or(stable).min(stable);
     let last_stable = lowered.max(bounds.start).max(log_start);
 
-    // The bounds move to the tiered end before the log has begun anew there. Readers must not get the old log meanwhile.
+    // The bounds move to the remote log end offset before the log has restarted there. Readers must not see the old log in the
+    // meantime.
     let is_restarting = state.tiering.is_on() && log.view.start < bounds.start;
     let is_serving = leads_in.is_some() && !is_abandoned && !is_restarting && !state.standing.redirects();
     View {

@@ -1,4 +1,4 @@
-//! Tells a partition's replica and its stall detector what the disk does. Every operation on the log is timed here.
+//! Reports the disk's behaviour to a partition's replica and its stall detector. Every operation on the log is timed here.
 
 use norn_core::replica::Headroom;
 use norn_env::clock;
@@ -37,7 +37,7 @@ impl PartitionState {
         }
     }
 
-    /// Lets a healthy replica serve the consumers, since the disk has failed a read.
+    /// Records a failed disk read, so that a healthy replica can take over serving the consumers.
     pub fn note_failed_read(&mut self) {
         self.replica.read_failed(clock::now(), &mut self.actions);
         if !self.actions.is_empty() {

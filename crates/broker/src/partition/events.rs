@@ -47,12 +47,12 @@ pub(super) async fn serve_during<T>(
 /// Waits for one event that does not need the log, and handles it. Cancel-safe.
 pub(super) async fn serve_next(state: &mut PartitionState) {
     let deadline = before_wait(state);
-    // A partition is seldom lent while acks are pending, so their description can be made in advance.
+    // A partition rarely runs an offloaded operation while acks are pending, so their description can be built in advance.
     let report = (state.replica.waiting() > 0).then(|| report_pending_acks(&state.replica));
     select! {
         () = poll_fn(|cx| poll_event(state, cx)) => {}
         _ = clock::idle_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() => tick(state),
-        // Only for the wait-for report: the other arms bring what pending acks wait for.
+        // This arm exists only for the wait-for report. The other arms deliver the events that pending acks wait for.
         Some(()) = OptionFuture::from(report) => {}
     }
 }
@@ -102,7 +102,7 @@ async fn next_answer(state: &mut PartitionState) {
     }
 }
 
-/// Shows the simulator what the partition has not finished.
+/// Reports the partition's unfinished work to the simulator.
 fn show_pending(state: &PartitionState) {
     state.shown.show(|| {
         let resignations =
@@ -135,7 +135,7 @@ pub(super) fn next_deadline(state: &PartitionState) -> Option<Instant> {
 
 pub(super) fn tick(state: &mut PartitionState) {
     let now = clock::now();
-    // Before the tick, so that the leader does not repeat messages that are only late.
+    // The delays are passed on before the tick, so that the leader does not resend messages that are merely late.
     for (node, delay) in state.replication.delays(&state.context, now) {
         state.step(Event::LinkDelayed { node, delay });
     }
@@ -178,7 +178,7 @@ fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
         });
     }
     for (from, message) in received {
-        trace!(log = %state.context.id, %from, ?message, "message of another replica");
+        trace!(log = %state.context.id, %from, ?message, "received a message from another replica");
         state.step(Event::Received { from, message });
     }
     if let Some(Announcement { epoch, incarnation, reply }) = announcement {

@@ -10,8 +10,8 @@ use norn_protocol::types::NodeId;
 use super::{context::PartitionContext, view::FollowerReads};
 use crate::replication::ToReplica;
 
-/// After this idle time a leader sends its high watermark once more. A full queue drops it unnoticed, since nobody acknowledges it,
-/// and the consumers of that follower would lack the last records until the next ones are written.
+/// After this idle time, a leader sends its high watermark once more. That message is not acknowledged, so a full queue can
+/// drop it unnoticed. The consumers of that follower would then miss the last records until more are written.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
 
 /// Tracks which replicas of a partition may serve consumers.
@@ -20,7 +20,7 @@ pub(super) struct ReadState {
     published: FollowerReads,
     /// A leader, and whether its connection to this node is open. `None` after any connection has changed.
     leader_link: Option<(NodeId, bool)>,
-    /// The last message to each follower if it had only bounds, and when to repeat it.
+    /// For each follower, the last message if it carried only offset bounds and no records, and the time to resend it.
     repeats: BTreeMap<NodeId, (Instant, Message)>,
 }
 
@@ -33,7 +33,7 @@ impl ReadState {
         self.repeats.values().map(|(at, _)| *at).min()
     }
 
-    /// A connection from the broker of another replica has opened or closed.
+    /// Records that a connection from the broker of another replica has opened or closed.
     pub fn link_changed(&mut self) {
         self.leader_link = None;
     }

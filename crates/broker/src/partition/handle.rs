@@ -58,7 +58,7 @@ pub(crate) struct Partition {
     refetches: Refetches,
 }
 
-/// Compares identities: after its log was opened again, a partition differs from its former self.
+/// Compares by identity: a partition whose log was reopened is not equal to its earlier instance.
 impl PartialEq for Partition {
     fn eq(&self, other: &Self) -> bool {
         std::ptr::eq(self, other)
@@ -66,7 +66,7 @@ impl PartialEq for Partition {
 }
 
 impl Partition {
-    /// `dir` is the index of the log's directory among the open data directories.
+    /// Creates the handle. `dir` is the index of the log's directory among the open data directories.
     pub(super) fn new(
         log: &LogId,
         dir: usize,
@@ -124,7 +124,7 @@ impl Partition {
     }
 
     /// Logs that a range of the log cannot be read, once for each range. Reports corrupt records to the partition, which
-    /// replaces them by those of another replica.
+    /// replaces them with a copy from another replica.
     pub fn log_read_error(&self, cause: &ReadError) {
         let topic = &self.topic;
         let index = self.index;
@@ -161,7 +161,7 @@ impl Partition {
         }
     }
 
-    /// Has the partition search the other replicas for the corrupt records at `first`.
+    /// Makes the partition search the other replicas for an intact copy of the corrupt records at `first`.
     pub fn report_corrupt(&self, first: Offset) {
         self.last_corrupt.store(first.0, Relaxed);
         self.control.report_corrupt(first);
@@ -240,7 +240,7 @@ impl Partition {
         self.end_transaction(Ending::prepared(marker, leader_epoch), deadline).await
     }
 
-    /// Appends a marker unless it is a repetition, and waits until it is committed.
+    /// Appends a marker unless it is a duplicate, and waits until it is committed.
     pub async fn end_transaction(&self, ending: Ending, deadline: Instant) -> Result<(), ErrorCode> {
         let (reply, receiver) = oneshot::channel();
         let batch = ending.marker.batch(clock::wall_ms());
@@ -274,7 +274,7 @@ impl Partition {
         let _ = self.queue.try_send(Message::Mirrored(Box::new(request)));
     }
 
-    /// As [`Self::delete_records`], for the copier of a mirrored partition.
+    /// Like [`Self::delete_records`], but for the copier of a mirrored partition.
     pub async fn follow_source_start(
         &self,
         start: Offset,
@@ -318,7 +318,7 @@ impl Partition {
         }
     }
 
-    /// Asks this replica as the leader of `epoch`. NOT_LEADER_OR_FOLLOWER if it cannot answer as such.
+    /// Sends a question that this replica must answer as the leader of `epoch`. Fails with NOT_LEADER_OR_FOLLOWER if it cannot.
     pub async fn ask_leader<T>(
         &self,
         epoch: LeaderEpoch,
@@ -347,12 +347,12 @@ impl Partition {
         task::wait(name, clock::timeout_at(deadline, receiver)).await.ok()?.ok()
     }
 
-    /// Has the log cleaned up to `offset` soon, however little of it is dirty.
+    /// Requests that the log be cleaned up to `offset` soon, regardless of its dirty ratio.
     pub fn want_cleaned(&self, offset: Offset) {
         self.control.want_cleaned(offset);
     }
 
-    /// Has the leader of `epoch` delete its records before `start`, as far as the object store has them.
+    /// Asks the leader of `epoch` to delete its local records before `start`, as far as the object store has them.
     pub fn want_local_start(&self, epoch: LeaderEpoch, start: Offset) {
         self.control.want_local_start(epoch, start);
     }
@@ -382,7 +382,7 @@ impl Partition {
         receiver
     }
 
-    /// As [`Self::drain`], for a handover to any member of the ISR until this time.
+    /// Like [`Self::drain`], but for a handover to any member of the ISR until this time.
     pub fn drain_for_any(&self, until: Instant, epoch: LeaderEpoch) -> oneshot::Receiver<()> {
         let (reply, receiver) = oneshot::channel();
         let drain = Drain { handover: Handover::Preferred { until }, admits_any: true, epoch, reply };
@@ -390,7 +390,8 @@ impl Partition {
         receiver
     }
 
-    /// Tells the partition that this node has no controller, and which other processes seem to have `ended`. `None`: it has one again.
+    /// Tells the partition that this node cannot reach a controller, and which other processes seem to have `ended`. `None`
+    /// means that it can reach one again.
     pub fn isolate(&self, ended: Option<Arc<BTreeSet<NodeId>>>) {
         self.control.change_standing(|messages| messages.isolation = Some(ended));
     }

@@ -1,5 +1,5 @@
-//! The bounded queue of a partition's requests for data. Unlike a channel it takes almost no memory while it is empty, and its
-//! receiver can leave a message that does not belong to the next write.
+//! The bounded queue of a partition's data requests. Unlike a channel, it takes almost no memory while it is empty, and its
+//! receiver can leave a message in the queue if it does not belong to the next write.
 
 use std::{collections::VecDeque, sync::Arc, task::Context};
 
@@ -17,7 +17,7 @@ const KEPT_CAPACITY: usize = 8;
 pub(super) struct Inbox {
     messages: Mutex<VecDeque<Message>>,
     added: AtomicWaker,
-    /// The free places, which waiting senders get before any later one. It is closed with the queue.
+    /// One permit per free slot. Waiting senders are served in order. The semaphore is closed together with the queue.
     places: Semaphore,
     closing: Notify,
 }
@@ -51,7 +51,7 @@ impl Inbox {
     fn push(&self, place: SemaphorePermit<'_>, message: Message) -> Result<(), TrySendError<Message>> {
         place.forget();
         let mut messages = self.messages.lock();
-        // The queue may have closed since the sender got its place. Nobody would drop the message then.
+        // The queue may have been closed since the sender got its permit. The message would then never be dropped.
         if self.places.is_closed() {
             return Err(TrySendError::Closed(message));
         }
@@ -78,7 +78,7 @@ impl Messages {
         Self(inbox)
     }
 
-    /// Takes the oldest message. Without one, the next sender wakes the caller.
+    /// Takes the oldest message. If there is none, the next sender wakes the caller.
     pub fn take(&self, cx: &Context<'_>) -> Option<Message> {
         self.pop_if(|_| true).or_else(|| {
             self.0.added.register(cx.waker());

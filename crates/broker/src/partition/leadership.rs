@@ -65,7 +65,7 @@ impl Leadership {
         self.resigning.is_some()
     }
 
-    /// Requests that the controller elects another leader, until it has decided.
+    /// Asks the controller to elect another leader, and retries until it has decided.
     pub fn resign(&mut self, context: &PartitionContext, epoch: LeaderEpoch, is_offline: bool) {
         let controller = context.controller.clone();
         let id = context.id.clone();

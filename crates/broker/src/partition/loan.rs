@@ -1,4 +1,5 @@
-//! Runs a rare operation on a log. The shard lends the whole partition to a task for it, so that it delays no other partition.
+//! Runs a rare, slow operation on a log. The shard hands the whole partition to a temporary task (a *loan*), so that the
+//! operation delays no other partition.
 
 use norn_env::clock;
 
@@ -21,20 +22,21 @@ pub(super) async fn run(mut actor: Box<Actor>, first: Operation) -> Result<Box<A
     let mut next = Some(first);
     while let Some(operation) = next {
         actor = run_one(actor, operation).await?;
-        // Whoever the operation has answered expects its result in the view, and the shard's next visit may come later.
+        // A caller that the operation has answered expects the result in the view, and the shard's next visit may come too late
+        // for that.
         next = actor.after_event();
     }
-    // The shard keeps no deadline of a lent partition, and the next message may begin another loan.
+    // The shard tracks no deadline for an offloaded partition, and the next message may start another offloaded operation.
     actor.check_deadline(clock::now());
     Ok(actor)
 }
 
-/// The futures are boxed, so that a loan takes only the memory of its own operation.
+/// Runs one operation. The futures are boxed, so that the task takes only the memory of its own operation.
 async fn run_one(mut actor: Box<Actor>, operation: Operation) -> Result<Box<Actor>, PartitionExit> {
     let Actor { log, state, .. } = &mut *actor;
     match (operation, log.as_deref_mut()) {
         (Operation::Stop(reason), _) => return Err(Box::pin(stop(actor, reason)).await),
-        (_, None) => unreachable!("only a stop interrupts a write"),
+        (_, None) => unreachable!("only a shutdown interrupts a write"),
         (Operation::Order(order), Some(log)) => Box::pin(execute_orders(log, state, order)).await,
         (Operation::Retention(permit), Some(log)) => {
             Box::pin(delete_expired(log, state)).await;

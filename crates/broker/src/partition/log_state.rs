@@ -1,4 +1,4 @@
-//! What a partition knows of its log while an operation has it, and the work that waits for the log.
+//! A partition's snapshot of its log, for use while an operation owns the log, and the work that waits for the log.
 
 use std::{
     collections::VecDeque,
@@ -12,7 +12,8 @@ use norn_protocol::types::{LeaderEpoch, Offset};
 
 use super::repair_search::{Repair, Rewrite};
 
-/// This log's group commits in progress. While one runs, the next one collects writes; a third would only make them smaller.
+/// The maximum number of this log's group commits in progress. While one runs, the next one collects writes. A third would only
+/// make them smaller.
 const SYNCS_MAX: usize = 2;
 
 /// Changes that the task applies to the log after the operation in progress. Only the newest of each kind counts.
@@ -44,7 +45,7 @@ pub(super) enum LogOrder {
     Repair(Box<Repair>),
     /// Replaces corrupt records by writing a new generation of their segment.
     Rewrite(Box<Rewrite>),
-    /// Rebuilds the producers' states after repairs.
+    /// Rebuilds the producer state after repairs.
     Replay,
     /// Closes the active segment, so that it can be rewritten.
     Roll,
@@ -59,12 +60,12 @@ pub(super) struct LogState {
     updates: LogUpdates,
     orders: VecDeque<LogOrder>,
     syncs: VecDeque<SyncTicket>,
-    /// The log end offset at the last submitted sync.
+    /// The log end offset at the last submitted fsync.
     sync_submitted: Offset,
 }
 
 impl LogState {
-    /// The state of a log that was just opened, which has made all recovered records durable.
+    /// Creates the state for a log that was just opened. Opening has made all recovered records durable.
     pub fn new(log: &PartitionLog) -> Self {
         LogState {
             snapshot: log.snapshot(log.start()),
@@ -127,7 +128,7 @@ impl LogState {
         self.orders.clear();
     }
 
-    /// The log was truncated to `end`.
+    /// Records that the log was truncated to `end`.
     pub fn truncated(&mut self, end: Offset) {
         self.sync_submitted = self.sync_submitted.min(end);
         // Updates that arrived during the truncation refer to the log as it was before.
@@ -166,7 +167,7 @@ impl LogState {
     }
 }
 
-/// A log that was just opened, as the replica core takes it.
+/// Describes a log that was just opened in the form that the replica core expects.
 pub(super) fn opened_log(log: &PartitionLog) -> OpenedLog {
     let epochs = log.epochs().iter().map(|known| EpochStart { epoch: known.epoch, start: known.start });
     OpenedLog {

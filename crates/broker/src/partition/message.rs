@@ -23,7 +23,7 @@ pub(super) const QUEUE_LEN: usize = 1024;
 /// Requests for data, from clients and from coordinators.
 #[derive(Debug)]
 pub(super) enum Message {
-    // Boxed, since an idle partition keeps a few places of its queue.
+    // The request is boxed, because an idle partition keeps a few queue slots allocated.
     Produce(Box<Produce>),
     /// Records of the leader for this follower.
     Append(Box<ReceivedAppend>),
@@ -35,7 +35,7 @@ pub(super) enum Message {
         reply: oneshot::Sender<Result<Offset, ErrorCode>>,
     },
     Mirrored(Box<MirroredAppend>),
-    /// As `DeleteRecords`, for the log start of a mirror's source.
+    /// Like `DeleteRecords`, but follows the log start offset of a mirror's source.
     SourceStart {
         start: Offset,
         reply: oneshot::Sender<Result<Offset, ErrorCode>>,
@@ -58,13 +58,14 @@ pub(super) struct LeaderRequest {
 pub(crate) enum LeaderQuestion {
     /// See [`Suspects::list`](norn_core::producer::Suspects::list).
     Suspects { overdue_below: Offset, reply: oneshot::Sender<Vec<Suspect>> },
-    /// The suspect is still open at its coordinator.
+    /// Clears a suspect transaction, because its coordinator confirms that it is still open.
     Clear { suspect: Suspect, reply: oneshot::Sender<()> },
-    /// The committed offset below which all producers have expired.
+    /// Asks for the committed offset below which all producers have expired.
     ActiveFrom { reply: oneshot::Sender<Offset> },
-    /// The producers' states for a replica whose log begins at `start`.
+    /// Asks for the producer state for a replica whose log begins at `start`.
     ProducersBefore { start: Offset, reply: oneshot::Sender<ProducerTable> },
-    /// The leader takes the producers that it lacks from these states of the object store. `is_complete`: none was left out.
+    /// Gives the leader producer state from the object store, from which it takes the producers that it lacks. `is_complete`
+    /// means that no producer was omitted.
     Inherit { earlier: Box<ProducerTable>, is_complete: bool, reply: oneshot::Sender<()> },
 }
 
@@ -77,7 +78,7 @@ pub(crate) struct Produce {
     pub origin: Origin,
     /// An earlier batch of this producer was rejected before it reached the partition.
     pub follows_gap: bool,
-    /// If this replica was elected by then, the producer has no batch in flight to the previous leader.
+    /// If this replica was elected by this time, the producer has no batch in flight to the previous leader.
     pub follows_elections_until: Option<Instant>,
     pub reply: oneshot::Sender<Result<Produced, ErrorCode>>,
 }
@@ -87,7 +88,7 @@ pub(crate) struct Produce {
 pub(crate) struct MirroredAppend {
     pub epoch: LeaderEpoch,
     pub run: Run,
-    /// Covers the memory of the records, which stay in the queue of a hanging disk after their sender has timed out.
+    /// The memory permit for the records. If the disk hangs, they stay in the queue after their sender has timed out.
     pub permit: Arc<Permit>,
     pub deadline: Instant,
     pub reply: oneshot::Sender<Result<Produced, ErrorCode>>,
@@ -165,7 +166,7 @@ pub(crate) struct Claim {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CoordinatorIncarnation(pub u64);
 
-/// The reply to a [`Produce`], once the batch is as durable as its `acks` demand.
+/// The reply to a [`Produce`], once the batch is as durable as its `acks` setting requires.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Produced {
     pub base_offset: Offset,
@@ -176,7 +177,7 @@ pub(crate) struct Produced {
     pub is_duplicate: bool,
 }
 
-/// What a cleaner asks of a partition. The reply channel closes if the log cannot be cleaned now.
+/// A cleaner's request to a partition. The reply channel closes if the log cannot be cleaned now.
 #[derive(Debug)]
 pub(crate) enum CleanerRequest {
     /// Closes the active segment.
@@ -187,7 +188,7 @@ pub(crate) enum CleanerRequest {
     Apply { step: CleaningStep, reply: oneshot::Sender<Applied> },
 }
 
-/// What a pass needs besides the partition's view.
+/// The inputs of a pass other than the partition's view.
 #[derive(Debug)]
 pub(crate) struct PassStart {
     /// The producers that have not expired.

@@ -1,7 +1,7 @@
 //! The Produce requests of a partition that have no response yet.
 //!
 //! Each request has two phases. First the log writes its records; if that fails, the request is rejected. Then the replica
-//! decides when its records are acknowledged, and knows the request by a [`Slot`].
+//! decides when its records are acknowledged, and identifies the request by a [`Slot`].
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -20,7 +20,7 @@ use tracing::debug;
 use super::{context::PartitionContext, message::Produced};
 use crate::ReplicaObservation;
 
-/// An empty phase keeps the memory for this number of requests. More would add up over very many idle partitions.
+/// The capacity, in requests, that an empty phase retains. More would add up over very many idle partitions.
 const IDLE_CAPACITY: usize = 4;
 
 /// A request whose records are in the current write, or a duplicate, whose original records are in the log. It does not
@@ -68,7 +68,7 @@ pub(super) type DeletionReply = oneshot::Sender<Result<Offset, ErrorCode>>;
 #[derive(Default)]
 pub(super) struct PendingAcks {
     writing: Vec<WritingRequest>,
-    /// The slots rise, and nearly all requests are answered in this order.
+    /// The requests of the second phase. Their slot numbers increase, and nearly all are answered in this order.
     written: VecDeque<WrittenRequest>,
     /// DeleteRecords requests, which wait until all replicas in sync have deleted the records.
     deleting: BTreeMap<Slot, DeletionReply>,
@@ -91,7 +91,7 @@ pub(super) fn report_pending_acks(replica: &Replica) -> impl Future<Output = ()>
 impl PendingAcks {
     /// Adds a request to the first phase.
     pub fn add_writing(&mut self, request: WritingRequest) {
-        // A quiet partition has one request at a time, and the first growth would allocate for four.
+        // A quiet partition has one request at a time, but the vector's first growth would allocate space for four.
         if self.writing.capacity() == 0 {
             self.writing.reserve_exact(1);
             self.written.reserve_exact(1);
@@ -99,7 +99,7 @@ impl PendingAcks {
         self.writing.push(request);
     }
 
-    /// The earliest deadline in the first phase. The replica watches those of the second.
+    /// The earliest deadline in the first phase. The replica tracks the deadlines of the second phase.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.writing.iter().map(|request| request.deadline).min()
     }

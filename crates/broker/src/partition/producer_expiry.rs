@@ -1,4 +1,4 @@
-//! Remembers below which offset all producers have expired, so that a copy or a replay of their batches does not bring them back
+//! Tracks the offset below which all producers have expired, so that copying or replaying their batches does not revive them
 //! for another `producer.id.expiration.ms`. A follower learns that offset from its leader.
 
 use futures::{future::BoxFuture, FutureExt};
@@ -9,7 +9,7 @@ use norn_protocol::types::Offset;
 use super::context::PartitionContext;
 use crate::rpc::{Question, Target};
 
-/// The time for the leader's answer, and the least time between two questions.
+/// The timeout for the leader's answer, and the minimum time between two requests.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -31,7 +31,7 @@ impl ProducerExpiry {
         self.active_from = self.active_from.max(active_from);
     }
 
-    /// The offsets from `end` on get other records.
+    /// Records a truncation, after which the offsets from `end` onward get different records.
     pub fn truncated(&mut self, end: Offset) {
         self.active_from = self.active_from.min(end);
         self.call = None;

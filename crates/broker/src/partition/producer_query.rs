@@ -1,5 +1,5 @@
-//! Asks the leader for the producers before a follower's log, while the follower lacks them. The leader may itself wait for the
-//! object store, so replication goes on meanwhile.
+//! Asks the leader for the producer state from before a follower's log, while the follower lacks it. The leader may itself be
+//! waiting for the object store, so replication continues in the meantime.
 
 use futures::{future::BoxFuture, FutureExt};
 use norn_core::{producer::ProducerTable, replica::Replica};
@@ -10,9 +10,9 @@ use norn_protocol::types::{NodeId, Offset};
 use super::context::PartitionContext;
 use crate::{backoff::Backoff, controller::Controller, rpc::ReadProducersRequest};
 
-/// The time for the leader's answer.
+/// The timeout for the leader's answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pauses between two questions.
+/// The backoff between two requests.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
@@ -27,7 +27,8 @@ struct Query {
 }
 
 impl ProducerQuery {
-    /// Returns the producers before this offset once the present leader has sent them. Until then it keeps a question under way.
+    /// Returns the producer state from before this offset once the current leader has sent it. Until then, it keeps a request
+    /// in flight.
     pub fn ask(
         &mut self,
         context: &PartitionContext,

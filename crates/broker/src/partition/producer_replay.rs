@@ -1,4 +1,4 @@
-//! Rebuilds the producers' states from a log: when it is opened, after a truncation, and after a repair of transactions.
+//! Rebuilds the producer state from a log: when it is opened, after a truncation, and after a repair of transactions.
 
 use std::collections::BTreeSet;
 
@@ -8,8 +8,8 @@ use norn_log::{LogError, LogId, PartitionLog, Visit};
 use norn_protocol::types::Offset;
 use tracing::warn;
 
-/// Adds a producer snapshot or a batch of the log to the producers' states. The offsets of corrupt records, which the states
-/// then lack, are added to `hidden`.
+/// Applies a producer snapshot or a batch of the log to the producer state. The offsets of corrupt records, which the state
+/// then lacks, are added to `hidden`.
 pub(super) fn visit_producers(
     producers: &mut ProducerTable,
     hidden: &mut BTreeSet<Offset>,
@@ -40,7 +40,7 @@ pub(super) fn visit_producers(
     }
 }
 
-/// The producers' states according to the log, and the offsets of the corrupt records that they lack.
+/// Returns the producer state according to the log, and the offsets of the corrupt records that it does not include.
 pub(super) async fn replay(log: &PartitionLog) -> Result<(ProducerTable, BTreeSet<Offset>), LogError> {
     let mut producers = ProducerTable::new();
     let mut hidden = BTreeSet::new();
@@ -50,8 +50,8 @@ pub(super) async fn replay(log: &PartitionLog) -> Result<(ProducerTable, BTreeSe
     Ok((producers, hidden))
 }
 
-/// Removes the aborted transactions of which the segments have no records any more. Those below the log start do not count as gone:
-/// they are readable again if its checkpoint is lost.
+/// Removes the aborted transactions that no longer have records in any segment. Records below the log start offset do not count
+/// as gone, because they become readable again if its checkpoint is lost.
 pub(super) fn forget_aborted(producers: &mut ProducerTable, log: &PartitionLog) {
     producers.forget_aborted(log.first_stored().max(log.cleaning().cleaned));
 }

@@ -1,4 +1,4 @@
-//! Lets the simulator read how far a replica and its background jobs have come, without their help.
+//! Lets the simulator read the progress of a replica and its background jobs, without involving them.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use norn_protocol::types::{LeaderEpoch, Offset, PartitionId};
 use super::compaction::internal_active_bytes;
 use super::view::PublishedView;
 
-/// The subject of the duty that each partition has.
+/// The data that each partition's duty (a background task that the simulator watches) exposes.
 #[derive(Debug)]
 pub struct ShownReplica {
     pub id: PartitionId,
@@ -37,7 +37,8 @@ impl ShownReplica {
         Duty::about("partition timers", || Self { id: log.partition_id(), published: published.clone() })
     }
 
-    /// The result keeps the files of deleted segments open, so the caller must drop it before it waits.
+    /// Returns the replica's progress. The result keeps the files of deleted segments open, so the caller must drop it before
+    /// it waits.
     pub fn progress(&self) -> ReplicaProgress {
         let view = self.published.view();
         let is_cleaned = view.compaction.rules.is_some() && !view.compaction.is_paused;

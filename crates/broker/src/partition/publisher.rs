@@ -1,4 +1,4 @@
-//! Shows a partition to the rest of the broker: its view to readers, and its counts to the metrics.
+//! Publishes a partition's view to readers, and its counts to the metrics.
 
 use std::sync::Arc;
 
@@ -56,7 +56,8 @@ impl Publisher {
         self.count.set_replication(replica.replication());
     }
 
-    /// Lets the files of a deleted log close, although an idle fetch session may keep its partition. A view needs one segment.
+    /// Lets the files of a deleted log close, even if an idle fetch session still holds the partition. One segment stays,
+    /// because a view needs one.
     pub fn release_segments(&mut self) {
         let mut view = View::clone(&self.published.view());
         let Some(last) = view.log.segments.last().map(|last| Arc::new(last.without_file())) else { return };

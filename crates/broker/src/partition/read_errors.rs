@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use norn_env::sync::Mutex;
 use norn_log::ReadError;
 
-/// The read errors that are logged for one partition. Further ones are not logged, which bounds the memory.
+/// The maximum number of read errors that are logged per partition. The limit bounds the memory.
 const LOGGED_MAX: usize = 64;
 
 /// The read errors of one partition that were logged. The text of each names its file and position.
@@ -16,7 +16,7 @@ pub(super) struct ReadErrors(Mutex<BTreeSet<String>>);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LogLine {
     Write,
-    /// Write it, and that no further ones are logged.
+    /// Log the error, and add that further errors are not logged.
     WriteLast,
     Skip,
 }

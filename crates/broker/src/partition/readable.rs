@@ -17,7 +17,7 @@ use crate::{
     rpc::{Answer, Handler, HighWatermarks, PartitionValue},
 };
 
-/// The partitions that take about a millisecond here.
+/// The number of partitions that take about a millisecond to process.
 const PARTITIONS_AT_ONCE: usize = 2000;
 
 impl Handler<HighWatermarks> for PartitionService {

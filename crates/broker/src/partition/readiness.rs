@@ -1,5 +1,5 @@
 //! Lets a starting broker wait until its partitions are open, and later until they lead. Clients are served only after that, so
-//! that they meet no avoidable errors.
+//! that they get no avoidable errors.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use tracing::warn;
 
 use super::{Partition, PartitionTable, ReadySet, View};
 
-/// The timeout of each of the two waits. Clients find slower partitions by retries.
+/// The timeout of each of the two waits. Clients reach slower partitions by retrying.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until all partitions that the latest image places on this node are open or offline.
@@ -30,7 +30,7 @@ pub(crate) async fn wait_until_all_open(
     let opening = clock::timeout_at(clock::now() + TIMEOUT, opening);
     if task::wait(|| "the partitions to open".into(), opening).await.is_err() {
         warn!(
-            "some partitions are still being opened after {TIMEOUT:?}; the broker starts to serve the others"
+            "some partitions are still being opened after {TIMEOUT:?}; the broker starts serving the others"
         );
     }
 }
@@ -39,7 +39,9 @@ pub(crate) async fn wait_until_all_open(
 pub(crate) async fn wait_until_led(image: &Image, node: NodeId, partitions: &PartitionTable) {
     let leading = clock::timeout_at(clock::now() + TIMEOUT, all_lead(image, node, partitions));
     if task::wait(|| "the partitions to lead".into(), leading).await.is_err() {
-        warn!("some partitions do not lead yet after {TIMEOUT:?}; the broker starts to serve the others");
+        warn!(
+            "some partitions have not become leaders after {TIMEOUT:?}; the broker starts serving the others"
+        );
     }
 }
 

@@ -1,14 +1,14 @@
 //! Detects that a consumer fetches the same records repeatedly, which suggests that it finds them corrupt. The broker might not
-//! notice otherwise: of batches that this process has written or verified, a Fetch checks only the headers.
+//! notice otherwise, because a Fetch checks only the headers of batches that this process has written or verified.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
 use norn_env::clock::{Duration, Instant};
 use norn_protocol::types::Offset;
 
-/// The offsets that are remembered. Several consumers may read in turn.
+/// The number of fetch offsets that are remembered. Several consumers may read in turn.
 const SLOTS: usize = 8;
-/// How often the records of a partition are verified again at most: consumers that read in step fetch from the same offsets.
+/// The minimum interval between re-verifications of a partition's records. Consumers that read in step fetch the same offsets.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]

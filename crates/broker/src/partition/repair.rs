@@ -1,5 +1,5 @@
-//! Replaces corrupt records by those of another replica, while the partition goes on. [`norn_core::repair`] decides what to
-//! search for; this runs the searches, one at a time, and the pauses between them.
+//! Replaces corrupt records with copies from another replica, while the partition keeps serving. [`norn_core::repair`] decides
+//! what to search for. This module runs the searches, one at a time, and the pauses between them.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -32,13 +32,14 @@ pub(super) struct Repairs {
     stage: Stage,
     /// Counts the log in the metrics while it is being restored.
     incomplete: Option<IncompleteLog>,
-    /// The first repaired offset that the producers' states lack. One replay follows all repairs, since each would read the same log.
+    /// The first repaired offset that the producer state does not include. A single replay follows all repairs, because
+    /// separate replays would read the same log.
     unreplayed: Option<Offset>,
-    /// What the last repair has left of its range, until the next search.
+    /// The remainder of the last repair's corrupt range, kept until the next search.
     rest: Option<Box<CorruptRange>>,
 }
 
-/// What is being done about the corrupt records.
+/// The stage of the repair of the corrupt records.
 #[derive(Default)]
 enum Stage {
     #[default]
@@ -47,11 +48,11 @@ enum Stage {
     Searching(task::Handle<SearchEnd>),
     /// Records were found, and are not written or replayed yet.
     Repairing,
-    /// No replica had the records that are left. They are searched for again after this.
+    /// No replica had the remaining records. The search is repeated after this pause.
     Pausing(BoxFuture<'static, SearchEnd>),
 }
 
-/// What the partition has to do after a search.
+/// The action that the partition must take after a search.
 pub(super) enum Consequence {
     Replace(Box<Repair>),
     Rewrite(Box<Rewrite>),
@@ -65,7 +66,7 @@ pub(super) enum Consequence {
 }
 
 impl Repairs {
-    /// The log was opened without some of its records, whose offsets follow.
+    /// Records that the log was opened without some of its records. Their offsets are added afterwards.
     pub fn begin_restoring(&mut self, context: &PartitionContext) {
         self.records.begin_restoring();
         self.incomplete = Some(IncompleteLog::new(context.metrics.clone()));
@@ -80,7 +81,8 @@ impl Repairs {
         self.records.blocks_producers() || self.unreplayed.is_some()
     }
 
-    /// The first corrupt offset for whose repair producers wait. It may hide a marker, so `read_committed` waits too.
+    /// Returns the first corrupt offset whose repair blocks producers. It may hide a marker, so `read_committed` consumers wait
+    /// too.
     pub fn awaited(&self) -> Option<Offset> {
         if !self.blocks_producers() {
             return None;
@@ -88,12 +90,12 @@ impl Repairs {
         self.records.hidden_from()
     }
 
-    /// The first offset whose batch the producers' states may lack.
+    /// Returns the first offset whose batch the producer state may not include.
     pub fn hidden_from(&self) -> Option<Offset> {
         self.records.hidden_from()
     }
 
-    /// Notes that the batches from `first` on need a replay. Returns false if that is known.
+    /// Records that the batches from `first` onward need a replay. Returns false if that was already known.
     pub fn need_replay(&mut self, first: Offset) -> bool {
         let is_news = self.unreplayed.is_none_or(|known| first < known);
         if is_news {
@@ -102,7 +104,8 @@ impl Repairs {
         is_news
     }
 
-    /// Whether the replay is due, since nothing is left to search for. No search begins until [`Repairs::replayed`].
+    /// Starts the replay if nothing is left to search for, and returns whether it did. No search starts until
+    /// [`Repairs::replayed`] is called.
     pub fn begin_replay(&mut self) -> bool {
         let is_searched = matches!(self.stage, Stage::Idle) && !self.records.has_unsearched();
         let is_due = is_searched && self.unreplayed.is_some();
@@ -117,18 +120,18 @@ impl Repairs {
         self.stage = Stage::Idle;
     }
 
-    /// A replacement that ends at `next` is written. It may be for a part of the corrupt range.
+    /// Records that a replacement that ends at `next` was written. It may cover only part of the corrupt range.
     pub fn replaced(&mut self, next: Offset, rest: Option<CorruptRange>) {
         self.records.search_again(next);
         self.rest = rest.map(Box::new);
     }
 
-    /// Whether the producers' states may lack the batch at this offset.
+    /// Returns whether the producer state may not include the batch at this offset.
     pub fn is_hidden(&self, offset: Offset) -> bool {
         self.records.hidden_from().is_some_and(|first| first <= offset)
     }
 
-    /// The corrupt offsets that no other replica has; `None` if there is no other.
+    /// Returns the corrupt offsets of which no other replica has a valid copy, or `None` if there is no other replica.
     pub fn missing(&self, context: &PartitionContext, replica: &Replica) -> Option<Arc<BTreeSet<Offset>>> {
         context.other_replicas(replica).next().map(|_| self.records.missing().clone())
     }
@@ -142,10 +145,17 @@ impl Repairs {
         self.is_restoring() || !matches!(self.stage, Stage::Idle)
     }
 
-    /// Asserts what holds while the log has no operation and no order.
+    /// Asserts the invariants that hold while the log has no running or pending operation.
     pub fn assert_at_rest(&self) {
-        assert!(!matches!(self.stage, Stage::Repairing), "searches wait only for an ordered repair");
-        assert_eq!(self.incomplete.is_some(), self.is_restoring(), "the metrics count an incomplete log");
+        assert!(
+            !matches!(self.stage, Stage::Repairing),
+            "the repairing stage may last only while a requested repair is pending"
+        );
+        assert_eq!(
+            self.incomplete.is_some(),
+            self.is_restoring(),
+            "the metrics must count the log as incomplete exactly while it is being restored"
+        );
     }
 
     pub fn is_pausing(&self) -> bool {
@@ -157,7 +167,7 @@ impl Repairs {
         self.stage = Stage::Idle;
     }
 
-    /// The corrupt record at `first` was skipped when the producers' states were read from the log.
+    /// Records that the corrupt record at `first` was skipped when the producer state was read from the log.
     pub fn hide(&mut self, context: &PartitionContext, replica: &Replica, first: Offset) {
         self.records.hide(first, context.other_replicas(replica).next().is_some());
     }
@@ -223,12 +233,12 @@ impl Repairs {
         self.stage = Stage::Idle;
         match end {
             Some(end) => end,
-            // Only the end of the runtime stops a task whose handle is kept.
+            // A task whose handle is kept is cancelled only when the runtime shuts down.
             None => std::future::pending().await,
         }
     }
 
-    /// Takes the result of a search.
+    /// Processes the result of a search.
     pub fn conclude(
         &mut self,
         context: &PartitionContext,
@@ -257,7 +267,8 @@ impl Repairs {
                     error!(
                         code = "repair-impossible",
                         log = %context.id, %offset,
-                        "no other replica has the corrupt records: consumers get CORRUPT_MESSAGE"
+                        "no other replica has an intact copy of the corrupt records: consumers get \
+                         CORRUPT_MESSAGE"
                     );
                 }
                 return Some(Consequence::Lost(Loss::at(offset, replica)));
@@ -265,7 +276,11 @@ impl Repairs {
             SearchEnd::NotProvided { offset, first, has_answered } => {
                 self.records.not_provided(offset);
                 if must_copy_again(first, has_answered, replica) {
-                    warn!(log = %context.id, "the lost records cannot be replaced in place: the log is copied again from offset {first} on");
+                    warn!(
+                        log = %context.id,
+                        "the lost records cannot be replaced in place: the log is copied again from offset \
+                         {first} onward"
+                    );
                     return Some(Consequence::CopyAgain { from: first });
                 }
             }

@@ -20,9 +20,9 @@ use crate::{
 const ASK_PAUSE: Duration = Duration::from_millis(100);
 /// How long another replica may take to read the records.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// How much longer a search waits for a replica that has the records, and first compacts them.
+/// The additional time that a search waits for a replica that has the records but must compact them first.
 const CLEANING_TIMEOUT: Duration = Duration::from_secs(300);
-/// Above this size, validating records takes longer than other tasks should wait.
+/// Validating more bytes than this would block other tasks for too long.
 const VALIDATED_AT_ONCE: usize = 1 << 20;
 
 /// How a search ended.
@@ -47,13 +47,13 @@ pub(super) enum SearchEnd {
     PauseOver,
 }
 
-/// Valid records for corrupt ones.
+/// Valid records that replace corrupt ones.
 #[derive(Debug)]
 pub(super) struct Repair {
     /// The offset that was searched for.
     pub offset: Offset,
     pub replacement: Replacement,
-    /// The part of the corrupt range that the replacement leaves.
+    /// The part of the corrupt range that the replacement does not cover.
     pub rest: Option<CorruptRange>,
     pub source: NodeId,
     /// Covers the memory of the records.
@@ -70,7 +70,7 @@ pub(super) struct Rewrite {
     /// The log when the search began.
     pub view: LogView,
     pub step: CleaningStep,
-    /// The highest sparse end of the source, which this log inherits with its records.
+    /// The source's highest sparse end, below which compaction may have removed records. This log inherits it with the records.
     pub sparse_end: Offset,
     /// Whether the source's records have to be cleaned again, although they lie below this log's cleaned offset.
     pub is_dirty: bool,
@@ -87,19 +87,20 @@ pub(super) struct Searcher {
     pub is_sparse: bool,
     /// The log has been cleaned, or has copied cleaned records, below this offset.
     pub sparse_end: Offset,
-    /// What the last repair has left of its range. Another scan for its end would read all of it again for each replacement.
+    /// The remainder of the last repair's corrupt range. Without it, each replacement would scan the whole range again to find
+    /// its end.
     pub rest: Option<CorruptRange>,
 }
 
-/// What one replica has contributed.
+/// One replica's answer in a search.
 enum Answer {
     End(SearchEnd),
     Silence,
-    /// The replica compacts its log as far as this one first.
+    /// The replica must first compact its log as far as this log is compacted.
     Cleaning,
     /// The replica lacks the records too.
     Nothing,
-    /// The replica's batches do not fit in.
+    /// The replica's batches do not fit into the corrupt range.
     Others,
     /// The batches fit only into a new generation of the segment, which cannot be written yet.
     TooEarly,
@@ -167,7 +168,7 @@ impl Searcher {
 
     async fn ask(&self, node: NodeId, offset: Offset, range: &CorruptRange) -> Answer {
         let log = &self.log;
-        // The others may have deleted what precedes the log start within its batch.
+        // The other replicas may have deleted the records of this batch that precede the log start offset.
         let Some((read, permit)) = self.read(node, range.first.max(log.start), range).await else {
             return Answer::Silence;
         };
@@ -176,7 +177,8 @@ impl Searcher {
         }
 
         let is_long = read.batches.len() > VALIDATED_AT_ONCE;
-        // Only batches that no cleaner has touched, here or there, are those from which this replica has derived its state.
+        // This replica derived its state from the original batches. The source's batches equal them only if no cleaner has
+        // touched them on either replica.
         let is_original = range.first >= self.sparse_end.max(Offset(read.sparse_end));
         let fitting = || is_original.then(|| log.replacement(range, &read.batches)).flatten();
         if let Some(replacement) = task::compute(is_long && is_original, fitting) {

@@ -28,13 +28,14 @@ pub(super) struct Replication {
     routes: Routes,
     tail: Tail,
     paces: Paces,
-    /// The answers to AlterPartition requests, each with the request's number. Even an empty set would take memory.
+    /// The pending AlterPartition requests, each with its number. The set is optional because even an empty one would take
+    /// memory.
     altering: Option<FuturesUnordered<BoxFuture<'static, (u64, AlterOutcome)>>>,
     reads: ReadState,
 }
 
 impl Replication {
-    /// Has the connections to the other replicas of `partition` reported to `control`.
+    /// Subscribes `control` to changes of the connections to the other replicas of `partition`.
     pub fn watch(
         &mut self,
         context: &PartitionContext,
@@ -55,7 +56,7 @@ impl Replication {
         self.reads.deadline()
     }
 
-    /// Keeps the batches that the leader has just written, until its followers are sent them.
+    /// Keeps the batches that the leader has just written, until they have been sent to its followers.
     pub fn keep(&mut self, context: &PartitionContext, written: &[WrittenBatch]) {
         self.tail.add(context.links.tails(), written);
     }
@@ -91,7 +92,7 @@ impl Replication {
         let pace = has_records.then(|| self.paces.pace_for(context, replica, to)).flatten();
         let records = match &message.body {
             Body::Append(append) if has_records => {
-                // A throttle could hold the memory for minutes.
+                // A throttled Append gets no chunks of the tail, because a throttle could pin their memory for minutes.
                 let chunks =
                     if pace.is_some() { vec![] } else { self.tail.between(append.prev.end, append.end) };
                 Some(Records { log: log.view.clone(), limit: log.position_of(append.end), chunks })
@@ -99,8 +100,8 @@ impl Replication {
             _ => None,
         };
         let partition = context.id.partition_id();
-        trace!(log = %context.id, %to, ?message, "message for another replica");
-        // What a full queue or a closed connection loses is sent again.
+        trace!(log = %context.id, %to, ?message, "sending a message to another replica");
+        // A message that is lost in a full queue or a closed connection is sent again later.
         self.routes.send(&context.links, to, ToReplica { partition, message, records, pace });
     }
 
@@ -115,8 +116,8 @@ impl Replication {
     ) {
         if !context.controller.image().are_joiners_active(&isr) {
             norn_env::sometimes!("rare: inactive broker is not proposed for an ISR");
-            // A broker that shuts down has all records, of thousands of partitions. Each would wait for it until the
-            // controller has answered them all.
+            // Reject the request locally. A broker that is shutting down is caught up on thousands of partitions, and each
+            // of them would wait for that broker until the controller had rejected all their requests.
             return self
                 .altering
                 .get_or_insert_default()

@@ -1,4 +1,4 @@
-//! Shows the simulator the work of a partition that only a tick or an unrelated event moves on.
+//! Reports to the simulator any work of a partition that makes progress only because of a tick or an unrelated event.
 
 use norn_env::{
     clock::Instant,
@@ -8,7 +8,7 @@ use norn_protocol::types::{LeaderEpoch, NodeId, PartitionId};
 
 use super::state::PartitionState;
 
-/// Names all replicas of a partition as what work waits for.
+/// Describes all replicas of a partition as the target of a wait.
 pub(crate) fn awaits_partition(id: PartitionId) -> Awaited {
     let (topic, index) = id;
     Awaited::Partition { topic: topic.0.into_bytes(), index: index.0 }
@@ -19,7 +19,7 @@ fn awaits_replica(id: PartitionId, node: NodeId) -> Awaited {
     Awaited::Replica { topic: topic.0.into_bytes(), index: index.0, node: node.0 }
 }
 
-/// Reports the exchanges that a tick at `now` opens again. A throttle keeps its follower silent on purpose.
+/// Reports the exchanges that a tick at `now` reopens. A throttled follower is silent on purpose, and is not reported.
 pub(super) fn report_silent_followers(state: &PartitionState, now: Instant) {
     for (node, silence) in state.replica.silent_followers(now) {
         if !state.replication.paces().is_held(node, now) {

@@ -31,7 +31,7 @@ use crate::{
     },
 };
 
-/// Handles the calls of other nodes that need nothing but the partitions, also for the modules above this one.
+/// Handles those calls from other nodes that need only the partitions, including calls for the modules above this one.
 pub(crate) struct PartitionService {
     pub controller: Controller,
     pub tables: watch::Receiver<Arc<PartitionTable>>,
@@ -43,7 +43,8 @@ impl PartitionService {
         self.tables.borrow().clone()
     }
 
-    /// Waits until the partitions of these topics lead as the present image says, on this broker and on others, or until the deadline.
+    /// Waits until the partitions of these topics have the leaders that the current image names, on this broker and on others,
+    /// or until the deadline.
     pub async fn wait_until_usable(&self, topics: &[TopicId], deadline: Instant) {
         let Self { controller, tables } = self;
         let led =
@@ -64,14 +65,14 @@ impl Handler<AwaitLeadersRequest> for PartitionService {
             }
         };
         let led = task::wait(|| "new partitions to lead".into(), clock::timeout_at(deadline, led)).await;
-        led.map_err(|_| Status::deadline_exceeded("they do not lead yet"))
+        led.map_err(|_| Status::deadline_exceeded("the partitions have not become leaders yet"))
     }
 }
 
 impl Handler<ReadProducersRequest> for PartitionService {
     async fn handle(&self, request: ReadProducersRequest, deadline: Instant) -> Answer<ReadProducersRequest> {
         let topic = topic_id(&request.topic).ok_or_else(|| Status::invalid_argument("no topic id"))?;
-        let not_led = |_| Status::unavailable("the partition is not led here");
+        let not_led = |_| Status::unavailable("this broker is not the partition's leader");
         let partition = self.table().resolve(None, topic, request.partition).map_err(not_led)?;
         let question = |reply| LeaderQuestion::ProducersBefore { start: Offset(request.before), reply };
         let producers = partition.ask_leader(LeaderEpoch(request.leader_epoch), question, deadline).await;
@@ -82,7 +83,7 @@ impl Handler<ReadProducersRequest> for PartitionService {
 impl Handler<ReadRecordsRequest> for PartitionService {
     async fn handle(&self, request: ReadRecordsRequest, deadline: Instant) -> Answer<ReadRecordsRequest> {
         let topic = topic_id(&request.topic).ok_or_else(|| Status::invalid_argument("no topic id"))?;
-        let missing = || Status::unavailable("the replica is not there yet");
+        let missing = || Status::unavailable("the replica is not open on this broker yet");
         let partition = self.table().resolve(None, topic, request.partition).map_err(|_| missing())?;
         let read =
             clock::timeout_at(deadline, read(&partition, Offset(request.offset), Offset(request.cleaned)));
@@ -176,8 +177,8 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
     }
 }
 
-/// Whether `min.compaction.lag.ms` keeps this log from being cleaned up to `wanted`. Another replica may have cleaned that far with a
-/// faster clock, with other segments, or before the setting was raised.
+/// Whether `min.compaction.lag.ms` keeps this log from being cleaned up to `wanted`. Another replica may have cleaned that far
+/// with a faster clock, with different segment boundaries, or before the setting was raised.
 fn waits_for_lag(view: &View, wanted: Offset) -> bool {
     let Some(rules) = view.compaction.rules else { return false };
     let dirty = view.compaction.cleaned.offset..wanted;

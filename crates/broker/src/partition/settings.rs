@@ -9,7 +9,7 @@ use norn_log::{Cleanup, FlushMode, LogConfig};
 
 /// The size of an index entry in Kafka's files, by which `segment.index.bytes` limits their number.
 const KAFKA_INDEX_ENTRY_BYTES: i32 = 8;
-/// How long a new high watermark waits for records that take it to the followers.
+/// How long a new high watermark waits for records that carry it to the followers.
 const HIGH_WATERMARK_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) fn log_config(config: &TopicConfig) -> LogConfig {
@@ -48,8 +48,8 @@ pub(super) struct ReplicaLimits {
 }
 
 impl ReplicaLimits {
-    /// How long a new high watermark waits for records to carry it to the followers. Consumers that read from followers would
-    /// wait just as long.
+    /// Returns how long a new high watermark waits for records to carry it to the followers. Consumers that read from followers
+    /// would be delayed by the same time.
     pub fn high_watermark_delay(&self) -> Duration {
         if self.is_rack_aware {
             Duration::ZERO

@@ -1,4 +1,4 @@
-//! What the partitions of one data directory share.
+//! The state that the partitions of one data directory share.
 
 use std::sync::Arc;
 
@@ -6,8 +6,8 @@ use futures::{future::BoxFuture, FutureExt};
 use norn_log::dir::LogDir;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The partitions of one directory that delete expired segments at once: enough to share the syncs of a disk, and few enough to
-/// bound their tasks. Each directory has its own limit, so that one that hangs delays no other.
+/// The maximum number of partitions per directory that delete expired segments concurrently: enough to share a disk's fsyncs,
+/// and few enough to bound their tasks. Each directory has its own limit, so that one that hangs delays no other.
 const DELETING_MAX: usize = 64;
 
 pub(super) struct SharedDir {

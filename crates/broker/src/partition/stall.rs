@@ -1,4 +1,5 @@
-//! Detects that the disk does not respond: an operation or a sync of a partition takes longer than `log.dir.stall.timeout.ms`.
+//! Detects that the disk does not respond: an operation or an fsync of a partition takes longer than
+//! `log.dir.stall.timeout.ms`.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -9,14 +10,14 @@ use crate::{
     metrics::{Metrics, StalledPartition},
 };
 
-/// Knows the start times of one partition's disk operations.
+/// Tracks the start times of one partition's disk operations.
 pub(super) struct StallDetector {
     timeout: Duration,
     metrics: Arc<Metrics>,
     dir: DirStalls,
     /// The start of the log operation in progress.
     operation: Option<Instant>,
-    /// The starts of the syncs in progress, oldest first. Syncs end in this order.
+    /// The start times of the fsyncs in progress, oldest first. They complete in this order.
     syncs: VecDeque<Instant>,
     stalled: Option<Stalled>,
 }
@@ -85,7 +86,7 @@ impl StallDetector {
         self.stalled.is_some()
     }
 
-    /// Whether a check would find nothing, at any time.
+    /// Returns whether no operation is in progress or stalled, so that a check would find nothing.
     pub fn is_idle(&self) -> bool {
         !self.is_stalled() && self.oldest().is_none()
     }

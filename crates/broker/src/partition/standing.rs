@@ -1,5 +1,5 @@
-//! A leader's standing in the cluster: whether it hands over, whether it may have been replaced, and whether its followers advance.
-//! The replica core decides each of these.
+//! A leader's status in the cluster: whether it is handing over, whether it may have been replaced, and whether its followers
+//! make progress. The replica core decides each of these.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::status::Board;
 
-/// The most handovers that wait for one partition. Further ones fail.
+/// The maximum number of pending handovers per partition. Further ones fail.
 const DRAINS_MAX: usize = 16;
 
 /// Asks a leader to hand over.
@@ -25,7 +25,8 @@ pub(super) struct Drain {
     pub admits_any: bool,
     /// The epoch of the leader that is to hand over. A shutdown applies to any epoch.
     pub epoch: LeaderEpoch,
-    /// Gets an answer once all possible successors have the acknowledged records, and closes if that epoch is over.
+    /// The reply channel. It gets an answer once all possible successors have the acknowledged records, and closes if the epoch
+    /// has ended.
     pub reply: oneshot::Sender<()>,
 }
 
@@ -39,7 +40,7 @@ impl Drain {
     }
 }
 
-/// The messages of a control mailbox that concern the standing.
+/// The messages of a control mailbox that concern the leader's status.
 #[derive(Debug, Default)]
 pub(super) struct StandingMessages {
     drains: Vec<Drain>,
@@ -67,7 +68,7 @@ pub(super) struct Standing {
     log: LogId,
     board: Arc<Board>,
     drains: Vec<Drain>,
-    /// While this node has no controller: the nodes whose processes seem to have ended.
+    /// The nodes whose processes seem to have ended. It is set while this node cannot reach a controller.
     isolation: Option<Arc<BTreeSet<NodeId>>>,
     service: Service,
     stuck: StuckFollowers,
@@ -144,7 +145,7 @@ impl Standing {
         }
     }
 
-    /// Returns whether the service has changed.
+    /// Updates which requests the leader serves. Returns whether that has changed.
     pub fn update_service(&mut self, replica: &Replica, config: &TopicConfig) -> bool {
         let isolated =
             |ended: &Arc<BTreeSet<NodeId>>| replica.isolated_service(config.unclean_leader_election, ended);
@@ -161,7 +162,7 @@ impl Standing {
 
     fn continue_drain(&mut self, replica: &Replica, drain: Drain) {
         let leads_in = replica.leads_in();
-        // A late request may find this replica following its successor, and so leading in no epoch.
+        // A late request may arrive when this replica already follows its successor, and so leads in no epoch.
         let is_epoch_over = replica.partition().is_some_and(|known| known.leader_epoch > drain.epoch);
         let is_drained = match drain.handover {
             Handover::Shutdown { .. } => replica.is_drained(),
@@ -179,7 +180,7 @@ impl Standing {
             return self.drains.push(drain);
         }
         norn_env::observe!(crate::LeaderDrained { log: self.log.clone() });
-        // Whoever asked may have timed out just now.
+        // The requester may have just timed out.
         let _ = drain.reply.send(());
     }
 }

@@ -1,6 +1,7 @@
 //! Connects the components of a partition. None of them needs the log, so they stay responsive during a slow operation.
 //!
-//! Each component owns its state, and calls no other. It returns what follows from an event, and this file passes that on.
+//! Each component owns its state, and calls no other. It returns the consequences of an event, and this file passes them to the
+//! other components.
 
 use std::{collections::BTreeSet, fmt::Display, sync::Arc};
 
@@ -47,7 +48,7 @@ use super::{
 };
 use crate::{data_dirs::DirStalls, metrics::PartitionCount, DerivedObservation, ReplicaObservation};
 
-/// What a partition's state is created with.
+/// The arguments from which a partition's state is created.
 pub(super) struct StateSetup {
     pub context: PartitionContext,
     pub producers: ProducerTable,
@@ -78,7 +79,7 @@ pub(super) struct PartitionState {
     pub control: Arc<ControlMailbox>,
     /// Whether the latest view shows suspect transactions.
     has_suspects: bool,
-    /// Orders of the replica, which are executed before the next event. The shard provides their memory for each visit.
+    /// The replica's actions, which are executed before the next event. The shard provides the buffer for each visit.
     pub actions: Vec<Action>,
     /// Reports the partition's pending work.
     pub shown: PendingWork,
@@ -129,7 +130,7 @@ impl PartitionState {
         let is_elected = is_new_epoch && partition.leader == Some(self.context.node);
         let tier = if is_elected { self.tiering.tier() } else { None };
         if tier.is_some() && self.replica.is_writing() {
-            // Only a log at rest can be compared with the tier.
+            // The log can be compared with the tier only while no operation is in progress.
             return self.leadership.defer(partition);
         }
 
@@ -222,7 +223,7 @@ impl PartitionState {
         is_accepted
     }
 
-    /// Informs the replica of an event, and executes its orders.
+    /// Informs the replica of an event, and executes its actions.
     pub fn step(&mut self, event: Event) {
         self.replica.step(event, clock::now(), &mut self.actions);
         self.execute_actions();
@@ -254,7 +255,7 @@ impl PartitionState {
                 self.publisher.invalidate();
             }
             Action::Answer { slot, result } => {
-                // A producer with a response must be able to read its records.
+                // The view is published first, because a producer that has its response must be able to read its records.
                 self.publish();
                 let log_start = self.tiering.log_start(self.log.snapshot().view.start);
                 self.acks.answer(&self.context, slot, result, log_start);
@@ -292,7 +293,7 @@ impl PartitionState {
         }
     }
 
-    /// A group commit has ended.
+    /// Handles the completion of a group commit.
     pub fn sync_ended(&mut self, synced: Result<Offset, SyncError>) {
         self.availability.sync_ended();
         self.check_stall();
@@ -316,7 +317,7 @@ impl PartitionState {
     /// this epoch.
     fn take_offline(&mut self, failure: Failure, cause: &dyn Display) {
         self.availability.fail(&self.context.id, failure, cause);
-        // Repairs and orders hold permits for records that are not written any more.
+        // Pending repairs and orders hold memory permits for records that will never be written.
         self.repairs.stop();
         self.log.clear_orders();
         self.publisher.invalidate();
@@ -339,7 +340,8 @@ impl PartitionState {
         self.step(Event::LogStartMoved { start: log.start() });
     }
 
-    /// Shows the simulator what is derived from the log, unless a write, a repair or a load of producers is under way.
+    /// Reports the state that is derived from the log to the simulator, unless a write, a repair or a load of producer state is
+    /// in progress.
     pub fn show_derived(&self, log: &PartitionLog) {
         let is_busy = self.replica.is_writing() || self.availability.is_offline();
         let is_lacking = self.repairs.is_active() || self.repairs.hidden_from().is_some();
@@ -354,7 +356,7 @@ impl PartitionState {
         }
     }
 
-    /// The producers' states, for a snapshot at the log end.
+    /// Returns the encoded producer state for a snapshot at the log end offset.
     pub fn producer_snapshot(&self) -> Bytes {
         if self.repairs.hidden_from().is_some() {
             self.context.observe_derived(|| DerivedObservation::Incomplete(self.replica.bounds().end));
@@ -368,7 +370,7 @@ impl PartitionState {
         self.repairs.hidden_from().map_or(known, |hidden| hidden.min(known))
     }
 
-    /// Adds the offsets of corrupt records that were skipped when the producers' states were read from the log.
+    /// Adds the offsets of corrupt records that were skipped when the producer state was read from the log.
     pub fn hide_producers(&mut self, corrupt: BTreeSet<Offset>) {
         let Some(first) = corrupt.first().copied() else { return };
         self.repairs.hide(&self.context, &self.replica, first);
@@ -391,7 +393,8 @@ impl PartitionState {
 
     /// See [`Repairs::search`].
     pub fn search_replicas(&mut self) {
-        // Searches go on after a move has removed the last other replica: producers may wait for their end.
+        // Searches continue after a reassignment has removed the last other replica, because producers may be waiting for them
+        // to end.
         if !self.replication.has_had_others() || self.availability.is_offline() {
             return;
         }
@@ -432,7 +435,7 @@ impl PartitionState {
         self.search_replicas();
     }
 
-    /// Lets the components follow the replica. Then publishes a new view, unless the current one is up to date.
+    /// Updates the components from the replica's state. Then publishes a new view, unless the current one is up to date.
     pub fn publish(&mut self) {
         self.decline_election_if_stalled();
 

@@ -1,5 +1,5 @@
-//! The end of a partition: the broker shuts down, its topic is deleted, its replica is moved away, or its disk is full. Waiting
-//! requests get NOT_LEADER_OR_FOLLOWER.
+//! Stops a partition because the broker shuts down, its topic is deleted, its replica is moved away, or its disk is full.
+//! Waiting requests get NOT_LEADER_OR_FOLLOWER.
 
 use norn_core::replica::Event;
 use norn_env::{
@@ -15,13 +15,13 @@ use super::{
 };
 
 /// After waiting this long for other partitions to close, a partition that has written little skips its producer snapshot. That
-/// saves two syncs.
+/// saves two fsyncs.
 const HURRY_AFTER: Duration = Duration::from_secs(3);
 
 /// How a partition ended.
 #[derive(Debug)]
 pub(super) enum PartitionExit {
-    /// Because of a shutdown.
+    /// The partition was closed for a shutdown.
     Closed(Result<(), CloseError>),
     /// The log's files can be deleted.
     Deleted,
@@ -29,11 +29,11 @@ pub(super) enum PartitionExit {
     DiskFull,
 }
 
-/// Why the next start has to recover a log.
+/// The reason why the next startup has to recover a log.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CloseError {
     /// The log went offline before the shutdown. Its error was logged then.
-    #[error("offline since a write or a sync failed")]
+    #[error("offline because a write or an fsync failed")]
     Offline,
     #[error("{0}")]
     Failed(String),
@@ -65,7 +65,7 @@ fn unresponsive() -> CloseError {
     CloseError::Failed(format!("its disk did not respond within {STOP_TIMEOUT:?}"))
 }
 
-/// Makes log and producer states durable, so that the next start needs no recovery of this log.
+/// Makes the log and the producer state durable, so that the next startup need not recover this log.
 async fn close(actor: &mut Actor, is_late: bool) -> Result<(), CloseError> {
     let Actor { log, state, dir, .. } = actor;
     if state.availability.is_offline() {
@@ -79,7 +79,7 @@ async fn close(actor: &mut Actor, is_late: bool) -> Result<(), CloseError> {
         state.sync_ended(synced);
     }
     if state.availability.is_offline() {
-        return Err(failed(&"its last sync failed"));
+        return Err(failed(&"its last fsync failed"));
     }
 
     let last = state.log.submit_all(&mut log);

@@ -18,7 +18,7 @@ use super::Partition;
 /// The number of views that are read in well below a millisecond.
 const VIEWS_AT_ONCE: usize = 1000;
 
-/// The partitions of this broker. Contains a partition once its task has become leader or follower, so that no request meets an
+/// The partitions of this broker. Contains a partition once its task has become leader or follower, so that no request gets an
 /// error only because the partition is starting.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PartitionTable {
@@ -92,7 +92,7 @@ impl PartitionTable {
         })
     }
 
-    /// As [`Self::get`], for a caller that does not keep the partition.
+    /// Like [`Self::get`], but for a caller that does not keep the partition.
     pub fn find(&self, id: PartitionId) -> Option<&Partition> {
         self.by_id.get(&id).map(Arc::as_ref)
     }
@@ -111,7 +111,7 @@ impl PartitionTable {
         }
     }
 
-    /// Whether the partition's start is over, with or without success.
+    /// Returns whether the partition has finished starting, successfully or not.
     pub fn is_open_or_offline(&self, id: TopicId, index: i32) -> bool {
         let id = (id, PartitionIndex(index));
         self.by_id.contains_key(&id) || self.offline.contains(&id)

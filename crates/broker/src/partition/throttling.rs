@@ -1,5 +1,5 @@
-//! Tells the connections which of a leader's followers may be throttled. Only followers that the partition does not depend on are:
-//! never one that may be elected, or that the high watermark waits for (KAFKA-4313).
+//! Tells the connections which of a leader's followers may be throttled. Only followers that the partition does not depend on
+//! are throttled: never one that may be elected, or that the high watermark waits for (KAFKA-4313).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,10 +10,11 @@ use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex};
 use super::context::PartitionContext;
 use crate::replication::Pace;
 
-/// The delay of a link whose records are throttled. A low rate may hold them back for any time.
+/// The delay that is reported for a link whose records are throttled. A low rate can hold them back for arbitrarily long.
 const THROTTLED_DELAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The followers outside the ISR that were sent records in one leader epoch. Their Appends become void with this value.
+/// The followers outside the ISR that were sent records in one leader epoch. Their pending Appends are cancelled when this
+/// value is dropped.
 #[derive(Default)]
 pub(super) struct Paces {
     epoch: Option<LeaderEpoch>,
@@ -21,7 +22,7 @@ pub(super) struct Paces {
 }
 
 impl Paces {
-    /// Whether a throttle explains that this follower acknowledges nothing.
+    /// Returns whether throttling explains why this follower acknowledges nothing.
     pub fn is_held(&self, node: NodeId, now: Instant) -> bool {
         self.followers.get(&node).is_some_and(|pace| pace.is_held(now))
     }
@@ -32,7 +33,7 @@ impl Paces {
         held.map(|(node, _)| (*node, THROTTLED_DELAY))
     }
 
-    /// The pace for the next Append to a follower; `None` if no limit can apply to it.
+    /// Returns the throttle state for the next Append to a follower, or `None` if no limit can apply to it.
     pub fn pace_for(
         &mut self,
         context: &PartitionContext,
@@ -67,8 +68,11 @@ impl Paces {
     /// Asserts that only the present followers outside ISR and ELR have a pace.
     pub fn assert_current(&self, context: &PartitionContext, replica: &Replica) {
         for (node, pace) in &self.followers {
-            assert_eq!(self.epoch, replica.leads_in(), "throttled Appends end with their epoch");
-            assert!(!is_electable(replica, *node), "no replica that may be elected is throttled");
+            assert_eq!(self.epoch, replica.leads_in(), "throttled Appends must end with their leader epoch");
+            assert!(
+                !is_electable(replica, *node),
+                "a replica that is eligible for election must not be throttled"
+            );
 
             // Time alone can make a follower fall behind, and then its throttle begins with the next event.
             let permitted = [Some(Throttle::default()), Some(throttle_of(context, replica, *node))];

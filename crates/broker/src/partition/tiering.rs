@@ -1,5 +1,5 @@
-//! What a partition knows of its records in the object store. It never waits for the store: `crate::tier` copies the records,
-//! and says when local ones may go.
+//! A partition's knowledge of its records in the object store. It never waits for the store: `crate::tier` uploads the records,
+//! and decides when local ones may be deleted.
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
 use norn_core::{
@@ -14,7 +14,7 @@ use norn_protocol::{
 
 use super::{context::PartitionContext, pending_acks::DeletionReply};
 
-/// The most DeleteRecords requests of one partition that wait for the controller.
+/// The maximum number of DeleteRecords requests per partition that wait for the controller.
 const COMMITS_MAX: usize = 64;
 
 /// A partition's tier, and the pending commits to it.
@@ -24,7 +24,7 @@ pub(super) struct Tiering {
     tier: Option<Box<Tier>>,
     /// Whether the view lacks the tier, since a deletion that began without it is still under way.
     pub is_hidden: bool,
-    /// The local start that the leader of this epoch is asked for.
+    /// The local log start offset that was requested from the leader of this epoch.
     wanted: Option<(LeaderEpoch, Offset)>,
     /// Allocated with the first request, since most partitions never have one.
     commits: Option<FuturesUnordered<BoxFuture<'static, AnsweredStart>>>,
@@ -87,7 +87,7 @@ impl Tiering {
         let tier = self.tier.as_ref()?;
         let epoch = replica.leads_in()?;
         let bounds = replica.bounds();
-        // A request may have overtaken the tier that allows it.
+        // A request may arrive before the tier update that allows it.
         let wanted = self.wanted.take_if(|(of, start)| *of == epoch && *start <= tier.end);
         let start = wanted.map_or(tier.start, |(_, start)| start.max(tier.start));
         let start = start.min(bounds.end);
@@ -102,13 +102,14 @@ impl Tiering {
         start: Offset,
         reply: DeletionReply,
     ) {
-        // A trim in a drill would delete the original's records if this clone ever became the owner.
+        // A trim in a recovery drill would delete the original cluster's records if this clone ever became the owner.
         let image = context.controller.image();
         if image.tier_owner().has_yielded && image.tier_store().is_some_and(|store| store.is_superseded) {
             let _ = reply.send(Err(ErrorCode::PolicyViolation));
             return;
         }
-        // A snapshot takes a while to notice its original. After a plain restart, clients repeat the request until it succeeds.
+        // A cluster that was started from a disk snapshot takes a while to notice its original. After a plain restart, clients
+        // retry the request until it succeeds.
         if context.board.tier.awaits_owner() {
             let _ = reply.send(Err(ErrorCode::NotLeaderOrFollower));
             return;

@@ -20,10 +20,10 @@ use super::{
 
 /// How long a coordinator may be unavailable before producers are told to send their batches again.
 const VERIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause before a question is repeated. A replaced coordinator may give the same outdated answer for a while.
+/// The pause before a request is retried. A replaced coordinator may give the same outdated answer for a while.
 const REPEAT_PAUSE: Duration = Duration::from_millis(10);
 
-/// A request that does not wait any longer, with its error if it is rejected.
+/// A request that has finished waiting, with its error if it was rejected.
 pub(super) type Released = (Produce, Option<ErrorCode>);
 
 struct Answer {
@@ -36,7 +36,7 @@ struct Answer {
 #[derive(Default)]
 pub(super) struct Verifications(Option<Box<Pending>>);
 
-/// Each producer with waiting batches has one call, or its answer.
+/// The waiting batches. Each of their producers has either one call in flight or its answer.
 #[derive(Default)]
 struct Pending {
     waiting: Unverified<Produce>,
@@ -123,7 +123,7 @@ impl Verifications {
         released
     }
 
-    /// Ends all calls, and removes all batches. An answer holds only for the leader that has asked.
+    /// Ends all calls, and removes all batches. An answer is valid only for the leader that asked.
     pub fn cancel(&mut self) -> Vec<Produce> {
         let Some(mut pending) = self.0.take() else { return vec![] };
         pending.waiting.take_all()

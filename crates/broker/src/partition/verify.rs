@@ -22,7 +22,7 @@ use crate::{
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
 
 /// Checks the cluster's feature level. Clients do not retry after that error, so a lagging image must not cause it. The outer
-/// error says that the level is not known by the deadline.
+/// error means that the level is not known by the deadline.
 pub(crate) async fn require_transactions(
     controller: &Controller,
     deadline: Instant,

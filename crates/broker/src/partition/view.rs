@@ -28,7 +28,7 @@ use norn_protocol::{
 use super::{ready_set::ReadySet, traffic::TrafficCounter};
 use crate::PublishedPositions;
 
-/// What a replica publishes about reads from followers.
+/// The state of follower reads that a replica publishes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FollowerReads {
     /// Set if this replica is a follower that serves consumers.
@@ -48,9 +48,9 @@ pub(crate) struct View {
     pub unavailable: Option<ErrorCode>,
     /// Whether the disk hangs, and another replica leads or is about to. Producers must not wait in this partition's queue then.
     pub is_abandoned: bool,
-    /// A follower may serve consumers although it is `unavailable` to all else.
+    /// The state of reads from followers. A follower may serve consumers although it is `unavailable` for all other requests.
     pub reads: FollowerReads,
-    /// What the leader still does for clients, if this node has no controller.
+    /// Which requests the leader still serves if this node cannot reach a controller.
     pub service: Service,
     /// The first offset that clients can read. Those below `log.start` are only in the object store.
     pub log_start: Offset,
@@ -58,18 +58,18 @@ pub(crate) struct View {
     pub tier: Option<Tier>,
     /// The last stable offset: all transactions that begin below it have a committed marker.
     pub last_stable: Offset,
-    /// Whether a repair has lowered the last stable offset. Clients must not take it for the end of the partition then.
+    /// Whether a repair has lowered the last stable offset. Clients must then not mistake it for the end of the partition.
     pub is_stable_lowered: bool,
     pub aborted: Aborted,
     /// The records whose transactions have an unknown outcome, since their markers may be among corrupt batches.
     pub in_doubt: Vec<Unread>,
     /// The first offset of the oldest transaction without a marker.
     pub oldest_open: Option<Offset>,
-    /// Whether this leader holds a producer back, since the marker of its open transaction may be lost.
+    /// Whether this leader blocks a producer because the marker of its open transaction may be lost.
     pub has_suspects: bool,
-    /// Whether the replica waits for the producers of batches that only the object store has.
+    /// Whether the replica is waiting for the producer state of batches that only the object store has.
     pub lacks_producers: bool,
-    /// The producer ids whose state the replica keeps.
+    /// The number of producer ids whose state the replica keeps.
     pub producer_count: usize,
     pub high_watermark: Offset,
     /// The position of the high watermark in the segment files, or an earlier one. Readers use [`View::committed_limit`].
@@ -78,7 +78,7 @@ pub(crate) struct View {
     pub log_end: Offset,
     /// The topic's rules for new records.
     pub record_rules: RecordRules,
-    /// The corrupt offsets that no other replica has; `None` if there is no other.
+    /// The corrupt offsets of which no other replica has a valid copy, or `None` if there is no other replica.
     pub missing: Option<Arc<BTreeSet<Offset>>>,
     /// Whether the log has lost records, which it gets from other replicas.
     pub is_restoring: bool,
@@ -86,7 +86,7 @@ pub(crate) struct View {
     pub log: LogView,
 }
 
-/// What a partition shows of its compaction.
+/// The compaction state that a partition publishes.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct CompactionView {
     /// `None` unless the topic is compacted.
@@ -96,7 +96,7 @@ pub(crate) struct CompactionView {
     /// How often corrupt records were replaced since the log was opened.
     pub repairs: u64,
     pub cleaned: Cleaned,
-    /// How far other replicas need this log cleaned.
+    /// The offset up to which other replicas need this log cleaned.
     pub wanted: Offset,
     /// The followers that have not cleaned as far as this leader.
     pub awaited: Vec<NodeId>,
@@ -149,7 +149,8 @@ impl View {
 
     /// The position of the high watermark, for a read from this offset.
     ///
-    /// The partition never waits for the disk to find it. So the reader does: below `min.insync.replicas` no later view may come.
+    /// The partition never waits for the disk to find that position, so the reader does. It cannot rely on a later view,
+    /// because below `min.insync.replicas` none may come.
     pub async fn committed_limit(&self, from: Offset) -> Result<FilePosition, ReadError> {
         if self.is_position_exact || from >= self.high_watermark {
             return Ok(self.high_watermark_at);
@@ -158,12 +159,12 @@ impl View {
             Ok(found) => Ok(found.max(self.high_watermark_at)),
             // With an earlier position, the committed records would seem to end there.
             Err(cause @ ReadError::Io { .. }) => Err(cause),
-            // The log was truncated or has begun anew, which the read itself reports.
+            // The log was truncated or reset, which the read itself reports.
             Err(_) => Ok(self.high_watermark_at),
         }
     }
 
-    /// What the simulator is shown of this view.
+    /// Returns the positions of this view that are reported to the simulator.
     pub(super) fn positions(&self, log: &LogId) -> PublishedPositions {
         let redirects_to = match self.service {
             Service::Redirect(node) => Some(node),
@@ -197,8 +198,8 @@ impl View {
         )
     }
 
-    /// The error for a reader of corrupt records that begin at `first`: KAFKA_STORAGE_ERROR, upon which it tries again, while another
-    /// replica may have them.
+    /// Returns the error for a reader of the corrupt records that begin at `first`. While another replica may have them, it is
+    /// KAFKA_STORAGE_ERROR, which clients retry.
     pub fn corrupt_code(&self, first: Offset) -> ErrorCode {
         match &self.missing {
             Some(missing) if !missing.contains(&first) => ErrorCode::KafkaStorageError,
@@ -211,7 +212,8 @@ impl View {
         self.corrupt_code(first) == ErrorCode::CorruptMessage
     }
 
-    /// The local log from the log start on. That of a tiered partition rises in the metadata first, and in the log a moment later.
+    /// Returns the local log from the log start offset onward. In a tiered partition, that offset advances in the metadata
+    /// first, and in the log a moment later.
     pub fn visible_log(&self) -> LogView {
         let mut log = self.log.clone();
         log.start = log.start.max(self.log_start);
@@ -233,7 +235,7 @@ pub(crate) struct PublishedView {
     has_started: AtomicBool,
     /// The ready sets to notify of changes, each with this partition's slot in it.
     watchers: Mutex<Vec<(Weak<ReadySet>, u32)>>,
-    /// The task adds what is produced, and readers what they send.
+    /// The traffic counters. The partition adds the produced records, and readers add the records that they send.
     pub traffic: TrafficCounter,
 }
 
@@ -265,7 +267,7 @@ impl PublishedView {
                 Some(unshared) => *unshared = view,
                 None => *current = Arc::new(view),
             }
-            // The manager waits for the first view, even if that equals the one before the start.
+            // The manager waits for the first view, even if that equals the initial placeholder view.
             !self.has_started.swap(true, Ordering::AcqRel) || has_changed
         };
         if !has_changed {

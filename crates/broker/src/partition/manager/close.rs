@@ -1,4 +1,5 @@
-//! The end of the manager: it stops all partitions at once, so that one that hangs does not prevent the others from closing.
+//! The manager's shutdown. It stops all partitions concurrently, so that one that hangs does not prevent the others from
+//! closing.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +17,10 @@ use crate::partition::{
     stop::{CloseError, PartitionExit},
 };
 
-/// How long the shutdown waits after the last partition that has closed. The next start recovers the others.
+/// How long the shutdown waits for the next partition to close. The next startup recovers those that did not close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The partitions that a message names at most.
+/// The maximum number of partitions that a message names.
 const NAMES_MAX: usize = 10;
 
 /// The partitions that were not closed cleanly.
@@ -33,7 +34,7 @@ pub(crate) struct CloseReport {
 
 impl PartitionManager {
     pub(super) async fn close(mut self) -> CloseReport {
-        // Renames the logs of topics that were just deleted: the next start could not distinguish them from strays.
+        // Renames the logs of topics that were just deleted: the next startup could not distinguish them from strays.
         let image = self.setup.controller.image();
         self.reconcile_image(image.clone());
         let node = self.setup.node;

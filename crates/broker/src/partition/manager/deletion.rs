@@ -1,6 +1,6 @@
-//! Deletes the logs of deleted topics, and of replicas that have left. Each is first renamed to `<topic>-<partition>.<uuid>-delete`,
-//! so that a new log may have its name at once. Then its files are removed, one log at a time per disk, so that logs in use wait less
-//! for the disk.
+//! Deletes the logs of deleted topics, and of replicas that have left. Each is first renamed to
+//! `<topic>-<partition>.<uuid>-delete`, so that a new log can reuse the name at once. Then its files are removed, one log at a
+//! time per disk, so that logs in use wait less for the disk.
 
 use std::io::ErrorKind;
 
@@ -9,14 +9,15 @@ use norn_env::budget::Budget;
 use norn_log::{dir::LogDir, LogError, LogId, RenameReason};
 use tracing::{info, warn};
 
-/// A log of a deleted topic whose name is free again: its data directory, and its new name if files are left to remove.
+/// A deleted log whose name is free again: its id, its data directory, and its new name if files remain to be removed.
 pub(super) type RenamedLog = (LogId, usize, Option<String>);
 
 /// The deletions in all data directories.
 pub(super) struct Deletions {
     /// One for each data directory.
     deleters: Vec<LogDeleter>,
-    /// A shutdown waits for these, since the next start could not distinguish their logs from strays.
+    /// The renames in progress. A shutdown waits for them, because the next startup could not distinguish their logs from
+    /// strays.
     renaming: FuturesUnordered<BoxFuture<'static, RenamedLog>>,
 }
 
@@ -49,7 +50,7 @@ impl Deletions {
         async move { deleter.remove_files(&name).await }.boxed()
     }
 
-    /// For each data directory, the removals that the previous process did not finish.
+    /// Returns, for each data directory, a future for the removals that the previous process did not finish.
     pub fn leftovers(&self) -> impl Iterator<Item = BoxFuture<'static, ()>> {
         let remove = |deleter: LogDeleter| async move { deleter.remove_leftovers().await }.boxed();
         self.deleters.clone().into_iter().map(remove)
@@ -101,12 +102,15 @@ impl LogDeleter {
     /// Removes the files of a renamed log.
     async fn remove_files(&self, name: &str) {
         let _permit = self.removal.acquire(1).await;
-        // A start may find a log among the leftovers that it has just renamed itself.
+        // At startup, the leftovers may include a log that this process has just renamed, and whose files are already gone.
         let is_gone = |cause: &LogError| matches!(cause, LogError::Io { source, .. } if source.kind() == ErrorKind::NotFound);
         let Err(cause) = self.dir.remove_deleted(name).await else { return };
         if !is_gone(&cause) {
             let root = self.dir.disk().root().display();
-            warn!("{root}/{name}, the log of a deleted topic, could not be removed; the next start tries again: {cause}");
+            warn!(
+                "{root}/{name}, the log of a deleted topic, could not be removed; the next startup will \
+                 retry: {cause}"
+            );
         }
     }
 
@@ -120,7 +124,10 @@ impl LogDeleter {
                 }
             }
             Err(cause) => {
-                warn!("logs of deleted topics could not be listed; the next start tries to remove them: {cause}")
+                warn!(
+                    "logs of deleted topics could not be listed; the next startup tries to remove them: \
+                     {cause}"
+                )
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Has the free space of the data directories measured, tells the controller when none is left, and frees reserved space for the
+//! Monitors the free space of the data directories, tells the controller when none is left, and frees reserved space for the
 //! shutdown.
 
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use tracing::debug;
 use super::ManagerSetup;
 use crate::{controller::Controller, data_dirs::FreeSpace};
 
-/// How long the shutdown waits until the reserves are freed. A disk that exceeds it does not close its logs either.
+/// How long the shutdown waits until the reserves are freed. A disk that is slower than this would not close its logs either.
 const FREE_RESERVES_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct DiskSpace {
@@ -31,7 +31,7 @@ pub(super) struct DiskSpace {
     changed: Arc<Notify>,
     /// Whether all data directories are short of space.
     is_full: watch::Sender<bool>,
-    /// Starts when the disks are first full.
+    /// The task that reports to the controller. It starts when the disks first become full.
     reporter: Option<Handle<()>>,
 }
 
@@ -56,7 +56,7 @@ impl DiskSpace {
         task::idle(|| "a change of the free space".into(), self.changed.notified()).await;
     }
 
-    /// Must be called after [`Self::changed`]. Has the controller informed if all disks are full, or no longer are.
+    /// Must be called after [`Self::changed`]. Informs the controller if all disks are full, or no longer are.
     pub fn report(&mut self, controller: &Controller) {
         let is_full = self.free.iter().all(|space| space.headroom() != Headroom::Enough);
         self.is_full.send_replace(is_full);
@@ -105,7 +105,7 @@ async fn report_full_disks(controller: Controller, mut fullness: watch::Receiver
         let report = ReachRequest::DisksFull { node, broker_epoch: controller.broker_epoch(), is_full };
         match controller.request_until_answered(Request::Tier(TierRequest::Reach(report))).await {
             Ok(_) => norn_env::sometimes!("controller told of full disks"),
-            Err(error) => debug!("the controller has rejected the report about free space: {error}"),
+            Err(error) => debug!("the controller rejected the free space report: {error}"),
         }
 
         let is_outdated = async {

@@ -1,6 +1,6 @@
-//! What holds for the partition manager before each wait. Production does not check it.
+//! Invariants of the partition manager before each wait. Production builds do not check them.
 //!
-//! The manager works by the differences between images. These checks compare the result with the whole image.
+//! The manager applies only the changes between images. These checks compare the result with the whole image.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::partition::PartitionTable;
 
 /// The partitions are compared with the image while the node has at most this number of them.
 const PARTITIONS_MAX: usize = 64;
-/// The partitions that are compared with one image. A wrong state lasts, so later images find the others.
+/// The number of partitions that are checked per image. A wrong state persists, so the checks of later images find the others.
 const PARTITIONS_PER_IMAGE: usize = 4;
 
 impl PartitionManager {
@@ -26,11 +26,15 @@ impl PartitionManager {
         }
 
         let table = self.table.published();
-        assert_eq!(table.open_count(), self.open.len(), "requests find exactly the open partitions");
+        assert_eq!(
+            table.open_count(),
+            self.open.len(),
+            "the partition table must contain exactly the open partitions"
+        );
         assert!(table.open_count() + table.offline_count() >= replicas, "each replica is open or offline");
         assert!(
             self.configs.keys().all(|id| self.image.topic(*id).is_some()),
-            "settings end with their topic"
+            "a deleted topic's settings must be dropped"
         );
         for (dir, reserved) in self.names.counts().iter().enumerate() {
             let logs = self.open.values().filter(|open| open.dir == dir).count();
@@ -53,19 +57,26 @@ impl PartitionManager {
     fn check_open(&self, id: PartitionId, open: &OpenPartition, table: &PartitionTable) {
         let log = &open.log;
         let assignment = assigned_to(&self.image, id, self.setup.node);
-        assert_eq!(Some(&open.assignment), assignment, "{log} was sent its newest assignment");
-        assert_eq!(open.tier.as_deref().copied(), tier_of(&self.image, id), "{log} was sent its newest tier");
+        assert_eq!(Some(&open.assignment), assignment, "{log} must have been sent its latest assignment");
+        assert_eq!(
+            open.tier.as_deref().copied(),
+            tier_of(&self.image, id),
+            "{log} must have been sent its latest tier state"
+        );
 
         let found = table.resolve(Some(&*log.topic), log.topic_id, log.partition);
-        assert!(found.is_ok_and(|found| Arc::ptr_eq(&found, &open.partition)), "requests find {log} by name");
+        assert!(
+            found.is_ok_and(|found| Arc::ptr_eq(&found, &open.partition)),
+            "the partition table must find {log} by name"
+        );
         assert_eq!(self.logs_on_disk.get(log), Some(&open.dir), "the data directory of {log} is known");
         assert!(!self.missing_logs.contains(log), "{log} is open, and not missing");
-        assert!(self.offline.get(id).is_none(), "{log} is open, and not offline");
+        assert!(self.offline.get(id).is_none(), "{log} is open, so it must not be listed as offline");
     }
 
     fn check_config(&self, open: &OpenPartition) {
         let Some(topic) = self.image.topic(open.log.topic_id) else { return };
         let config = self.setup.effective_config.topic_config(&self.image, topic);
-        assert_eq!(*open.config, config, "{} was sent its newest settings", open.log);
+        assert_eq!(*open.config, config, "{} must have been sent its latest settings", open.log);
     }
 }

@@ -1,4 +1,4 @@
-//! Opens one log: selects its data directory, resolves a conflict about its name, and recovers its producers' states.
+//! Opens one log: selects its data directory, resolves a conflict about its name, and recovers its producer state.
 
 use std::{
     collections::BTreeSet,
@@ -32,7 +32,7 @@ pub(super) struct OpenedLog {
     pub producers: ProducerTable,
     /// The first offset of each corrupt range below the flushed offset.
     pub corrupt: BTreeSet<Offset>,
-    /// Offsets of corrupt records that the producers' states lack.
+    /// The offsets of corrupt records that the producer state does not include.
     pub hidden: BTreeSet<Offset>,
     /// Whether the log has lost records that other replicas may have.
     pub is_incomplete: bool,
@@ -77,8 +77,8 @@ impl Future for LogOpening {
     }
 }
 
-/// A data directory with less free space gets a new log only if no other has more. Suffices for the files of a log, its first
-/// records, and the part of the journal that is not allocated yet.
+/// A data directory with less free space gets a new log only if no other has more. This amount is enough for a log's files, its
+/// first records, and the part of the journal that is not allocated yet.
 const NEW_LOG_FREE_BYTES: u64 = 16 << 20;
 
 /// How long a new log waits to learn the free space of all data directories. One that hangs does not answer.
@@ -101,8 +101,8 @@ async fn open_in_first(
             _ => return (index, opened),
         };
 
-        // The failed log is discarded even in the last directory. A later attempt may succeed in another one, and the next start
-        // would then find two logs.
+        // The failed log is discarded even in the last directory. A later attempt may succeed in another one, and the next
+        // startup would then find two logs.
         let is_discarded = matches!(dir.discard_empty(id).await, Ok(true));
         if !is_discarded || dirs.peek().is_none() {
             if is_discarded {
@@ -145,7 +145,7 @@ async fn open_or_replace(
         }
         Err(lost @ LogError::RecordsLost { .. }) => {
             replica.discard(dir, id, lost).await?;
-            // Whatever fails now is no reason to discard the log again.
+            // Another failure must not cause the log to be discarded a second time.
             try_open(dir, replica, id, config).await.map_err(|cause| match cause {
                 LogError::RecordsLost { .. } => LogError::Offline { reason: cause.to_string().into() },
                 other => other,
@@ -158,7 +158,7 @@ async fn open_or_replace(
 /// Opens the log in this directory, or creates it.
 ///
 /// A directory with the log's name is quarantined first if it belongs to another topic, or to an unknown one. A log that the
-/// broker found at its start is already identified, so its unreadable `partition.metadata` is written again instead.
+/// broker found at startup is already identified, so its unreadable `partition.metadata` is written again instead.
 async fn open(
     dir: &LogDir,
     replica: &ReplicaToOpen,
@@ -212,7 +212,7 @@ async fn try_open(
         );
     }
 
-    // No snapshot has the producers of the deleted records. The partition decides whether the object store does.
+    // No snapshot has the producer state of the deleted records. The partition determines whether the object store has it.
     if recovered.producer_snapshot.unwrap_or(Offset::ZERO) < log.first_stored() {
         producers.set_unknown_below(Some(log.first_stored()));
     }

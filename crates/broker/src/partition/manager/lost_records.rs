@@ -12,14 +12,14 @@ use tracing::{error, warn};
 use super::{assigned, ManagerSetup};
 use crate::{controller::Controller, metrics::Metrics};
 
-/// What the broker knew of a log before it was opened.
+/// The broker's knowledge of a log before it was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     /// The log is on a disk.
     Found,
-    /// The start did not find the log. It may never have been created.
+    /// The log was not found at startup. It may never have been created.
     Missing,
-    /// The log's partition was created since the start, or a move has added the replica.
+    /// The log's partition was created since startup, or a reassignment has added the replica.
     New,
 }
 
@@ -49,13 +49,17 @@ impl ReplicaToOpen {
     pub async fn report_incomplete(&self, log: &LogId) {
         norn_env::sometimes!("incomplete log reported");
         self.metrics.log_lost_records();
-        warn!(%log, "the log has lost records while the broker was stopped: they are copied from the other replicas");
+        warn!(
+            %log,
+            "the log has lost records while the broker was stopped: they will be copied from the other \
+             replicas"
+        );
         self.resign_eligibility(log).await;
     }
 
-    /// Makes way for an empty log. Returns the error `lost` if the cluster still counts on this one.
+    /// Discards the log, so that an empty one can replace it. Returns the error `lost` if the cluster still relies on this log.
     pub async fn discard(&self, dir: &LogDir, log: &LogId, lost: LogError) -> Result<(), LogError> {
-        // The journal knows logs by name, and the records were those of a deleted topic.
+        // The journal identifies logs by name, so the lost records belonged to a deleted topic with the same name.
         if self.origin == Origin::New {
             return dir.discard_lost(log).await.map(drop);
         }
@@ -75,7 +79,11 @@ impl ReplicaToOpen {
         }
         if let Some(name) = dir.discard_lost(log).await? {
             let root = dir.disk().root().display();
-            warn!(%log, "{root}/{name} has what was left of the log. Remove it once the replica is in sync");
+            warn!(
+                %log,
+                "{root}/{name} contains the remaining files of the log. Remove it once the replica is in \
+                 sync"
+            );
         }
         Ok(())
     }

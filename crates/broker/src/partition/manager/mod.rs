@@ -1,12 +1,12 @@
 //! The partition manager: the task that makes this broker's partitions match the metadata image.
 //!
 //! - It owns the shards with all partitions, and publishes the [`PartitionTable`] in which requests find them.
-//! - Nobody sends to it. It watches the metadata image, and waits for its own futures: logs that are being opened, renamed or
+//! - It has no queue. It watches the metadata image, and waits for its own futures: logs that are being opened, renamed or
 //!   removed. At most 16 logs of a data directory are opened at once, and each other future belongs to a log of the image or of the
 //!   disk.
 //! - It sends to partitions through their control mailboxes, to the inboxes of cleaners, and to the controller.
 //! - It ends at shutdown, after all partitions have closed ([`close`]). Interrupted removals of files continue at the next
-//!   start.
+//!   startup.
 
 mod close;
 mod deletion;
@@ -66,12 +66,12 @@ use crate::{
     metrics::Metrics, replication::Links, status::Board,
 };
 
-/// What the manager is started with.
+/// The arguments with which the manager starts.
 pub(crate) struct ManagerSetup {
     pub node: NodeId,
     /// The open data directories. Elsewhere a directory is named by its index here.
     pub dirs: Vec<LogDir>,
-    /// Whether a data directory could not be opened. It may return with the next start.
+    /// Whether a data directory could not be opened. It may be available again at the next startup.
     pub has_unopened_dirs: bool,
     pub controller: Controller,
     pub board: Arc<Board>,
@@ -81,9 +81,9 @@ pub(crate) struct ManagerSetup {
     pub stalls: Vec<DirStalls>,
     /// Connections to other replicas.
     pub links: Links,
-    /// For each of `dirs`, the inbox of the cleaner of ordinary topics, and that for internal ones.
+    /// For each of `dirs`, the inboxes of the cleaner for ordinary topics and of the cleaner for internal topics.
     pub cleaners: Vec<[CleanerInbox; 2]>,
-    /// Notified when a leader begins to hold a producer back, since its marker may be lost.
+    /// Notified when a leader starts to block a producer whose transaction marker may be lost.
     pub suspected: Arc<tokio::sync::Notify>,
     pub storage: Storage,
     /// `num.network.threads`, which is also the number of shards.
@@ -106,8 +106,8 @@ struct OpenPartition {
     tier: Option<Box<Tier>>,
     /// The settings that were last sent to the task.
     config: Arc<TopicConfig>,
-    /// Whether the task was ordered to stop because its topic is deleted or its replica has left. It gets no further state of the
-    /// partition: if the replica is added again, a leader must not count on this log.
+    /// Whether the task was told to stop because its topic was deleted or its replica was removed. The task gets no further
+    /// partition state, because if the replica is added again, a leader must not rely on this log.
     is_deleted: bool,
 }
 
@@ -116,11 +116,11 @@ pub(crate) struct PartitionManager {
     /// The image with which the partitions were last reconciled.
     image: Arc<Image>,
     table: TablePublisher,
-    /// The effective settings of topics, kept until a layer of them changes.
+    /// The effective settings of topics, cached until one of their configuration layers changes.
     configs: BTreeMap<TopicId, Arc<TopicConfig>>,
     /// The logs on disk, each with its data directory.
     logs_on_disk: BTreeMap<LogId, usize>,
-    /// The logs that the start did not find, until they are created.
+    /// The logs that were not found at startup, until they are created.
     missing_logs: BTreeSet<LogId>,
     names: NameReservations,
 
@@ -191,7 +191,7 @@ impl PartitionManager {
                 strays::quarantine_unassigned(&self.setup.dirs[dir], &log).await;
             }
         }
-        // A topic that is deleted after this image is no stray: the next delta has its deletion.
+        // A topic that is deleted after this image is not a stray, because the next delta contains its deletion.
         self.reconcile_image(image.clone());
         for (log, dir) in strays::strays(image, &self.logs_on_disk).into_iter().chain(unidentified) {
             self.logs_on_disk.remove(&log);
@@ -233,7 +233,7 @@ impl PartitionManager {
                 _ = shutdown.signaled() => break,
                 Some(opened) = self.opening.next(), if !self.opening.is_empty() => {
                     self.log_opened(opened);
-                    // One table for all logs that are open by now.
+                    // Handle all logs that have opened by now, so that only one table is published for them.
                     while let Some(Some(opened)) = self.opening.next().now_or_never() {
                         self.log_opened(opened);
                     }
@@ -305,7 +305,7 @@ impl PartitionManager {
         }
     }
 
-    /// Has all partitions enforce their retention now, and updates the metric of compacted topics.
+    /// Makes all partitions enforce their retention now, and updates the metric of compacted topics.
     fn trigger_retention(&mut self) {
         let compacted = self.open.values().filter(|open| open.config.cleanup_policy.compact);
         let compacted_bytes = compacted.map(|open| open.partition.view().log.size()).sum();

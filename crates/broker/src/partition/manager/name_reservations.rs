@@ -23,7 +23,7 @@ impl NameReservations {
 
     /// Reserves the name of a log in the data directory `dir`. An existing reservation moves to that directory.
     pub fn reserve(&mut self, log: &LogId, dir: usize) {
-        // A partition that changes while its log is being opened has waited for its own name.
+        // A partition that changed while its log was being opened is registered as waiting for its own name.
         if self.waiting.get(&log.dir_name()) == Some(&log.partition_id()) {
             self.waiting.remove(&log.dir_name());
         }

@@ -1,5 +1,5 @@
-//! Partitions whose logs failed. They stay offline until the broker is restarted, or, if only the disk was full or the name
-//! taken, until their logs are opened again.
+//! Partitions whose logs failed. They stay offline until the broker is restarted, unless the cause was a full disk or a name
+//! conflict, in which case their logs are reopened.
 //!
 //! Opening a log on a full disk lets its retention free space. The controller then elects the replica in a new leader epoch,
 //! since the log never assigns offsets again in the old one.
@@ -25,7 +25,7 @@ pub(super) enum OfflineCause {
     DiskFull,
     /// The partition's log has lost records, and waits for another replica to be elected.
     LostRecords,
-    /// The file system takes the log's name for that of another log, which may be deleted or move away.
+    /// The file system treats the log's name as that of another log, which may later be deleted or moved away.
     NameTaken,
 }
 
@@ -74,7 +74,8 @@ impl OfflinePartitions {
         self.offline.remove(&id)
     }
 
-    /// Notes that an offline replica resigns as leader of `epoch`. Returns false if it has before, or is not offline.
+    /// Records that an offline replica resigns as the leader of `epoch`. Returns false if it has already done so, or is not
+    /// offline.
     pub fn resign(&mut self, id: PartitionId, epoch: LeaderEpoch) -> bool {
         let Some(offline) = self.offline.get_mut(&id) else { return false };
         if offline.resigned.is_some_and(|resigned| resigned >= epoch) {
@@ -113,8 +114,14 @@ impl OfflinePartitions {
     /// Asserts that no offline partition is forgotten. `led_in` gives the epoch in which the image makes this node the leader.
     pub fn assert_attended(&self, led_in: impl Fn(PartitionId) -> Option<LeaderEpoch>) {
         for (id, OfflinePartition { log, cause, resigned, .. }) in &self.offline {
-            assert!(*resigned >= led_in(*id), "{log} is offline, and resigns from each epoch");
-            assert!(!cause.is_temporary() || self.reopen_at.is_some(), "{log} is opened again");
+            assert!(
+                *resigned >= led_in(*id),
+                "{log} is offline, so it must have resigned from its latest leader epoch"
+            );
+            assert!(
+                !cause.is_temporary() || self.reopen_at.is_some(),
+                "{log} is temporarily offline, so a reopen must be scheduled"
+            );
         }
     }
 

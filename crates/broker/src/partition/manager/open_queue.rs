@@ -4,8 +4,8 @@
 use indexmap::IndexSet;
 use norn_protocol::types::PartitionId;
 
-/// The logs that are opened at once in one data directory: enough to keep a disk busy, but few enough to bound the memory. A directory with
-/// more threads to open logs has one for each.
+/// The maximum number of logs per data directory that are opened concurrently: enough to keep a disk busy, but few enough to
+/// bound the memory. A directory with more recovery threads opens one log per thread.
 const OPENING_MAX: usize = 16;
 
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(super) struct OpenQueue {
 struct Dir {
     /// The logs that are being opened here.
     opening: usize,
-    /// Partitions that wait until one of those is open.
+    /// The partitions that wait until one of those logs has opened.
     waiting: IndexSet<PartitionId>,
 }
 
@@ -72,8 +72,8 @@ impl OpenQueue {
         self.dirs[dir].opening < norn_env::limit!("logs that are being opened", self.opening_max, 2..4)
     }
 
-    /// Counts an opening in the directory, which must [`end`](Self::end). Returns false if there are too many: then
-    /// [`Self::pop`] returns the partition again after one of them.
+    /// Counts a log that starts to open in the directory. The caller must call [`end`](Self::end) afterwards. Returns false if
+    /// too many logs are opening. [`Self::pop`] then returns the partition again after one of them has finished.
     pub fn begin(&mut self, id: PartitionId, dir: usize) -> bool {
         let is_below_limit = self.is_below_limit(dir);
         if is_below_limit {

@@ -25,7 +25,8 @@ impl PartitionManager {
             return vec![];
         }
 
-        // An unclean election names no directory. It abandons a log that is lost, not one whose disk fails for now.
+        // An unclean election assigns no directory. It is meant to abandon a log that is lost, not one whose disk has failed
+        // temporarily.
         let is_unclean = partition.is_some_and(|partition| partition.last_unclean_epoch != LeaderEpoch::NONE);
         if assigned_dir.is_none() && is_unclean && self.setup.has_unopened_dirs {
             return vec![];
@@ -61,7 +62,7 @@ impl PartitionManager {
         let broker_epoch = controller.broker_epoch();
         let replicas = vec![(log.topic_id, PartitionIndex(log.partition), directory)];
         let request = Request::AssignDirectories { node, broker_epoch, replicas };
-        // If a shutdown drops the request, the next start sends it again.
+        // If a shutdown drops the request, the next startup sends it again.
         let reported = async move { controller.request_until_answered(request).await }.map(drop);
         self.background.push(reported.boxed());
     }

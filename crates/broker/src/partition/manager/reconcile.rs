@@ -1,4 +1,4 @@
-//! Reconciles open partitions with the metadata image. Only partitions that differ between two images cost anything.
+//! Reconciles open partitions with the metadata image. Only the partitions that differ between two images are processed.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -97,14 +97,14 @@ impl PartitionManager {
         let has_failed =
             self.open.get(&id).is_some_and(|open| !open.is_deleted && open.partition.view().is_offline());
         if has_failed || self.offline.get(id).is_some() {
-            // The controller would not elect a later replica of the partition here either.
+            // Otherwise the controller would not elect a future replica of the partition on this node either.
             self.report_online(id);
         }
         self.missing_logs.remove(&log);
         self.table.edit().remove(&log);
         self.stop_deleted(id);
 
-        // A log that is open or being opened has its name reserved, and is deleted after that.
+        // A log that is open or being opened has its name reserved, and is deleted once it is released.
         if self.names.is_reserved(&log) {
             return;
         }

@@ -1,4 +1,4 @@
-//! Logs on disk that do not match the metadata image. Strays, whose topics the image does not contain, are quarantined.
+//! Handles logs on disk that do not match the metadata image. *Strays*, whose topics are not in the image, are quarantined.
 
 use std::collections::BTreeMap;
 
@@ -27,14 +27,17 @@ pub(super) fn unassigned(
     on_disk.iter().filter(|(log, _)| is_unassigned(log)).map(|(log, dir)| (log.clone(), *dir)).collect()
 }
 
-/// Keeps an unassigned log as a stray. A recovery from a lost majority may have forgotten the move that brought the only copy here.
+/// Keeps an unassigned log as a stray. A recovery from a lost majority may have lost the reassignment that brought the only
+/// copy here.
 pub(super) async fn quarantine_unassigned(dir: &LogDir, log: &LogId) {
-    let explanation = "which the metadata do not assign to this node. They were recovered from a lost majority, and may lack a move";
+    let explanation =
+        "which the metadata does not assign to this node. The metadata was recovered from a lost majority, \
+         and may lack a reassignment";
     rename_stray(dir, log, explanation, "which is not assigned to this node").await;
 }
 
 /// Identifies logs without a readable `partition.metadata` by their names. If the log of a partition of this node is missing,
-/// the log with its name is taken for it and added to `on_disk`. Returns the others.
+/// an unidentified log with the same name is assumed to be that log, and is added to `on_disk`. Returns the others.
 pub(crate) fn identify_logs(
     image: &Image,
     node: NodeId,
@@ -86,8 +89,8 @@ async fn rename_stray(dir: &LogDir, log: &LogId, explanation: &str, summary: &st
     let root = dir.disk().root().display();
     match dir.rename_log(log, RenameReason::Stray).await {
         Ok(Some(name)) => warn!(
-            "{root}/{name} is a stray: the log of {log}, {explanation}. The broker does not use it; remove it if its records are \
-             no longer needed"
+            "{root}/{name} is a stray: it is the log of {log}, {explanation}. The broker does not use it; \
+             remove it if its records are no longer needed"
         ),
         Ok(None) => {}
         Err(cause) => warn!("{root}/{log} is a stray, {summary}. It could not be renamed: {cause}"),

@@ -40,7 +40,7 @@ impl TablePublisher {
         if std::mem::take(&mut self.has_changed) {
             self.published.send_replace(Arc::new(self.table.clone()));
         }
-        // A cleaner ignores a partition that wakes it before the table has it.
+        // A cleaner ignores wake-ups from a partition that is not in the table yet, so they are repeated now.
         for (partition, cleaner) in std::mem::take(&mut self.added) {
             if partition.view().compaction.rules.is_some() {
                 cleaner.add(partition.id());

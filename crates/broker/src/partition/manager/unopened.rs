@@ -1,4 +1,4 @@
-//! Hands over the partitions that this node is to lead, but whose logs it cannot open because a disk hangs.
+//! Hands over the leadership of partitions whose logs this node cannot open because a disk hangs.
 //!
 //! Such a partition has no task yet that could notice the stall. A long queue alone is no reason to resign: when a large topic is
 //! created, the successors have the same queue. So a queued partition counts as stalled only if its directory makes no progress.
@@ -12,9 +12,9 @@ use tracing::warn;
 
 use super::{assigned, PartitionManager};
 
-/// The shortest wait, whatever the stall timeout. Opening a log takes several syncs in a row.
+/// The minimum timeout, whatever the stall timeout is. Opening a log takes several consecutive fsyncs.
 const TIMEOUT_MIN: Duration = Duration::from_secs(2);
-/// The most checks per stall timeout. Each reads all partitions that wait.
+/// The maximum number of checks per stall timeout. Each check scans all waiting partitions.
 const CHECKS_MAX: u32 = 10;
 
 /// The partitions that wait for their logs while this node is their leader.

@@ -1,5 +1,5 @@
-//! A leader's append of Produce requests: check each, assign its offsets, write all with one operation, then wait for
-//! acknowledgement.
+//! A leader's handling of Produce requests: it checks each request, assigns its offsets, writes all batches in one operation,
+//! and then waits for their acknowledgement.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What the partition does for its cleaner, which changes no file of the log by itself.
+//! The operations that a partition runs for its cleaner. The cleaner never changes the log's files itself.
 
 use norn_core::replica::{Cleaned, Event};
 use norn_log::{Applied, CleaningStep, LogError, LogView, PartitionLog, ReplicaNotes};
@@ -18,7 +18,7 @@ pub(in crate::partition) async fn serve_cleaner(
     state: &mut PartitionState,
     request: CleanerRequest,
 ) {
-    // A truncation may be ordered, and not begun yet.
+    // A truncation may have been requested but not started yet.
     let is_ready = !state.availability.is_offline() && !state.replica.is_writing();
     if !is_ready || state.repairs.is_active() || !state.context.config.cleanup_policy.compact {
         return;
@@ -45,7 +45,7 @@ pub(in crate::partition) async fn serve_cleaner(
 
 /// Closes the active segment.
 pub(super) async fn roll(log: &mut PartitionLog, state: &mut PartitionState) -> Result<(), LogError> {
-    // A roll that fails takes the log offline, and this one can wait.
+    // A failed roll takes the log offline, so this optional roll is skipped while disk space is low.
     if !state.context.free_space.admits_clients() {
         return Ok(());
     }
@@ -79,7 +79,7 @@ pub(super) async fn make_sparse(
         return Ok(false);
     }
 
-    // The minimum over all replicas must outlive the tombstones that go because of it.
+    // The minimum cleaned offset of all replicas must be durable before tombstones are removed on the basis of it.
     let cleaned = state.replica.cleaned();
     let noted = Cleaned { sparse_end: cleaned.sparse_end.max(end), ..cleaned };
     if noted.is_any() && noted != stored_cleaned(log) {
@@ -122,7 +122,7 @@ pub(super) fn report_cleaned(log: &PartitionLog, state: &mut PartitionState) {
     }
 }
 
-/// What a replica has learnt about compaction, if the log lacks it and a restart must not lose it.
+/// Returns the replica's compaction state if the log has not stored it yet and it must survive a restart.
 pub(super) fn unsaved_notes(log: &PartitionLog, cleaned: Cleaned) -> Option<ReplicaNotes> {
     cleaned.must_replace(&stored_cleaned(log)).then(|| notes_of(cleaned))
 }

@@ -23,7 +23,7 @@ use crate::partition::{message::ReceivedAppend, state::PartitionState};
 /// A write of the leader's batches.
 pub(in crate::partition) struct FollowerWrite {
     batches: Vec<(Batch, Offset)>,
-    /// What the leader has said about compaction. It must be durable before the records.
+    /// The compaction state that the leader sent. It must be durable before the records are.
     cleaned: Cleaned,
     producer_ttl: Duration,
     /// These cover the memory of the batches.
@@ -38,7 +38,7 @@ pub(in crate::partition) fn append_received(
     producer_ttl: Duration,
 ) -> Option<FollowerWrite> {
     let ReceivedAppend { from, message, batches, permit } = received;
-    trace!(log = %state.context.id, %from, ?message, "records of the leader");
+    trace!(log = %state.context.id, %from, ?message, "received records from the leader");
     if matches!(&message.body, Body::Append(append) if !append.has_valid_epochs(message.id.leader_epoch)) {
         warn!(log = %state.context.id, "rejected records with a corrupt leader epoch: restart node {from}, which then repairs them");
     }
@@ -46,7 +46,7 @@ pub(in crate::partition) fn append_received(
         return None;
     }
     if !state.context.free_space.admits_brokers() {
-        // The remaining space is for the metadata log and for work that frees space. The partition goes on with its other
+        // The remaining space is for the metadata log and for work that frees space. The partition continues with its other
         // replicas.
         let operation = "leave space for metadata beside";
         let path = state.context.id.to_string();
@@ -89,7 +89,7 @@ impl FollowerWrite {
             }
         }
         if batches.iter().any(|(batch, _)| may_have_expired(state, &batch.header, now, producer_ttl)) {
-            // This replica may lead before its next check, and would then have nobody to ask.
+            // This replica may become the leader before its next check, and would then have no leader to ask.
             state.expiry.ask(&state.context, &state.replica);
         }
         state.appender.continue_at(log.end());
@@ -109,7 +109,8 @@ fn may_have_expired(state: &PartitionState, batch: &BatchHeader, now: Millis, tt
 /// Writes batches of the leader at the end of a follower's log. The rare steps are boxed, so that the future of each write is small.
 async fn write_received(log: &mut PartitionLog, batches: &[(Batch, Offset)]) -> Result<(), LogError> {
     if log.epochs().last().is_some_and(|last| last.start >= log.end()) {
-        // This replica led without a record, in an epoch that may be above that of the records that follow.
+        // This replica was the leader of an epoch in which it wrote no record. That epoch may be higher than that of the
+        // following records.
         Box::pin(log.truncate_to(log.end())).await?;
     }
 
@@ -117,7 +118,8 @@ async fn write_received(log: &mut PartitionLog, batches: &[(Batch, Offset)]) -> 
     let end = log.end();
     let first = batches.first().map_or(end, |(batch, _)| batch.header.base_offset);
     if first < end {
-        // Records were deleted up to an offset within the first batch. The log has nothing of it yet, and gets all of it.
+        // Records were deleted up to an offset within the first batch. The log has no part of that batch yet, and gets the
+        // whole batch.
         if start < end {
             return Err(LogError::OutOfRange { offset: first, start, end });
         }

@@ -10,14 +10,14 @@ use crate::partition::{
     pending_acks::DeletionReply,
 };
 
-/// What a partition needs a task for.
+/// An operation that a partition must offload to a temporary task.
 pub(in crate::partition) enum Operation {
     Order(LogOrder),
     /// Deletes expired segments, with a permit of the data directory.
     Retention(OwnedSemaphorePermit),
-    /// Stores the producers' states beside the log, so that a recovery reads only later batches.
+    /// Stores a snapshot of the producer state next to the log, so that a recovery reads only later batches.
     ProducerSnapshot,
-    /// Gets the producers that the log lacks before it can take these records.
+    /// Fetches the producer state that the log lacks before it can accept these records.
     Seed(Box<ReceivedAppend>),
     Cleaner(Box<CleanerRequest>),
     DeleteRecords {

@@ -1,4 +1,5 @@
-//! What differs while a partition is mirrored: its records and its log start come from the copier, and from nobody else.
+//! The operations that differ while a partition is mirrored: only the copier may append records or advance the log start
+//! offset.
 
 use norn_core::replica::{Acks, Event, Service};
 use norn_env::clock;
@@ -13,7 +14,8 @@ use crate::partition::{
     state::PartitionState,
 };
 
-/// Appends a run at its own offsets, and answers as for `acks=all`. The source has applied the rules for sizes, keys and timestamps.
+/// Appends a run of batches at their source offsets, and answers as for `acks=all`. The source has already enforced the rules
+/// for sizes, keys and timestamps.
 pub(in crate::partition) fn append_mirrored(
     state: &mut PartitionState,
     request: MirroredAppend,
@@ -62,8 +64,8 @@ fn admit(state: &PartitionState, request: &MirroredAppend) -> Result<(), ErrorCo
     }
 }
 
-/// Answers a local write, which would take an offset of the source. A marker has no transaction to end here, and its coordinator
-/// would repeat it after any error.
+/// Answers a local write without appending it, because it would use up an offset of the source. A marker has no transaction to
+/// end here, and its coordinator would retry it after any error.
 pub(super) fn answer_unwritten(state: &mut PartitionState, request: Produce) {
     if matches!(request.origin, Origin::Marker(_)) {
         let bounds = state.replica.bounds();

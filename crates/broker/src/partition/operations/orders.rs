@@ -1,4 +1,4 @@
-//! Brings the log up to date with what the components have decided during the last operation.
+//! Applies to the log the changes that the components decided on during the last operation.
 
 use norn_core::replica::Event;
 use norn_log::{LogError, PartitionLog};

@@ -1,4 +1,4 @@
-//! Answers what other tasks ask a leader about its producers.
+//! Answers other tasks' questions about a leader's producers.
 
 use norn_log::PartitionLog;
 

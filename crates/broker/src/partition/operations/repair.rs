@@ -1,4 +1,4 @@
-//! Writes valid records of another replica in place of corrupt ones.
+//! Replaces corrupt records with valid ones from another replica.
 
 use norn_core::Millis;
 use norn_env::clock;
@@ -36,7 +36,7 @@ pub(super) async fn repair(
     let Some(repaired) = serve_during(state, log.repair(replacement)).await else { return Ok(()) };
     if repaired? {
         norn_env::sometimes!("corrupt records replaced by those of another replica");
-        info!(log = %state.context.id, %next, %source, "replaced corrupt records by those of another replica");
+        info!(log = %state.context.id, %next, %source, "replaced corrupt records with a copy from another replica");
         state.repairs.replaced(next, rest);
         state.compaction.count_repair();
         for header in
@@ -54,8 +54,8 @@ pub(super) async fn repair(
     Ok(())
 }
 
-/// Must precede a repair of batches from `first` on that the state of the transactions lacks. Until the replay, consumers would take
-/// aborted ones among them for committed, and so would a start from a later snapshot.
+/// Must be called before repairing batches from `first` onward that the transaction state does not include. Until the replay,
+/// consumers would otherwise treat aborted batches among them as committed, and so would a startup from a later snapshot.
 async fn prepare_replay(
     log: &mut PartitionLog,
     state: &mut PartitionState,
@@ -71,7 +71,7 @@ async fn prepare_replay(
     serve_during(state, log.discard_snapshots_after(first)).await.unwrap_or(Ok(()))
 }
 
-/// Rebuilds the producers' states after repairs of batches that they lacked, and continues the searches.
+/// Rebuilds the producer state after repairs of batches that it did not include, and resumes the searches.
 pub(super) async fn finish_replay(
     log: &mut PartitionLog,
     state: &mut PartitionState,
@@ -89,7 +89,7 @@ pub(super) async fn finish_replay(
     Ok(())
 }
 
-/// Replaces a segment by a new generation with the records of another replica, of which either may be compacted.
+/// Replaces a segment with a new generation that has the records of another replica. Either replica may be compacted.
 pub(super) async fn rewrite(
     log: &mut PartitionLog,
     state: &mut PartitionState,
@@ -102,16 +102,22 @@ pub(super) async fn rewrite(
         is_ready = apply(log, state, lowered).await?.is_some_and(|applied| applied.is_done());
     }
     if is_ready {
-        // The source may have other batches than those that the producers' states were built from.
+        // The source's batches may differ from those that the producer state was built from.
         prepare_replay(log, state, first).await?;
         if apply(log, state, step).await?.is_some_and(|applied| applied.is_done()) {
-            info!(log = %state.context.id, %offset, %source, "replaced corrupt records by those of another replica");
+            info!(
+                log = %state.context.id,
+                %offset,
+                %source,
+                "replaced corrupt records with a copy from another replica"
+            );
             state.compaction.count_repair();
         }
     }
     state.repairs.stop();
 
-    // That search ends the repair, or finds what is left of the range: the log may have changed, or the disk may be full.
+    // The new search either ends the repair or finds the remainder of the range. A remainder is possible if the log has changed
+    // or the disk is full.
     state.repairs.search_again(offset);
     state.search_replicas();
     Ok(())

@@ -38,8 +38,8 @@ pub(in crate::partition) async fn delete_records(
     }
 }
 
-/// Handles DeleteRecords for a tiered partition, whose log start is in the metadata. The logs follow once it is committed, and
-/// the store later.
+/// Handles DeleteRecords for a tiered partition, whose log start is in the metadata. The logs apply the new start offset once
+/// it is committed, and the store does so later.
 fn delete_tiered(state: &mut PartitionState, before: Offset, reply: DeletionReply) {
     let mut bounds = state.replica.bounds();
     bounds.start = state.tiering.log_start(bounds.start);
@@ -80,7 +80,7 @@ async fn delete_before(
 }
 
 /// Handles other events during a deletion. If the topic becomes tiered meanwhile, its copier learns that only afterwards. It
-/// would otherwise copy the records that are being deleted, and bring them back.
+/// would otherwise upload the records that are being deleted, and so resurrect them.
 async fn serve_during_deletion<T>(
     state: &mut PartitionState,
     deletion: impl Future<Output = T>,
@@ -133,7 +133,8 @@ fn expire_producers(log: &mut PartitionLog, state: &mut PartitionState, producer
         state.context.observe_derived(|| DerivedObservation::Expired(log.end()));
         norn_env::sometimes!("idle producers expired");
         state.publisher.invalidate();
-        // A start after a crash would replay their batches, and count their time anew. A full disk must not fail for this.
+        // A startup after a crash would replay the expired producers' batches, and restart their expiry timers. On a full disk,
+        // the snapshot is skipped.
         if state.context.free_space.admits_clients() {
             log.make_snapshot_due();
         }
@@ -176,18 +177,21 @@ pub(in crate::partition) async fn delete_expired(log: &mut PartitionLog, state: 
     }
 }
 
-/// Retention also waits for a restoration, since a segment that lacks its newest records seems older than it is.
+/// Returns whether retention is paused. It also pauses while lost records are being restored, because a segment that lacks its
+/// newest records seems older than it is.
 fn is_retention_paused(state: &PartitionState) -> bool {
     state.availability.is_offline() || state.repairs.is_restoring()
 }
 
-/// A deletion from before the topic was tiered leaves the active segment, for which local retention sees no records.
+/// Returns whether the active segment must be discarded. A deletion from before the topic was tiered leaves that segment
+/// behind, and local retention sees no records in it.
 fn needs_discard(log: &PartitionLog, state: &PartitionState) -> bool {
     let is_emptied = log.start() == log.end() && log.first_stored() < log.start();
     state.tiering.is_on() && is_emptied && state.context.free_space.admits_clients()
 }
 
-/// The offset from which all records stay. Of a tiered partition only the leader decides what expires, in `crate::tier`.
+/// Returns the offset from which all records must be kept. In a tiered partition, only the leader decides what expires, in
+/// `crate::tier`.
 fn retention_limit(log: &PartitionLog, state: &PartitionState) -> Offset {
     if state.tiering.is_on() {
         log.start()

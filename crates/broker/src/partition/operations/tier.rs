@@ -1,5 +1,5 @@
-//! Keeps the producers' states of a tiered partition complete, although its log is short. Records that only the object store has
-//! still count for duplicates.
+//! Keeps the producer state of a tiered partition complete, although its local log is short. Records that only the object store
+//! has still count for duplicate detection.
 
 use std::pin::pin;
 
@@ -21,10 +21,10 @@ use crate::{
     rpc::ReadProducersRequest,
 };
 
-/// The time for the leader's answer. Without one, its next Append causes another question.
+/// The timeout for the leader's answer. If there is none, the leader's next Append triggers another request.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Deletes the local records before `start`, after a snapshot has their producers.
+/// Deletes the local records before `start`, after saving their producer state in a snapshot.
 pub(super) async fn discard(
     log: &mut PartitionLog,
     state: &mut PartitionState,
@@ -45,7 +45,8 @@ pub(super) async fn discard(
     Ok(())
 }
 
-/// Makes a snapshot due if none has the producers of the deleted records. A truncation may have removed it, or a full disk prevented it.
+/// Schedules a snapshot if none has the producer state of the deleted records. A truncation may have removed that snapshot, or
+/// a full disk may have prevented it.
 pub(super) fn renew_snapshot(log: &mut PartitionLog, state: &PartitionState) {
     let is_needed =
         state.tiering.is_on() && log.first_stored() > Offset::ZERO && !lacks_producers(log, state);
@@ -54,13 +55,13 @@ pub(super) fn renew_snapshot(log: &mut PartitionLog, state: &PartitionState) {
     }
 }
 
-/// Whether the log has begun anew, and does not know the producers before its start.
+/// Returns whether the log was reset, and lacks the producer state from before its start offset.
 pub(in crate::partition) fn lacks_producers(log: &PartitionLog, state: &PartitionState) -> bool {
     state.tiering.is_on() && log.start() == log.end() && state.producers.end() < log.end()
 }
 
-/// Must be called before the log takes a batch, and before its first snapshot. Notes in the producers' states whether they lack
-/// batches of the object store. A follower then asks its leader, and `crate::tier` serves a leader.
+/// Must be called before the log accepts a batch, and before its first snapshot. Records in the producer state whether it lacks
+/// batches that are in the object store. A follower then asks its leader for them, and a leader gets them from `crate::tier`.
 pub(in crate::partition) fn complete_producers(log: &mut PartitionLog, state: &mut PartitionState) {
     let is_reset = lacks_producers(log, state);
     let noted = state.producers.unknown_below();
@@ -72,7 +73,7 @@ pub(in crate::partition) fn complete_producers(log: &mut PartitionLog, state: &m
     if awaited != noted {
         state.producers.set_unknown_below(awaited);
         state.publisher.invalidate();
-        // After a crash, that snapshot would pass for complete.
+        // After a crash, that snapshot would be mistaken for a complete one.
         if awaited.is_some_and(|below| log.has_snapshot_from(below)) {
             request_snapshot(log, state);
         }
@@ -100,14 +101,15 @@ fn may_store_have_producers(state: &PartitionState, below: Offset) -> bool {
         && !state.context.is_mirrored()
 }
 
-/// Ends the wait for the producers of the object store. A crash before the next snapshot only repeats that wait.
+/// Merges in the producer state from the object store, which ends the wait for it. A crash before the next snapshot only
+/// repeats that wait.
 pub(super) fn inherit_producers(log: &mut PartitionLog, state: &mut PartitionState, earlier: &ProducerTable) {
     state.producers.inherit(earlier);
     show_wait(state, false);
     if state.repairs.hidden_from().is_some() {
         state.producers.accept_gaps();
     }
-    debug!(log = %state.context.id, producers = earlier.len(), "producers of tiered records inherited");
+    debug!(log = %state.context.id, producers = earlier.len(), "inherited the producer state of tiered records");
     request_snapshot(log, state);
     state.publisher.invalidate();
     state.show_derived(log);
@@ -120,8 +122,8 @@ fn request_snapshot(log: &mut PartitionLog, state: &PartitionState) {
     }
 }
 
-/// Gets the producers before the log start from the leader, before its Append is written or acknowledged. Returns false if the
-/// Append has to be dropped.
+/// Fetches the producer state from before the log start offset from the leader, before the leader's Append is written or
+/// acknowledged. Returns false if the Append must be dropped.
 pub(in crate::partition) async fn seed_producers(
     log: &mut PartitionLog,
     state: &mut PartitionState,
@@ -139,7 +141,7 @@ pub(in crate::partition) async fn seed_producers(
     norn_env::sometimes!("producers of a tier seeded from the leader");
     state.producers = producers;
     if first < log.end() {
-        // The log starts within that batch, and begins anew for it.
+        // The log starts within that batch, and will be reset to the batch's first offset.
         log.make_snapshot_due();
     } else {
         let stored = log.store_producer_snapshot(state.producer_snapshot());
@@ -180,12 +182,12 @@ fn is_following(state: &PartitionState, epoch: LeaderEpoch) -> bool {
     is_usable && state.replica.partition().is_some_and(|partition| partition.leader_epoch == epoch)
 }
 
-/// The producers of the records before `end`, if the log may not have them all.
+/// Returns the producer state of the records before `end`, if the local log may not have all of those records.
 pub(super) fn earlier_producers(state: &PartitionState, end: Offset) -> Option<ProducerTable> {
     state.tiering.is_on().then(|| state.producers.before(end))
 }
 
-/// Adds the earlier producers to states that were rebuilt from the log.
+/// Adds the earlier producers to a producer state that was rebuilt from the log.
 pub(super) fn keep_producers(
     log: &mut PartitionLog,
     state: &mut PartitionState,

@@ -1,4 +1,4 @@
-//! Truncates a follower's log to what its leader has, and rolls the producers' states back with it.
+//! Truncates a follower's log to match its leader, and rolls the producer state back with it.
 
 use std::collections::BTreeSet;
 
@@ -31,12 +31,12 @@ pub(super) async fn truncate(
     let reached = reached?;
     if reached < end && removes_all {
         norn_env::sometimes!("rare: truncation to a log start within a batch");
-        // Records were deleted up to an offset within a batch, and the truncation has removed the whole batch. A restart
-        // is for this case only, since it forgets the producers of the deleted records.
+        // Records were deleted up to an offset within a batch, and the truncation has removed the whole batch. The log is
+        // restarted only in this case, because a restart drops the producer state of the deleted records.
         return restart(log, state, end, lost).await;
     }
     if reached < end {
-        // `end` was within a batch, where no epoch of a valid log ends. The next start finds out what the log has.
+        // `end` was within a batch, where no epoch of a valid log ends. The next startup determines what the log contains.
         return Err(LogError::OutOfRange { offset: end, start: log.start(), end: reached });
     }
     log.record_high_watermark(high_watermark);
@@ -54,7 +54,8 @@ pub(super) async fn restart(
     let node = state.context.node;
     let partition = state.replica.partition();
     let is_elected = partition.is_some_and(|partition| partition.leader == Some(node));
-    // A replica that may lead next has the leader's history, and may not get the time to ask for the producers.
+    // A replica that may be elected next has the same history as the leader, and may not have time to ask for the producer
+    // state.
     let is_prefix = !is_elected
         && partition.is_some_and(|partition| partition.is_electable(node))
         && (log.start()..=from).contains(&start);
@@ -64,7 +65,13 @@ pub(super) async fn restart(
     // The empty log of a restored topic has lost nothing.
     if is_elected && state.tiering.is_on() && from > Offset::ZERO {
         norn_env::sometimes!("log begins anew at the tier");
-        warn!(log = %state.context.id, %from, %start, "the log does not continue the remote storage, and begins anew at its end");
+        warn!(
+            log = %state.context.id,
+            %from,
+            %start,
+            "the local log does not continue from the remote log, so it restarts at the remote log end \
+             offset"
+        );
     }
 
     let Some(restarted) = serve_during(state, log.restart(start)).await else { return Ok(()) };
@@ -74,7 +81,7 @@ pub(super) async fn restart(
     complete_producers(log, state);
     truncated(log, state, from, start, lost).await?;
     if let Some(epoch) = state.replica.leads_in() {
-        // The election has waited for this.
+        // The election was waiting for this restart.
         let Some(assigned) = serve_during(state, log.assign_epoch(epoch, start)).await else { return Ok(()) };
         assigned?;
         state.log_changed(log);
@@ -82,7 +89,7 @@ pub(super) async fn restart(
     Ok(())
 }
 
-/// Takes over the log's new end after a truncation.
+/// Updates the components with the log's new end offset after a truncation.
 async fn truncated(
     log: &mut PartitionLog,
     state: &mut PartitionState,
@@ -92,15 +99,16 @@ async fn truncated(
 ) -> Result<(), LogError> {
     let id = &state.context.id;
     match lost {
-        0 => info!(log = %id, %from, %end, "truncated the log to what the leader has"),
+        0 => info!(log = %id, %from, %end, "truncated the log to match the leader"),
         _ if state.context.config.flush_mode == FlushMode::Async => warn!(
             log = %id, %from, %end, lost,
-            "truncated acknowledged records, which flush.mode=async has lost with the leader's page cache"
+            "truncated acknowledged records, which were lost from the leader's page cache under \
+             flush.mode=async"
         ),
         _ => error!(
             code = "committed-records-truncated",
             log = %id, %from, %end, lost,
-            "truncated committed records, which an unclean election has lost"
+            "truncated committed records, which were lost in an unclean election"
         ),
     }
     norn_env::sometimes!("follower truncated its log");
@@ -115,7 +123,7 @@ async fn truncated(
     if matches!(state.producers.truncate_to(end), Rollback::Rebuild) {
         norn_env::sometimes!("producers rebuilt after a truncation");
         let Some(replayed) = serve_during(state, replay(log)).await else {
-            // The producers' states are incomplete, so the shutdown must not store them.
+            // The producer state is incomplete, so the shutdown must not store it.
             return Err(LogError::Offline { reason: "its disk did not respond during the shutdown".into() });
         };
         (state.producers, hidden) = replayed?;

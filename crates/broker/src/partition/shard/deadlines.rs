@@ -8,7 +8,8 @@ use norn_env::clock::{self, Instant};
 #[derive(Default)]
 pub(super) struct Deadlines {
     slots: BTreeSet<(Instant, usize)>,
-    /// Fires no later than the first deadline. Most deadlines are withdrawn, and it costs less to let the timer fire than to move it.
+    /// A timer that fires no later than the first deadline. Most deadlines are cancelled, and letting the timer fire is cheaper
+    /// than resetting it.
     timer: Option<(Instant, BoxFuture<'static, ()>)>,
 }
 

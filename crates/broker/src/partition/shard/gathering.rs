@@ -1,6 +1,6 @@
-//! Lets connections pass on what they have received before a round begins, if that round will be long anyway.
+//! Before a round that will be long anyway, yields so that connections can pass on the requests that they have received.
 //!
-//! Most of a visit's cost is cold memory and a system call, so a second batch for the same partition is nearly free.
+//! Most of a visit's cost comes from cache misses and a system call, so a second batch for the same partition is nearly free.
 
 use norn_env::{
     clock::{self, Duration},

@@ -46,11 +46,11 @@ use self::spread::Spread;
 pub(super) use self::task::Shard;
 use super::{actor::ActorSetup, stop::PartitionExit};
 
-/// The capacity of the channels between the manager and the shards. They have at most one message for each partition, and
-/// their unused places take no memory.
+/// The capacity of the channels between the manager and the shards. They have at most one message for each partition, and their
+/// unused capacity takes no memory.
 const PARTITIONS_MAX: usize = 1 << 28;
 
-/// A partition that has stopped.
+/// The id and exit status of a partition that has stopped.
 type Exit = (PartitionId, PartitionExit);
 
 /// The shards of a node. Dropping this aborts them, with their partitions.

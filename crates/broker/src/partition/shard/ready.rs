@@ -46,7 +46,7 @@ impl ReadyQueue {
     }
 }
 
-/// Puts one partition into its shard's queue. All that the partition waits for gets this waker.
+/// The waker that puts one partition into its shard's queue. Every future that the partition waits for gets this waker.
 pub(super) struct SlotWaker {
     slot: usize,
     queue: Arc<ReadyQueue>,
@@ -60,7 +60,7 @@ impl SlotWaker {
 
     /// Must be called before each visit, so that an event during the visit causes another one.
     pub fn rearm(self: &Arc<Self>) -> Waker {
-        // A swap also makes visible what was written before a wake-up that found the slot queued.
+        // Unlike a store, a swap also makes visible the writes that preceded a wake-up that found the slot already queued.
         self.is_queued.swap(false, Ordering::AcqRel);
         Waker::from(self.clone())
     }

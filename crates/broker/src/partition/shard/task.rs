@@ -1,6 +1,6 @@
 //! The task of one shard.
 //!
-//! - It owns its partitions, and the tasks to which it has lent some of them for an operation.
+//! - It owns its partitions, and the temporary tasks that run offloaded operations on some of them.
 //! - The manager sends it new partitions, and gets their exits. All other messages go to a partition's mailbox or queue, which
 //!   wakes its slot.
 //! - It ends when the manager drops it.
@@ -33,23 +33,23 @@ use crate::partition::{
     operations::kind::Operation,
 };
 
-/// The visits of one round, after which all other tasks and the sockets get their turn.
+/// The maximum number of visits per round, after which all other tasks and the sockets get their turn.
 const VISITS_PER_ROUND: usize = 1024;
 
 /// A round with large batches ends after this time.
 const ROUND_TIME_MAX: Duration = Duration::from_millis(10);
-/// The visits between two readings of the clock.
+/// The number of visits between two readings of the clock.
 const VISITS_PER_READING: usize = 8;
 
 struct Slot {
-    /// `None` while the partition is lent.
+    /// The partition, or `None` while a temporary task runs an offloaded operation on it.
     actor: Option<Box<Actor>>,
     waker: Arc<SlotWaker>,
     /// The slot's entry in [`Deadlines`].
     deadline: Option<Instant>,
 }
 
-/// The end of a loan: the slot, and its partition unless that has stopped.
+/// The result of an offloaded operation: the slot, and its partition unless that has stopped.
 type Returned = (usize, Result<Box<Actor>, Exit>);
 
 pub(in crate::partition) struct Shard {
@@ -114,8 +114,8 @@ impl Shard {
         }
     }
 
-    /// Visits the partitions that have something to do. Their writes become one job of the disk, their syncs one group commit, and
-    /// their messages one write to each peer. Returns whether the round has reached a limit.
+    /// Visits the partitions that have work. Their writes are combined into one disk job, their fsyncs into one group commit,
+    /// and their messages into one write per peer. Returns whether the round reached a limit.
     fn round(&mut self) -> bool {
         while let Ok(setup) = self.starts.try_recv() {
             self.add(*setup);
@@ -127,7 +127,10 @@ impl Shard {
         while let Some(index) = self.deadlines.pop_due(now) {
             let slot = &mut self.slots[index];
             slot.deadline = None;
-            slot.actor.as_mut().expect("a lent partition has no deadline").check_deadline(now);
+            slot.actor
+                .as_mut()
+                .expect("a partition with an offloaded operation has no deadline")
+                .check_deadline(now);
             slot.waker.wake_by_ref();
         }
 
@@ -153,7 +156,7 @@ impl Shard {
         actor.state.actions = std::mem::take(&mut self.actions);
         let next = actor.advance(&mut Context::from_waker(&waker), now);
         self.actions = std::mem::take(&mut actor.state.actions);
-        assert!(self.actions.is_empty(), "a partition executes all orders of its replica");
+        assert!(self.actions.is_empty(), "a partition must execute all actions of its replica");
 
         match next {
             Next::Wait(deadline) => {
@@ -199,7 +202,7 @@ impl Shard {
         }
     }
 
-    /// What each partition waits for. A lent one is in the report through its task.
+    /// Returns what each partition is waiting for. An offloaded partition appears in the report through its own task.
     fn waits(&self) -> Vec<MemberWait> {
         let waits = self.slots.iter().filter_map(|(_, slot)| Some(slot.actor.as_ref()?.wait()));
         waits.collect()
