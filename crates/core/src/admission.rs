@@ -9,20 +9,20 @@ use norn_protocol::ErrorCode;
 use crate::metadata::TopicConfig;
 use crate::producer::{Ending, MarkerVerdict, Markers, ProducerTable, Rejections, Verdict, Verified};
 
-/// Who sends a batch.
+/// The sender of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sender {
     Client,
     Coordinator,
-    /// A group coordinator with the offsets of a producer's transaction. They have no sequences.
+    /// A group coordinator that writes the offsets of a producer's transaction. Such batches have no sequence numbers.
     CoordinatorInTransaction(Verified),
 }
 
-/// What a leader knows when a batch arrives.
+/// The leader's state that decides whether a batch is accepted.
 #[derive(Clone, Copy, Debug)]
 pub struct Admission<'a> {
     pub sender: Sender,
-    /// Whether the sender may write here: not a client of an isolated leader, nor a coordinator that was replaced.
+    /// Whether the sender may write here. False for a client of an isolated leader, and for a coordinator that was replaced.
     pub is_current: bool,
     /// Whether the disk has space for this sender.
     pub has_space: bool,
@@ -36,7 +36,8 @@ pub struct Admission<'a> {
 }
 
 impl Admission<'_> {
-    /// Decides on a batch. One that passes all checks is still rejected if the disk has no space, or if it would overtake a rejected one.
+    /// Decides whether to append a batch. A batch that passes all checks is still rejected if the disk is full, or if it would be
+    /// appended ahead of an earlier rejected batch.
     pub fn verdict(&self, batch: &Batch, producers: &ProducerTable, rejections: &mut Rejections) -> Verdict {
         let verdict = self.check(batch, producers);
         let error = match verdict {
@@ -81,13 +82,15 @@ impl Admission<'_> {
     }
 
     fn check(&self, batch: &Batch, producers: &ProducerTable) -> Verdict {
-        // A coordinator limits what it admits. It must be able to write all that follows from that, such as a transaction's end.
+        // Coordinators are exempt from the size limit, since they limit their own requests. They must be able to write every
+        // record that an accepted request needs later, such as the end of a transaction.
         let is_too_large = !matches!(self.sender, Sender::Coordinator)
             && batch.bytes.len() > self.config.max_message_bytes.max(0) as usize;
         match self.accepts_writes() {
             Err(error) => Verdict::Rejected(error),
             Ok(()) if is_too_large => Verdict::Rejected(ErrorCode::MessageTooLarge),
-            // The producer may send a batch again that is corrupt here, and about to be replaced.
+            // The batch may be a retry of one that is corrupt in this log and about to be repaired, so duplicates cannot be
+            // detected yet.
             Ok(()) if self.blocks_producers && batch.header.producer_id.is_some() => {
                 Verdict::Rejected(self.without_space())
             }
@@ -103,7 +106,7 @@ impl Admission<'_> {
     fn without_space(&self) -> ErrorCode {
         match self.sender {
             Sender::Client => ErrorCode::KafkaStorageError,
-            // A coordinator must know that nothing was written: after other errors it reads the whole log again.
+            // This error tells a coordinator that nothing was written. After other errors, the coordinator reloads the whole log.
             Sender::Coordinator | Sender::CoordinatorInTransaction(_) => ErrorCode::NotEnoughReplicas,
         }
     }

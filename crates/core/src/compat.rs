@@ -1,4 +1,4 @@
-//! Released items that Norn no longer uses. Each is re-exported at its released path.
+//! Deprecated public items that Norn no longer uses. Each is re-exported at the path where it was released.
 
 #![allow(deprecated, reason = "this module defines the deprecated items")]
 
@@ -11,10 +11,10 @@ use crate::mirror::checked::CheckedCommand;
 use crate::mirror::topics::{COPIED_SETTINGS, OPTIONAL_SETTINGS};
 use crate::nodes::{self, Layout, Roster, Usage};
 
-/// Longer than any valid value of a copied setting.
+/// A length limit that exceeds any valid value of a copied setting.
 const VALUE_CHARS_MAX: usize = 64;
 
-/// What the operator asks for. Each command may be repeated, at any broker.
+/// An operator's command about mirrors. Each command may be retried, at any broker.
 #[deprecated(note = "use `mirror::checked::CheckedCommand`")]
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "command", deny_unknown_fields)]
@@ -23,7 +23,7 @@ pub enum Command {
     Create {
         name: String,
         options: MirrorOptions,
-        /// An existing mirror of the same source gets these options.
+        /// Whether to replace the options of an existing mirror of the same source.
         #[serde(default)]
         replace: bool,
         #[serde(default)]
@@ -36,7 +36,7 @@ pub enum Command {
     #[serde(rename = "mirror_promote")]
     Promote {
         name: String,
-        /// Empty for all topics.
+        /// The topics to promote. An empty list stands for all topics.
         #[serde(default)]
         topics: Vec<String>,
         #[serde(default)]
@@ -49,7 +49,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// How the tag of each command begins.
+    /// The prefix of each command's tag.
     pub const PREFIX: &str = CheckedCommand::PREFIX;
 }
 
@@ -58,12 +58,12 @@ impl Command {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Answer {
-    /// Kafka's code, or 0.
+    /// Kafka's error code, or 0 on success.
     pub error_code: i16,
     pub error: String,
     /// The state of the mirrors. The answer to a promotion has only the topics that the promotion names.
     pub mirrors: Vec<MirrorStatus>,
-    /// What a planned promotion waits for.
+    /// The conditions that a planned promotion is still waiting for.
     pub waits: Vec<String>,
 }
 
@@ -83,7 +83,7 @@ pub fn copied_setting(name: &str, value: &str, is_own: bool) -> Option<String> {
     is_copied.then(|| def.canonical(&value))
 }
 
-/// As [`nodes::describe`], with the moves that a balance would make instead of those under way.
+/// Like [`nodes::describe`], but lists the reassignments that balancing would start, instead of the ongoing ones.
 #[deprecated(note = "use `nodes::describe_plan_for` with `Layout::of`")]
 pub fn describe_plan(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> nodes::Answer {
     nodes::describe_plan_for(&Layout::of(image, usage), image, roster, usage, listener)

@@ -1,4 +1,4 @@
-//! What Norn decides: pure state machines without I/O, clock or randomness.
+//! Norn's decision logic: pure state machines without I/O, clock or randomness.
 //!
 //! Each module takes events (an `Event`, a request, a committed record) and the time from its caller. It returns decisions (an
 //! `Action`, an error code, a response). No module knows the log or the network: callers pass in what it needs of them.

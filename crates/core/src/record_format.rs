@@ -9,20 +9,20 @@ use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;
 use uuid::Uuid;
 
-/// Why a key or value cannot be decoded.
+/// The reason why a key or value cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RecordError {
-    #[error("{need} bytes needed where {have} are left")]
+    #[error("{need} bytes are needed, but only {have} are left")]
     Truncated { need: usize, have: usize },
-    #[error("a length of {0}")]
+    #[error("invalid length {0}")]
     NegativeLength(i32),
-    #[error("null where the format has no null")]
+    #[error("null in a field that is not nullable")]
     Null,
     #[error("an unsigned varint of more than five bytes")]
     BadVarint,
     #[error("a string that is not UTF-8")]
     NotUtf8,
-    #[error("transaction state {0}, which no log has")]
+    #[error("transaction state {0}, which is not valid in a log")]
     UnknownState(i8),
     #[error("batches of a share-partition that overlap, or have an unknown state")]
     InvalidShareState,

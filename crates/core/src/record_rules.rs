@@ -14,7 +14,7 @@ const BATCH_BYTES_MAX: i32 = i32::MAX - 1024;
 /// The topic settings that records or batches can violate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordRules {
-    /// `max.message.bytes`: of a batch as it is sent.
+    /// `max.message.bytes`, which limits the size of a batch as it is sent.
     pub batch_bytes_max: usize,
     /// How far timestamps may lie before and after the broker's clock, in ms; `None` with LogAppendTime.
     timestamps: Option<(i64, i64)>,
@@ -32,7 +32,7 @@ impl RecordRules {
         }
     }
 
-    /// Validates the records of a produced batch. Gives the batch to append, whose header has the timestamps of its records. An
+    /// Validates the records of a produced batch. Returns the batch to append, whose header has the timestamps of its records. An
     /// error names at most `named_max` invalid records.
     ///
     /// `None` if the records decompress to more than `limit` bytes.
@@ -77,7 +77,7 @@ impl RecordRules {
     }
 }
 
-/// Why a produced batch is not appended.
+/// The reason why a produced batch is not appended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Invalid {
     /// No topic accepts this batch from a producer.

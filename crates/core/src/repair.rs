@@ -1,4 +1,4 @@
-//! Decides which corrupt records of a log are searched for in which other replicas, and what follows if none has them.
+//! Decides which replicas are asked for a log's corrupt records, and what happens if none has them.
 //!
 //! Nothing else of the log changes, so the replica keeps its role and its place in the ISR. All replicas repair one another as
 //! long as each record is valid in one of them.
@@ -15,9 +15,9 @@ use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
 
 use crate::replica::{Cleaned, Replica};
 
-/// The corrupt offsets of one log that are remembered. Readers report further ones again.
+/// The maximum number of corrupt offsets that are remembered per log. Readers report any further ones again.
 pub const CORRUPT_MAX: usize = 1024;
-/// How long replicas that do not answer may still have the records, before readers get a final error.
+/// How long to wait for unresponsive replicas that may have the records, before readers get a final error.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The corrupt records of a partition's log.
@@ -27,7 +27,7 @@ pub struct CorruptRecords {
     corrupt: BTreeSet<Offset>,
     /// Offsets that no replica had when it was asked last. Shared with readers.
     missing: Arc<BTreeSet<Offset>>,
-    /// Until when replicas that do not answer are waited for, in all searches since one of them had records.
+    /// The deadline for unresponsive replicas. It applies to all searches since a replica last supplied records.
     deadline: Option<Instant>,
     /// The replica that had the last records.
     source: Option<NodeId>,
@@ -35,7 +35,7 @@ pub struct CorruptRecords {
     completeness: Completeness,
 }
 
-/// The first corrupt record that the producers' states lack.
+/// The first corrupt record that is missing from the producer state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Hidden {
     #[default]
@@ -52,11 +52,11 @@ enum Completeness {
     Complete,
     /// The log was incomplete when it was opened, and does not yet have all that its leader has.
     Restoring,
-    /// The log is being restored, and the leader may have records that the searches since the last pause have not got.
+    /// The log is being restored, and the leader may have records that the searches since the last pause have not fetched.
     LacksLeadersRecords,
 }
 
-/// What to do while no search is in progress.
+/// The next step while no search is in progress.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Next {
     /// The replica has no role yet.
@@ -78,19 +78,20 @@ pub struct Search {
     pub deadline: Instant,
 }
 
-/// What has just become complete.
+/// The state that a round of searches has just made complete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Restored {
     pub producers: bool,
     pub log: bool,
 }
 
-/// What a leader does about records that no other replica has.
+/// A leader's reaction to records that no other replica has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Loss {
     /// The epoch from which the leader resigns, if followers never got the records. Another replica may then lead without them.
     pub resigns_in: Option<LeaderEpoch>,
-    /// A follower's log starts here, after them. They were deleted, not lost: the checkpoint of the log start is missing or old.
+    /// A follower's log start offset, if it is after the missing records. They were then deleted, not lost, and this leader's
+    /// checkpoint of the log start is missing or outdated.
     pub log_start: Option<Offset>,
 }
 
@@ -166,7 +167,7 @@ impl CorruptRecords {
         !self.corrupt.is_empty()
     }
 
-    /// The corrupt record at `first` was skipped when the producers' states were read from the log.
+    /// Records that the corrupt record at `first` was skipped when the producer state was rebuilt from the log.
     pub fn hide(&mut self, first: Offset, has_other_replicas: bool) {
         let first = self.hidden_from().map_or(first, |hidden| hidden.min(first));
         self.hidden = if has_other_replicas { Hidden::Searched(first) } else { Hidden::Missing(first) };
@@ -187,7 +188,7 @@ impl CorruptRecords {
 
     /// Takes the next step. `others` are the partition's other replicas.
     pub fn plan(&mut self, replica: &Replica, mut others: Vec<NodeId>, now: Instant) -> Next {
-        // Until a follower has its leader's start and end, some of what it lacks may be deleted or never committed.
+        // Until a follower knows its leader's log start and end, some of its missing records may be deleted or never committed.
         let followed = if self.is_restoring() { replica.followed() } else { None };
         let leader = followed.map(|followed| followed.leader);
         if self.is_restoring() && leader.is_none() && replica.leads_in().is_none() {
@@ -241,7 +242,7 @@ impl CorruptRecords {
         self.deadline = None;
     }
 
-    /// No other replica has the records at this offset. Returns whether that is news.
+    /// Records that no other replica has the records at this offset. Returns whether this was not known before.
     pub fn mark_missing(&mut self, offset: Offset) -> bool {
         Arc::make_mut(&mut self.missing).insert(offset)
     }

@@ -1,7 +1,7 @@
 //! Limits on the rate at which replicas outside the ISR get records: Kafka's replication quotas (KIP-73), and `reassignment.rate`.
 //!
-//! Leaders push, so they enforce all limits. That of a follower's broker is divided among the leaders that copy to it, which each
-//! of them reads from the image.
+//! Leaders push records, so they enforce all limits. The limit of a follower's broker is divided among the leaders that copy to
+//! it. Each leader counts those from the image.
 //!
 //! A leader cannot see a follower's settings file, so it uses the rate from its own file instead. Replicas in
 //! the ISR or the ELR, and those about to join the ISR, are never throttled, and their bytes do not count. A
@@ -27,9 +27,10 @@ pub(crate) const FOLLOWER_REPLICAS: &str = "follower.replication.throttled.repli
 /// The default of each rate.
 pub const UNLIMITED: &str = "9223372036854775807";
 
-/// A message carries the records of this time, and a bucket that is not used saves up as much.
+/// The burst size, as a duration. One message carries the records for this much time, and an idle bucket saves up the same
+/// amount.
 const BURST: Duration = Duration::from_millis(100);
-/// The most bytes that producers can add to what a bucket has saved.
+/// The maximum number of bytes that producers can add to a bucket's balance.
 const CREDIT_MAX: u64 = 16 << 20;
 const NANOS_PER_S: u128 = 1_000_000_000;
 
@@ -58,7 +59,7 @@ impl ThrottledReplicas {
     }
 }
 
-/// Why the records for a follower outside the ISR may be limited.
+/// The reasons why replication to a follower outside the ISR may be throttled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Throttle {
     pub is_leader_listed: bool,
@@ -79,7 +80,8 @@ pub enum Limit {
 }
 
 impl Limit {
-    /// Whether the limit is for one follower's broker. The others are for all that the leader's broker sends.
+    /// Returns whether the limit applies to one follower's broker. The other limits apply to everything that the leader's broker
+    /// sends.
     pub fn is_of_follower(self) -> bool {
         matches!(self, Limit::Follower | Limit::MoveIn)
     }
@@ -99,7 +101,7 @@ impl Limits {
     }
 }
 
-/// The rates from one broker to another, in bytes a second, by [`Limit`]. `None`: unlimited.
+/// The rates from one broker to another, in bytes per second, by [`Limit`]. `None`: unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Rates([Option<u64>; 4]);
 
@@ -117,7 +119,7 @@ impl Rates {
         Rates(settings.map(rate))
     }
 
-    /// The limits that hold. Kafka's settings replace `reassignment.rate`, also if they are higher.
+    /// Returns the limits that apply. Kafka's throttle settings replace `reassignment.rate`, even if they are higher.
     pub fn limits(&self, throttle: Throttle) -> Limits {
         let of = |limit: Limit, applies: bool| (applies && self.0[limit as usize].is_some()).then_some(limit);
         let of_kafka =
@@ -142,7 +144,7 @@ impl Rates {
         self.0[limit as usize].map_or(u64::MAX, |rate| rate.div_ceil(leaders.max(1) as u64))
     }
 
-    /// The most bytes in one message under these limits, unless a single batch is longer.
+    /// Returns the maximum size of one message under these limits. A single batch may exceed it.
     pub fn message_bytes(&self, limits: Limits, sources: Sources) -> u64 {
         let burst = |limit| (u128::from(self.of(limit, sources)) * BURST.as_nanos() / NANOS_PER_S) as u64;
         limits.iter().map(burst).min().unwrap_or(u64::MAX).max(1)
@@ -205,7 +207,7 @@ impl Bucket {
         self.spent
     }
 
-    /// Whether `total` is paid, if the rate has been `rate` since the last call.
+    /// Returns whether the bucket has refilled enough to cover `total`, assuming `rate` since the last call.
     pub fn has_paid(&mut self, total: u64, rate: u64, now: Instant) -> bool {
         let rate = rate as f64;
         self.bytes.refill(rate, rate * BURST.as_secs_f64(), now);

@@ -1,4 +1,4 @@
-//! The token bucket behind every limit of a rate: quotas, replication throttles, mirrors and reads of tiered records.
+//! The token bucket behind every rate limit: quotas, replication throttles, mirrors and reads of tiered records.
 //!
 //! Work is charged after it is done, since a batch cannot be split and its size is known only once it is read. So a bucket can go
 //! into debt, and its owner waits until the debt is paid.

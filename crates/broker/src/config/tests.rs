@@ -155,13 +155,13 @@ fn the_error_for_a_topics_setting_contains_the_brokers_setting() {
 #[test]
 fn the_error_for_an_invalid_value_contains_the_allowed_ones() {
     let cases = [
-        ("num.partitions", "many", "must be a whole number, 1 or more"),
-        ("num.partitions", "0", "must be a whole number, 1 or more"),
+        ("num.partitions", "many", "must be an integer, 1 or more"),
+        ("num.partitions", "0", "must be an integer, 1 or more"),
         ("auto.create.topics.enable", "yes", "must be true or false"),
         ("flush.mode", "maybe", "must be one of sync, async"),
         ("log.cleanup.policy", "delete,shrink", "must be a list of delete, compact"),
-        ("log.retention.bytes", "-2", "must be a whole number, -1 or more"),
-        ("http.port", "65536", "must be a whole number, -1 to 65535"),
+        ("log.retention.bytes", "-2", "must be an integer, -1 or more"),
+        ("http.port", "65536", "must be an integer, -1 to 65535"),
         ("log.dirs", " , ", "must be a list of different directories, at least one"),
     ];
     for (name, value, message) in cases {

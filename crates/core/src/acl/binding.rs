@@ -14,7 +14,7 @@ pub const CLUSTER_NAME: &str = "kafka-cluster";
 /// The longest name, principal or host of an ACL. Subjects of certificates are the longest in practice.
 pub const TEXT_BYTES_MAX: usize = 4096;
 
-/// The size of an ACL without its texts, for the bound on the image.
+/// The size of an ACL without its strings. It counts towards the size limit of the metadata image.
 const FIXED_BYTES: usize = 128;
 
 /// Allows or denies an operation on some resources. ACLs sort by principal first, on which the index relies.
@@ -31,7 +31,7 @@ pub struct Acl {
     pub permission: Permission,
 }
 
-/// What a request acts on.
+/// The resource that a request accesses.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Resource<'a> {
     pub kind: ResourceType,
@@ -54,7 +54,7 @@ impl<'a> Resource<'a> {
     }
 }
 
-/// Why an ACL or a filter is rejected. The texts are Kafka's where it has one.
+/// The reason why an ACL or a filter is rejected. The texts are Kafka's where it has one.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidAcl {
     #[error("Invalid {what} {code}")]
@@ -98,7 +98,8 @@ impl Acl {
         }
     }
 
-    /// Whether the ACL concerns this operation of a client at this address. Denying one operation denies no other.
+    /// Returns whether the ACL applies to this operation from a client at this address. A denial covers only the operation that
+    /// it names.
     pub(super) fn concerns(&self, operation: Operation, address: IpAddr) -> bool {
         let is_implied = self.permission == Permission::Allow && self.operation.implies(operation);
         let is_address = |host: IpAddr| host.to_canonical() == address.to_canonical();

@@ -16,7 +16,7 @@ pub enum Command {
     CheckAcl(Question),
 }
 
-/// Whether a principal at an address may perform an operation on a resource.
+/// A query whether a principal at an address may perform an operation on a resource.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Question {
@@ -43,7 +43,7 @@ pub struct Explanation {
     pub mode: Mode,
 }
 
-/// The reason of a [`Decision`], or that the broker makes none.
+/// The reason for a [`Decision`], or the fact that the broker has no authorizer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {

@@ -9,7 +9,8 @@ use super::binding::{Acl, Resource, WILDCARD};
 use super::filter::Filter;
 use super::kinds::{PatternType, ResourceType};
 
-/// The most ACLs of a cluster. Each takes about 400 bytes of memory on each node, and one response may list them all.
+/// The maximum number of ACLs in a cluster. Each takes about 400 bytes of memory on each node, and one response may list them
+/// all.
 pub const ACLS_MAX: usize = 100_000;
 
 /// Debug builds compare the indexes with a scan of up to this number of ACLs.
@@ -97,18 +98,21 @@ impl Acls {
         let named = lists.and_then(|lists| lists.get(&acl.name));
         let is_named = named.is_some_and(|list| list.binary_search_by(|listed| (**listed).cmp(acl)).is_ok());
         assert_eq!(is_named, self.contains(acl), "both indexes have the same ACLs");
-        assert!(named.is_none_or(|list| !list.is_empty()), "a name without ACLs is forgotten");
+        assert!(
+            named.is_none_or(|list| !list.is_empty()),
+            "the index must drop a resource name that has no ACLs"
+        );
         assert_eq!(self.is_empty(), self.by_name.is_empty(), "the count agrees with the indexes");
         assert!(
             self.by_principal.get(&acl.principal).is_none_or(|list| !list.is_empty()),
-            "a principal without ACLs is forgotten"
+            "the index must drop a principal that has no ACLs"
         );
         if self.len > SCANNED_MAX {
             return;
         }
 
         assert_eq!(self.len, self.iter().count(), "each ACL is counted once");
-        // No request creates an ACL with an empty name, and the index does not take it for a prefix.
+        // No request creates an ACL with an empty name, and the index does not treat it as a prefix.
         let applies = |other: &&Arc<Acl>| {
             other.resource_type == acl.resource_type && !other.name.is_empty() && other.covers(&acl.name)
         };
@@ -195,7 +199,7 @@ impl<'a> Iterator for Prefixes<'a, '_> {
                 self.rest = &self.rest[..common.saturating_sub(1)];
                 return Some(list.as_slice());
             }
-            // A key that is no prefix may hide shorter ones that are (KAFKA-14265).
+            // A key that is not a prefix of the name may sort after shorter keys that are, so the search continues (KAFKA-14265).
             self.rest = &self.rest[..common];
         }
         None

@@ -52,7 +52,8 @@ fn letters(text: &str) -> String {
 }
 
 kinds! {
-    /// What a client does with a resource. Norn stores the last three, and no request needs them.
+    /// An operation that a client performs on a resource. ACLs for the last three operations are stored, but no request needs
+    /// them.
     Operation {
         All = 2, "ALL";
         Read = 3, "READ";
@@ -80,7 +81,7 @@ kinds! {
         User = 7, "USER";
     }
 
-    /// Whether an ACL names a resource, or the beginning of names.
+    /// Whether an ACL matches a resource name exactly or by prefix.
     PatternType {
         Literal = 3, "LITERAL";
         Prefixed = 4, "PREFIXED";
@@ -102,7 +103,8 @@ impl Operation {
 }
 
 impl ResourceType {
-    /// The operations that `permits` accepts among those of this type, each as the bit of its code (KIP-430).
+    /// Returns a bit mask of this resource type's operations that `permits` accepts. An operation's code is its bit position
+    /// (KIP-430).
     pub fn operation_bits(self, permits: impl Fn(Operation) -> bool) -> i32 {
         let permitted = self.operations().iter().filter(|operation| permits(**operation));
         permitted.fold(0, |bits, operation| bits | (1 << operation.code()))

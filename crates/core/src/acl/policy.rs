@@ -17,10 +17,11 @@ pub const MODE_SETTING: &str = "authorizer.mode";
 /// The principal of an ACL that applies to all principals.
 const ANY_USER: &str = "User:*";
 
-/// The topic about which Kafka's `Authorizer.authorizeByResourceType` asks first. It decides for `allow.everyone.if.no.acl.found`.
+/// The topic name that Kafka's `Authorizer.authorizeByResourceType` checks first. The result for this name reflects
+/// `allow.everyone.if.no.acl.found`.
 const ARBITRARY_NAME: &str = "hardcode";
 
-/// What a broker does with a denial.
+/// The way in which a broker handles a denied request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
@@ -32,7 +33,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// The mode that a value of [`MODE_SETTING`] selects. An unknown value enforces.
+    /// Returns the mode that a value of [`MODE_SETTING`] selects. An unknown value selects `Enforce`.
     pub fn of(value: &str) -> Mode {
         match value.trim() {
             "audit" => Mode::Audit,
@@ -64,7 +65,7 @@ pub struct Policy {
     pub allow_if_no_acl: bool,
 }
 
-/// An outcome with its reason.
+/// The result of an authorization, with its reason.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Decision<'a> {
     SuperUser,
@@ -90,8 +91,8 @@ impl Decision<'_> {
 }
 
 impl Policy {
-    /// Decides whether an operation is allowed. Any ACL that denies overrules all that allow. Among equal ones, the
-    /// decision names the ACL with the most specific pattern.
+    /// Decides whether an operation is allowed. A DENY ACL overrides all ALLOW ACLs. If several ACLs with the same permission
+    /// match, the decision names the one with the most specific pattern.
     pub fn decide<'a>(
         &self,
         acls: &'a Acls,
@@ -121,7 +122,7 @@ impl Policy {
         }
     }
 
-    /// Whether the caller may write to some topic, whether that exists or not (KIP-679).
+    /// Returns whether the caller may write to at least one topic, which need not exist (KIP-679).
     pub fn may_write_any_topic(&self, acls: &Acls, caller: Caller<'_>) -> bool {
         if self.decide(acls, caller, Operation::Write, Resource::topic(ARBITRARY_NAME)).is_allowed() {
             return true;

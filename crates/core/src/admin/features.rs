@@ -21,7 +21,8 @@ pub struct Feature {
 const METADATA_VERSION: &str = "metadata.version";
 const TRANSACTION_VERSION: &str = "transaction.version";
 
-/// Kafka's features that follow the cluster's level: each with the level that brings it, and its own level from then on.
+/// The Kafka features that depend on the cluster's feature level. Each entry has the feature's name, the cluster level that
+/// enables it, and the feature's own level from then on.
 const FOLLOWING: [(&str, FeatureLevel, i16); 3] = [
     // Clients use the second version of the transaction protocol (KIP-890).
     (TRANSACTION_VERSION, FeatureLevel::EXACTLY_ONCE, 2),

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-/// Partitions in one page at most: the default of Kafka's `max.request.partition.size.limit`.
+/// The maximum number of partitions in one page: the default of Kafka's `max.request.partition.size.limit`.
 pub const PARTITIONS_PER_PAGE_MAX: usize = 2000;
 
 /// Fills one page with topics in the order of their names.

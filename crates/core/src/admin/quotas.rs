@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use norn_protocol::ErrorCode;
 
-/// A filter that Kafka rejects, in its words.
+/// The reason why a filter is rejected, with Kafka's error message.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum QuotaFilterError {
     #[error("Invalid empty entity type.")]
@@ -27,7 +27,7 @@ pub enum QuotaFilterError {
 }
 
 impl QuotaFilterError {
-    /// Kafka's code.
+    /// Returns Kafka's error code.
     pub fn code(&self) -> ErrorCode {
         match self {
             QuotaFilterError::UnknownType(_) => ErrorCode::UnsupportedVersion,

@@ -6,7 +6,7 @@ use norn_protocol::ErrorCode;
 
 use crate::metadata::{ScramMechanism, Users};
 
-/// Why a user's credentials are not described, in Kafka's words.
+/// The reason why a user's credentials are not described, in Kafka's words.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UserError {
     #[error("Attempt to describe a user credential that does not exist: {0}")]
@@ -16,7 +16,7 @@ pub enum UserError {
 }
 
 impl UserError {
-    /// Kafka's code.
+    /// Returns Kafka's error code.
     pub fn code(&self) -> ErrorCode {
         match self {
             UserError::Unknown(_) => ErrorCode::ResourceNotFound,
@@ -28,7 +28,7 @@ impl UserError {
 /// A user's mechanisms, each with its iterations.
 type Described = Result<Vec<(ScramMechanism, u32)>, UserError>;
 
-/// The answer to each user that is named, by name. Naming none means all.
+/// Returns the result for each requested user, sorted by name. If the request names no user, all users are described.
 pub fn described_users<'a>(
     users: &'a Users,
     named: impl Iterator<Item = &'a str>,

@@ -1,13 +1,16 @@
-//! What holds for each batch that a leader accepts, whatever the order of its checks.
+//! Invariants of each batch that a leader accepts, regardless of the order of the checks.
 
 use super::{Admission, Batch, Sender, Verdict};
 
 pub(super) fn check_accepted(admission: &Admission<'_>, batch: &Batch, verdict: Verdict) {
-    assert!(admission.is_current && admission.replica.is_ok(), "only the present leader accepts records");
+    assert!(admission.is_current && admission.replica.is_ok(), "only the current leader may accept records");
     assert!(!admission.config.is_frozen, "a frozen topic accepts no records");
-    assert!(admission.has_space || verdict != Verdict::New, "a full disk gets no new records");
+    assert!(admission.has_space || verdict != Verdict::New, "a full disk must not accept new records");
     if batch.header.producer_id.is_some() {
-        assert!(!admission.blocks_producers, "idempotent producers wait while their states lack records");
+        assert!(
+            !admission.blocks_producers,
+            "idempotent producers must be blocked while the producer state is incomplete"
+        );
     }
     if admission.sender != Sender::Coordinator {
         assert!(

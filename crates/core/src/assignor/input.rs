@@ -1,5 +1,5 @@
-//! What assignors are given, and an index of it. Members with equal subscriptions form a class, so that the usual group costs
-//! its members plus its topics, not their product.
+//! The input of the assignors, and an index of it. Members with equal subscriptions form a class, so the cost for a typical group
+//! grows with members plus topics, not with their product.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,8 @@ pub struct Member<'a> {
     pub instance_id: Option<&'a str>,
     /// The topics that the member subscribes to, by name or by pattern.
     pub topics: &'a BTreeSet<TopicId>,
-    /// The member's former target. It may name partitions that are gone, or that are in another member's target too.
+    /// The member's previous target assignment. It may contain partitions that no longer exist, or that another member's target
+    /// also contains.
     pub target: &'a Assignment,
 }
 

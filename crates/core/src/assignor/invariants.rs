@@ -1,4 +1,4 @@
-//! What the assignors promise, checked for small groups in builds with debug assertions.
+//! Invariants of the assignors' results, checked for small groups in builds with debug assertions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,21 +27,27 @@ pub(super) fn assert_assigned(
             subscribers.map(|(_, target)| target.get(topic).map_or(0, BTreeSet::len)).collect();
         if !shares.is_empty() {
             wanted.extend((0..*count as i32).map(|index| (*topic, PartitionIndex(index))));
-            check(shares.iter().sum::<usize>() == *count as usize, "the subscribers get all partitions");
+            check(
+                shares.iter().sum::<usize>() == *count as usize,
+                "all partitions of a topic must be assigned to its subscribers",
+            );
             check(
                 assignor != Assignor::Range || is_even(&shares),
-                "the ranges of a topic differ by at most one",
+                "the range assignor's partition counts per member must differ by at most one for each topic",
             );
         }
     }
-    check(sorted(targets) == wanted, "each subscribed partition has one member");
+    check(sorted(targets) == wanted, "each subscribed partition must be assigned to exactly one member");
 
     let is_alike = |member: &Member<'_>| members.first().is_some_and(|first| first.topics == member.topics);
     if assignor != Assignor::Uniform || !members.iter().all(is_alike) {
         return;
     }
     let loads: Vec<usize> = targets.iter().map(|target| target.values().map(BTreeSet::len).sum()).collect();
-    check(is_even(&loads), "the loads of equal subscribers differ by at most one");
+    check(
+        is_even(&loads),
+        "members with equal subscriptions must have partition counts that differ by at most one",
+    );
     let were_disjoint =
         sorted(members.iter().map(|member| member.target)).is_sorted_by(|one, next| one < next);
     if were_disjoint {

@@ -22,7 +22,7 @@ pub use pattern::{Pattern, PatternError};
 /// How a group's partitions are divided among its members.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Assignor {
-    /// Members get equally many partitions, and keep those that they have where that allows.
+    /// Members get equal numbers of partitions, and keep their current partitions where possible.
     Uniform,
     /// Each topic is divided into ranges, so that a member gets the same indexes of topics with equally many partitions.
     Range,

@@ -8,7 +8,7 @@ use regex_lite::{Regex, RegexBuilder};
 const LEN_MAX: usize = 16 << 10;
 /// The most memory of a compiled pattern, which also bounds the time for a match. A list of 200 names of 30 characters fits.
 const COMPILED_BYTES_MAX: usize = 256 << 10;
-/// A match takes memory for each capturing group in each state of the compiled pattern.
+/// The maximum number of capturing groups. A match takes memory for each group in each state of the compiled pattern.
 const GROUPS_MAX: usize = 200;
 
 /// A compiled pattern for the names of topics.
@@ -18,12 +18,15 @@ pub struct Pattern {
     whole_name: Arc<Regex>,
 }
 
-/// Why a text is no pattern. Clients get INVALID_REGULAR_EXPRESSION.
+/// The reason why a string is not a valid pattern. Clients get INVALID_REGULAR_EXPRESSION.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PatternError {
-    #[error("SubscribedTopicRegex has {len} bytes, and the most is {LEN_MAX}.")]
+    #[error("SubscribedTopicRegex has {len} bytes, but the maximum is {LEN_MAX}.")]
     TooLong { len: usize },
-    #[error("SubscribedTopicRegex has {groups} capturing groups, and the most is {GROUPS_MAX}: write them as `(?:...)`.")]
+    #[error(
+        "SubscribedTopicRegex has {groups} capturing groups, but the maximum is {GROUPS_MAX}: write them \
+         as `(?:...)`."
+    )]
     TooManyGroups { groups: usize },
     #[error("SubscribedTopicRegex `{text}` is not a valid regular expression: {reason}.")]
     Invalid { text: String, reason: String },
@@ -40,7 +43,7 @@ impl Pattern {
             regex.map_err(|error| PatternError::Invalid { text: text.to_owned(), reason: error.to_string() })
         };
         let source = without_quotes(text);
-        // Between the anchors, an unbalanced text such as `a)|(b` would compile.
+        // Compile the text without anchors first, since unbalanced text such as `a)|(b` would compile once it is wrapped in them.
         let groups = build(&source)?.captures_len().saturating_sub(1);
         if groups > GROUPS_MAX {
             return Err(PatternError::TooManyGroups { groups });

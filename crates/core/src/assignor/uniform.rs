@@ -1,5 +1,5 @@
-//! The `uniform` assignor. Members keep their former partitions, the others go to the subscribers with the fewest, and then
-//! partitions move until none has a subscriber with two fewer than its member.
+//! The `uniform` assignor. Members keep their previous partitions, and each remaining partition goes to the subscriber with the
+//! fewest. Then a partition moves whenever another subscriber has at least two partitions fewer than its owner.
 //!
 //! With equal subscriptions, the counts then differ by at most one, and no assignment with that property moves fewer partitions.
 
@@ -9,8 +9,8 @@ use norn_protocol::PartitionIndex;
 
 use super::input::{Assignment, Member, Subscriptions};
 
-/// Equal subscriptions need one round, and differing ones a few. The bound limits the time for subscriptions that form a long
-/// chain. Their next assignment continues where this one ends.
+/// The maximum number of balancing rounds. Equal subscriptions need one round, and differing ones a few. The limit bounds the
+/// time for subscriptions that overlap in a long chain. The next assignment continues the balancing.
 const ROUNDS_MAX: usize = 64;
 
 /// A partition, with the position of its topic. The index sorts first, so that a member gives up some partitions of each topic
@@ -77,8 +77,8 @@ fn keep(members: &[Member<'_>], subscriptions: &Subscriptions) -> (Vec<Vec<Parti
     (held, free)
 }
 
-/// Offers each partition once to its lightest subscriber. Returns whether any moved. The heaviest member always offers next, and
-/// its newest partition first: any other order would move partitions that can stay.
+/// Offers each partition once to its least loaded subscriber. Returns whether any partition moved. The most loaded member always
+/// offers next, starting with its newest partition, since any other order would move partitions needlessly.
 fn balance(held: &mut [Vec<Partition>], loads: &mut Loads<'_>) -> bool {
     let mut unoffered: Vec<Vec<Partition>> = held.iter_mut().map(std::mem::take).collect();
     let mut received = vec![vec![]; held.len()];
@@ -108,7 +108,7 @@ fn balance(held: &mut [Vec<Partition>], loads: &mut Loads<'_>) -> bool {
 struct Loads<'a> {
     subscriptions: &'a Subscriptions,
     of_member: Vec<usize>,
-    /// The members of each class, as load and member.
+    /// The members of each class, as pairs of partition count and member index.
     of_class: Vec<BTreeSet<(usize, usize)>>,
     /// The first entry of each set in `of_class`.
     lightest: Vec<(usize, usize)>,
@@ -118,11 +118,14 @@ impl<'a> Loads<'a> {
     fn new(subscriptions: &'a Subscriptions, of_member: Vec<usize>) -> Loads<'a> {
         let sorted = |class: &Vec<usize>| class.iter().map(|member| (of_member[*member], *member)).collect();
         let of_class: Vec<BTreeSet<(usize, usize)>> = subscriptions.classes.iter().map(sorted).collect();
-        let lightest = of_class.iter().map(|class| *class.first().expect("a class has a member")).collect();
+        let lightest = of_class
+            .iter()
+            .map(|class| *class.first().expect("each subscription class has at least one member"))
+            .collect();
         Loads { subscriptions, of_member, of_class, lightest }
     }
 
-    /// The subscriber of a topic with the fewest partitions, as load and member.
+    /// Returns the partition count and the index of the topic's subscriber with the fewest partitions.
     fn lightest(&self, topic: usize) -> (usize, usize) {
         let classes = self.subscriptions.topics[topic].classes.iter();
         classes
@@ -137,6 +140,6 @@ impl<'a> Loads<'a> {
         let former_load = std::mem::replace(&mut self.of_member[member], load);
         members.remove(&(former_load, member));
         members.insert((load, member));
-        self.lightest[class] = *members.first().expect("a class has a member");
+        self.lightest[class] = *members.first().expect("each subscription class has at least one member");
     }
 }

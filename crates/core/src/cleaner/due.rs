@@ -1,11 +1,11 @@
-//! Decides whether a log is due for a pass, how far the pass goes, and how urgent it is (Kafka's `LogCleanerManager`).
+//! Decides whether a log needs a compaction pass, how far the pass goes, and its priority (Kafka's `LogCleanerManager`).
 
 use norn_protocol::types::Offset;
 
 use super::horizon::{horizon, with_passed, Passed};
 use crate::Millis;
 
-/// A dirty ratio of 1, as an urgency.
+/// The urgency value that corresponds to a dirty ratio of 1.
 const URGENCY_OF_RATIO: u64 = 1_000_000;
 
 /// A topic's settings for compaction.
@@ -49,7 +49,7 @@ pub struct LogFacts<'a> {
     pub stable: Offset,
     /// The cleaned offset: Kafka's first dirty offset.
     pub cleaned: Offset,
-    /// The end of the furthest pass that has begun. If it lies above the cleaned offset, that pass is unfinished.
+    /// The highest end offset of any pass that has started. If it is above the cleaned offset, that pass is unfinished.
     pub reach: Offset,
     /// The first tombstone or marker that the last pass has kept only because of the delete horizon.
     pub first_removable: Option<Offset>,
@@ -71,7 +71,7 @@ pub struct Survey {
     pub plan: Option<Plan>,
     /// The active segment has records that another replica needs cleaned.
     pub should_roll: bool,
-    /// The active segment has records beyond the maximum lag, and no earlier segment keeps a pass from them.
+    /// Whether the active segment has records older than the maximum lag, and no earlier segment blocks their compaction.
     pub is_active_overdue: bool,
     /// The share of `dirty_bytes` in the bytes that a pass would rewrite.
     pub dirty_ratio: f64,
@@ -97,7 +97,7 @@ pub struct Plan {
 /// The kinds of [`Plan`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// Save these times in the checkpoint, since all replicas have cleaned further.
+    /// Save these offsets and times in the checkpoint, since all replicas have cleaned further.
     Note(Vec<Passed>),
     /// Map the keys from `first_dirty` up to `dirty_end`, and rewrite the segments that begin below the mapped end.
     Clean { first_dirty: Offset, dirty_end: Offset, horizon: Offset },
@@ -110,7 +110,7 @@ impl Plan {
     }
 }
 
-/// Surveys a log.
+/// Computes the compaction state of a log, and plans the work that is due.
 pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
     let first_dirty = log.cleaned.max(log.closed.first().unwrap_or(&log.active).base);
     let clean_count = log.closed.partition_point(|segment| segment.next <= first_dirty);
@@ -122,12 +122,13 @@ pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
     let dirty_bytes = bytes(dirty);
     let total = bytes(clean) + bytes(dirty);
 
-    // The largest timestamps bound the lag too, in case that of the first record lies in the future.
+    // Also use each segment's largest timestamp, in case the first record's timestamp is in the future.
     let timestamps = rest.iter().map(|segment| segment.max_timestamp).filter(|at| at.0 >= 0);
     let delay =
         |oldest: Option<Millis>| oldest.map_or(0, |at| now.since(at).saturating_sub(rules.max_lag_ms).max(0));
     let delay_ms = delay(timestamps.chain(log.first_dirty_timestamp).min());
-    // A replica that is catching up would otherwise roll and clean for each part that it gets.
+    // Wait until the wanted offset is stable. A replica that is catching up would otherwise roll and clean after each chunk that
+    // it receives.
     let is_wanted = first_dirty < log.wanted && log.wanted <= log.stable;
     let everywhere = log.cleaned_everywhere.min(log.cleaned);
     let noted = log.passed.last().map_or(Offset::ZERO, |(offset, _)| *offset);
@@ -143,7 +144,8 @@ pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
     };
 
     let is_removable_below = |offset| log.first_removable.is_some_and(|first| first < offset);
-    // The last record stays until another follows it. Some consumers advance only by records, and would never reach the end.
+    // Keep the last record until another follows it. Some consumers advance only when they get a record, and would never reach
+    // the log end.
     let last_record = log.stable.plus(-1);
     let expired_below = horizon(log.passed, now, rules.delete_retention_ms);
     let horizon = expired_below.min(log.cleaned).min(last_record);
@@ -163,7 +165,7 @@ pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
             urgency,
         })
     } else {
-        // This pass maps no keys. If it moved the cleaned offset, it would cause the next one of its kind.
+        // This pass maps no keys. It must not advance the cleaned offset, since that would trigger another such pass.
         let end = match rest.first() {
             Some(partly_clean) if partly_clean.base < first_dirty => partly_clean.next,
             _ => first_dirty,

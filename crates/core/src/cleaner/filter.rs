@@ -1,11 +1,11 @@
-//! The second half of a pass: decides what stays of each batch.
+//! The second phase of a compaction pass, which decides which records of each batch to keep.
 
 use norn_protocol::batch::{empty_batch, Batch, BatchHeader, KeyedRecord, RecordError};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 use super::mapper::{Mapper, UnreadableBatch};
 
-/// What a filter has seen and done.
+/// The statistics of a filter's work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Filtered {
     pub records_read: u64,
@@ -40,7 +40,10 @@ impl Filter {
     ///
     /// If the horizon lies in the dirty range: an interrupted pass could remove a tombstone before the values that it deletes.
     pub fn new(mapped: Mapper, horizon: Offset) -> Filter {
-        assert!(horizon <= mapped.dirty.start, "only earlier passes make tombstones removable");
+        assert!(
+            horizon <= mapped.dirty.start,
+            "only tombstones that an earlier cleaning pass has covered may be removed"
+        );
         Filter { mapped, horizon, gap: None, filtered: Filtered::default() }
     }
 
@@ -48,7 +51,7 @@ impl Filter {
         self.filtered
     }
 
-    /// Cleans the next batches. Removed ones at their end are held back, until a later call or [`Filter::end_segment`].
+    /// Cleans the next batches. A run of removed batches at the end is buffered until a later call or [`Filter::end_segment`].
     pub fn clean(&mut self, batches: Vec<Batch>) -> Result<Vec<Batch>, UnreadableBatch> {
         let mut cleaned = Vec::new();
         for batch in batches {
@@ -75,7 +78,8 @@ impl Filter {
         Ok(cleaned)
     }
 
-    /// The empty batch for the removed ones that were held back. The caller ends a segment at least every 2^31 offsets.
+    /// Returns the empty batch that replaces the buffered run of removed batches. The caller must end a segment at least every
+    /// 2^31 offsets.
     pub fn end_segment(&mut self) -> Option<Batch> {
         self.gap.take().map(|Gap { first, next, epoch }| empty_batch(first, next, epoch))
     }
@@ -92,7 +96,8 @@ impl Filter {
             batch.retain(self.mapped.seed, |record| self.keeps_record(record))?
         };
         Ok(match kept {
-            // The last sequences of an expired producer are removed, and its earlier ones would be taken for them.
+            // Drop the sequence numbers of an expired producer. Its last batches may be removed, and earlier ones would then be
+            // mistaken for its last.
             Some(kept) => Some(kept.detached(self.mapped.producers.contains(header.producer_id))),
             None => self.mapped.producers.needs(&header).then(|| batch.emptied()),
         })

@@ -7,10 +7,12 @@ use norn_protocol::types::Offset;
 
 use crate::Millis;
 
-/// The most entries of [`Passed`] that a log keeps. Beyond that, entries with close times are merged, which only delays removals.
+/// The maximum number of entries of [`Passed`] that a log keeps. Beyond that, entries with close times are merged, which only
+/// delays removals.
 const PASSED_MAX: usize = 32;
 
-/// An offset that all replicas had cleaned up to, and the time in Unix ms at which this replica learned so. Lists of these rise.
+/// An offset that all replicas had cleaned up to, and the time in Unix ms at which this replica learned so. In a list of these
+/// pairs, the entries are in ascending order.
 pub type Passed = (Offset, i64);
 
 /// The delete horizon according to these times.
@@ -19,13 +21,14 @@ pub(super) fn horizon(passed: &[Passed], now: Millis, retention_ms: i64) -> Offs
     expired.map(|(offset, _)| *offset).max().unwrap_or(Offset::ZERO)
 }
 
-/// Adds that all replicas have cleaned up to `offset` by now.
+/// Returns the list with an added entry, which records that all replicas had cleaned up to `offset` at `now`.
 pub(super) fn with_passed(passed: &[Passed], offset: Offset, now: Millis, retention_ms: i64) -> Vec<Passed> {
     let horizon = horizon(passed, now, retention_ms);
     let mut passed: Vec<_> = passed.iter().copied().filter(|(earlier, _)| *earlier >= horizon).collect();
     passed.push((offset, now.0));
     if passed.len() > PASSED_MAX {
-        // The offsets of a removed entry wait for the time of the next. The first entry stays, since it may be the horizon.
+        // The offsets of a dropped entry take the later time of the next entry. The first entry is kept, since it may be the
+        // horizon.
         let delay = |at: &usize| passed[at + 1].1.saturating_sub(passed[at - 1].1);
         if let Some(closest) = (1..passed.len() - 1).min_by_key(delay) {
             passed.remove(closest);

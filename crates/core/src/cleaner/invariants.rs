@@ -1,4 +1,4 @@
-//! What a topic's settings promise about each planned pass. Production does not check it.
+//! Invariants that a topic's settings impose on each planned compaction pass. Production builds do not check them.
 
 use norn_protocol::types::Offset;
 
@@ -7,26 +7,48 @@ use crate::Millis;
 
 impl Survey {
     pub(super) fn check_invariants(&self, log: &LogFacts<'_>, rules: &Rules, now: Millis) {
-        assert!(!self.should_roll || log.active.base < log.wanted, "a roll serves another replica");
-        assert!(!self.waits_for_replicas || log.first_removable.is_some(), "only removals wait for replicas");
+        assert!(
+            !self.should_roll || log.active.base < log.wanted,
+            "the cleaner may roll a segment only if another replica needs it cleaned"
+        );
+        assert!(
+            !self.waits_for_replicas || log.first_removable.is_some(),
+            "the cleaner may wait for replicas only if the log has something to remove"
+        );
 
         let is_due = self.dirty_ratio > rules.min_dirty_ratio || self.delay_ms > 0;
         let Some(Plan { end, work, .. }) = &self.plan else {
-            assert!(self.dirty_bytes == 0 || !is_due, "a dirty or overdue log is cleaned: {self:?}");
+            assert!(
+                self.dirty_bytes == 0 || !is_due,
+                "a cleaning pass must be planned for a dirty or overdue log: {self:?}"
+            );
             return;
         };
         match work {
             Work::Note(passed) => {
                 let known = log.passed.last().map(|(offset, _)| *offset);
                 let noted = passed.last().map(|(offset, _)| *offset);
-                assert!(noted > known && noted > log.first_removable, "a note starts a retention: {self:?}");
-                assert!(noted <= Some(log.cleaned.min(log.cleaned_everywhere)), "all replicas have passed");
+                assert!(
+                    noted > known && noted > log.first_removable,
+                    "a newly recorded cleaned offset must start the retention period of a tombstone: \
+                     {self:?}"
+                );
+                assert!(
+                    noted <= Some(log.cleaned.min(log.cleaned_everywhere)),
+                    "the recorded offset must not exceed the offset that all replicas have cleaned"
+                );
             }
             Work::Clean { first_dirty, dirty_end, horizon } => {
-                assert!(*end <= log.stable, "a pass takes only stable records: {self:?}");
+                assert!(
+                    *end <= log.stable,
+                    "a cleaning pass must end at or below the last stable offset: {self:?}"
+                );
                 let is_needed = is_due || *first_dirty < log.wanted.max(log.reach);
                 let removes = log.first_removable.is_some_and(|first| first < *horizon);
-                assert!(is_needed || removes, "a pass has a reason: {self:?}");
+                assert!(
+                    is_needed || removes,
+                    "a cleaning pass must be due, or have tombstones to remove: {self:?}"
+                );
                 check_minimum_lag(log, rules, now, *first_dirty, *dirty_end);
                 check_horizon(log, rules, now, *horizon);
             }
@@ -45,8 +67,8 @@ fn check_minimum_lag(log: &LogFacts<'_>, rules: &Rules, now: Millis, from: Offse
 fn check_horizon(log: &LogFacts<'_>, rules: &Rules, now: Millis, horizon: Offset) {
     let mut covering = log.passed.iter().filter(|(offset, _)| *offset >= horizon);
     let has_expired = covering.any(|(_, at)| now.since(Millis(*at)) >= rules.delete_retention_ms);
-    assert!(horizon <= Offset::ZERO || has_expired, "a tombstone stays for delete.retention.ms");
-    assert!(horizon < log.stable, "the last stable record stays");
+    assert!(horizon <= Offset::ZERO || has_expired, "a tombstone must be kept for delete.retention.ms");
+    assert!(horizon < log.stable, "the last stable record must not be removed");
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use norn_protocol::types::Offset;
 
 /// The four words of a hash, and the offset from the map's base plus one. That word is 0 in a free slot.
 type Slot = [u32; 5];
-/// Slots for each offset, if the memory allows that many. A map that is half free needs few probes.
+/// The number of slots per offset, if memory allows. A half-empty map needs few probes.
 const SLOTS_PER_OFFSET: usize = 2;
 
 /// A hash table with linear probing, whose keys are in the order of their home slots (Robin Hood hashing). So the search for an
@@ -17,7 +17,7 @@ pub struct KeyMap {
     base: Offset,
     slots: Vec<Slot>,
     len: usize,
-    /// The most keys that the configured memory takes.
+    /// The maximum number of keys that fit into the configured memory.
     capacity: usize,
 }
 
@@ -25,14 +25,14 @@ impl KeyMap {
     /// A map for the keys at these offsets. It takes at most `bytes`, fills them up to `load_factor`, and has space for at least one key.
     pub fn new(offsets: Range<Offset>, bytes: usize, load_factor: f64) -> KeyMap {
         let slots_max = (bytes / size_of::<Slot>()).max(2);
-        // A free slot ends each search.
+        // Keep at least one slot free, so that every search terminates.
         let capacity = ((slots_max as f64 * load_factor) as usize).clamp(1, slots_max - 1);
         let keys = usize::try_from(offsets.end.0 - offsets.start.0).unwrap_or(0);
         let slots = keys.saturating_mul(SLOTS_PER_OFFSET).clamp(2, slots_max);
         KeyMap { base: offsets.start, slots: vec![[0; 5]; slots], len: 0, capacity }
     }
 
-    /// Notes a later offset of a key. Returns false if the map has no space for the key, or cannot express the offset.
+    /// Records a later offset of a key. Returns false if the map has no space for the key, or cannot express the offset.
     #[inline]
     pub(super) fn insert(&mut self, key: u128, offset: Offset) -> bool {
         let Ok(stored) = u32::try_from(offset.0 - self.base.0 + 1) else { return false };
@@ -64,7 +64,7 @@ impl KeyMap {
         self.len as f64 / self.capacity as f64
     }
 
-    /// The key's slot, or else the one that it would take.
+    /// Returns `Ok` with the key's slot, or `Err` with the slot where the key would be inserted.
     #[inline]
     fn find(&self, key: u128) -> Result<usize, usize> {
         let wanted = words(key);

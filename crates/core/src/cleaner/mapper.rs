@@ -1,4 +1,5 @@
-//! The first half of a pass: reads the log, and notes the last offset of each key and the last batches of each producer.
+//! The first phase of a compaction pass, which reads the log and records the last offset of each key and the last batches of each
+//! producer.
 
 use std::ops::Range;
 
@@ -20,7 +21,7 @@ pub struct UnreadableBatch {
 /// Collects a log's keys, producers and transactions for one pass.
 pub struct Mapper {
     pub(super) map: KeyMap,
-    /// The offsets whose keys are mapped. A full map lowers their end.
+    /// The offsets whose keys are mapped. The range ends earlier if the key map fills up.
     pub(super) dirty: Range<Offset>,
     pub(super) seed: u64,
     pub(super) producers: LiveProducers,
@@ -55,7 +56,7 @@ impl Mapper {
         self.map.utilization()
     }
 
-    /// Notes the log's next batches.
+    /// Records the log's next batches.
     pub fn visit(&mut self, batches: &[Batch]) -> Result<(), UnreadableBatch> {
         for batch in batches {
             let header = &batch.header;

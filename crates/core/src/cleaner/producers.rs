@@ -1,7 +1,7 @@
-//! The batches that a pass keeps for the sake of their producers.
+//! The batches that compaction keeps so that producer state can be rebuilt.
 //!
-//! A new replica learns the producers from the batches alone. So a live producer keeps its last marker, and the headers of its last
-//! batches. They are the last ones in the cleaned range, since a truncation may remove later ones.
+//! A new replica rebuilds producer state from the batches alone. So compaction keeps each live producer's last marker, and the
+//! headers of its last batches. "Last" refers to the cleaned range, since a truncation may remove later batches.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ impl LiveProducers {
         self.0.contains_key(&id)
     }
 
-    /// Notes the log's next batch.
+    /// Records the log's next batch.
     pub fn visit(&mut self, header: &BatchHeader) {
         let Some(last) = self.0.get_mut(&header.producer_id) else { return };
         if header.is_control() {

@@ -12,14 +12,14 @@ use super::message::{Failure, Registration, Response};
 use crate::acl::{Acl, InvalidAcl, Mode, ACLS_MAX, MODE_SETTING};
 use crate::metadata::{FeatureLevel, Image, MirrorRecord, Record};
 
-/// Why the controller rejects a request that concerns ACLs.
+/// The reason why the controller rejects a request that concerns ACLs.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AclError {
     #[error(transparent)]
     Invalid(#[from] InvalidAcl),
     #[error(
-        "The cluster has {present} ACLs and would get {added} more; the most is {ACLS_MAX}. Replace ACLs of single names with \
-         prefixed ones."
+        "The cluster has {present} ACLs and would get {added} more; the maximum is {ACLS_MAX}. Replace \
+         ACLs of single names with prefixed ones."
     )]
     TooMany { present: usize, added: usize },
     #[error("There is no such ACL.")]
@@ -43,7 +43,7 @@ impl AclError {
     }
 }
 
-/// Adds the ACLs that do not exist yet, all or none: a grant must not take effect without the denial that comes with it.
+/// Atomically adds the ACLs that do not exist yet. An ALLOW ACL must not take effect without a DENY ACL of the same request.
 pub(super) fn create(draft: &mut Draft<'_>, acls: Vec<Acl>) -> Result<Response, ControllerError> {
     let image = draft.image();
     image.require_level(FeatureLevel::SECURITY, "Storing ACLs")?;
@@ -51,7 +51,7 @@ pub(super) fn create(draft: &mut Draft<'_>, acls: Vec<Acl>) -> Result<Response, 
         acl.validate().map_err(AclError::from)?;
     }
 
-    // A mirror's copy becomes a local ACL, which stays when the source removes it.
+    // An ACL that a mirror has copied becomes a local ACL, which remains when the source removes it.
     let copies = acls.iter().filter(|acl| image.mirror_of_acl(acl).is_some()).cloned();
     let mut records: Vec<_> =
         copies.map(|acl| Record::Mirror(MirrorRecord::Acl { acl, mirror: None })).collect();
@@ -95,7 +95,7 @@ pub(super) fn check_mode_change(image: &Image, node: Option<NodeId>) -> Result<(
     Ok(())
 }
 
-/// Rejects a broker that would let every client in, once the operator has told the cluster to enforce its ACLs.
+/// Rejects the registration of a broker without an authorizer, if the cluster is set to enforce its ACLs.
 pub(super) fn check_registration(image: &Image, asked: &Registration) -> Result<(), ControllerError> {
     if asked.lacks_authorizer && image.authorizer_mode() == Some(Mode::Enforce) {
         Err(AclError::NoAuthorizer { node: asked.node }.into())

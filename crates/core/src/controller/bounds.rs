@@ -1,5 +1,5 @@
-//! Bounds on everything that the image contains. The controller checks them when it decides a change; applying a record never
-//! fails for its size.
+//! Size limits for the contents of the metadata image. The controller checks them when it decides a change, so applying a record
+//! never fails because of its size.
 
 use norn_protocol::types::NodeId;
 use uuid::Uuid;
@@ -16,23 +16,23 @@ use crate::quota::Entity;
 /// The longest value of a setting, as Kafka's (`ConfigurationControlManager`, which takes `Short.MAX_VALUE`).
 pub const CONFIG_VALUE_BYTES_MAX: usize = 32_767;
 
-/// The largest image, in bytes of its snapshot: about a million partitions. Every node keeps it in memory and reads it at its
-/// start.
+/// The maximum size of the metadata image, in snapshot bytes: about a million partitions. Every node keeps the image in memory
+/// and reads it at startup.
 pub const IMAGE_BYTES_MAX: usize = 128 << 20;
 
-/// The most entities with client quotas.
+/// The maximum number of entities with client quotas.
 pub(super) const QUOTA_ENTITIES_MAX: usize = 100_000;
 
-/// The most groups with settings of their own.
+/// The maximum number of groups with their own settings.
 const CONFIGURED_GROUPS_MAX: usize = 100_000;
 
 /// The longest host name that there is (RFC 1035).
 const HOST_BYTES_MAX: usize = 255;
-/// The length limit of the other texts in a registration. It equals that of a topic's name.
+/// The length limit of the other strings in a registration. It equals the limit for topic names.
 const TEXT_BYTES_MAX: usize = 249;
-/// The most data directories of a broker.
+/// The maximum number of data directories per broker.
 const DIRECTORIES_MAX: usize = 1_024;
-/// The most listeners of a broker.
+/// The maximum number of listeners per broker.
 const LISTENERS_MAX: usize = 64;
 
 /// Checks the length of a cluster id.

@@ -1,5 +1,4 @@
-//! The cluster and its brokers: founding, registrations, fencing, shutdowns, data directories (Kafka's
-//! `ClusterControlManager`).
+//! The cluster and its brokers: bootstrap, registrations, fencing, shutdowns, data directories (Kafka's `ClusterControlManager`).
 
 use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use uuid::Uuid;
@@ -36,9 +35,9 @@ pub(super) fn form(
 
 /// Registers an incarnation of a broker, fenced. A retry gets the epoch of the first registration.
 ///
-/// The former incarnation loses its leaderships and its places in ISRs: no incarnation leads in an epoch in which another one
-/// led. Replicas whose data directory is gone, or that may have lost records with the power, leave the ELR too. The registration is the last record, so that a retry completes
-/// the rest if the controller is deposed in between.
+/// The previous incarnation loses its leaderships and its ISR memberships, so two incarnations never lead in the same leader
+/// epoch. Replicas also leave the ELR if their data directory is gone, or if a power loss may have cost them records. The
+/// registration record is written last, so that a retry completes the rest if the controller fails over in between.
 pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Response, ControllerError> {
     let image = draft.image();
     let present = image.broker(asked.node);
@@ -94,8 +93,8 @@ pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Res
     Ok(Response::BrokerRegistered { epoch })
 }
 
-/// Removes an incarnation that has ended from leaderships and ISRs. `successor` is the next registration. Replicas in
-/// directories that it lacks are lost, as are those that may lack records since the power was off.
+/// Removes a stopped incarnation from leaderships and ISRs. `successor` is the node's next registration. Replicas count as lost
+/// if `successor` lacks their directory, or if a power loss may have cost them records.
 fn end_incarnation(draft: &mut Draft<'_>, former: &Broker, successor: &Registration) {
     let node = former.node;
     let directories = &successor.directories;
@@ -136,7 +135,7 @@ pub(super) fn fence(draft: &mut Draft<'_>, node: NodeId, epoch: BrokerEpoch) {
 
 /// Unfences a broker at its own request. It becomes the leader of partitions without one, if it is in their ISR or ELR.
 ///
-/// The unfencing is the last record, so that a retry completes the elections if the controller is deposed in between.
+/// The unfence record is written last, so that a retry completes the elections if the controller fails over in between.
 pub(super) fn unfence(
     draft: &mut Draft<'_>,
     node: NodeId,
@@ -245,8 +244,8 @@ fn assign_directory(
     Ok(())
 }
 
-/// Removes replicas that are no longer eligible from leaderships and ISRs. The image alone decides which, so that a new
-/// controller completes what a deposed one had begun.
+/// Removes replicas that are no longer eligible from leaderships and ISRs. The result depends only on the image, so a new
+/// controller completes the work that its predecessor had started.
 pub(super) fn remove_ineligible(draft: &mut Draft<'_>) {
     change_partitions(draft, |image, topic, partition| {
         without_ineligible(

@@ -84,10 +84,10 @@ impl ResourceEdits {
     }
 }
 
-/// The settings that a resource is to have.
+/// The requested settings of a resource.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Wanted {
-    /// The present settings after these edits (IncrementalAlterConfigs).
+    /// The current settings after these edits (IncrementalAlterConfigs).
     Edited(Vec<ConfigEdit>),
     /// Exactly these; all others are removed (AlterConfigs).
     Exactly(Vec<(String, Option<String>)>),
@@ -203,7 +203,7 @@ pub(super) fn topic_changes(
     Ok((ConfigResource::Topic(topic.id), changes))
 }
 
-/// The changes of what is set dynamically on a broker, or on all where `node` is `None`.
+/// Returns the changes of one broker's dynamic settings, or of the cluster-wide defaults if `node` is `None`.
 fn broker_changes(
     config: &ControllerConfig,
     image: &Image,
@@ -248,7 +248,7 @@ fn broker_changes(
                 let after = ConfigLayers { broker: &next, ..inherited };
                 check_all_topics(image, &inherited, &after)?;
             }
-            // A broker's own values stay above those of the cluster.
+            // A broker's own values override the cluster-wide defaults.
             None => {
                 let own = image.brokers().filter_map(|broker| image.broker_configs(broker.node));
                 for broker in std::iter::once(&none).chain(own) {
@@ -264,7 +264,8 @@ fn broker_changes(
     Ok((resource, changes))
 }
 
-/// Rejects a throttle below the level at which every broker enforces it. The absence of a limit is accepted, and not stored.
+/// Rejects a throttle rate until the feature level guarantees that every broker enforces it. A value that means "no limit" is
+/// accepted but not stored.
 fn without_early_rates(
     image: &Image,
     mut changes: Vec<ConfigChange>,
@@ -282,8 +283,8 @@ fn without_early_rates(
     }
 }
 
-/// Rejects a setting of the cleaner below the level at which logs are compacted. A value that changes nothing there is accepted, and
-/// not stored.
+/// Rejects a cleaner setting until the feature level enables compaction. A value without effect at the current level is accepted
+/// but not stored.
 fn without_early_cleaner(
     image: &Image,
     table: &ConfigTable,
@@ -304,8 +305,8 @@ fn without_early_cleaner(
     }
 }
 
-/// The edits that turn the settings `present` into exactly `wanted` (AlterConfigs). The mode of the authorizers changes only by name,
-/// since that needs a further permission.
+/// The edits that turn the settings `present` into exactly `wanted` (AlterConfigs). The authorizer mode changes only if the
+/// request names it, since that needs an additional permission.
 pub fn replacing(present: &ConfigMap, wanted: &[(String, Option<String>)]) -> Vec<ConfigEdit> {
     let set = wanted.iter().map(|(name, value)| ConfigEdit {
         name: name.clone(),
@@ -318,7 +319,8 @@ pub fn replacing(present: &ConfigMap, wanted: &[(String, Option<String>)]) -> Ve
     set.chain(delete).collect()
 }
 
-/// Rejects a change of broker settings under which a present or future topic would lose its flush interval, or be frozen.
+/// Rejects a change of broker settings that would disable the flush interval of an existing or future topic, or make its settings
+/// invalid.
 fn check_all_topics(
     image: &Image,
     before: &ConfigLayers<'_>,
@@ -334,7 +336,8 @@ fn check_all_topics(
     Ok(())
 }
 
-/// Settings that are invalid already must not prevent a change, which may be a step of their correction.
+/// Validates a topic's settings after a change. Settings that were already invalid do not block the change, which may be part of
+/// correcting them.
 fn check_topic(before: &ConfigLayers<'_>, after: &ConfigLayers<'_>) -> Result<(), ConfigError> {
     check_sync_intervals(before, after)?;
     match TopicConfig::resolve(after) {

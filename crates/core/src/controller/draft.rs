@@ -7,9 +7,10 @@ use super::invariants::{self, assert_sound, Elections, Images};
 use super::tiers;
 use crate::metadata::{put_record, Batch, Image, Record, State};
 
-/// The largest batch in bytes, without the outcome of its request. It stays below the bound of an entry of the metadata log.
+/// The maximum size of a batch in bytes, excluding the stored result of its request. It is below the size limit of a metadata log
+/// entry.
 const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Records that need not be atomic begin another batch beyond this size.
+/// Once a batch exceeds this size, records that need not be atomic start a new batch.
 const SPLIT_BYTES: usize = 256 << 10;
 
 /// The batches of one decision. A record that is written is in the speculative state at once and cannot be withdrawn.
@@ -17,7 +18,7 @@ pub(super) struct Draft<'a> {
     state: &'a mut State,
     /// Complete batches.
     batches: Vec<Vec<u8>>,
-    /// The batch that grows; empty if nothing was written.
+    /// The batch that is being filled; empty if nothing was written.
     last: Vec<u8>,
     elections: Elections,
     /// The image before the decision, if the build checks invariants.
@@ -95,10 +96,11 @@ impl<'a> Draft<'a> {
             self.elections.note(self.state.image(), record);
         }
 
-        // Any change of a partition may end its move, so the tier's mark joins the batch here.
+        // Any partition change may complete a reassignment, so the record that protects the partition's tiered state is added to
+        // the batch here.
         let mark = tiers::first_replication(self.image(), record);
         if let Err(error) = self.state.apply_record(record) {
-            panic!("the controller decides only what its image allows: {error}");
+            panic!("the controller produced a record that does not apply to its metadata image: {error}");
         }
         if cfg!(debug_assertions) {
             invariants::check_effect(self.state, record);

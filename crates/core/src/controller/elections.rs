@@ -1,6 +1,6 @@
 //! Elections other than failovers: on request (ElectLeaders, KIP-460), and unclean ones where the settings permit them (Kafka's
-//! `ReplicationControlManager.maybeElectUncleanLeaders`). The controller never elects a preferred leader unasked, since the present
-//! one has to hand over first.
+//! `ReplicationControlManager.maybeElectUncleanLeaders`). The controller never elects a preferred leader without a request, since
+//! the current leader has to hand over first.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::metadata::{ConfigLayers, Image, Partition, Record, TopicConfig};
 /// may have changed (Kafka's default of `unclean.leader.election.interval.ms`).
 const UNCLEAN_INTERVAL: Duration = Duration::from_secs(300);
 
-/// When unclean elections are due.
+/// The state that decides when to attempt unclean elections.
 #[derive(Debug, Default)]
 pub(super) struct UncleanElections {
     /// The registrations that were alive when elections were last due. A broker may restart between two ticks.
@@ -47,8 +47,8 @@ impl UncleanElections {
 pub enum Election {
     /// The first replica, if it is in sync.
     Preferred,
-    /// Any live replica of a partition that has no leader. Committed records that it lacks are lost: all of them, if only a
-    /// replica is left whose data directory is gone.
+    /// Any live replica of a leaderless partition. Committed records that the replica lacks are lost. All records are lost if the
+    /// only remaining replica has lost its data directory.
     Unclean,
 }
 
@@ -62,7 +62,7 @@ impl Election {
         }
     }
 
-    /// Whether the partition has no such leader yet.
+    /// Returns whether the partition still needs this kind of election.
     pub fn is_needed(self, partition: &Partition) -> bool {
         match self {
             Election::Preferred => partition.leader != partition.replicas.first().copied(),
@@ -113,14 +113,14 @@ fn elect(
     }
 }
 
-/// The partition under its first replica; `None` if that one is not in sync or cannot lead.
+/// Returns the partition with its first replica as leader, or `None` if that replica is not in sync or cannot lead.
 fn preferred(partition: &Partition, can_lead: impl Fn(NodeId) -> bool) -> Option<Partition> {
     let first = partition.replicas.first().copied()?;
     let is_ready = partition.leader != Some(first) && partition.isr.contains(&first) && can_lead(first);
     is_ready.then(|| partition.elect(|node| node == first))
 }
 
-/// The partition under any replica that can lead, at best one that has every committed record.
+/// Returns the partition with any able replica as leader, preferring one that has every committed record.
 fn unclean(
     image: &Image,
     topic: TopicId,
@@ -131,7 +131,7 @@ fn unclean(
     if clean.leader.is_some() {
         return Some(clean);
     }
-    // A replica that a move adds may have copied next to nothing.
+    // A replica that a reassignment is adding may have copied almost nothing yet.
     let best_of = |nodes: &[NodeId]| {
         reach::best_leader(image, topic, nodes.iter().copied().filter(|node| can_lead(*node)))
     };
@@ -163,8 +163,8 @@ fn unclean_records(
     Some(records)
 }
 
-/// The replica that the partition waits for, if its broker is back without the replica's data directory. `None` if another replica
-/// has every committed record: an empty leader would erase them.
+/// Returns the last in-sync replica, if its broker has returned without the replica's data directory. Returns `None` if another
+/// replica has every committed record, since an empty leader would erase those records.
 fn last_in_sync_without_directory(image: &Image, partition: &Partition) -> Option<NodeId> {
     if partition.isr.len() != 1 || !partition.elr.is_empty() {
         return None;

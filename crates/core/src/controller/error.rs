@@ -16,17 +16,17 @@ use super::topics::PARTITIONS_MAX;
 use crate::metadata::{ConfigError, LevelTooLow, PartitionEpoch};
 use crate::mirror::definition::MirrorError;
 
-/// A request that the present image does not allow.
+/// A request that the current image does not allow.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ControllerError {
     #[error("Topic name is invalid: {0}")]
     Name(#[from] TopicNameError),
-    /// The topic's log would stand beside the quorum's own.
+    /// The topic's name is reserved, since its log would conflict with the quorum's own log.
     #[error("Creation of internal topic {0} is prohibited.")]
     Prohibited(&'static str),
     #[error("Topic '{name}' already exists.")]
     TopicExists { name: String },
-    #[error("there is a topic with id {id} already")]
+    #[error("a topic with id {id} already exists")]
     TopicIdExists { id: TopicId },
     #[error("Topic '{name}' collides with existing topic: {other}")]
     TopicCollides { name: String, other: String },
@@ -36,12 +36,12 @@ pub enum ControllerError {
     UnknownPartition { partition: PartitionIndex },
     #[error("broker {node} is not registered")]
     UnknownBroker { node: NodeId },
-    #[error("broker {node} is in epoch {current} by now")]
+    #[error("the broker epoch is stale: broker {node} is now in epoch {current}")]
     StaleBrokerEpoch { node: NodeId, current: BrokerEpoch },
     /// The registration was delayed, or two processes start at once.
     #[error("another process has registered as broker {node} since this one read the metadata")]
     StaleRegistration { node: NodeId },
-    #[error("broker {node} is running already: another process with this node.id answers")]
+    #[error("broker {node} is running already: another process with this node.id responds")]
     DuplicateRegistration { node: NodeId },
     #[error("node {node} has {replicas} replicas, so process.roles must contain broker: move them to other brokers first")]
     ControllerWithReplicas { node: NodeId, replicas: usize },
@@ -51,19 +51,19 @@ pub enum ControllerError {
     Level(#[from] LevelTooLow),
     #[error(transparent)]
     Upgrade(#[from] UpgradeError),
-    #[error("broker {node} is shutting down: only its next start can serve")]
+    #[error("broker {node} is shutting down: it can serve again only after a restart")]
     ShuttingDown { node: NodeId },
     #[error("broker {node} has no working data directory {directory}")]
     UnknownDirectory { node: NodeId, directory: Uuid },
     #[error("broker {node} has no replica of the partition")]
     NotReplica { node: NodeId },
-    #[error("the partition is in leader epoch {current} by now")]
+    #[error("the leader epoch does not match: the partition is now in leader epoch {current}")]
     StaleLeaderEpoch { current: LeaderEpoch },
-    #[error("the partition is in partition epoch {current} by now")]
+    #[error("the partition epoch does not match: the partition is now in partition epoch {current}")]
     StalePartitionEpoch { current: PartitionEpoch },
-    #[error("an ISR holds the leader, and replicas only")]
+    #[error("the ISR must contain the leader, and only replicas of the partition")]
     InvalidIsr,
-    #[error("replica {node} is fenced or of another epoch")]
+    #[error("replica {node} is fenced or has a different broker epoch")]
     IneligibleReplica { node: NodeId },
     #[error("no other replica can lead the partition")]
     NoSuccessor,
@@ -73,19 +73,22 @@ pub enum ControllerError {
     PreferredLeaderNotAvailable,
     #[error("Eligible topic partition leaders are not available.")]
     EligibleLeadersNotAvailable,
-    #[error("all producer ids are given out")]
+    #[error("all producer ids have been allocated")]
     ProducerIdsExhausted,
-    /// The sender has said that it has the answer.
-    #[error("request {counter} is too old: its outcome is dropped")]
+    /// The sender has already acknowledged the response, so the controller has dropped the stored result.
+    #[error("request {counter} is too old: the controller no longer stores its result")]
     OutcomeDropped { counter: u64 },
-    #[error("broker {node} waits for the outcomes of {count} requests: no more are kept")]
+    #[error(
+        "broker {node} has {count} unacknowledged request results, which is the maximum that the \
+         controller stores"
+    )]
     TooManyUnanswered { node: NodeId, count: usize },
-    #[error("the request names {items} topics or resources; the most is {ITEMS_MAX}")]
+    #[error("the request names {items} topics or resources; the maximum is {ITEMS_MAX}")]
     TooManyItems { items: usize },
     /// The request's changes do not fit into one entry of the metadata log.
     #[error("the request changes too much at once: split it")]
     BatchTooLarge,
-    /// The broker would run out of memory, and again at each start.
+    /// The broker would run out of memory, and would do so again after each restart.
     #[error(
         "Broker {node} can hold only {available} more partition(s), not {logs}: give it more memory, or add brokers. A build \
          below feature level 5 needs a higher limit of open files (ulimit -n) instead."
@@ -98,7 +101,7 @@ pub enum ControllerError {
     UnknownTopic,
     #[error("Number of partitions was set to an invalid non-positive value.")]
     NoPartitions,
-    #[error("Excessively large number of partitions per request: {asked}, the most is {PARTITIONS_MAX}.")]
+    #[error("Excessively large number of partitions per request: {asked}, the maximum is {PARTITIONS_MAX}.")]
     TooManyPartitions { asked: usize },
     #[error("The topic {name} currently has {current} partition(s); {asked} would not be an increase.")]
     NoIncrease { name: String, current: usize, asked: i32 },
@@ -145,7 +148,7 @@ pub enum ControllerError {
     Mirror(#[from] MirrorError),
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// What a change of the brokers' settings would do to a topic.
+    /// A change of broker settings would make this topic's settings invalid.
     #[error("Topic {topic}: {source}")]
     ConfigOfTopic { topic: String, source: ConfigError },
     #[error("Null value not supported for topic configs: {name}")]
@@ -166,21 +169,23 @@ pub enum ControllerError {
          {CONFIG_VALUE_BYTES_MAX} bytes."
     )]
     ConfigValueTooLong,
-    #[error("{what} has a length of {bytes}, the most is {max}.")]
+    #[error("{what} has a length of {bytes}, the maximum is {max}.")]
     TooLong { what: &'static str, bytes: usize, max: usize },
     #[error(
-        "The cluster's metadata take {bytes} bytes and would grow by {added}; the most is {IMAGE_BYTES_MAX} bytes. \
-         Delete topics or settings that are not needed."
+        "The cluster's metadata takes {bytes} bytes and would grow by {added}; the maximum is \
+         {IMAGE_BYTES_MAX} bytes. Delete topics or settings that are not needed."
     )]
     ImageFull { bytes: usize, added: usize },
-    #[error("{QUOTA_ENTITIES_MAX} entities have quotas, which is the most. Use defaults, or delete some.")]
+    #[error(
+        "{QUOTA_ENTITIES_MAX} entities have quotas, which is the maximum. Use defaults, or delete some."
+    )]
     TooManyQuotas,
     #[error("The throttling quota has been exceeded.")]
     MutationQuota,
 }
 
 impl ControllerError {
-    /// The one mapping to Kafka's codes.
+    /// Returns Kafka's error code. This is the only place that maps these errors to codes.
     pub fn code(&self) -> ErrorCode {
         use ControllerError as E;
         match self {

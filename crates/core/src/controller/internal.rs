@@ -16,11 +16,14 @@ pub(super) fn protect_from_deletion(topic: &Topic) -> Result<(), ControllerError
 
 /// Rejects more partitions of an internal topic.
 pub(super) fn protect_from_growth(topic: &Topic) -> Result<(), ControllerError> {
-    protect(topic, "its partitions cannot change: each group and transactional id belongs to one by its hash")
+    protect(
+        topic,
+        "its partitions cannot change: each group and transactional id is mapped to a partition by its hash",
+    )
 }
 
-/// Rejects topic settings under which the records of an internal topic expire, or those of transactions or share groups may be lost.
-/// `layers` are the brokers' settings.
+/// Rejects settings that let an internal topic's records expire, or that risk losing transaction or share group records. `layers`
+/// are the brokers' settings.
 pub(super) fn protect_from_expiry(
     name: &str,
     own: &ConfigMap,

@@ -1,4 +1,4 @@
-//! What holds for the controller's records, decisions and steps. Production does not check this.
+//! Invariants of the controller's records, decisions and steps. Production builds do not check them.
 
 mod images;
 mod leaders;
@@ -17,7 +17,7 @@ pub(super) use records::check_effect;
 pub(super) use requests::check_response;
 pub(super) use steps::StepBefore;
 
-/// The most items of a request, or topics of an image, that a check reads.
+/// The maximum number of items of a request, or topics of an image, that a check reads.
 const ITEMS_CHECKED_MAX: usize = 64;
 
 /// Asserts the invariants of a record that `image` has not applied yet.
@@ -28,7 +28,7 @@ pub(super) fn assert_sound(image: &Image, record: &Record) {
     assert_eq!(
         decoded.as_deref(),
         Ok(std::slice::from_ref(record)),
-        "all nodes read what the controller applies"
+        "a metadata record must be unchanged by encoding and decoding"
     );
 
     records::check_cause(image, record);
@@ -55,7 +55,7 @@ pub(super) fn assert_sound(image: &Image, record: &Record) {
 pub(super) struct Elections(Vec<PartitionId>);
 
 impl Elections {
-    /// Notes a record that `image` has not applied yet.
+    /// Records a record that `image` has not applied yet.
     pub fn note(&mut self, image: &Image, record: &Record) {
         let (id, leader) = match record {
             Record::PartitionChange { topic, index, change } => {
@@ -74,7 +74,7 @@ impl Elections {
         for partition in self.0.iter().filter_map(|id| partition_of(image, *id)) {
             assert!(
                 partition.leader.is_none_or(|leader| image.serves(partition, leader)),
-                "a new leader is not fenced, and has its data directory: {partition:?}"
+                "a new leader must be unfenced and have a working data directory: {partition:?}"
             );
         }
     }
@@ -89,22 +89,37 @@ fn assert_partition(partition: &Partition) {
     let Partition { replicas, directories, isr, leader, elr, leader_epoch, last_unclean_epoch, .. } =
         partition;
     let is_repeated = |(at, node)| replicas[..at].contains(node);
-    assert!(!replicas.iter().enumerate().any(is_repeated), "a node has one replica: {partition:?}");
+    assert!(
+        !replicas.iter().enumerate().any(is_repeated),
+        "a node must not have two replicas of a partition: {partition:?}"
+    );
     assert_eq!(replicas.len(), directories.len(), "each replica has a directory: {partition:?}");
-    assert!(isr.union(elr).all(|node| replicas.contains(node)), "only replicas are electable: {partition:?}");
+    assert!(
+        isr.union(elr).all(|node| replicas.contains(node)),
+        "the ISR and the ELR must contain only replicas: {partition:?}"
+    );
     assert!(
         !isr.is_empty() && isr.is_disjoint(elr),
-        "the ISR has members, and none of the ELR: {partition:?}"
+        "the ISR must be non-empty and disjoint from the ELR: {partition:?}"
     );
-    assert!(leader.is_none_or(|leader| isr.contains(&leader)), "the leader is in sync: {partition:?}");
-    assert!(last_unclean_epoch <= leader_epoch, "an unclean election lies in the past: {partition:?}");
+    assert!(
+        leader.is_none_or(|leader| isr.contains(&leader)),
+        "the leader must be in the ISR: {partition:?}"
+    );
+    assert!(
+        last_unclean_epoch <= leader_epoch,
+        "the last unclean epoch must not exceed the leader epoch: {partition:?}"
+    );
 }
 
 fn assert_change(former: &Partition, next: &Partition) {
     assert_partition(next);
     let is_new_epoch = next.leader_epoch > former.leader_epoch;
     let is_same_lead = (next.leader, next.leader_epoch) == (former.leader, former.leader_epoch);
-    assert!(is_new_epoch || is_same_lead, "another leader has a later epoch: {former:?} to {next:?}");
+    assert!(
+        is_new_epoch || is_same_lead,
+        "a leader change must raise the leader epoch: {former:?} to {next:?}"
+    );
     let is_unclean = is_new_epoch && next.last_unclean_epoch == next.leader_epoch;
     assert!(
         is_unclean || next.leader.is_none_or(|leader| former.is_electable(leader)),
@@ -112,11 +127,11 @@ fn assert_change(former: &Partition, next: &Partition) {
     );
     assert!(
         is_unclean || next.last_unclean_epoch == former.last_unclean_epoch,
-        "an unclean election is remembered: {former:?} to {next:?}"
+        "the last unclean epoch may change only in an unclean election: {former:?} to {next:?}"
     );
     assert!(
         next.elr.iter().all(|node| former.is_electable(*node)),
-        "only a replica that leaves the ISR becomes eligible: {former:?} to {next:?}"
+        "a new ELR member must come from the ISR: {former:?} to {next:?}"
     );
 }
 

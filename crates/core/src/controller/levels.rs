@@ -17,12 +17,12 @@ pub struct Upgrade {
     pub level: u16,
     /// The voters of the quorum. Nothing is known about the build of one that has never registered.
     pub voters: BTreeSet<NodeId>,
-    /// Dead nodes whose builds do not count. They return only with a build that has the level.
+    /// Dead nodes whose builds are not checked. They can rejoin only with a build that supports the level.
     pub exempt: BTreeSet<NodeId>,
     pub validate_only: bool,
 }
 
-/// Why the level cannot rise.
+/// The reason why the level cannot rise.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UpgradeError {
     #[error("Node {node} only supports versions {min}-{max}: restart it with a newer build.")]
@@ -58,8 +58,8 @@ impl Upgrade {
     }
 }
 
-/// Raises the level, unless it is as high already. A node that returns to an older build registers before this decision and
-/// prevents it, or after it and is rejected.
+/// Raises the feature level, unless it is already that high. A node that is downgraded either registers first and blocks the
+/// upgrade, or registers afterwards and is rejected.
 pub(super) fn upgrade(draft: &mut Draft<'_>, upgrade: &Upgrade) -> Result<Response, ControllerError> {
     if !draft.image().has_level(FeatureLevel(upgrade.level)) {
         upgrade.check(draft.image())?;
@@ -69,7 +69,8 @@ pub(super) fn upgrade(draft: &mut Draft<'_>, upgrade: &Upgrade) -> Result<Respon
 }
 
 impl Request {
-    /// The level from which on every controller knows this kind of request. Below it, the request must not be sent.
+    /// Returns the lowest feature level at which every controller supports this request. Below that level, the request must not
+    /// be sent.
     pub fn level(&self) -> FeatureLevel {
         if let Request::Tier(request) = self {
             return request.level();

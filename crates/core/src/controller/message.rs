@@ -23,7 +23,7 @@ use crate::acl::Acl;
 use crate::metadata::{Endpoint, FeatureRange, FlushMode, PartitionEpoch, RequestId, State, Tier};
 use crate::quota::{Payer, QuotaChange};
 
-/// The most topics or resources that one request may name: its outcome is one record.
+/// The maximum number of topics or resources in one request, since the request's result is stored in a single record.
 pub const ITEMS_MAX: usize = 10_000;
 
 /// An input of the controller.
@@ -35,24 +35,24 @@ pub const ITEMS_MAX: usize = 10_000;
 pub enum Event {
     /// This node leads the quorum in `term`, and `state` holds all that was committed before.
     Elected { term: u64, state: State },
-    /// This node leads no longer, or one of its proposals in this term was dropped.
+    /// This node is no longer the Raft leader, or one of its proposals in this term was dropped.
     Deposed,
     /// A request arrived.
     Requested(Asked),
     /// The batch of this number is committed, and applied on this node.
     Committed { batch: u64 },
-    /// [`SESSION_TICK`](super::SESSION_TICK) has passed, or more: a tick that comes late is one tick.
+    /// At least [`SESSION_TICK`](super::SESSION_TICK) has passed. A late tick still counts as a single tick.
     Tick,
-    /// The network has news of the broker that is registered in this epoch.
+    /// A network event occurred for the broker that is registered in this epoch.
     Session { node: NodeId, broker_epoch: BrokerEpoch, event: SessionEvent },
 }
 
-/// What the network reports of a registered broker.
+/// A network event that concerns a registered broker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionEvent {
-    /// A request of its process came, or a message with which it follows the metadata log.
+    /// The broker sent a request, or a message that replicates the metadata log.
     Heard,
-    /// Some other frame of its process came, such as a ping.
+    /// The broker sent some other frame, such as a ping.
     Runs,
     /// The broker's stream to this controller has ended.
     StreamEnded,
@@ -60,20 +60,20 @@ pub enum SessionEvent {
     DialRefused,
     /// [`Action::Dial`] was answered by the process with this incarnation.
     Hello { incarnation: Uuid },
-    /// [`Action::Probe`] was answered by the registered incarnation, or by nobody in time.
+    /// [`Action::Probe`] has finished: the registered incarnation answered, or the probe timed out.
     Probed { answered: bool },
 }
 
-/// An order to the controller's task.
+/// An action for the controller's task to perform.
 #[derive(Debug)]
 pub enum Action {
-    /// Propose an entry, in this term only and after all that were ordered before.
+    /// Propose a Raft entry, only in this term and after all entries of earlier actions.
     Propose { term: u64, batch: u64, entry: Bytes },
     /// Answer a request.
     Answer {
         ticket: Ticket,
         response: Response,
-        /// The request wrote nothing: first a ReadIndex that begins now has to confirm the leadership.
+        /// Set if the request wrote nothing. A new ReadIndex must then confirm the leadership before the response is sent.
         confirm: bool,
     },
     /// Answer that this node is not the controller. If the request was proposed, whether it is executed is unknown; its
@@ -81,7 +81,7 @@ pub enum Action {
     NotController { ticket: Ticket },
     /// Connect to a broker after a pause, and report the result: a refused connection, or a Hello.
     Dial { node: NodeId, broker_epoch: BrokerEpoch, pause: Duration },
-    /// Ask on the stream to a broker whether this incarnation lives, and report whether it answers within [`PROBE_TIMEOUT`].
+    /// Ask a broker over its stream whether this incarnation is alive, and report whether it answers within [`PROBE_TIMEOUT`].
     Probe { node: NodeId, broker_epoch: BrokerEpoch, incarnation: Uuid },
 }
 
@@ -145,17 +145,17 @@ impl Request {
     }
 }
 
-/// How long a broker may take to say that it lives, while another process wants to register under its node id.
+/// The timeout for a broker to answer a probe, when another process tries to register with its node id.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A number of topics or partitions that the controller handles in well below a millisecond.
 const ITEMS_AT_ONCE: usize = 32;
 
-/// Identifies a request until it is answered. The caller chooses the number.
+/// A correlation id that identifies a request until it is answered. The caller chooses the number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket(pub u64);
 
-/// A request with its ticket, and the header and log capacity of its sender.
+/// An incoming request, with its correlation id and its sender's header and log capacity.
 #[derive(Clone, Debug)]
 pub struct Asked {
     pub ticket: Ticket,
@@ -166,7 +166,7 @@ pub struct Asked {
     pub request: Request,
 }
 
-/// Identifies a request across retries, and says which answers its sender has.
+/// Identifies a request across retries, and acknowledges the responses that its sender has received.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RequestHeader {
     pub id: RequestId,
@@ -187,22 +187,22 @@ pub struct LogCapacity {
 /// A requested change of the cluster's metadata.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// The first request of a cluster. If the cluster has an id already, it stays.
+    /// Bootstraps the cluster. If the cluster already has an id, that id is kept.
     FormCluster {
         cluster_id: String,
         feature_level: u16,
     },
     /// UpdateFeatures (KIP-584).
     Upgrade(Upgrade),
-    /// A broker process has started. From here on no partition is led in an epoch in which an earlier incarnation led.
+    /// A broker process has started. From now on, it never leads a partition in a leader epoch of an earlier incarnation.
     RegisterBroker(Registration),
-    /// A broker asks to serve. First it applies its own registration, so that it does not lead in an epoch of its former
-    /// incarnation, and opens its listeners.
+    /// A broker asks to be unfenced. It has first opened its listeners and applied its own registration, so that it does not lead
+    /// in an epoch of its previous incarnation.
     UnfenceBroker {
         node: NodeId,
         broker_epoch: BrokerEpoch,
     },
-    /// A broker shuts down and wants others to lead what it leads.
+    /// A broker is shutting down, and asks the controller to move its leaderships to other brokers.
     BeginShutdown {
         node: NodeId,
         broker_epoch: BrokerEpoch,
@@ -211,7 +211,7 @@ pub enum Request {
         #[serde(default)]
         fence: bool,
     },
-    /// These data directories of a broker work, and no others.
+    /// Sets the complete list of a broker's working data directories.
     SetDirectories {
         node: NodeId,
         broker_epoch: BrokerEpoch,
@@ -226,7 +226,8 @@ pub enum Request {
     CreateTopics {
         topics: Vec<CreatableTopic>,
         validate_only: bool,
-        /// A client asks: internal topics must not lose records. Otherwise the creation is automatic, and yields to mirrors.
+        /// Set for a client's request, which must not create an internal topic that can lose records. If unset, the creation is
+        /// automatic, and mirrors take precedence.
         protect_internal: bool,
     },
     CreatePartitions {
@@ -255,14 +256,14 @@ pub enum Request {
     },
     /// New, changed or deleted credentials. The sender has derived their keys.
     ChangeUsers(UserRequest),
-    /// A block of producer ids for a broker to give out.
+    /// A broker requests a block of producer ids to allocate.
     AllocateProducerIds {
         node: NodeId,
         broker_epoch: BrokerEpoch,
         count: i32,
     },
-    /// A leader's change of its ISR (KIP-497), with the epoch of each member (KIP-903). A leader that is moved away
-    /// hands over by asking for the ISR without itself.
+    /// A leader's change of its ISR (KIP-497), with the epoch of each member (KIP-903). A leader that a reassignment removes
+    /// hands over by requesting an ISR without itself.
     AlterPartition {
         topic: TopicId,
         partition: PartitionIndex,
@@ -274,7 +275,8 @@ pub enum Request {
     AlterPartitions {
         changes: Vec<IsrChange>,
     },
-    /// A leader whose write or sync failed, or hangs, resigns from its epoch; another replica in sync leads, or none.
+    /// A leader resigns because a write or fsync has failed or is hanging. Another in-sync replica becomes leader, if there is
+    /// one.
     ResignLeadership {
         topic: TopicId,
         partition: PartitionIndex,
@@ -312,7 +314,7 @@ pub enum Request {
     ChangeNodes(NodeRequest),
     /// A step of tiered storage.
     Tier(TierRequest),
-    /// A new tiered topic, with a tier for each partition. The store has their manifests.
+    /// Creates a tiered topic with the given tiered state for each partition. The object store already has their manifests.
     RestoreTopic {
         topic: CreatableTopic,
         tiers: Vec<Tier>,
@@ -325,7 +327,7 @@ pub enum Request {
     DeleteAcls {
         acls: Vec<Acl>,
     },
-    /// Changes nothing. Its answer proves that all earlier requests are committed.
+    /// A request that changes nothing. Its response proves that all earlier requests are committed.
     Barrier,
     /// Like [`Request::RestoreTopic`], for a topic that takes the objects of the deleted topic `former`.
     RestoreDeleted {
@@ -354,14 +356,14 @@ impl From<IsrChange> for Request {
     }
 }
 
-/// What a broker process says of itself when it starts.
+/// The information with which a broker process registers at startup.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Registration {
     pub node: NodeId,
     /// Random for each start of the process. Distinguishes a retried registration from a new start.
     pub incarnation: Uuid,
-    /// The epoch of the node's last registration, as a linearizable read has shown it; `None` if there was none. Once another
-    /// incarnation is registered, a registration that was delayed on its way names an older one and is rejected.
+    /// The epoch of the node's last registration, as a linearizable read has shown it; `None` if there was none. A delayed
+    /// registration names an outdated epoch once another incarnation has registered, and is then rejected.
     pub previous_epoch: Option<BrokerEpoch>,
     /// The ids of its data directories that work.
     pub directories: Vec<Uuid>,
@@ -426,7 +428,7 @@ pub struct CreatedTopic {
     pub configs: Vec<(String, String)>,
 }
 
-/// An error as clients get it: Kafka's code and a text.
+/// An error as it is sent to clients: Kafka's error code and a message.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {

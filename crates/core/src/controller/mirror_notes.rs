@@ -1,4 +1,5 @@
-//! Writes the notes of mirrors: what the operator has accepted, and what a mirror must remember of its topics.
+//! Writes the notes of mirrors: the incompatibilities that the operator has accepted, and facts that a mirror keeps about its
+//! topics.
 
 use norn_protocol::types::TopicId;
 use norn_protocol::ErrorCode;
@@ -16,7 +17,7 @@ use crate::mirror::losses;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum NoteChange {
-    /// The operator accepts the differences of these names.
+    /// The operator accepts the incompatibilities with these names.
     Accept(Vec<String>),
     /// The leaders of these topics have skipped offsets.
     Skipped(Vec<TopicId>),
@@ -34,7 +35,10 @@ enum NoteError {
         "topic {topic} exists here: delete it first, which loses the records that only this cluster has"
     )]
     Exists { topic: String },
-    #[error("mirror {mirror} has no promoted and deleted topic {topic}: `norn mirror status {mirror}` lists those")]
+    #[error(
+        "mirror {mirror} has no promoted and deleted topic {topic}: `norn mirror status {mirror}` lists \
+         such topics"
+    )]
     NotDeleted { mirror: String, topic: String },
 }
 
@@ -51,7 +55,10 @@ impl From<NoteError> for Failure {
 
 pub(super) fn decide(draft: &mut Draft<'_>, mirror: Uuid, change: NoteChange) -> Result<(), Failure> {
     let image = draft.image();
-    assert!(image.has_level(FeatureLevel::CHECKED_MIRRORS), "a lower level has no notes");
+    assert!(
+        image.has_level(FeatureLevel::CHECKED_MIRRORS),
+        "mirror notes require the feature level CHECKED_MIRRORS"
+    );
     let mirror = image.mirrors().find(|known| known.id == mirror).ok_or(NoteError::Deleted)?.name.clone();
     let is_own = |topic: &Topic| topic.origin().is_some_and(|origin| origin.mirror == mirror);
     let (kind, mut subjects) = match change {
@@ -98,7 +105,7 @@ pub(super) fn deletion(image: &Image, topic: &Topic) -> Vec<Record> {
         return vec![];
     }
 
-    // A new copy has lost nothing yet, and its own losses need a new acceptance.
+    // A topic that is mirrored again has not lost records yet, and any new losses must be accepted again.
     let mut records = vec![];
     records.extend(removed(image, mirror, NoteKind::Skipped, &topic.name));
     for name in losses::names(&topic.name) {

@@ -42,14 +42,15 @@ pub(super) fn update_topics(
     mirror: &str,
     updates: Vec<TopicUpdate>,
 ) -> Result<Response, ControllerError> {
-    draft
-        .image()
-        .require_level(FeatureLevel::CHECKED_MIRRORS, "Following the replicas and defaults of a source")?;
+    draft.image().require_level(
+        FeatureLevel::CHECKED_MIRRORS,
+        "Copying the replication factor and defaults of a mirror's source",
+    )?;
     let apply = |update| update_topic(config, draft, meter, mirror, update);
     Ok(Response::Items(updates.into_iter().map(apply).collect()))
 }
 
-/// The answers to the updates, decided on a copy of the image. The mirror need not exist.
+/// Returns the results that the updates would have, as a dry run on a copy of the image. The mirror need not exist.
 pub(crate) fn rehearse_updates(
     config: &ControllerConfig,
     image: &Image,
@@ -58,7 +59,7 @@ pub(crate) fn rehearse_updates(
 ) -> Vec<Result<(), Failure>> {
     let mut state = State::of_image(image.clone());
     let mut mutations = Mutations::new(&config.static_configs);
-    // As for a supervisor's request, no client is charged.
+    // No client quota is charged, just as for a supervisor's real request.
     let mut meter = mutations.meter(image, &Request::Barrier);
     let apply = |update| update_topic(config, &mut Draft::new(&mut state), &mut meter, mirror, update);
     updates.into_iter().map(apply).collect()
@@ -99,7 +100,7 @@ fn update_topic(
                 caught_up_at: Millis(at_ms),
                 may_lack_tombstones: false,
             };
-            // In the same batch, so that no image lets a producer write to the topic.
+            // Write the origin in the same batch, so that no image ever lets a producer write to the topic.
             draft.write_last(&with_origin(id, origin));
             if let Some(copied) = copied {
                 draft.write_last(&with_copied(id, copied));
@@ -127,7 +128,7 @@ fn update_topic(
     Ok(())
 }
 
-/// The placement would fail too, but with the code of a lasting lack of brokers.
+/// Fails if all brokers are fenced. Placement would fail too, but its error code would indicate a permanent lack of brokers.
 fn require_active_broker(image: &Image) -> Result<(), Failure> {
     if image.brokers().any(|broker| broker.is_active() && !image.is_leaving(broker.node)) {
         return Ok(());
@@ -135,7 +136,7 @@ fn require_active_broker(image: &Image) -> Result<(), Failure> {
     Err(Failure { code: ErrorCode::BrokerNotAvailable, message: "all brokers here are fenced".to_owned() })
 }
 
-/// The source's replicas as far as the brokers suffice, or -1 if the default is as high.
+/// Returns the source's replication factor, capped at the number of brokers, or -1 if the default is at least as high.
 fn replication_factor(config: &ControllerConfig, image: &Image, of_source: Option<usize>) -> i16 {
     let possible = i16::try_from(of_source.unwrap_or(0).min(staying_brokers(image))).unwrap_or(i16::MAX);
     if possible > config.default_replication_factor {
@@ -175,8 +176,8 @@ fn configure(
     Ok(())
 }
 
-/// Removes the settings that the originals of promoted topics have inherited, where each broker here has the same default. So no
-/// effective value changes. If a broker's defaults are unknown, all settings stay.
+/// Removes each setting of a promoted topic that was a default at the source and equals the default of every broker here. No
+/// effective value changes. If a broker's defaults are unknown, all settings are kept.
 pub(super) fn inherit(
     draft: &mut Draft<'_>,
     topics: &[TopicId],

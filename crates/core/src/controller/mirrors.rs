@@ -26,7 +26,8 @@ use crate::mirror::epochs::{self, EpochRaise};
 use crate::mirror::plan::TopicUpdate;
 use crate::mirror::topics::{TopicChange, COPIED_SETTINGS};
 
-/// The most steps by which the producer ids move. They stay below 2^53, which JavaScript's numbers hold.
+/// The maximum number of steps by which the next producer id is advanced. Ids stay below 2^53, so that JavaScript numbers can
+/// represent them.
 const PRODUCER_ID_STEPS_MAX: u128 = 4096;
 
 /// A change of mirrors.
@@ -39,7 +40,7 @@ pub enum MirrorRequest {
     Delete {
         name: String,
     },
-    /// A leader has found that the source no longer continues this topic. Does nothing unless the topic is being copied.
+    /// A leader has found that the source's log no longer continues the copy. Does nothing unless the topic is being copied.
     Halt {
         topic: TopicId,
         reason: String,
@@ -48,7 +49,7 @@ pub enum MirrorRequest {
     Force {
         topics: Vec<Promotion>,
     },
-    /// Fails unless the mirror is in this epoch.
+    /// A request of the mirror's supervisor. Fails unless the mirror is in this supervisor epoch.
     Supervised {
         mirror: Uuid,
         epoch: u64,
@@ -72,7 +73,7 @@ pub enum MirrorRequest {
 }
 
 impl MirrorRequest {
-    /// The level from which on every controller knows this request.
+    /// Returns the lowest feature level at which every controller supports this request.
     pub(super) fn level(&self) -> FeatureLevel {
         match self {
             MirrorRequest::Create { .. }
@@ -92,10 +93,10 @@ impl MirrorRequest {
     }
 }
 
-/// What a supervisor asks for.
+/// A request from a mirror's supervisor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum MirrorStep {
-    /// Begins the next epoch, for the supervisor on this node.
+    /// Starts the next supervisor epoch, with this node as the supervisor.
     Claim(NodeId),
     /// Each change succeeds or fails by itself.
     Topics(Vec<TopicChange>),
@@ -103,9 +104,9 @@ pub enum MirrorStep {
         added: Vec<Acl>,
         removed: Vec<Acl>,
     },
-    /// Promotes all of the topics, or none if one has changed since it was measured.
+    /// Promotes all of the topics, or none if any has changed since its end offsets were read.
     Promote(Vec<Promotion>),
-    /// Needs feature level 7. A partition that no longer needs its raise stays as it is.
+    /// Raises leader epochs. Needs feature level 7. A partition that no longer needs a higher epoch is left unchanged.
     RaiseEpochs(Vec<EpochRaise>),
     /// Like `Topics`, from feature level 7 on.
     Updates(Vec<TopicUpdate>),
@@ -173,7 +174,7 @@ pub(super) fn decide(
                 MirrorStep::Updates(updates) => {
                     return mirror_topics::update_topics(config, draft, meter, &mirror.name, updates);
                 }
-                // The move has ended while the supervisor read the source.
+                // The mirror was promoted while the supervisor was reading the source.
                 MirrorStep::Acls { .. } if mirror.was_promoted => {}
                 MirrorStep::Acls { added, removed } => replace_acls(draft, &mirror.name, added, removed)?,
                 MirrorStep::RaiseEpochs(raises) => raise_epochs(draft, raises),
@@ -211,7 +212,7 @@ fn create(
     let mut records = vec![match image.mirror(&mirror.name) {
         Some(former) if former.options == mirror.options && keeps_exclusions => return Ok(()),
         Some(former) => {
-            // Only further topics begin another move, in which the ACLs follow again.
+            // Only adding topics starts a new migration, during which ACLs are copied again.
             let adds_no_topics = definition::includes(&former.options.topics, &mirror.options.topics)
                 && definition::excludes_as_much(&exclusions, &image.mirror_exclusions(&name));
             let was_promoted = former.was_promoted && adds_no_topics;
@@ -223,7 +224,8 @@ fn create(
         records.push(Record::Mirror(MirrorRecord::Exclusions { mirror: name, exclusions }));
     }
 
-    // A producer that moves without a restart keeps its id of the source, which no producer here may get.
+    // A producer that switches clusters without restarting keeps its id from the source. This cluster must not allocate the same
+    // id.
     if image.next_producer_id().0 < PRODUCER_ID_STEP {
         let next = ProducerId(steps * PRODUCER_ID_STEP);
         records.push(Record::ProducerIds {
@@ -235,7 +237,7 @@ fn create(
     draft.write(&records)
 }
 
-/// The mirror's promoted topics and its ACLs stay, as local ones.
+/// Deletes a mirror. Its promoted topics and its ACLs remain as local ones.
 fn delete(draft: &mut Draft<'_>, name: String) -> Result<(), ControllerError> {
     let image = draft.image();
     definition::find(image, &name)?;
@@ -265,8 +267,8 @@ pub(super) fn halt(draft: &mut Draft<'_>, id: TopicId, reason: &str) {
     }
 }
 
-/// Finishes each move whose last copying topic is among `ended`, which were halted or deleted since `before`. A mirror that has
-/// promoted nothing is a standby, and goes on.
+/// Completes the migration of each mirror whose last copying topic is in `ended`, the topics halted or deleted since `before`. A
+/// mirror that has promoted no topic is a standby, and keeps running.
 pub(super) fn finish_moves(draft: &mut Draft<'_>, before: &Image, ended: &[TopicId]) {
     let origins = ended.iter().filter_map(|id| before.topic(*id)?.mirrored());
     let names: BTreeSet<&str> = origins.map(|origin| origin.mirror.as_str()).collect();
@@ -289,7 +291,7 @@ pub(super) fn change_origin(draft: &mut Draft<'_>, id: TopicId, change: impl FnO
     }
 }
 
-/// Local ACLs stay as they are, also where the source has the same.
+/// Replaces the ACLs that a mirror has copied. Local ACLs are left unchanged, even if the source has identical ones.
 fn replace_acls(
     draft: &mut Draft<'_>,
     mirror: &str,
@@ -301,7 +303,8 @@ fn replace_acls(
         acl.validate().map_err(AclError::from)?;
     }
     let is_grant = |acl: &Acl| acl.permission == Permission::Allow;
-    // Denials come first and go last, so that no batch in between allows what neither set does.
+    // Add DENY ACLs first and remove them last, so that no intermediate batch allows an operation that both the old and new ACLs
+    // deny.
     let added = added.into_iter().filter(|acl| !image.acls().contains(acl));
     let added: BTreeSet<_> = added.map(|acl| (is_grant(&acl), acl)).collect();
     let removed = removed.into_iter().filter(|acl| image.mirror_of_acl(acl) == Some(mirror));
@@ -332,13 +335,14 @@ fn raise_epochs(draft: &mut Draft<'_>, raises: Vec<EpochRaise>) {
     }
 }
 
-/// One batch makes the topics ordinary and raises their leader epochs, which fences the fetches in flight.
+/// Promotes topics. A single batch turns them into ordinary topics and raises their leader epochs, which fences the mirror's
+/// in-flight fetches.
 fn promote(draft: &mut Draft<'_>, topics: Vec<Promotion>, is_forced: bool) -> Result<(), ControllerError> {
     let image = draft.image();
     let mut records = vec![];
     let mut seen = BTreeSet::new();
     for Promotion { topic: id, ends, leader_epochs: measured_in } in topics {
-        // A leader that was elected since may have fewer records.
+        // A leader that was elected after the end offsets were read may have fewer records.
         if !is_forced && copying(image, id).is_none_or(|(topic, _)| leader_epochs(topic) != measured_in) {
             return Err(MirrorError::Changed.into());
         }

@@ -1,8 +1,9 @@
-//! The controller: where changes of the cluster's metadata are decided, once (Kafka's `QuorumController`).
+//! The controller, which decides all changes of the cluster's metadata (Kafka's `QuorumController`).
 //!
-//! A pure state machine that one task on the quorum's leader owns. It takes requests and gives batches of records, each one
-//! entry of the metadata log. It decides against the *speculative* image: the committed one plus its own batches in flight.
-//! It builds that image when it is elected and drops it when it is deposed; everything pending is then answered as unknown.
+//! A pure state machine that one task on the quorum's leader owns. It turns requests into batches of records, each one entry of
+//! the metadata log. It decides against the *speculative* image: the committed one plus its own batches in flight. It builds that
+//! image when it is elected and drops it when it loses the leadership. All pending requests are then answered with an unknown
+//! result.
 
 mod acls;
 mod bounds;
@@ -70,10 +71,11 @@ use mutations::{Meter, Mutations};
 use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
 use sessions::Sessions;
 
-/// The most outcomes that are kept for one broker: more requests than it ever has under way.
+/// The maximum number of request results that are stored per broker. It exceeds the number of requests that a broker can have in
+/// flight.
 pub const OUTCOMES_MAX: usize = 2048;
 
-/// The controller's own settings: defaults for what a request does not state.
+/// The controller's own settings, including the defaults for values that a request omits.
 #[derive(Clone, Debug)]
 pub struct ControllerConfig {
     /// The node that this controller runs on.
@@ -82,7 +84,8 @@ pub struct ControllerConfig {
     pub num_partitions: i32,
     /// `default.replication.factor`
     pub default_replication_factor: i16,
-    /// Whether the default replication factor is lowered to the number of brokers, since it counts voters that are not brokers.
+    /// Whether the default replication factor is lowered to the number of brokers, because the default was derived from a voter
+    /// count that includes nodes that are not brokers.
     pub caps_default_replicas: bool,
     /// `change.internal.topics.enable`
     pub change_internal_topics: bool,
@@ -120,7 +123,7 @@ pub struct Controller {
     leadership: Option<Leadership>,
 }
 
-/// A term in which this node is the controller.
+/// The state of a Raft term in which this node is the active controller.
 #[derive(Debug)]
 struct Leadership {
     term: u64,
@@ -170,7 +173,7 @@ impl Controller {
         self.leadership.as_ref().map_or(0, |leadership| leadership.in_flight.len())
     }
 
-    /// Handles an event; appends the resulting orders to `actions`.
+    /// Handles an event, and appends the resulting actions to `actions`.
     pub fn step(&mut self, event: Event, actions: &mut Vec<Action>) {
         let before = cfg!(debug_assertions).then(|| invariants::StepBefore::of(self, &event, actions));
         match event {
@@ -230,7 +233,7 @@ impl Controller {
     fn committed(&mut self, batch: u64, actions: &mut Vec<Action>) {
         let Some(leadership) = &mut self.leadership else { return };
         let Some(oldest) = leadership.in_flight.pop_front() else {
-            panic!("batch {batch} is committed, and none is in flight")
+            panic!("batch {batch} is committed, but no batch is in flight")
         };
         assert_eq!(oldest.batch, batch, "batches are committed in their order");
         actions.extend(oldest.answers.into_iter().map(Answer::into_action));
@@ -258,7 +261,8 @@ impl Leadership {
             Request::RegisterBroker(registration) => Some(registration.node),
             _ => None,
         };
-        // Outcomes are kept per incarnation, and a registration ends one. Repeating a registration is harmless.
+        // Request results are stored per incarnation, and a registration replaces the incarnation. Retrying a registration is
+        // harmless, so it needs no header.
         let header = if registers.is_some() { None } else { header };
         if let Some(response) = header.and_then(|header| self.known(&header)) {
             self.answer(Answer { ticket, response, confirm: true }, actions);
@@ -287,7 +291,7 @@ impl Leadership {
             return;
         }
 
-        // A sender that has unregistered itself has no outcomes any more.
+        // No result is stored for a sender that has just unregistered itself.
         if let Some(header) = header.filter(|header| draft.image().broker(header.id.node).is_some()) {
             draft.write_last(&Record::RequestOutcome {
                 request: header.id,
@@ -304,7 +308,8 @@ impl Leadership {
         self.answer(Answer { ticket, response, confirm: false }, actions);
     }
 
-    /// The answer to a request that must not be executed: it was before, or its sender's incarnation has ended.
+    /// Returns the response to a request that must not be executed, because it is a duplicate or its sender's incarnation has
+    /// ended.
     fn known(&self, header: &RequestHeader) -> Option<Response> {
         let id = header.id;
         let known = match self.state.image().broker_in(id.node, id.broker_epoch) {
@@ -325,7 +330,7 @@ impl Leadership {
         }
     }
 
-    /// Proposes the records of a decision that no request asks for.
+    /// Proposes the records of a decision that the controller makes without a request.
     fn write(&mut self, decide: impl FnOnce(&mut Draft<'_>), actions: &mut Vec<Action>) {
         let mut draft = Draft::new(&mut self.state);
         decide(&mut draft);
@@ -391,7 +396,7 @@ impl Request {
     }
 }
 
-/// Decides one request: writes its records to `draft`, and gives the answer that holds once they are committed.
+/// Decides one request and writes its records to `draft`. Returns the response, which is valid once the records are committed.
 fn decide(
     config: &ControllerConfig,
     draft: &mut Draft<'_>,
@@ -477,7 +482,7 @@ impl Image {
         replication::min_insync_replicas(self, topic)
     }
 
-    /// The broker's registration, if its present epoch is this one.
+    /// The broker's registration, if its current epoch is this one.
     fn broker_in(
         &self,
         node: NodeId,

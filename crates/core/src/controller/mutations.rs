@@ -1,7 +1,7 @@
 //! Charges created and deleted partitions to `controller_mutation_rate` (KIP-599).
 //!
-//! Only the active controller has the buckets, so the quota holds for the whole cluster, and the next controller starts with full
-//! ones. Their time is counted in ticks.
+//! Only the active controller has the token buckets, so the quota applies to the whole cluster. A new controller starts with full
+//! buckets. The buckets measure time in controller ticks.
 
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ impl Meter<'_> {
         let now = self.mutations.now;
         let debt = buckets.balance(limit, user, now).delay();
         if *is_strict && !debt.is_zero() {
-            // The retry must not come before the tick that pays the debt.
+            // The client must not retry before the tick that refills the bucket.
             self.delay = debt + SESSION_TICK;
             return Err(ControllerError::MutationQuota.into());
         }

@@ -1,4 +1,4 @@
-//! Records the stages of removals and balances, and begins their moves.
+//! Records the stages of node removals and of replica balancing, and starts their reassignments.
 //!
 //! The task that asks for a step ([`crate::nodes`]) may have seen an older image, or belong to a former controller. So each step is
 //! checked here, and one that is outdated changes nothing.
@@ -19,7 +19,7 @@ use crate::metadata::{
 };
 use crate::nodes::{PartitionId, PlannedMove};
 
-/// A step of a removal or a balance. Each may be repeated.
+/// A step of a node removal or of replica balancing. Each request is safe to retry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum NodeRequest {
     /// The operator wants the node to leave.
@@ -33,25 +33,26 @@ pub enum NodeRequest {
     CancelRemoval {
         node: NodeId,
     },
-    /// The leaving node has neither replicas nor a vote.
+    /// Tells the leaving node to stop, now that it has no replicas and is not a voter.
     Stop {
         node: NodeId,
     },
-    /// The stopping node is fenced.
+    /// Unregisters the stopping node, now that it is fenced.
     Unregister {
         node: NodeId,
     },
-    /// The unregistered node is no member of the quorum any more.
+    /// Completes the removal, now that the unregistered node has left the quorum.
     Complete {
         node: NodeId,
     },
     Balance,
     CancelBalance,
-    /// A balance has nothing left to move. `balances` identifies it: the count of balances begun, including this one.
+    /// Ends a balancing run that has nothing left to move. `balances` identifies the run: it is the number of runs started,
+    /// including this one.
     EndBalance {
         balances: u64,
     },
-    /// Answered with a result for each move.
+    /// Starts planned reassignments. The response has a result for each one.
     Move {
         moves: Vec<PlannedMove>,
     },
@@ -61,12 +62,12 @@ pub enum NodeRequest {
     },
 }
 
-/// Why a node cannot be changed.
+/// The reason why a node cannot be changed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NodeError {
     #[error("node {node} is not in the cluster: `norn node list` shows those that are")]
     Unknown { node: NodeId },
-    #[error("node {node} cannot become a voter, since it does not run or is still starting: see its log")]
+    #[error("node {node} cannot become a voter, since it is not running or is still starting: see its log")]
     NotRunning { node: NodeId },
     #[error("node {node} is being removed from the cluster")]
     Leaving { node: NodeId },
@@ -74,7 +75,10 @@ pub enum NodeError {
         "The manual partition assignment includes broker {node}, which is being removed from the cluster."
     )]
     LeavingReplica { node: NodeId },
-    #[error("node {node} has stopped for good, so its removal cannot be cancelled: it can join again with empty log.dirs")]
+    #[error(
+        "node {node} has already stopped permanently, so its removal cannot be cancelled: it can join \
+         again with empty log.dirs"
+    )]
     TooLate { node: NodeId },
     #[error("node {node} cannot leave, since it is the last broker: start another one first")]
     LastBroker { node: NodeId },
@@ -88,13 +92,16 @@ pub enum NodeError {
     #[error("node {node} cannot leave, since no other voter would remain: make another node a voter with `norn node add`")]
     LastVoter { node: NodeId },
     #[error(
-        "node {node} cannot leave, since the voters {voters} would have no majority that runs: start or remove {down} first, or \
-         add a voter"
+        "node {node} cannot leave, since the voters {voters} would have no running majority: start or \
+         remove {down} first, or add a voter"
     )]
     NoMajority { node: NodeId, voters: String, down: String },
     #[error("broker {node} still has {replicas} replica(s): `norn node remove {node}` moves them, and then unregisters it")]
     HasReplicas { node: NodeId, replicas: usize },
-    #[error("node {node} is a voter: `norn node remove {node}` ends its vote, and then unregisters it")]
+    #[error(
+        "node {node} is a voter: `norn node remove {node}` removes it from the voters, and then \
+         unregisters it"
+    )]
     Votes { node: NodeId },
 }
 
@@ -253,7 +260,7 @@ fn begin_moves(draft: &mut Draft<'_>, changes: &mut NodeChanges, moves: Vec<Plan
     Response::Items(moves.into_iter().map(begin).collect())
 }
 
-/// Cancels the planned moves that are chosen. Moves of the operator go on.
+/// Cancels the planned reassignments that `is_chosen` selects. Reassignments that an operator started are not affected.
 fn take_back(draft: &mut Draft<'_>, is_chosen: impl Fn(PartitionId, &Partition) -> bool) {
     let image = draft.image().clone();
     let chosen = image.planned_moves().filter(|(id, partition)| is_chosen(*id, partition));

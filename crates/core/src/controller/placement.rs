@@ -1,11 +1,12 @@
-//! Places new replicas, so that each broker gets its share of each topic. The preferred leader goes to the broker that leads the fewest
-//! partitions of the topic, and among those to the one that leads the fewest of all. Followers go to other racks first. The first
-//! follower, who leads after a failure, is each other broker in turn. The others go to the brokers with the fewest replicas. If the
-//! topic's replicas can be divided equally, followers then move until each broker has as many as the others.
+//! Places new replicas so that each topic is spread evenly over the brokers. The preferred leader goes to the broker that leads
+//! the fewest partitions of the topic, with ties broken by the total number of leaders. Followers go to other racks first. The
+//! first follower, which takes over after a failure, rotates among the other brokers. Further followers go to the brokers with
+//! the fewest replicas. If the topic's replicas can be divided equally, followers are then moved until all brokers have the same
+//! number.
 //!
 //! A broker that is down gets followers only where the others do not suffice, and no preferred leader. One that is being removed gets nothing.
 //!
-//! Without randomness, unlike Kafka's `StripedReplicaPlacer`: equal images give equal assignments.
+//! Unlike Kafka's `StripedReplicaPlacer`, the placement uses no randomness, so equal images give equal assignments.
 
 mod directories;
 mod invariants;
@@ -19,7 +20,8 @@ pub(super) use self::directories::TopicSpread;
 use super::error::ControllerError;
 use crate::metadata::{Broker, Image, ReplicaCount, Topic};
 
-/// The new partitions whose followers may move for equal shares. A few are enough, and this bounds the search.
+/// The maximum number of new partitions whose followers may be moved to equalize the brokers. A few are enough, and the limit
+/// bounds the search.
 const LEVELLED_MAX: usize = 256;
 
 /// The load of each broker, including replicas placed for earlier items of the same request.
@@ -89,7 +91,7 @@ impl Placement {
         self
     }
 
-    /// The load of the other brokers.
+    /// Returns the placement without these brokers.
     pub(super) fn without(&self, nodes: &[NodeId]) -> Placement {
         let mut others = self.clone();
         others.brokers.retain(|node, _| !nodes.contains(node));
@@ -140,8 +142,8 @@ impl Placement {
         self.brokers.iter().filter(|(_, load)| load.active).map(|(node, load)| (*node, load))
     }
 
-    /// Gives the active brokers equal shares of the topic, as far as the racks allow. Choices for single partitions leave differences,
-    /// since they cannot foresee where the later leaders go.
+    /// Gives the active brokers equal shares of the topic, as far as the racks allow. Placing one partition at a time leaves
+    /// imbalances, since it cannot foresee where later leaders go.
     fn level(&mut self, assigned: &mut [Vec<NodeId>]) {
         let total: usize = self.active().map(|(_, load)| load.of_topic.all).sum();
         let brokers = self.active().count();
@@ -149,7 +151,7 @@ impl Placement {
             return;
         }
         let share = total / brokers;
-        // First followers move last, since their turns spread the leaderships of a broker that fails.
+        // Move first followers last, since their rotation spreads the leaderships of a failed broker.
         for fixed in [2, 1] {
             let mut visited = BTreeSet::new();
             for node in self.active().map(|(node, _)| node).collect::<Vec<_>>() {
@@ -162,8 +164,9 @@ impl Placement {
         }
     }
 
-    /// Moves one follower from this broker to one with less than its share, if need be through others that each pass one on. The first
-    /// `fixed` replicas of each partition stay. Returns false, without a change, if there is no such path.
+    /// Moves one follower from this broker to a broker with less than its share, through a chain of moves between other brokers
+    /// if necessary. The first `fixed` replicas of each partition stay. Returns false, without a change, if there is no such
+    /// chain.
     fn pass_on(
         &mut self,
         from: NodeId,
@@ -191,7 +194,7 @@ impl Placement {
         false
     }
 
-    /// The emptiest broker that can take the place of `from`, and shares its rack with no more of the other replicas.
+    /// Returns the least loaded broker that can replace `from` without sharing a rack with more of the other replicas.
     fn substitute(&self, from: NodeId, replicas: &[NodeId], visited: &BTreeSet<NodeId>) -> Option<NodeId> {
         let in_rack_of = |load: &Load| {
             let others = replicas.iter().filter(|node| **node != from);
@@ -267,7 +270,8 @@ impl Placement {
         replicas
     }
 
-    /// The preferred leader of the next partition. The topic counts first: otherwise a new broker would lead all of a busy topic.
+    /// Returns the preferred leader of the next partition. The topic's leader counts matter first, or a new broker would lead all
+    /// partitions of a busy topic.
     fn leader(&self) -> Option<(&NodeId, &Load)> {
         let active = self.brokers.iter().filter(|(_, load)| load.active);
         active.min_by_key(|(_, load)| (load.of_topic.preferred, load.replicas.preferred, load.replicas.all))
@@ -276,7 +280,7 @@ impl Placement {
     /// A further follower for a partition that has `replicas` in `racks`. A broker without a rack is a rack of its own.
     fn follower(&self, replicas: &[NodeId], racks: &BTreeSet<String>) -> Option<(&NodeId, &Load)> {
         let active = self.brokers.values().filter(|load| load.active);
-        // One more than the fewest is no excess, which lets the totals of the brokers even out.
+        // Tolerate one replica more than the minimum, so that the brokers' totals can even out.
         let share = active.map(|load| load.of_topic.all + 1).min()?;
         let free = self.brokers.iter().filter(|(node, _)| !replicas.contains(node));
         free.min_by_key(|(_, load)| {
@@ -286,8 +290,8 @@ impl Placement {
         })
     }
 
-    /// The first follower of a broker's next partition. If it were always the same, one broker would get all leaderships of another
-    /// that fails.
+    /// Returns the first follower for the next partition that `leader` leads. The choice rotates, or one broker would inherit all
+    /// leaderships of a failed broker.
     fn successor_of(&self, leader: NodeId) -> Option<(&NodeId, &Load)> {
         let own = self.brokers.get(&leader)?;
         let others = self.brokers.range(leader..).skip(1).chain(self.brokers.range(..leader));

@@ -7,7 +7,7 @@ use super::error::ControllerError;
 use super::message::Response;
 use crate::metadata::Record;
 
-/// Gives a broker the next block. No id is ever given out twice.
+/// Allocates the next block of producer ids to a broker. No id is ever allocated twice.
 pub(super) fn allocate(
     draft: &mut Draft<'_>,
     node: NodeId,

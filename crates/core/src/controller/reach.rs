@@ -1,5 +1,5 @@
-//! Keeps tiered partitions on brokers that have found the object store: the reports about them, and the rules for placement,
-//! elections, moves and removals. No rule has an effect below feature level 7.
+//! Keeps tiered partitions on brokers that can access the object store. This module stores the brokers' access reports, and
+//! applies them to placement, elections, reassignments and node removals. It has no effect below feature level 7.
 
 use std::ops::Range;
 
@@ -21,15 +21,16 @@ use crate::metadata::{
 };
 use crate::nodes::listed;
 
-/// A request about the brokers that reach the store. Each may be repeated, and its outdated parts change nothing.
+/// A request about the brokers' access to the object store. Each is safe to retry, and its outdated parts change nothing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ReachRequest {
-    /// These registrations have found the store with this id.
+    /// These broker registrations can access the object store with this id.
     Found { store: Uuid, brokers: Vec<(NodeId, BrokerEpoch)> },
     /// This registration cannot read the store's marker, although another broker can.
     Lacking { store: Uuid, node: NodeId, broker_epoch: BrokerEpoch },
-    /// The leaders of these partitions lack the store, and are drained. The `successors` have just read its marker.
+    /// The leaders of these partitions cannot access the object store, and have stopped accepting writes. The `successors` have
+    /// just read the store's marker.
     HandOver { partitions: Vec<(PartitionId, PartitionEpoch)>, successors: Vec<NodeId> },
     /// These offsets have not reached the store before their topics were deleted. Needs feature level 8.
     #[doc(hidden)]
@@ -98,7 +99,7 @@ pub(super) fn forget(draft: &mut Draft<'_>, node: NodeId) {
     }
 }
 
-/// Cancels the moves of tiered partitions whose whole targets have lost the store since they began.
+/// Cancels the reassignments of tiered partitions whose target brokers have all lost access to the object store.
 fn cancel_stranding_moves(draft: &mut Draft<'_>) {
     let image = draft.image();
     let has_store = |nodes: &[NodeId]| nodes.iter().any(|node| image.reaches_store(*node));
@@ -111,7 +112,7 @@ fn cancel_stranding_moves(draft: &mut Draft<'_>) {
     cancel_moves(draft, stranding);
 }
 
-/// The election of a successor. The partition epoch proves that each member of the ISR took part in the drain.
+/// Returns the record that elects a successor. The partition epoch proves that each ISR member took part in draining the leader.
 fn record_of_handover(
     image: &Image,
     id: PartitionId,
@@ -141,7 +142,7 @@ impl Image {
     }
 }
 
-/// The first of the candidates that none of the others surpasses as a leader of the topic.
+/// Returns the first candidate that is at least as suitable as all others to lead the topic.
 pub(super) fn best_leader(
     image: &Image,
     topic: TopicId,
@@ -150,7 +151,7 @@ pub(super) fn best_leader(
     candidates.reduce(|best, next| if image.is_worse_leader(topic, best, next) { next } else { best })
 }
 
-/// As [`Partition::elect`], with a preference for brokers that have found the store. The ISR still comes before the ELR.
+/// As [`Partition::elect`], with a preference for brokers that can access the object store. The ISR still comes before the ELR.
 pub(super) fn elect(
     image: &Image,
     topic: TopicId,
@@ -169,7 +170,8 @@ pub(super) struct Excluded(Vec<NodeId>);
 
 impl Excluded {
     pub fn of(image: &Image, is_tiered: bool) -> Excluded {
-        // Right after the level has risen no broker has reported, and an empty partition strands nothing.
+        // Right after a feature level upgrade, no broker has reported yet. A new partition is empty, so placing it anywhere makes
+        // no records unreachable.
         if is_tiered && image.brokers().any(|broker| image.reach_report(broker.node).is_some()) {
             Excluded(image.brokers_below(StoreReach::Earlier).collect())
         } else {
@@ -228,7 +230,8 @@ pub(super) fn check_move(
     Ok(())
 }
 
-/// Checks that the store does not leave with this node. Its replicas do not matter, since the store may be on its disk.
+/// Checks that removing this node does not leave the cluster without access to the object store. The store may be on the node's
+/// disk, even if the node has no replicas.
 pub(crate) fn check_store_remains(image: &Image, node: NodeId) -> Result<(), NodeError> {
     let brokers = image.brokers().map(|broker| broker.node);
     let staying: Vec<NodeId> = brokers.filter(|other| *other != node && !image.is_leaving(*other)).collect();

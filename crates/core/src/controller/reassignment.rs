@@ -1,8 +1,8 @@
-//! Starts, changes, cancels and completes moves of partitions (KIP-455). The image has all that a move needs, so a new
-//! controller continues it.
+//! Starts, changes, cancels and completes partition reassignments, also called moves (KIP-455). The image has all that a move
+//! needs, so a new controller continues it.
 //!
-//! The change that makes a move ready also completes it (`replication::record_of_change`). The exception is a move that
-//! removes the leader: the leader asks for the end itself, once its successors have all that it has acknowledged.
+//! The change that makes a move ready also completes it (`replication::record_of_change`). The exception is a move that removes
+//! the leader: the leader requests the completion itself, once its successors have all records that it has acknowledged.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ pub struct PartitionMove {
     pub target: Option<Vec<NodeId>>,
 }
 
-/// Why replicas are not reassigned. The texts are Kafka's.
+/// The reason why replicas are not reassigned. The texts are Kafka's.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReassignmentError {
     #[error("Unable to find a topic named {0}.")]
@@ -155,8 +155,8 @@ pub(super) fn cancel_moves(draft: &mut Draft<'_>, partitions: Vec<PartitionId>) 
     }
 }
 
-/// The partition under a replica of its target, for a leader that is moved away and asks for the ISR `members` without
-/// itself. `None` if that is not the request, or if the move has to wait.
+/// Handles the ISR request of a leader that a reassignment removes: `members` is the ISR without that leader. Returns the
+/// partition with a target replica as leader, or `None` if this is another kind of request or the reassignment has to wait.
 pub(super) fn handed_over(
     image: &Image,
     topic: TopicId,

@@ -59,7 +59,7 @@ pub(super) fn alter_partitions(draft: &mut Draft<'_>, changes: Vec<IsrChange>) -
     let decide = |change: IsrChange| {
         let IsrChange { topic, partition, leader_epoch, partition_epoch, isr } = change;
         let altered = alter_partition(draft, topic, partition, leader_epoch, partition_epoch, &isr);
-        // The outcome stays in the metadata, and no leader reads the texts.
+        // Omit the message, since the result is stored in the metadata and no leader reads it.
         altered.map(drop).map_err(|error| Failure { message: String::new(), ..Failure::from(error) })
     };
     Response::Items(changes.into_iter().map(decide).collect())
@@ -133,8 +133,8 @@ pub(super) fn replica_online(
     }
 }
 
-/// The partition under the replica on `node`, which can lead from now on; `None` if another one leads, or if that replica may
-/// lack committed records.
+/// Returns the partition with the newly available replica on `node` as leader. Returns `None` if the partition has a leader, or
+/// if that replica may lack committed records.
 pub(super) fn elect_returned(image: &Image, partition: &Partition, node: NodeId) -> Option<Partition> {
     let is_complete = partition.isr.contains(&node) || partition.elr.contains(&node);
     if partition.leader.is_some() || !is_complete || !image.has_directory(partition, node) {
@@ -156,7 +156,7 @@ pub(super) fn partition(
     topic.partition(index).ok_or(ControllerError::UnknownPartition { partition: index })
 }
 
-/// The partition, if its present leader epoch is the one that the request's sender knows.
+/// The partition, if its current leader epoch is the one that the request's sender knows.
 fn partition_in(
     image: &Image,
     topic: TopicId,

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::message::{CreatedTopic, Failure, Response};
 use crate::metadata::PartitionEpoch;
 
-/// A longer outcome is stored without its error texts, since it is part of an entry and stays in the state.
+/// A longer response is stored without its error messages, since it is part of a log entry and remains in the state.
 const OUTCOME_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, PartialEq, Message)]
@@ -133,7 +133,8 @@ impl Response {
             _ => Response::Throttled { delay_ms, response: Box::new(response) },
         });
         decoded.unwrap_or_else(|| {
-            let message = "the request was carried out, and this node cannot read its outcome: upgrade it";
+            let message =
+                "the request was executed, but this node cannot decode its result: upgrade this node";
             Response::Failed(Failure { code: ErrorCode::UnknownServerError, message: message.to_owned() })
         })
     }

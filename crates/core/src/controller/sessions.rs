@@ -1,11 +1,11 @@
 //! The sessions of brokers with this controller, which decide which brokers are alive (Kafka's `BrokerHeartbeatManager`).
 //!
-//! A session belongs to one registration, and only this controller knows it: the next one gives every broker a full time-out.
+//! A session belongs to one registration, and only this controller knows it: a new controller gives every broker a full timeout.
 //! Any request or Raft message of a broker renews its session, so load never ends one (KAFKA-15019). Silence is counted in ticks,
 //! and a late tick counts once, so a controller that was paused itself does not fence live brokers.
 //!
-//! There are two time-outs. A process that sends nothing at all is frozen or out of reach, and gets the short one. One that still
-//! pings, but does not follow the metadata, may only be busy, and gets the long one.
+//! There are two timeouts. A process that sends nothing at all is frozen or unreachable, and gets the short timeout. A process
+//! that still pings, but does not replicate the metadata, may only be busy, and gets the long timeout.
 //!
 //! # Fencing before the timeout
 //!
@@ -39,17 +39,18 @@ use super::message::{Action, Asked, Registration, Request, Response, SessionEven
 use super::{Answer, ControllerConfig, Leadership};
 use crate::metadata::Image;
 
-/// Time between two of [`Event::Tick`](super::Event::Tick): a session ends at most this much after its time-out.
+/// The interval of [`Event::Tick`](super::Event::Tick). A session ends at most this long after its timeout.
 pub const SESSION_TICK: Duration = Duration::from_millis(250);
 
-/// Pause before a broker is dialed again that refused the first dial: its host may be about to open the port.
+/// The delay before a broker that refused the first connection is dialed again. Its host may be about to open the port.
 const REDIAL_PAUSE: Duration = Duration::from_millis(20);
 
 /// The pause before a broker is dialed again if its frames still arrive after its connection has ended. By then, all frames
 /// that a dead process had sent have arrived.
 const LATE_FRAMES_PAUSE: Duration = Duration::from_millis(100);
 
-/// How often a broker may refuse dials while its frames arrive. Then it counts as alive, and its address as wrong.
+/// The number of refused connections that are tolerated while the broker's frames still arrive. After that, the broker counts as
+/// alive, and its address as wrong.
 const CONTRADICTIONS_MAX: u8 = 10;
 
 /// The ticks in this time, rounded up.
@@ -60,7 +61,7 @@ pub(super) fn ticks(time: Duration) -> u32 {
 /// The sessions of all brokers that may be alive.
 #[derive(Debug)]
 pub(super) struct Sessions {
-    /// The controller's own node, which runs without any ping.
+    /// The controller's own node, which counts as alive without pings.
     own: NodeId,
     unheard_ticks_max: u32,
     silent_ticks_max: u32,
@@ -128,7 +129,7 @@ impl Sessions {
         self.sessions.get_mut(&node).filter(|session| session.epoch == epoch)
     }
 
-    /// Notes a frame of the broker's present registration.
+    /// Records that a frame arrived from the broker's current registration.
     pub fn heard(&mut self, image: &Image, node: NodeId, epoch: BrokerEpoch) {
         if image.broker(node).is_none_or(|broker| broker.epoch != epoch) {
             return;
@@ -147,7 +148,7 @@ impl Sessions {
         }
     }
 
-    /// Notes that a replica of the broker is offline, until its log is open again or the broker registers anew.
+    /// Records that a replica of the broker is offline, until its log is open again or the broker registers again.
     pub fn replica_offline(&mut self, image: &Image, node: NodeId, replica: (TopicId, PartitionIndex)) {
         let Some(session) = self.sessions.get_mut(&node) else { return };
         session.offline.insert(replica);
@@ -156,7 +157,7 @@ impl Sessions {
         }
     }
 
-    /// Notes that a replica's log is open again.
+    /// Records that a replica's log is open again.
     pub fn replica_online(&mut self, node: NodeId, replica: (TopicId, PartitionIndex)) {
         if let Some(session) = self.sessions.get_mut(&node) {
             session.offline.remove(&replica);
@@ -179,7 +180,7 @@ impl Sessions {
         self.sessions.iter().filter(|(_, session)| session.is_full).map(|(node, _)| *node).collect()
     }
 
-    /// Counts a tick, and gives the sessions that have timed out.
+    /// Counts a tick, and returns the sessions that have timed out.
     fn tick(&mut self) -> Vec<(NodeId, BrokerEpoch)> {
         let mut ended = vec![];
         for (node, session) in &mut self.sessions {
@@ -246,7 +247,8 @@ impl Leadership {
             }
             // The registered process is gone, since another process answers at its address.
             SessionEvent::Hello { .. } => self.end_session(config, node, epoch, actions),
-            // The end was announced. A dial may never be refused: a container takes its address with it.
+            // The broker announced its shutdown, so do not wait for a refused connection. A stopped container's address
+            // disappears, and never refuses one.
             SessionEvent::StreamEnded if shutting_down => self.end_session(config, node, epoch, actions),
             SessionEvent::StreamEnded => {
                 if let Some(session) = self.sessions.session_mut(node, epoch) {
@@ -348,7 +350,7 @@ impl Leadership {
     /// A session begins with its registration.
     pub(super) fn registered(&mut self, node: NodeId, epoch: BrokerEpoch, actions: &mut Vec<Action>) {
         let former = self.sessions.sessions.insert(node, Session::new(epoch));
-        // The probe of a node that was removed meanwhile has no outcome, so a registration may still wait for it.
+        // If the node was removed during a probe, the probe never finished, and a registration may still be waiting for it.
         if let Some(Asked { ticket, .. }) = former.and_then(|session| session.successor) {
             actions.push(Action::NotController { ticket });
         }

@@ -20,36 +20,39 @@ use crate::tier::{Claim, OwnerEpoch, TierChange, TierCommit};
 /// A restore accepts only leader epochs below this. That leaves epochs for the partition's own elections.
 const RESTORED_EPOCH_MAX: i32 = i32::MAX - (1 << 20);
 
-/// A request about tiered storage. One about the store does nothing if another has come first, so its sender reads the image.
+/// A request about tiered storage. A request about the object store does nothing if another one came first, so its sender must
+/// read the result from the image.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum TierRequest {
     /// Each commit succeeds or fails by itself.
     Commit(Vec<TierCommit>),
     /// All live brokers have read the marker with this id. A store is replaced only while nothing uses it.
     RegisterStore { id: Uuid, replaces: Option<Uuid> },
-    /// The sender is about to write the claim `next`.
+    /// The sender is about to write the fencing token `next` to the object store.
     Claim { present: Claim, next: Claim, takes_over: bool },
-    /// The store has this claim.
+    /// The object store has this fencing token. If it exceeds the cluster's own, this metadata is marked as superseded.
     Yield(Claim),
     /// The store has no object of this deleted topic any more.
     Purged(TopicId),
-    /// The sender is about to create the owner epoch `next`, and then a lease with `claim`. A take-over may use the
-    /// number of an epoch again that was never created.
+    /// The sender is about to create the owner epoch `next`, and then a lease with `claim`. A takeover may reuse the number of an
+    /// epoch that was never created in the store.
     Acquire { present: OwnerEpoch, next: OwnerEpoch, claim: Claim, takes_over: bool },
     /// A clone of this cluster has used the store since this owner epoch began.
     Resign(OwnerEpoch),
-    /// What this topic has deleted up to this time (Unix ms) no longer waits. If the topic itself is deleted, that becomes final.
+    /// Ends the deletion delay of the objects that this topic deleted up to this time (Unix ms). If the topic itself is deleted,
+    /// its deletion becomes final.
     Purge { topic: TopicId, before_ms: i64 },
     /// The objects of this topic, which the metadata does not have, are to be deleted.
     Deleted(TopicId),
-    /// Brokers have found the store, or lack it.
+    /// A report that brokers can or cannot access the object store.
     Reach(ReachRequest),
-    /// The purge of a topic that exists. It is void if a deletion or a switch-off has overtaken it, which keep their delay.
+    /// Purges a topic that exists. It has no effect if the topic was deleted or its tiering disabled first, since those keep
+    /// their deletion delay.
     PurgeWithin { topic: TopicId, before_ms: i64, is_tiered: bool },
 }
 
 impl TierRequest {
-    /// The level from which on every controller knows this request.
+    /// Returns the lowest feature level at which every controller supports this request.
     pub(super) fn level(&self) -> FeatureLevel {
         match self {
             TierRequest::Commit(_)
@@ -77,7 +80,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Resp
     image.require_level(request.level(), "Tiered storage")?;
     let records = match (request, image.tier_store()) {
         (TierRequest::Commit(commits), _) => {
-            // The outcome stays in the metadata, and no leader reads a text.
+            // Omit the message, since the result is stored in the metadata and no leader reads it.
             let failure = |code| Failure { code, message: String::new() };
             return Ok(Response::Items(
                 commits.iter().map(|asked| commit(draft, asked).map_err(failure)).collect(),
@@ -200,7 +203,8 @@ pub(crate) fn superseding_records(image: &Image) -> Vec<Record> {
     resigning_records(image, TierOwner { has_yielded: false, ..image.tier_owner() })
 }
 
-/// The records after which the cluster only reads. The store's record comes last, since it shows that all others are written.
+/// Returns the records that make the object store read-only for this cluster. The store's record comes last, since it shows that
+/// all others are written.
 fn resigning_records(image: &Image, owner: TierOwner) -> Vec<Record> {
     let mut records: Vec<_> = owner_record(image, owner).into_iter().collect();
     records.extend(outdating_records(image));
@@ -221,15 +225,16 @@ fn outdating_records(image: &Image) -> Vec<Record> {
     records
 }
 
-/// The record of a changed owner. Nothing changes below feature level 7, whose builds could not read it.
+/// Returns the record for a changed owner, or `None` below feature level 7, since older builds could not read it.
 fn owner_record(image: &Image, owner: TierOwner) -> Option<Record> {
     (owner != image.tier_owner()).then_some(Record::TierOwner(owner))
 }
 
 /// The records that begin an owner epoch.
 ///
-/// A cluster that takes the store over forgets its pending deletions. They were decided in a drill, or before the former owner
-/// wrote further records. Those that the former owner has begun have tombstones in the store, and are resumed from there.
+/// A cluster that takes over the object store drops its pending deletions. They were decided during a recovery drill, or before
+/// the previous owner wrote further records. Deletions that the previous owner has started have tombstones in the store, and
+/// resume from there.
 fn acquiring_records(image: &Image, store: TierStore, epoch: OwnerEpoch) -> Vec<Record> {
     let mut records = vec![];
     if store.is_superseded {
@@ -261,8 +266,9 @@ fn end_of_purge(image: &Image, topic: TopicId) -> Option<Record> {
     image.tier_purged_ms(topic).is_some().then_some(Record::TierPurge { topic, before_ms: None })
 }
 
-/// The records that go with the growth of a topic to `total` partitions. The original of this cluster may have added them before, so
-/// their leaders must look into the store first. Their first manifests would otherwise turn its records into garbage.
+/// The records that go with the growth of a topic to `total` partitions. If this cluster is a clone, its original may have added
+/// the same partitions, so their leaders must look into the store first. Their first manifests would otherwise turn its records
+/// into garbage.
 pub(super) fn growth(image: &Image, topic: &Topic, total: i32) -> Vec<Record> {
     let is_copy = image.tier_store().is_some_and(|store| store.is_superseded || store.is_inherited);
     if !is_copy || !topic.is_tiered() {
@@ -272,8 +278,9 @@ pub(super) fn growth(image: &Image, topic: &Topic, total: i32) -> Vec<Record> {
     added.map(|index| Record::Tier { topic: topic.id, index, tier: Tier::default().outdated() }).collect()
 }
 
-/// The record that protects the tier of an only replica, if `record` ends a move that gives it others. That replica starts after the
-/// segments whose files it has lost, and so do its copies. The leader of several replicas would take such a start for a deletion.
+/// Returns the record that protects the tiered records of a single-replica partition, if `record` completes a reassignment that
+/// adds replicas. The replica's log starts after any segments whose files it has lost, and so do the new replicas' logs. With
+/// several replicas, the leader would mistake that start offset for a deletion.
 pub(super) fn first_replication(image: &Image, record: &Record) -> Option<Record> {
     let Record::PartitionReplicas { topic, index, partition: next } = record else { return None };
     let topic = image.topic(*topic)?;
@@ -307,8 +314,9 @@ pub(super) fn check_configs(
     Err(ConfigError::Value { name: TIERED_SETTING, value: "true".to_owned(), allowed }.into())
 }
 
-/// Rejects a switch-off between a recovery and its take-over. No leader could put a tombstone, so the deleted records would return
-/// once the topic is tiered again. A clone may switch off, since the deletions of a drill are meant to spare the store.
+/// Rejects disabling tiering between a recovery and its takeover of the object store. No leader could write a tombstone, so the
+/// deleted records would return once the topic is tiered again. A clone may disable tiering, since a recovery drill must not
+/// delete from the store anyway.
 fn check_switch_off(image: &Image) -> Result<(), ControllerError> {
     let is_superseded = image.tier_store().is_some_and(|store| store.is_superseded);
     let is_recovering = is_superseded && !image.tier_owner().has_yielded;
@@ -321,7 +329,8 @@ fn check_switch_off(image: &Image) -> Result<(), ControllerError> {
     Err(ConfigError::Value { name: TIERED_SETTING, value: "false".into(), allowed: allowed.into() }.into())
 }
 
-/// Rejects a broker's setting of tiered storage below its level. The default is accepted, and not stored.
+/// Rejects a tiered storage broker setting that the feature level does not support yet. The default value is accepted but not
+/// stored.
 pub(super) fn without_early_settings(
     image: &Image,
     table: &ConfigTable,

@@ -24,11 +24,11 @@ use crate::metadata::{
 use crate::mirror::internal::Reservation;
 use serde::{Deserialize, Serialize};
 
-/// The most partitions that one request may add, to all topics (Kafka's `MAX_PARTITIONS_PER_BATCH`).
+/// The maximum number of partitions that one request may add across all topics (Kafka's `MAX_PARTITIONS_PER_BATCH`).
 pub const PARTITIONS_MAX: usize = 10_000;
 
-/// The most partitions that one request may have assigned, including those of rejected topics. Partitions are assigned before a full
-/// broker rejects them, which takes the controller's time.
+/// The maximum number of partitions that are placed for one request, including those of rejected topics. Placement costs
+/// controller time even if a full broker then causes a rejection.
 const ATTEMPTED_PARTITIONS_MAX: usize = 10 * PARTITIONS_MAX;
 
 /// A topic to create.
@@ -89,7 +89,7 @@ pub(super) fn create_topics(
     Response::Topics(asked.iter().map(create).collect())
 }
 
-/// Creates a topic whose partitions begin with these tiers.
+/// Creates a topic whose partitions start with the given tiered states.
 pub(super) fn restore_topic(
     config: &ControllerConfig,
     draft: &mut Draft<'_>,

@@ -9,7 +9,7 @@ use super::error::ControllerError;
 use super::message::{Failure, Response};
 use crate::metadata::{CredentialId, FeatureLevel, Image, Record, ScramCredential, ScramMechanism};
 
-/// The most credentials of a cluster. DescribeUserScramCredentials lists all in one response.
+/// The maximum number of credentials of a cluster. DescribeUserScramCredentials lists all in one response.
 const CREDENTIALS_MAX: usize = 100_000;
 /// The longest name of a user, and the longest salt.
 const TEXT_BYTES_MAX: usize = 1024;
@@ -23,7 +23,7 @@ pub enum UserRequest {
     CreateFirst(UserChange),
 }
 
-/// What becomes of one user's credentials.
+/// The requested changes of one user's credentials.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct UserChange {
     pub user: String,
@@ -31,18 +31,18 @@ pub struct UserChange {
     pub credentials: Vec<(ScramMechanism, Option<ScramCredential>)>,
 }
 
-/// Why a user's credentials are not changed.
+/// The reason why a user's credentials are not changed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CredentialError {
     #[error("Username must not be empty")]
     NoName,
     #[error("Unknown SCRAM mechanism")]
     UnknownMechanism,
-    #[error("Too few iterations: the least is {}", ScramCredential::ITERATIONS_MIN)]
+    #[error("Too few iterations: the minimum is {}", ScramCredential::ITERATIONS_MIN)]
     TooFewIterations,
-    #[error("Too many iterations: the most is {}", ScramCredential::ITERATIONS_MAX)]
+    #[error("Too many iterations: the maximum is {}", ScramCredential::ITERATIONS_MAX)]
     TooManyIterations,
-    #[error("A user's name and salt have 1 to {TEXT_BYTES_MAX} bytes")]
+    #[error("A user's name and salt must have 1 to {TEXT_BYTES_MAX} bytes")]
     Length,
     #[error("The salted password does not have the length of the mechanism's hash")]
     KeyLength,
@@ -51,7 +51,8 @@ pub enum CredentialError {
     #[error("Attempt to delete a user credential that does not exist")]
     Unknown,
     #[error(
-        "The cluster has {CREDENTIALS_MAX} credentials, which is the most. Delete users that are not needed."
+        "The cluster has {CREDENTIALS_MAX} credentials, which is the maximum. Delete users that are not \
+         needed."
     )]
     Full,
     #[error("The cluster has had users before.")]
@@ -85,7 +86,7 @@ impl UserRequest {
 }
 
 impl UserChange {
-    /// Checks all that does not depend on the image. Unlike in Kafka, a change may concern both mechanisms.
+    /// Runs the checks that do not depend on the image. Unlike in Kafka, a change may concern both mechanisms.
     pub fn check(&self) -> Result<(), CredentialError> {
         check_user_name(&self.user)?;
         for (place, (mechanism, credential)) in self.credentials.iter().enumerate() {

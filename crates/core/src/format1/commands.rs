@@ -1,5 +1,5 @@
-//! The commands in the entries of the metadata log. Each was validated when it was applied, and may have been rejected then. So
-//! this applies them by the same rules.
+//! Applies the commands in the entries of a format 1 metadata log. Norn 0.1 validated each command when applying it, and could
+//! reject it then. This module therefore applies them by the same rules.
 
 use norn_protocol::types::{NodeId, TopicId};
 
@@ -22,7 +22,7 @@ const ALLOCATE_PRODUCER_IDS: u16 = 8;
 const ALTER_PARTITION: u16 = 9;
 const RESIGN_LEADERSHIP: u16 = 10;
 
-/// The requests of a broker whose outcomes were kept.
+/// The number of requests per broker whose results were stored.
 const REQUESTS_KEPT: usize = 1024;
 
 /// Applies the command of the entry with this index.
@@ -51,7 +51,7 @@ pub(super) fn apply(metadata: &mut Metadata, index: u64, command: &[u8]) -> Resu
             let count = reader.i32()?;
             metadata.next_producer_id = metadata.next_producer_id.saturating_add(count.max(0).into());
         }
-        // The migration ends the incarnation that these describe, so only their leader epochs matter.
+        // These commands concern an incarnation that the migration ends, so only their effect on leader epochs matters.
         SET_FENCED | RESIGN_LEADERSHIP => {
             metadata.elections = metadata.elections.saturating_add(1);
             return Ok(());
@@ -124,7 +124,7 @@ fn create_partitions(reader: &mut Reader<'_>, metadata: &mut Metadata) -> Result
 struct Change {
     name: String,
     value: Option<String>,
-    /// The value that the new one was derived from. With any other, the whole command was rejected.
+    /// The old value that the change expects. If the setting had another value, the whole command was rejected.
     expected: Option<Option<String>>,
 }
 

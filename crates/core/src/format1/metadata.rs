@@ -1,4 +1,4 @@
-//! The metadata of a single node of format 1, as far as they outlive its process, and the records that state them.
+//! The persistent metadata of a single node of format 1, and its conversion to current metadata records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,11 +20,11 @@ pub struct Metadata {
     names: BTreeSet<String>,
     pub(super) configs: BTreeMap<ConfigResource, ConfigMap>,
     pub(super) next_producer_id: i64,
-    /// The commands since the snapshot that may have elected leaders. Each has raised a leader epoch by one at most.
+    /// The number of commands since the snapshot that may have elected leaders. Each raised a leader epoch by at most one.
     pub(super) elections: i32,
 }
 
-/// A broker's present incarnation.
+/// A broker's current incarnation.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Registration {
     pub epoch: i64,
@@ -76,10 +76,10 @@ impl Metadata {
         }
     }
 
-    /// The records that state these metadata, with a node that has stopped. `directory_of` finds the data directory with the log of
-    /// a partition.
+    /// Returns the records that recreate this metadata, with the node stopped. `directory_of` finds the data directory with the
+    /// log of a partition.
     ///
-    /// The feature level is the first, as it was: only an operator raises it.
+    /// The feature level stays at the first level, since only an operator raises it.
     pub fn records(
         &self,
         node: &Node<'_>,

@@ -23,7 +23,7 @@ pub use metadata::{Metadata, Node};
 pub use producers::producer_snapshot;
 pub use wal::read_metadata;
 
-/// Why bytes are not valid in the format of Norn 0.1.
+/// The reason why bytes are not valid in the format of Norn 0.1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Corrupt(pub &'static str);

@@ -10,7 +10,7 @@ use crate::Millis;
 
 const VERSION: u16 = 2;
 
-/// Converts a producer snapshot to the present encoding. Fails for one that has it already.
+/// Converts a producer snapshot to the current encoding. Fails if the snapshot already has that encoding.
 pub fn producer_snapshot(bytes: &[u8]) -> Result<Bytes, Corrupt> {
     let mut reader = Reader::sealed(bytes, VERSION)?;
     let end = Offset(reader.i64()?);

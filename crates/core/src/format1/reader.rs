@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use super::Corrupt;
 
-const TRUNCATED: Corrupt = Corrupt("it ends within a field");
+const TRUNCATED: Corrupt = Corrupt("it ends in the middle of a field");
 
 /// The bytes that are not read yet.
 pub(super) struct Reader<'a>(pub &'a [u8]);
@@ -31,7 +31,7 @@ impl<'a> Reader<'a> {
         if self.0.is_empty() {
             Ok(())
         } else {
-            Err(Corrupt("bytes follow its end"))
+            Err(Corrupt("it has trailing bytes"))
         }
     }
 
@@ -80,7 +80,8 @@ impl<'a> Reader<'a> {
     }
 
     pub fn text(&mut self, len: usize) -> Result<String, Corrupt> {
-        let text = std::str::from_utf8(self.bytes(len)?).map_err(|_| Corrupt("a text is not UTF-8"))?;
+        let text =
+            std::str::from_utf8(self.bytes(len)?).map_err(|_| Corrupt("a string is not valid UTF-8"))?;
         Ok(text.to_owned())
     }
 
@@ -100,7 +101,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A count and as many items. Each item takes at least a byte, so the bytes at hand bound the memory.
+    /// Reads a count and that number of items. Each item takes at least one byte, so the input size bounds the allocation.
     pub fn list<T>(
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<T, Corrupt>,

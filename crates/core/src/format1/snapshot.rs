@@ -18,7 +18,7 @@ pub(super) fn restore(bytes: &[u8]) -> Result<Metadata, Corrupt> {
     metadata.brokers = reader.list(broker)?.into_iter().collect();
     for (id, topic, configs) in reader.list(topic)? {
         if !metadata.add_topic(id, topic, configs) {
-            return Err(Corrupt("two topics have one name or id"));
+            return Err(Corrupt("two topics have the same name or id"));
         }
     }
     let broker_configs = reader.list(|reader| {

@@ -40,7 +40,7 @@ struct SnapshotMetadata {
 
 /// Replays a metadata log: the payload of the latest snapshot's frame, and the payloads of all records of the WAL.
 ///
-/// All entries count as committed. The log has one voter, whose next start would have committed them.
+/// All entries count as committed. The log has one voter, whose next startup would have committed them.
 pub fn read_metadata(snapshot: Option<&[u8]>, wal: &[Bytes]) -> Result<Metadata, Corrupt> {
     let (base, mut metadata) = snapshot.map(restore).transpose()?.unwrap_or_default();
     if base > 0 && wal.is_empty() {

@@ -13,7 +13,7 @@ use super::records::Record;
 use super::share::{ShareAction, ShareResponse};
 use super::transaction::TransactionWrite;
 
-/// An order to the caller. Actions are performed in the order given.
+/// An action for the caller to perform. Actions must be performed in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Reply to the pending request of this slot.
@@ -28,9 +28,9 @@ pub enum Action {
         records: Vec<Record>,
         transaction: Option<TransactionWrite>,
     },
-    /// Run the job beside the coordinator, and pass on the event that it returns.
+    /// Run the job outside the coordinator's task, and pass the event that it returns to the coordinator.
     Run(Job),
-    /// Show what has happened to a consumer group: in the log, in metrics, or to the simulator.
+    /// Report an event of a consumer group to the log, the metrics or the simulator.
     Note {
         group: Arc<str>,
         note: Note,
@@ -41,7 +41,8 @@ pub enum Action {
 /// A fact about a consumer group.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Note {
-    /// The committed state after an append, or without one after the load. `None` if it is no consumer group any more.
+    /// The group's committed state after an append, or after loading if `append` is `None`. `state` is `None` if the group is no
+    /// longer a consumer group.
     Committed { append: Option<AppendToken>, state: Option<GroupSnapshot> },
     /// An append was rejected, and with it all changes that were not committed.
     RolledBack { cause: ErrorCode },

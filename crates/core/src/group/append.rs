@@ -1,4 +1,4 @@
-//! Appends whose outcome is pending: their records, the replies that wait for them, and what follows.
+//! Appends whose outcome is pending: their records, the replies that wait for them, and the follow-up actions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(super) struct PendingAppend {
     outcome: Option<Result<(), ErrorCode>>,
 }
 
-/// What the coordinator does once the outcome of an append is known.
+/// The action that the coordinator takes once the result of an append is known.
 #[derive(Debug)]
 pub(super) enum FollowUp {
     /// Nothing beyond the reply and the offsets.
@@ -98,8 +98,8 @@ impl Appends {
         self.pending.get_mut(&token)
     }
 
-    /// Adapts later replacements of a static member after `failed` was not written: if they fail too, they restore
-    /// the state before `failed`.
+    /// Updates later replacements of a static member after the append of `failed` was rejected. If they fail too, they then
+    /// restore the state from before `failed`.
     pub(super) fn rebase_replacements(&mut self, failed: &Replaced) {
         for append in self.pending.values_mut() {
             if let FollowUp::StaticMember { replaced, .. } = &mut append.follow_up {

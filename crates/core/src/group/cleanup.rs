@@ -42,7 +42,7 @@ impl StepContext<'_> {
                 self.cleanup.again = Some(expires || self.cleanup.again.unwrap_or(false));
                 return;
             }
-            // The pass has not begun, or is waiting to be repeated: it runs now.
+            // The pass has not started yet, or is waiting for a retry, so it runs now.
             Some(pass) => pass.expires |= expires,
             None => self.cleanup.pass = Some(Pass { expires, progress: Progress::Start }),
         }
@@ -212,7 +212,8 @@ impl StepContext<'_> {
         }
     }
 
-    /// A mirror renews the copies that its source still has. So they age only while it works, and outlast any outage or halt.
+    /// Returns whether the mirror's source may still have this copied offset. A mirror renews such offsets, so they age only
+    /// while the mirror is working, and survive any outage or halt.
     fn may_be_at_source(&self, value: &OffsetValue) -> bool {
         let retention_ms = i64::try_from(self.config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
         self.topics.mirrored_at(value.topic_id).is_some_and(|at| at.since(value.committed_at) < retention_ms)
@@ -339,7 +340,7 @@ impl StepContext<'_> {
     }
 }
 
-/// Tombstones of up to `bytes_max` bytes, but at least one.
+/// A batch of tombstones of up to `bytes_max` bytes. It always has space for at least one tombstone.
 struct TombstoneBatch {
     records: Vec<Record>,
     bytes: usize,

@@ -1,4 +1,4 @@
-//! How far the removal of offsets and groups has got, between the steps of `cleanup`.
+//! The progress of the removal of offsets and groups, kept between the steps of `cleanup`.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub(super) struct Cleanup {
     /// A pending append would replace or remove an offset of a deleted topic, but may be rejected: another pass has
     /// to check.
     pub(super) needs_recheck: bool,
-    /// Number of appends of passes whose outcome is pending.
+    /// The number of pending appends of cleanup passes.
     pub(super) appends: usize,
 }
 

@@ -65,7 +65,8 @@ impl StepContext<'_> {
         }
     }
 
-    /// Appends a marker. Only the partition knows whether it is new, so the pending offsets end with its commit.
+    /// Appends a transaction marker. Only the partition knows whether the marker is a duplicate, so the pending offsets are
+    /// resolved once it is committed.
     pub(super) fn end_transaction(&mut self, slot: Slot, ending: Ending) {
         let reply = Some((slot, Response::EndTransaction(Ok(()))));
         self.append(Vec::new(), reply, FollowUp::Transaction(TransactionWrite::Marker(ending)));

@@ -1,4 +1,4 @@
-//! Reads the committed offsets of all groups of a coordinator, a part at a time.
+//! Reads the committed offsets of all groups of a coordinator, one page at a time.
 
 use std::sync::Arc;
 
@@ -24,8 +24,8 @@ pub struct Committed {
 }
 
 impl Coordinator {
-    /// Examines the first `most` offsets after `after`, by group and partition. Returns those that are positions in existing
-    /// topics, and the key to continue after unless none is left.
+    /// Examines the first `most` offsets after `after`, ordered by group and partition. Returns the offsets in existing topics,
+    /// and the key of the next page if there is one.
     pub fn committed(
         &self,
         after: Option<&CommittedKey>,
@@ -53,7 +53,7 @@ impl Coordinator {
         (found, None)
     }
 
-    /// The text that the consumer has committed with an offset.
+    /// Returns the metadata string that the consumer committed with an offset.
     pub fn committed_metadata(&self, key: &CommittedKey) -> Arc<str> {
         let value = self.offsets.get(&key.group, &key.topic, key.partition);
         value.map(|value| value.metadata.clone()).unwrap_or_default()

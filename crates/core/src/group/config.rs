@@ -15,7 +15,7 @@ pub struct GroupConfig {
     pub session_timeout_ms_min: i32,
     /// `group.max.session.timeout.ms`
     pub session_timeout_ms_max: i32,
-    /// `group.max.size`: the most members of one group. It also limits the ids assigned to members that have not
+    /// `group.max.size`: the maximum number of members of one group. It also limits the ids assigned to members that have not
     /// joined yet, up to [`PENDING_MEMBERS_MAX`].
     pub members_max: usize,
     /// `offset.metadata.max.bytes`
@@ -73,7 +73,7 @@ impl Default for CleanupLimits {
     }
 }
 
-/// The most member ids that are assigned and not used yet. It bounds the memory for clients that never join, since
+/// The maximum number of member ids that are assigned but not used yet. It bounds the memory for clients that never join, since
 /// `group.max.size` has no limit by default.
 pub const PENDING_MEMBERS_MAX: usize = 10_000;
 
@@ -85,7 +85,7 @@ pub const NEW_MEMBER_JOIN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// The length that a generated member id adds to a client id is subtracted.
 pub const NAME_LEN_MAX: usize = i16::MAX as usize - 37;
 
-/// The most bytes of metadata that a member may send with its protocols: as much as fits into a record by default.
+/// The maximum size of the metadata that a member may send with its protocols. It equals the default size limit of a record.
 pub const METADATA_BYTES_MAX: usize = 1 << 20;
 
 impl Default for GroupConfig {

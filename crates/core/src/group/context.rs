@@ -57,7 +57,7 @@ impl StepContext<'_> {
         }
     }
 
-    /// Orders an append. `reply` is sent once the records are committed, or with an error at the deadline.
+    /// Requests an append. `reply` is sent once the records are committed, or with an error at the deadline.
     pub(super) fn append(
         &mut self,
         records: Vec<Record>,
@@ -78,7 +78,7 @@ impl StepContext<'_> {
         *self.last_job
     }
 
-    /// Orders an assignor's run outside of the coordinator's steps.
+    /// Requests a run of an assignor outside of the coordinator's steps.
     pub(super) fn run(&mut self, work: impl Fn(&dyn Topics) -> Event + Send + Sync + 'static) {
         self.actions.push(Action::Run(Job::new(JobKind::Assignor, move |topics, _| work(topics))));
     }

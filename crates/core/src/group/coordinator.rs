@@ -31,8 +31,8 @@ use crate::Millis;
 
 /// The loaded groups of one partition. A [`Loader`](super::Loader) creates the coordinator.
 ///
-/// It never writes itself: it orders appends, and keeps the replies that depend on them until the records are
-/// committed. The caller must pass requests and perform appends in order.
+/// The coordinator does no I/O. It requests appends, and holds the replies that depend on them until the records are committed.
+/// The caller must pass requests and perform appends in order.
 #[derive(Debug, Default)]
 pub struct Coordinator {
     pub(super) config: GroupConfig,
@@ -74,7 +74,7 @@ impl Coordinator {
         self.timers.next()
     }
 
-    /// The number of appends without an outcome, and of groups with offsets in such appends.
+    /// Returns the number of pending appends plus the number of groups with offsets in such appends.
     pub fn uncommitted(&self) -> usize {
         self.appends.count() + self.offsets.groups_in_flight()
     }
@@ -95,7 +95,11 @@ impl Coordinator {
                 Group::Share(group) => group.reject_all(error, actions),
             }
         }
-        debug_assert_eq!(invariants::unanswered(&self), 0, "a coordinator ends without unanswered requests");
+        debug_assert_eq!(
+            invariants::unanswered(&self),
+            0,
+            "a coordinator must answer all requests before it unloads"
+        );
     }
 
     pub(super) fn context<'a>(

@@ -15,7 +15,8 @@ use super::event::{CopyRequest, PartitionCommit, Slot, TopicCommits};
 use super::groups::{Group, Groups};
 use super::records::Record;
 
-/// How often an unchanged copy is written again within the retention. So an offset expires only if the source no longer has it.
+/// The number of times per retention period that an unchanged copied offset is rewritten. An offset therefore expires only if the
+/// source no longer has it.
 const RENEWALS_PER_RETENTION: u32 = 8;
 
 /// The offset that a group has in a mirrored partition of this cluster.
@@ -29,7 +30,7 @@ pub enum LocalOffset {
 }
 
 impl Coordinator {
-    /// A group's committed offset, and who has set it.
+    /// Returns a group's committed offset, and whether a mirror or a local client set it.
     pub fn local_offset(
         &self,
         group: &Arc<str>,
@@ -53,7 +54,7 @@ impl StepContext<'_> {
             if !step.needs_copy(groups.get(&request.group_id), request, topic, commit)? {
                 return Ok(None);
             }
-            // With an epoch of the source above that of the partition here, Java's consumer would read nothing.
+            // Drop the source's leader epoch. If it exceeded the partition's epoch here, the Java consumer would read nothing.
             let commit = PartitionCommit { leader_epoch: LeaderEpoch::NONE, ..commit.clone() };
             Ok(Some(Record::CopiedOffset {
                 group: request.group_id.clone(),

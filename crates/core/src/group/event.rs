@@ -229,7 +229,8 @@ pub struct CommitRequest {
 pub struct CopyRequest {
     pub group_id: Arc<str>,
     pub mark: CopyMark,
-    /// A promotion follows. Unchanged offsets get the mark too, so that no delayed copy can replace them.
+    /// Whether a promotion follows this copy. Unchanged offsets are then also rewritten with the new mark, so that no delayed
+    /// copy can replace them.
     pub is_last: bool,
     pub topics: Vec<TopicCommits>,
 }

@@ -1,4 +1,4 @@
-//! The groups of a coordinator. Classic, consumer and share groups have one space of ids.
+//! The groups of a coordinator. Classic, consumer and share groups share one namespace of ids.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -49,7 +49,8 @@ impl Group {
         }
     }
 
-    /// Whether no change waits for its append, and would follow the group's tombstones.
+    /// Returns whether no change is waiting to be appended. Such a change would otherwise be written after the group's
+    /// tombstones.
     pub(super) fn is_idle(&self) -> bool {
         match self {
             Group::Classic(_) => true,

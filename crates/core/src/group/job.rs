@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::event::Event;
 use super::topics::Topics;
 
-/// What a job does. Each kind has its own threads, so that a slow pattern delays neither assignors nor quick patterns.
+/// The kind of a job. Each kind has its own threads, so that a slow pattern delays neither assignors nor fast patterns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobKind {
     Assignor,
@@ -40,13 +40,13 @@ impl Job {
         self.kind
     }
 
-    /// Computes the event for the coordinator. `topics` must be no older than those of the step that ordered the job.
+    /// Computes the event for the coordinator. `topics` must be no older than those of the step that requested the job.
     pub fn run(&self, topics: &dyn Topics) -> Event {
         self.run_until(topics, &|| false)
     }
 
-    /// Runs the job as [`Job::run`] does. The matching of patterns ends early once `is_over` returns true, and the
-    /// group orders another job for the rest.
+    /// Runs the job as [`Job::run`] does. The matching of patterns ends early once `is_over` returns true, and the group requests
+    /// another job for the rest.
     pub fn run_until(&self, topics: &dyn Topics, is_over: &dyn Fn() -> bool) -> Event {
         (self.work)(topics, is_over)
     }

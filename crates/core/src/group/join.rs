@@ -118,7 +118,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Takes over a member's settings and protocols. Its request is pending until the rebalance ends.
+    /// Stores a member's new settings and protocols. Its JoinGroup stays pending until the rebalance ends.
     fn await_rebalance(&mut self, slot: Slot, request: JoinRequest, ctx: &mut StepContext) {
         let pending = request.pending_at(slot);
         let member = self.members.get_mut(&request.member_id).expect("the caller has looked it up");
@@ -126,7 +126,7 @@ impl ClassicGroup {
         member.session_timeout_ms = request.session_timeout_ms;
         member.protocols = request.protocols;
         if let Some(earlier) = member.awaiting_join.replace(pending) {
-            // The member has repeated its join, most likely on another connection; nobody reads this reply.
+            // The member has retried its JoinGroup, most likely on another connection, so the client will not read this reply.
             ctx.reject_join(earlier.slot, request.member_id, ErrorCode::RebalanceInProgress);
         }
     }
@@ -250,7 +250,7 @@ impl ClassicGroup {
         }
     }
 
-    /// The record of the new id has missed its deadline. The member keeps the id, and may join again.
+    /// Handles a timeout of the append that stores a static member's new id. The member keeps the id, and may join again.
     pub(super) fn static_member_timed_out(
         &mut self,
         member_id: &str,

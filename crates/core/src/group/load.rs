@@ -109,8 +109,9 @@ impl Loader {
         self.coordinator.offsets.end_transaction(producer, is_commit);
     }
 
-    /// Passes records that no replica has. They may contain the marker of any open transaction, whose offsets would be
-    /// unstable for ever, or follow the outcome of the next one. Without them, consumers repeat records and miss none.
+    /// Skips records that no replica has, and drops the pending offsets. The lost records may contain the marker of any open
+    /// transaction. Its offsets would then stay unstable forever, or take the outcome of the producer's next transaction.
+    /// Dropping them makes consumers reread records, but miss none.
     pub fn skip_lost_records(&mut self) {
         self.coordinator.offsets.pending = PendingOffsets::default();
     }
@@ -179,7 +180,7 @@ impl Loader {
     }
 }
 
-/// The end of loading does not depend on the existing topics.
+/// A placeholder for the topics, since finishing the load never queries them.
 struct NotAsked;
 
 impl Topics for NotAsked {

@@ -85,8 +85,8 @@ impl Member {
         supported.map_or_else(Bytes::new, |supported| supported.metadata.clone())
     }
 
-    /// Whether the member is removed at its session timeout. A member with a pending request sends no heartbeats, and
-    /// stays. One whose first JoinGroup is pending does not know its id, and is removed.
+    /// Returns whether the member is removed at its session timeout. A member with a pending request sends no heartbeats, and is
+    /// kept. The exception is a new member, whose first JoinGroup is pending.
     pub(super) fn is_expired_by_silence(&self) -> bool {
         self.is_new || (self.awaiting_join.is_none() && self.awaiting_sync.is_none())
     }
@@ -132,7 +132,7 @@ impl Members {
     }
 
     pub(super) fn assert_valid(&self) {
-        assert_eq!(self.order_of.len(), self.in_order.len(), "a member has one id");
+        assert_eq!(self.order_of.len(), self.in_order.len(), "both member indexes must have the same size");
     }
 
     pub(super) fn contains(&self, id: &str) -> bool {

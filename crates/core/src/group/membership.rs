@@ -150,8 +150,8 @@ impl ClassicGroup {
         }
     }
 
-    /// The assignment has missed its deadline. It may still be committed, and counts then. Writing another would
-    /// leave open which of the two a later coordinator finds last.
+    /// Handles a timeout of the assignment's append. The assignment may still be committed, and then takes effect. No second
+    /// assignment is written, since it would be unclear which of the two a later coordinator loads.
     pub(super) fn assignment_timed_out(
         &mut self,
         token: AppendToken,

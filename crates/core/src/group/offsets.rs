@@ -29,7 +29,7 @@ pub(super) struct Offsets {
     in_flight: BTreeMap<Arc<str>, BTreeMap<Partition, Vec<InFlight>>>,
 }
 
-/// A pending record. If it is rejected, the one before it counts again.
+/// A pending offset record. If it is rejected, the previous record of its key applies again.
 #[derive(Debug)]
 pub(super) struct InFlight {
     token: AppendToken,
@@ -39,7 +39,7 @@ pub(super) struct InFlight {
 }
 
 impl Offsets {
-    /// Describes the first difference from the offsets that the log gives. See [`crate::reload`].
+    /// Describes the first difference from the offsets that are loaded from the log. See [`crate::reload`].
     pub(super) fn compare(&self, loaded: &Offsets) -> Result<(), String> {
         let Offsets { committed, marks, pending, in_flight: _ } = self;
         same_entries("the mark of a copied offset", marks, &loaded.marks)?;
@@ -63,7 +63,7 @@ impl Offsets {
     pub(super) fn assert_valid(&self, is_pending: impl Fn(AppendToken) -> bool) {
         assert!(
             !self.in_flight.values().any(BTreeMap::is_empty),
-            "a group's entry ends with its last append"
+            "a group without in-flight offsets must have no in-flight entry"
         );
         for of_key in self.in_flight.values().flat_map(BTreeMap::values).take(ENTRIES_MAX) {
             assert!(
@@ -73,10 +73,10 @@ impl Offsets {
         }
         assert!(
             !self.committed.values().any(BTreeMap::is_empty),
-            "a group's entry ends with its last offset"
+            "a group without committed offsets must have no entry"
         );
         let count: usize = self.committed.values().map(BTreeMap::len).sum();
-        assert!(self.marks.len() <= count, "a mark ends with its offset");
+        assert!(self.marks.len() <= count, "a mirror's mark must be removed with its offset");
         self.pending.assert_valid();
     }
 
@@ -132,8 +132,8 @@ impl Offsets {
         self.committed.contains_key(group) || self.pending.of_group(group).is_some()
     }
 
-    /// Whether an open transaction has an offset for this partition of the existing topic. One whose append is pending counts:
-    /// its member was checked before, and may have lost the partition since.
+    /// Whether an open transaction has an offset for this partition of the existing topic. An offset whose append is pending
+    /// counts too, since its member may have lost the partition after it was validated.
     pub(super) fn is_unstable(&self, group: &str, partition: &Partition, topic: Option<TopicId>) -> bool {
         let in_flight = self.in_flight(group, partition).iter().filter(|record| record.in_transaction);
         let pending = self.pending.of_key(group, partition).iter().map(|pending| pending.value.topic_id);
@@ -216,7 +216,7 @@ impl Offsets {
         }
     }
 
-    /// The mark of a committed offset, if a mirror has copied it.
+    /// Returns the mark of a committed offset, which says when a mirror read it at the source. `None` if no mirror copied it.
     pub(super) fn mark(&self, group: &Arc<str>, partition: &Partition) -> Option<CopyMark> {
         self.marks.get(&(group.clone(), partition.clone())).copied()
     }
@@ -291,7 +291,7 @@ fn offset_records(records: &[Record]) -> impl Iterator<Item = (&Arc<str>, Partit
     })
 }
 
-/// The most bytes that a tombstone uses in a batch.
+/// Returns an upper bound of a tombstone's size in a batch.
 pub(super) fn tombstone_bytes(group: &str, topic: &str) -> usize {
     // The key's version, lengths and partition, and the record's own fields.
     group.len() + topic.len() + 32

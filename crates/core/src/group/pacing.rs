@@ -4,8 +4,8 @@ use std::time::Duration;
 
 const SHORTEST: Duration = Duration::from_millis(100);
 
-/// The heartbeat interval of a member that has waited for partitions. Their owners learn of a revocation within the `usual`
-/// interval, so the result stays short for that long. Then it grows, since an owner is slow or gone.
+/// Returns the heartbeat interval for a member that has been waiting for partitions. Their owners learn of a revocation within
+/// the `usual` interval, so the result stays short for that long. After that it grows, since an owner must be slow or gone.
 pub(super) fn waiting_interval(waited: Duration, usual: Duration) -> Duration {
     let overdue = waited.saturating_sub(usual);
     (overdue / 4).max(SHORTEST).min(usual)

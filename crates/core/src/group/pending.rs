@@ -25,12 +25,12 @@ pub(super) struct PendingOffsets {
 pub(super) struct PendingOffset {
     producer: ProducerId,
     pub(super) value: OffsetValue,
-    /// A later record of the key counts already, so this one never will.
+    /// Whether a later record of the key has already taken effect, so that this offset never will.
     pub(super) is_replaced: bool,
 }
 
 impl PendingOffsets {
-    /// Describes the first difference from the pending offsets that the log gives. See [`crate::reload`].
+    /// Describes the first difference from the pending offsets that are loaded from the log. See [`crate::reload`].
     pub(super) fn compare(&self, loaded: &PendingOffsets) -> Result<(), String> {
         let PendingOffsets { by_group, by_producer } = self;
         same_entries("the pending offsets of a group", by_group, &loaded.by_group)?;
@@ -40,7 +40,7 @@ impl PendingOffsets {
     pub(super) fn assert_valid(&self) {
         for (group, keys) in &self.by_group {
             let is_used = !keys.is_empty() && !keys.values().any(Vec::is_empty);
-            assert!(is_used, "an entry ends with its last pending offset\n{group}");
+            assert!(is_used, "an entry without pending offsets must be removed\n{group}");
             let is_open =
                 keys.values().flatten().all(|pending| self.by_producer.contains_key(&pending.producer));
             assert!(is_open, "a pending offset has an open transaction\n{group}");
@@ -86,7 +86,7 @@ impl PendingOffsets {
         }
     }
 
-    /// Ends the producer's transaction. Returns the offsets that count from now on.
+    /// Ends the producer's transaction. Returns the offsets that now take effect.
     pub(super) fn end(
         &mut self,
         producer: ProducerId,

@@ -33,7 +33,7 @@ pub struct FetchedTopic {
     pub partitions: Vec<FetchedOffset>,
 }
 
-/// A part of the committed offsets of a group.
+/// One page of a group's committed offsets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchedPart {
     pub topics: Vec<FetchedTopic>,
@@ -106,7 +106,7 @@ impl StateFilter {
 }
 
 impl Coordinator {
-    /// Checks the member that OffsetFetch names from version 9 on. Only consumer groups do.
+    /// Checks the member that OffsetFetch names from version 9 on. Only consumer groups validate it.
     pub fn validate_fetch(
         &self,
         group_id: &str,

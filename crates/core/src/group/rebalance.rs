@@ -1,4 +1,4 @@
-//! Rebalances: how a group gets its next generation, and the deadlines of that.
+//! Rebalances of classic groups: how a group reaches its next generation, and the timeouts involved.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Answers the pending JoinGroups. From here on the members have to send heartbeats, and to sync.
+    /// Answers the pending JoinGroup requests. From now on, the members must send heartbeats and SyncGroup.
     fn announce_generation(&mut self, ctx: &mut StepContext) {
         let ids: Vec<Arc<str>> = self.members.iter().map(|member| member.id.clone()).collect();
         for member_id in ids {

@@ -1,4 +1,5 @@
-//! Stores the offsets that a group had in a topic before that was restored from the object store. None replaces another offset.
+//! Restores the offsets that a group had in a topic that was restored from the object store. A restored offset never replaces an
+//! existing one.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use super::event::{CopyRequest, PartitionCommit, Slot, TopicCommits};
 use super::groups::{Group, Groups};
 use super::records::{CopyMark, Record};
 
-/// No mirror reaches this mark, and it is never stored.
+/// The mark that identifies a restore request. No mirror reaches this value, and it is never stored.
 const RESTORE_MARK: CopyMark = CopyMark { epoch: u64::MAX, round: u64::MAX };
 
 impl CopyRequest {
@@ -63,7 +64,7 @@ impl StepContext<'_> {
             None => {}
         }
 
-        // Members that read the topic have chosen their positions, and would commit over the offset.
+        // Members that read the topic have chosen their positions, and would overwrite the offset.
         if group.is_some_and(|group| !group.is_empty() && group.is_subscribed_to(&topic.topic)) {
             return Err(ErrorCode::NonEmptyGroup);
         }

@@ -1,4 +1,4 @@
-//! The ids and partition counts of all topics, whose changes make groups assign again.
+//! The ids and partition counts of all topics (their *shapes*). A change of these makes groups compute a new assignment.
 //!
 //! Most changes of the metadata concern leaders and replicas. One task reduces each delta to shapes, and coordinators compare
 //! only those.
@@ -27,7 +27,7 @@ pub struct TopicChanges {
     /// The topics that were created, deleted or replaced, or have more partitions.
     pub names: Vec<Arc<str>>,
     pub has_deletions: bool,
-    /// Whether a pattern may stand for other topics now.
+    /// Whether a pattern may now match other topics.
     pub affects_patterns: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Whether a change that a member asks for fits into `max.message.bytes`. What follows from admitted changes is written at any size.
+//! Checks whether a change that a member requests fits into `max.message.bytes`. Records that result from accepted changes are
+//! written regardless of their size.
 
 use norn_protocol::batch::HEADER_LEN;
 use norn_protocol::ErrorCode;
@@ -8,7 +9,7 @@ use super::config::GroupConfig;
 use super::error;
 use super::records::Record;
 
-/// The most that a batch adds to a key and a value: four varints, and a byte each for attributes, timestamp and headers.
+/// The maximum overhead of a record in a batch: four varints, and a byte each for attributes, timestamp and headers.
 const RECORD_OVERHEAD: usize = 4 * 5 + 3;
 
 /// The size of a batch of these records, overestimated by up to a few bytes for each record.

@@ -34,20 +34,20 @@ use super::invariants::ENTRIES_MAX;
 use super::records::Record;
 use super::timers::{Timer, Timers};
 
-/// The pause before a group repeats changes that no request asks for, after they were rejected.
+/// The backoff before a group retries rejected changes that no request is waiting for.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
 /// The limits of a batch with several changes. Encoding or applying one takes about a millisecond.
 const BATCH_BYTES_MAX: usize = 64 << 10;
 const BATCH_CHANGES_MAX: usize = 128;
-/// A batch ends once this many replies wait for it. Each wakes a connection and causes the member's next request, and the requests
-/// of other groups queue behind those.
+/// The number of waiting replies at which a batch is closed. Each reply wakes a connection and triggers the member's next
+/// request, and the requests of other groups queue behind those.
 const BATCH_REPLIES_MAX: usize = 32;
 
 /// The size of a group's queue, in bytes, at which the group accepts no more requests.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 
-/// A state that records change. A clone must be cheap.
+/// A state that is changed by applying records. Cloning must be cheap.
 pub(super) trait Replay: Clone {
     fn apply(&mut self, record: &Record);
 }
@@ -64,13 +64,13 @@ struct Change {
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     token: AppendToken,
-    /// How many changes from the front of the queue it has, and their size.
+    /// The number of changes from the front of the queue that the append contains, and their size.
     changes: usize,
     bytes: usize,
     is_overdue: bool,
 }
 
-/// A state with the changes that are not committed yet.
+/// A committed state, together with the staged changes that are not committed yet.
 #[derive(Debug)]
 pub(super) struct Staged<S> {
     group: Arc<str>,
@@ -122,19 +122,29 @@ impl<S: Replay> Staged<S> {
     pub(super) fn assert_valid(&self, timers: &Timers) {
         let group = &self.group;
         let bytes: usize = self.queue.iter().map(|change| change.bytes).sum();
-        assert_eq!(self.queue_bytes, bytes, "a queue counts its bytes\n{group}");
-        assert_eq!(self.in_flight.is_none(), self.is_idle(), "staged changes are being appended\n{group}");
-        assert!(self.last_of.len() <= self.queue.len(), "a committed change is forgotten\n{group}");
+        assert_eq!(self.queue_bytes, bytes, "the queue's byte count must match its changes\n{group}");
+        assert_eq!(
+            self.in_flight.is_none(),
+            self.is_idle(),
+            "an append must be in flight exactly while changes are staged\n{group}"
+        );
+        assert!(
+            self.last_of.len() <= self.queue.len(),
+            "a committed change must be removed from the per-member index\n{group}"
+        );
         for (number, change) in (self.first..).zip(&self.queue).take(ENTRIES_MAX) {
             let waits = change.member.as_ref().is_none_or(|member| self.last_of.get(member) >= Some(&number));
             assert!(waits, "the replies to a member wait for all its changes\n{group}");
         }
         if let Some(append) = self.in_flight {
             let has_time = timers.is_set(&Timer::Append(append.token));
-            assert_ne!(append.is_overdue, has_time, "an append is overdue from its deadline on\n{group}");
+            assert_ne!(
+                append.is_overdue, has_time,
+                "an append must have a timer exactly until it is overdue\n{group}"
+            );
             assert!(
                 append.changes == 1 || append.bytes <= self.batch_bytes_max,
-                "a batch keeps its limit\n{group}"
+                "a batch of several changes must not exceed the size limit\n{group}"
             );
         }
         assert!(
@@ -250,7 +260,7 @@ impl<S: Replay> Staged<S> {
             }
         }
         if self.queue.is_empty() {
-            // A burst must not keep its memory.
+            // Release the memory that a burst of changes has allocated.
             self.queue = VecDeque::new();
         }
     }

@@ -1,4 +1,4 @@
-//! One classic group: its state, its members, and what follows from them without time or writes.
+//! The state and members of one classic group, and the logic that needs neither timers nor appends.
 //!
 //! The rules are those of Kafka's `ClassicGroup`. Other files have the requests: joins (`join`), rebalances
 //! (`rebalance`), syncs, heartbeats and leaves (`membership`).
@@ -38,7 +38,8 @@ pub(super) enum State {
 /// The join phase of a rebalance.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Joining {
-    /// Set if the group was empty: the phase lasts for a delay, and for another while new members join.
+    /// Set if the group was empty. The phase then lasts for the initial rebalance delay, which is extended while new members
+    /// join.
     pub(super) initial: Option<Initial>,
 }
 

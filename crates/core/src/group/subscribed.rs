@@ -9,7 +9,7 @@ use imbl::OrdMap;
 use super::invariants::ENTRIES_MAX;
 use super::topics::Topics;
 
-/// Names, each with the number of its users. A clone is cheap.
+/// A set of names with a reference count for each. Cloning is cheap.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Counted(OrdMap<Arc<str>, usize>);
 
@@ -45,7 +45,10 @@ impl Counted {
         for name in uses {
             *counts.entry(name.clone()).or_default() += 1;
         }
-        assert!(self.0.iter().eq(counts.iter()), "a name counts its users\n{self:?}\n{counts:?}");
+        assert!(
+            self.0.iter().eq(counts.iter()),
+            "the subscriber count of each topic must match the members\n{self:?}\n{counts:?}"
+        );
     }
 
     pub(super) fn contains(&self, name: &str) -> bool {
@@ -76,7 +79,7 @@ pub(super) struct Subscribers {
 }
 
 impl Subscribers {
-    /// Sets the topics of a group. It costs what has changed since the last call.
+    /// Sets the topics of a group. The cost is proportional to the changes since the last call.
     pub(super) fn follow(&mut self, group: &Arc<str>, topics: &Subscribed) {
         let before = self.by_group.remove(group).unwrap_or_default();
         for item in before.0.diff(&topics.0) {
@@ -101,9 +104,12 @@ impl Subscribers {
 
     pub(super) fn assert_valid(&self, exists: impl Fn(&str) -> bool) {
         for group in self.by_group.keys().chain(&self.with_patterns) {
-            assert!(exists(group), "a removed group follows no topics\n{group}");
+            assert!(exists(group), "a removed group must have no subscriptions in the index\n{group}");
         }
-        assert!(!self.by_topic.values().any(BTreeSet::is_empty), "a topic's entry ends with its last group");
+        assert!(
+            !self.by_topic.values().any(BTreeSet::is_empty),
+            "a topic without subscribed groups must have no entry"
+        );
         let by_topic: usize = self.by_topic.values().map(BTreeSet::len).sum();
         let by_group: usize = self.by_group.values().map(|topics| topics.0.len()).sum();
         assert_eq!(by_topic, by_group, "both indexes have each subscription");
@@ -113,7 +119,7 @@ impl Subscribers {
         let follows = self.by_group.get(group).map_or(topics.0.is_empty(), |followed| {
             followed.0.ptr_eq(&topics.0) || followed.names().eq(topics.names())
         });
-        assert!(follows, "a group follows the topics of its members\n{group}");
+        assert!(follows, "the index must match the subscriptions of the group's members\n{group}");
     }
 
     pub(super) fn forget(&mut self, group: &Arc<str>) {

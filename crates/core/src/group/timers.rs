@@ -7,10 +7,10 @@ use std::time::Instant;
 use super::event::AppendToken;
 use super::share::ShareTimer;
 
-/// The most timers that one step handles, since each may remove a member and begin a rebalance.
+/// The maximum number of timers that one step handles, since each may remove a member and start a rebalance.
 const DUE_AT_ONCE_MAX: usize = 256;
 
-/// The event whose deadline a timer is.
+/// Identifies a timer by the event that happens at its deadline.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     /// The session of a member, or of an assigned id, expires.
@@ -53,11 +53,11 @@ pub(super) enum Timer {
 /// A deadline of a consumer group.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ConsumerTimer {
-    /// This member must have revoked partitions; or, with the classic protocol, have joined or synced.
+    /// This member must have revoked its partitions by now. A classic member must have sent JoinGroup or SyncGroup.
     Rebalance(Arc<str>),
     /// Requests that wait for a target assignment are answered.
     Release,
-    /// The group's patterns may stand for other topics.
+    /// The group's patterns must be matched again, since they may match other topics.
     Patterns,
 }
 

@@ -75,7 +75,8 @@ impl Topics for Image {
     }
 
     fn has_had_mirror(&self) -> bool {
-        // Clients may move after the mirror's deletion. The producer ids that the first mirror has skipped outlast it.
+        // Clients may migrate after the mirror is deleted. The first mirror skipped a range of producer ids, and that evidence
+        // remains.
         self.next_producer_id().0 >= PRODUCER_ID_STEP
     }
 

@@ -1,4 +1,4 @@
-//! What a coordinator writes for transactions: offsets of a producer, and the markers that end them.
+//! The records that a group coordinator writes for transactions: a producer's offsets, and transaction markers.
 //!
 //! Markers pass through the coordinator like its own records, so that it knows the order of all records in its log.
 
@@ -15,7 +15,7 @@ pub struct Transaction {
     pub verified: Verified,
 }
 
-/// The part that an append has in a transaction.
+/// The role of an append in a transaction.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum TransactionWrite {
     /// The append's records are offsets that count once the transaction commits.

@@ -1,4 +1,4 @@
-//! What a node of a cluster tells its operator: what is wrong (`troubles`), and whether the node can be stopped (`stopping`).
+//! A node's health report: its current health issues (`troubles`), and whether it can be stopped safely (`stopping`).
 
 mod stopping;
 #[cfg(test)]
@@ -8,7 +8,7 @@ mod troubles;
 pub use stopping::{obstacles, Obstacle, Peers};
 pub use troubles::{Change, Facts, Link, Subject, Trouble, Troubles};
 
-/// The partitions that a message names at most.
+/// The maximum number of partitions that a message names.
 const NAMED_MAX: usize = 5;
 
 /// A number of partitions, with the names of the first few.

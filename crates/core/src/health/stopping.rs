@@ -17,7 +17,8 @@ pub struct Obstacle {
     pub is_permanent: bool,
 }
 
-/// What the other nodes have just answered. The image alone would count a node that hangs until its session ends.
+/// The responses that the other nodes have just sent. The image alone would count a hanging node as alive until its session
+/// expires.
 #[derive(Clone, Debug, Default)]
 pub struct Peers {
     /// The node of each voter, and whether the data directory with that vote has answered.
@@ -73,7 +74,8 @@ fn of_quorum(image: &Image, node: NodeId, peers: &Peers) -> Option<Obstacle> {
     Some(Obstacle { text, is_permanent })
 }
 
-/// Whether fewer than `needed` remain even when all but one of `all` work; `None` if `left` is enough.
+/// Returns `None` if `left` is at least `needed`. Otherwise returns whether the shortage is permanent, because even `all` minus
+/// one are too few.
 fn is_permanent(left: usize, needed: usize, all: usize) -> Option<bool> {
     (left < needed).then_some(left + 1 >= all)
 }

@@ -1,5 +1,5 @@
-//! Decides which troubles of the cluster a node reports. Each must last a while first, so that an election or a new connection
-//! raises no alarm.
+//! Decides which health issues (*troubles*) a node reports. An issue must last for a grace period first, so that an election or a
+//! reconnect raises no alarm.
 
 mod invariants;
 
@@ -12,13 +12,14 @@ use norn_protocol::types::NodeId;
 use super::Partitions;
 use crate::metadata::Image;
 
-/// How long silence lasts before it is reported: several elections of the quorum, or several attempts to connect.
+/// The grace period for an unreachable quorum or peer. It covers several Raft elections, or several connection attempts.
 const SILENT_FOR: Duration = Duration::from_secs(5);
-/// A broker is fenced for a moment at each start. One that has lost its network is fenced only after a timeout.
+/// The grace period for a fenced broker, since each broker is fenced briefly at startup. A broker that has lost its network is
+/// fenced only after a timeout anyway.
 const FENCED_FOR: Duration = Duration::from_secs(2);
-/// A removal waits for a moment at each election.
+/// The grace period for a blocked node removal, since a removal pauses briefly at each election.
 const BLOCKED_FOR: Duration = Duration::from_secs(5);
-/// The characters of a cause that a message quotes. It may contain the value of a setting, which can be long.
+/// The maximum number of characters of a cause that a message quotes. A cause may contain a long setting value.
 const CAUSE_CHARS_MAX: usize = 300;
 
 /// A kind of connection between two nodes.
@@ -37,7 +38,7 @@ impl fmt::Display for Link {
     }
 }
 
-/// What a node knows at one moment.
+/// A node's observations at one moment, from which its health issues are derived.
 #[derive(Clone, Debug)]
 pub struct Facts<'a> {
     pub node: NodeId,
@@ -51,7 +52,7 @@ pub struct Facts<'a> {
     pub stuck: BTreeMap<NodeId, Partitions>,
     /// The partitions led here that accept no records, since another replica may lead them by now.
     pub isolated: Partitions,
-    /// The topics with replicas here whose settings this node cannot honour, each with the cause.
+    /// The topics with replicas here whose settings this node cannot apply, each with the cause.
     pub frozen: BTreeMap<String, String>,
     /// The leaving nodes whose removals cannot go on, each with the reasons.
     pub blocked_removals: BTreeMap<NodeId, String>,
@@ -59,7 +60,7 @@ pub struct Facts<'a> {
     pub stalled_shares: Partitions,
 }
 
-/// Identifies a trouble while its details change.
+/// Identifies a health issue while its details change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Subject {
     NoQuorum,
@@ -73,7 +74,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// The message for the operator when the trouble is over.
+    /// Returns the log message for the end of the health issue.
     pub fn ended(self) -> String {
         match self {
             Subject::NoQuorum => "the metadata quorum is reachable again".to_owned(),
@@ -91,7 +92,8 @@ impl Subject {
         }
     }
 
-    /// How long the trouble must be in the facts before it is reported. The others have lasted before they get there.
+    /// Returns the grace period before the health issue is reported. Issues without one have already lasted before they appear in
+    /// the facts.
     fn reported_after(self) -> Duration {
         match self {
             Subject::Fenced(_) => FENCED_FOR,
@@ -106,7 +108,7 @@ impl Subject {
     }
 }
 
-/// Something that an operator should look after.
+/// A health issue that needs an operator's attention.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Trouble {
     pub subject: Subject,
@@ -116,14 +118,14 @@ pub struct Trouble {
     pub text: String,
 }
 
-/// A line for the log.
+/// The start or end of a health issue, to be logged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
     Began(Trouble),
     Ended(Subject),
 }
 
-/// The troubles of one node over time.
+/// Tracks the health issues of one node over time.
 #[derive(Clone, Debug, Default)]
 pub struct Troubles {
     /// The time since which each subject has been in the facts without interruption.
@@ -132,7 +134,7 @@ pub struct Troubles {
 }
 
 impl Troubles {
-    /// Takes the present facts, and returns what has changed for the operator.
+    /// Updates the health issues from the current facts, and returns the changes to log.
     pub fn step(&mut self, facts: &Facts<'_>, now: Instant) -> Vec<Change> {
         let mut present = facts.troubles(now);
         let since = |subject| self.since.get(&subject).copied().unwrap_or(now);
@@ -150,7 +152,7 @@ impl Troubles {
         changes
     }
 
-    /// The troubles that have lasted long enough.
+    /// Returns the health issues that have lasted beyond their grace period.
     pub fn reported(&self) -> &[Trouble] {
         &self.reported
     }
@@ -178,13 +180,15 @@ impl<'a> Facts<'a> {
         let mut add = |subject, count, text: String| troubles.push(Trouble { subject, count, text });
 
         if self.quorum_at + SILENT_FOR <= now {
-            let text = "this node reaches no metadata quorum: leaders, ISRs and topics cannot change. A majority of the voters \
-                        must run and reach each other. If their disks are lost for good, see `norn metadata recover`";
+            let text = "this node reaches no metadata quorum: leaders, ISRs and topics cannot change. A \
+                 majority of the voters must run and reach each other. If their disks are permanently \
+                 lost, see `norn metadata recover`";
             add(Subject::NoQuorum, 1, text.to_owned());
         }
         if self.isolated.count > 0 {
             let text = format!(
-                "this node is isolated from the controller and from replicas that may lead by now, so it accepts no records for {}",
+                "this node is isolated from the controller and from replicas that may have become \
+                 leaders, so it accepts no records for {}",
                 self.isolated
             );
             add(Subject::Isolated, self.isolated.count, text);
@@ -194,12 +198,18 @@ impl<'a> Facts<'a> {
         {
             let text = match broker.node {
                 node if !broker.is_broker() => {
-                    format!("controller {node} is fenced: it has ended, cannot reach the quorum, or is still starting")
+                    format!(
+                        "controller {node} is fenced: it has stopped, cannot reach the quorum, or is \
+                         still starting"
+                    )
                 }
                 node if node == self.node => {
                     format!("this broker, {node}, is fenced: it leads no partitions until the controller hears from it")
                 }
-                node => format!("broker {node} is fenced: it has ended, cannot reach the controller, or is still starting"),
+                node => format!(
+                    "broker {node} is fenced: it has stopped, cannot reach the controller, or is still \
+                     starting"
+                ),
             };
             add(Subject::Fenced(broker.node), 1, text);
         }
@@ -211,7 +221,7 @@ impl<'a> Facts<'a> {
             add(Subject::Unreachable(*node, *link), 1, text);
         }
 
-        // The stuck replicas of a fenced broker are no news.
+        // Skip the stuck replicas of a fenced broker, since they are expected.
         for (node, partitions) in self.stuck.iter().filter(|(node, _)| self.image.is_alive(**node)) {
             let text = format!(
                 "the replicas of {partitions} on node {node} make no progress: check its log, its disks and the link to it"
@@ -250,8 +260,8 @@ impl<'a> Facts<'a> {
             names.add(name);
         }
         let text = format!(
-            "this node cannot honour the settings of {names}, so it accepts no records there and deletes none: correct the \
-             setting, or upgrade this node ({first}: {cause})"
+            "this node cannot honour the settings of {names}, so it accepts no records there and deletes \
+             none: correct the setting, or upgrade this node ({first}: {cause})"
         );
         Some(Trouble { subject: Subject::Frozen, count: names.count, text })
     }

@@ -1,5 +1,5 @@
-//! Applies records to the image. Nothing is decided here: the controller decided each record against this very image, so a
-//! record that contradicts the image halts the node.
+//! Applies records to the image. Nothing is decided here: the controller decided each record against this same image, so a record
+//! that contradicts the image halts the node.
 
 use std::sync::Arc;
 
@@ -99,7 +99,7 @@ impl Image {
             Record::ClientQuota { entity, rates } => Ok(self.set_quotas(entity, *rates)),
 
             Record::ProducerIds { next, .. } if *next < self.next_producer_id => {
-                Err("producer ids are given out twice")
+                Err("producer ids are allocated twice")
             }
             Record::ProducerIds { next, .. } => {
                 self.next_producer_id = *next;

@@ -31,7 +31,7 @@ impl FeatureRange {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Broker {
     pub node: NodeId,
-    /// Rises with each registration of any broker.
+    /// The broker epoch, which rises with each registration of any broker.
     pub epoch: BrokerEpoch,
     /// Random for each start of the process. Distinguishes a retried registration from a new start.
     pub incarnation: Uuid,

@@ -38,7 +38,7 @@ impl ConfigType {
 }
 
 impl ConfigType {
-    /// The largest whole number of the type.
+    /// The largest integer of the type.
     fn number_max(self) -> Option<i64> {
         match self {
             ConfigType::Int => Some(i64::from(i32::MAX)),
@@ -49,7 +49,7 @@ impl ConfigType {
     }
 }
 
-/// Whether a text is a whole number above `max`.
+/// Whether a string is an integer above `max`.
 fn is_above(text: &str, max: i64) -> bool {
     text.trim().parse::<i128>().is_ok_and(|number| number > i128::from(max))
 }
@@ -86,10 +86,10 @@ impl fmt::Display for Allowed {
 /// When a changed value of a broker's setting takes effect (KIP-226). Topic settings always do at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum UpdateMode {
-    /// A change takes effect at the next start; AlterConfigs rejects it.
+    /// A change takes effect at the next startup; AlterConfigs rejects it.
     ReadOnly,
-    /// A change takes effect at once, set for one broker or for all. Kafka's documentation calls some of these settings cluster-wide; its
-    /// brokers take a value for one broker all the same.
+    /// A change takes effect at once, set for one broker or for all. Kafka's documentation calls some of these settings
+    /// cluster-wide; its brokers take a value for one broker as well.
     Dynamic,
 }
 
@@ -97,7 +97,8 @@ pub enum UpdateMode {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Synonym {
     pub name: &'static str,
-    /// `log.retention.hours` counts 3,600,000 of `retention.ms`. Negative values mean "no limit" and stay.
+    /// The conversion factor, such as 3,600,000 from `log.retention.hours` to `retention.ms`. Negative values mean "no limit" and
+    /// are not converted.
     pub factor: i64,
 }
 
@@ -106,14 +107,14 @@ pub struct Synonym {
 pub struct ConfigDef {
     pub name: &'static str,
     pub kind: ConfigType,
-    /// `None`: without a value unless one is set.
+    /// The default value, or `None` if the setting has no value unless one is set.
     pub default: Option<&'static str>,
     pub allowed: Allowed,
     /// The setting's synonyms, in falling precedence.
     pub synonyms: &'static [Synonym],
     pub doc: &'static str,
     pub update: UpdateMode,
-    /// Why the value is kept and shown but has no effect in Norn; `None` where it has.
+    /// The reason why the value is stored and shown but has no effect in Norn; `None` if it has an effect.
     pub without_effect: Option<&'static str>,
     /// Whether the setting is for tests and simulation: it works, but is not listed.
     pub hidden: bool,
@@ -180,17 +181,17 @@ impl ConfigDef {
         let value = if is_hidden { "[hidden]" } else { value }.to_owned();
         let allowed = match (self.kind, self.allowed) {
             (ConfigType::Boolean, Allowed::Any) => "true or false".to_owned(),
-            (ConfigType::Int, Allowed::Any) => "a whole number of 32 bits".to_owned(),
-            (ConfigType::Short, Allowed::Any) => "a whole number of 16 bits".to_owned(),
-            (ConfigType::Long, Allowed::Any) => "a whole number".to_owned(),
+            (ConfigType::Int, Allowed::Any) => "a 32-bit integer".to_owned(),
+            (ConfigType::Short, Allowed::Any) => "a 16-bit integer".to_owned(),
+            (ConfigType::Long, Allowed::Any) => "an integer".to_owned(),
             (ConfigType::Double, Allowed::Any) => "a number".to_owned(),
             (ConfigType::Int | ConfigType::Short | ConfigType::Long, allowed) => {
                 match (allowed, self.kind.number_max()) {
                     // If the value exceeds its type, a message with only the lower bound would not explain the error.
                     (Allowed::AtLeast(least), Some(max)) if is_above(&value, max) => {
-                        format!("a whole number, {least} to {max}")
+                        format!("an integer, {least} to {max}")
                     }
-                    (allowed, _) => format!("a whole number, {allowed}"),
+                    (allowed, _) => format!("an integer, {allowed}"),
                 }
             }
             (ConfigType::Double, allowed) => format!("a number, {allowed}"),
@@ -214,7 +215,7 @@ impl ConfigDef {
         matches!(self.allowed, Allowed::OneOf(values) if !values.contains(&text))
     }
 
-    /// The value as a whole number; for Boolean, 0 or 1.
+    /// Parses the value as an integer. A Boolean becomes 0 or 1.
     pub fn number(&self, value: &str) -> Result<i64, ConfigError> {
         let text = value.trim();
         let number = match self.kind {
@@ -293,7 +294,8 @@ pub fn list(value: &str) -> Vec<&str> {
     value.split(',').map(str::trim).filter(|part| !part.is_empty()).collect()
 }
 
-/// Whether a value seems to contain a password or a login module, as one does that has swallowed the next line of its file.
+/// Returns whether a value seems to contain a password or a login module. That happens if a value accidentally continues into the
+/// next line of its file.
 pub fn mentions_secret(value: &str) -> bool {
     let mut text = value.to_ascii_lowercase();
     text.retain(|c| !c.is_whitespace());
@@ -312,13 +314,13 @@ pub type ConfigMap = BTreeMap<String, String>;
 pub enum ConfigError {
     #[error("Unknown {what} config name: {name}")]
     Unknown { what: &'static str, name: String },
-    #[error("Invalid value {value} for configuration {name}: allowed is {allowed}")]
+    #[error("Invalid value {value} for configuration {name}: expected {allowed}")]
     Value { name: &'static str, value: String, allowed: String },
     #[error("{name} ({value}) must not be more than {limit_name} ({limit})")]
     Above { name: &'static str, value: i64, limit_name: &'static str, limit: i64 },
     #[error(
-        "{name} ({value}) would have no effect: flush.mode is async, which never syncs; use flush.mode=sync, \
-         which syncs every record before it is acknowledged"
+        "{name} ({value}) would have no effect: flush.mode is async, which never calls fsync; use \
+         flush.mode=sync, which fsyncs every record before it is acknowledged"
     )]
     NeverSynced { name: &'static str, value: String },
 }
@@ -354,9 +356,7 @@ mod tests {
             let message = BYTES.check(bad).unwrap_err().to_string();
             assert_eq!(
                 message,
-                format!(
-                    "Invalid value {bad} for configuration some.bytes: allowed is a whole number, 4 or more"
-                )
+                format!("Invalid value {bad} for configuration some.bytes: expected an integer, 4 or more")
             );
         }
         assert_eq!(BYTES.number(" 12 "), Ok(12));
@@ -366,7 +366,7 @@ mod tests {
     fn the_error_for_a_number_above_its_type_has_both_bounds() {
         for bad in ["2147483648", "99999999999"] {
             let message = BYTES.check(bad).unwrap_err().to_string();
-            assert!(message.ends_with("allowed is a whole number, 4 to 2147483647"), "{message}");
+            assert!(message.ends_with("expected an integer, 4 to 2147483647"), "{message}");
         }
     }
 

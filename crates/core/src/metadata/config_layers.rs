@@ -1,7 +1,7 @@
-//! Where a setting's value comes from: the layers of Kafka's DescribeConfigs, and their precedence.
+//! Resolves a setting's value from the layers of Kafka's DescribeConfigs, in their order of precedence.
 //!
-//! A topic's own value comes first, then what is set for this broker, for all brokers, in the
-//! broker's file, and last the default. Within a layer the setting's synonyms count in their order.
+//! The precedence is: the topic's own value, this broker's dynamic value, the cluster-wide dynamic value, the broker's file, and
+//! the default. Within a layer, the setting's synonyms are tried in order.
 
 use super::config_def::{ConfigDef, ConfigMap};
 
@@ -39,7 +39,7 @@ pub struct SetAt {
     pub source: ConfigSource,
 }
 
-/// The layers that hold for a topic or a broker.
+/// The layers of settings that apply to a topic or a broker.
 #[derive(Clone, Copy, Debug)]
 pub struct ConfigLayers<'a> {
     /// The topic's own settings; empty for a broker.

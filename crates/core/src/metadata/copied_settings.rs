@@ -1,4 +1,4 @@
-//! Which of a topic's settings its mirror has set, and may remove again.
+//! Tracks which of a topic's settings its mirror has set, and may therefore remove again.
 
 use std::collections::BTreeSet;
 
@@ -7,11 +7,13 @@ use serde::{Deserialize, Serialize};
 use super::config_def::ConfigMap;
 use super::size;
 
-/// The default is that of a topic without a mirror, and has no record in a snapshot.
+/// The origins of a mirrored topic's settings. The default value describes a topic without a mirror, and has no record in a
+/// snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CopiedSettings {
-    /// The settings that the source's topic takes from its brokers. The copy sets them itself at least until its promotion.
+    /// The settings that the source's topic inherits from its brokers. The mirrored topic sets them explicitly, at least until
+    /// its promotion.
     pub inherited: BTreeSet<String>,
     /// The mirror's values of settings that the operator may set too. Any other value is the operator's.
     pub optional: ConfigMap,

@@ -1,4 +1,5 @@
-//! The effective settings of a consumer group or share group: its own, within the bounds of the broker, and else the broker's.
+//! The effective settings of a consumer or share group: the group's own values, clamped to the broker's bounds, or else the
+//! broker's defaults.
 
 use std::time::Duration;
 
@@ -127,7 +128,7 @@ impl GroupDefaults {
         Ok(())
     }
 
-    /// Each session timeout is followed by its heartbeat interval.
+    /// Returns the numeric settings with their bounds. Each session timeout is followed by its heartbeat interval.
     fn bounds(&self) -> [(&'static ConfigDef, Bounded); 7] {
         [
             (&CONSUMER_SESSION, self.consumer_session_timeout_ms),

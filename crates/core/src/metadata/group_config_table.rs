@@ -11,13 +11,13 @@ macro_rules! inherited {
     };
 }
 
-const AT_ONCE: &str = "Norn assigns as soon as a group changes";
+const AT_ONCE: &str = "Norn computes a new assignment as soon as a group changes";
 
 pub(super) const CONSUMER_SESSION: ConfigDef = inherited!(
     "consumer.session.timeout.ms",
     "45000",
     1,
-    "How long a member may send no heartbeat before it is removed."
+    "Time without a heartbeat after which a member is removed from the group."
 );
 pub(super) const CONSUMER_HEARTBEAT: ConfigDef =
     inherited!("consumer.heartbeat.interval.ms", "5000", 1, "Interval between the heartbeats of a member.");
@@ -25,19 +25,19 @@ pub(super) const SHARE_SESSION: ConfigDef = inherited!(
     "share.session.timeout.ms",
     "45000",
     1,
-    "How long a member may send no heartbeat before it is removed."
+    "Time without a heartbeat after which a member is removed from the group."
 );
 pub(super) const SHARE_HEARTBEAT: ConfigDef =
     inherited!("share.heartbeat.interval.ms", "5000", 1, "Interval between the heartbeats of a member.");
 pub(super) const LOCK_DURATION: ConfigDef =
     inherited!("share.record.lock.duration.ms", "30000", 1, "How long a member has to acknowledge a record.");
 pub(super) const DELIVERY_LIMIT: ConfigDef =
-    inherited!("share.delivery.count.limit", "5", 2, "How often a record is delivered at most.");
+    inherited!("share.delivery.count.limit", "5", 2, "The maximum number of delivery attempts for a record.");
 pub(super) const RECORD_LOCKS: ConfigDef = inherited!(
     "share.partition.max.record.locks",
     "2000",
     1,
-    "The most records of a partition that are in flight."
+    "The maximum number of in-flight records per partition."
 );
 
 pub(super) const OFFSET_RESET: ConfigDef = ConfigDef::new(
@@ -65,11 +65,11 @@ pub(super) const RENEWALS: ConfigDef = ConfigDef::new(
 pub const GROUP_CONFIGS: ConfigTable = ConfigTable {
     what: "group",
     defs: &[
-        inherited!("consumer.assignment.interval.ms", "1000", 0, "Least time between two assignments.")
+        inherited!("consumer.assignment.interval.ms", "1000", 0, "The minimum time between two assignments.")
             .without_effect(AT_ONCE),
         CONSUMER_HEARTBEAT,
         CONSUMER_SESSION,
-        inherited!("share.assignment.interval.ms", "1000", 0, "Least time between two assignments.")
+        inherited!("share.assignment.interval.ms", "1000", 0, "The minimum time between two assignments.")
             .without_effect(AT_ONCE),
         OFFSET_RESET,
         DELIVERY_LIMIT,

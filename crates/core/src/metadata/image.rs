@@ -47,7 +47,7 @@ pub struct Image {
     pub(super) node_changes: Arc<NodeChanges>,
     pub(super) acls: Arc<Acls>,
     pub(super) mirrors: MirrorsImage,
-    /// The size of the image that its bound limits; see [`size`](super::size).
+    /// The size of the image, which counts towards its size limit; see [`size`](super::size).
     bytes: usize,
 }
 
@@ -67,7 +67,7 @@ impl Image {
         FeatureLevel(self.feature_level)
     }
 
-    /// Whether what belongs to this level may be written and sent.
+    /// Returns whether the features of this level may be written and sent.
     pub fn has_level(&self, level: FeatureLevel) -> bool {
         self.feature_level() >= level
     }
@@ -86,7 +86,7 @@ impl Image {
         self.registrations().filter(|node| node.is_broker())
     }
 
-    /// The active broker with the lowest id. It does the work that one broker does for the whole cluster.
+    /// The active broker with the lowest id. It runs the tasks that exist once per cluster.
     pub fn lowest_active_broker(&self) -> Option<NodeId> {
         self.brokers().find(|broker| broker.is_active()).map(|broker| broker.node)
     }
@@ -125,7 +125,8 @@ impl Image {
         self.departure(node) == Some(Departure::Stopping)
     }
 
-    /// The moves under way that a removal or a balance has begun, and that nobody has redirected.
+    /// Returns the ongoing reassignments that a node removal or balancing has started, and whose target has not been changed
+    /// since.
     pub(crate) fn planned_moves(&self) -> impl Iterator<Item = ((TopicId, PartitionIndex), &Partition)> {
         self.node_changes.moves.iter().filter_map(|(&(topic, index), target)| {
             let partition = self.moving_to(topic, index, target)?;
@@ -133,7 +134,7 @@ impl Image {
         })
     }
 
-    /// The partition, if it is on its way to this target.
+    /// Returns the partition, if it is being reassigned to this target.
     pub(crate) fn moving_to(
         &self,
         topic: TopicId,
@@ -175,7 +176,7 @@ impl Image {
         self.topics.summary().totals()
     }
 
-    /// The partitions that move, by topic id and index.
+    /// Returns the partitions that are being reassigned, by topic id and index.
     pub fn reassignments(&self) -> impl Iterator<Item = (&Arc<Topic>, PartitionIndex, &Arc<Partition>)> {
         self.topics.summary().moving().filter_map(|(id, index)| {
             let topic = self.topic(*id)?;
@@ -183,7 +184,7 @@ impl Image {
         })
     }
 
-    /// What the move of this partition waits for; `None` if it does not move.
+    /// Returns the condition that the partition's reassignment waits for, or `None` if there is no reassignment.
     pub fn move_wait(&self, partition: &Partition, min_insync_replicas: usize) -> Option<MoveWait> {
         let wait = partition.move_wait(min_insync_replicas)?;
         let is_down = |node: &NodeId| !self.is_eligible(partition, *node);
@@ -215,8 +216,8 @@ impl Image {
         self.broker(node).is_some_and(|broker| !broker.fenced)
     }
 
-    /// Whether each replica that an AlterPartition request for this ISR adds is on a broker that is neither fenced nor shutting down.
-    /// A leader need not send another one (Kafka's `Partition.isReplicaIsrEligible`).
+    /// Whether each replica that an AlterPartition request for this ISR adds is on a broker that is neither fenced nor shutting
+    /// down. A leader should not send a request that fails this check (Kafka's `Partition.isReplicaIsrEligible`).
     pub fn are_joiners_active(&self, isr: &[(NodeId, BrokerEpoch)]) -> bool {
         let is_active = |node| self.broker(node).is_some_and(|broker| broker.is_active());
         isr.iter().all(|(node, epoch)| *epoch == super::KNOWN_MEMBER || is_active(*node))
@@ -250,8 +251,9 @@ impl Image {
         self.topics.colliding(name)
     }
 
-    /// The copy that an isolated broker shows to its clients, in which other brokers lead these partitions. The leader epochs stay,
-    /// so that a client that knows the real successor ignores this guess (KIP-320). No record may be applied to the copy.
+    /// Returns the copy of the image that an isolated broker shows to its clients, in which other brokers lead these partitions.
+    /// The leader epochs are unchanged, so a client that knows the real successor ignores this guess (KIP-320). No record may be
+    /// applied to the copy.
     pub fn redirected(&self, leaders: impl IntoIterator<Item = (TopicId, PartitionIndex, NodeId)>) -> Image {
         let mut image = self.clone();
         for (topic, index, leader) in leaders {

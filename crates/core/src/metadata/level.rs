@@ -13,7 +13,7 @@ use super::broker::FeatureRange;
 pub struct FeatureLevel(pub u16);
 
 impl FeatureLevel {
-    /// The voters and the placement of replicas never change.
+    /// The first level, at which the voters and the placement of replicas never change.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
     /// Nodes join and leave, replicas move, and a node may be a controller only.
     pub const NODE_CHANGES: FeatureLevel = FeatureLevel(2);
@@ -25,7 +25,7 @@ impl FeatureLevel {
     pub const GROUPS: FeatureLevel = FeatureLevel(5);
     /// Topics keep their older records in an object store, and mirrors copy topics from other clusters.
     pub const TIERS_AND_MIRRORS: FeatureLevel = FeatureLevel(6);
-    /// The object store names its owner, keeps deleted records for a while, and has what a restore of the cluster needs.
+    /// The object store names its owner, keeps deleted records for a while, and has the data needed to restore the cluster.
     pub const GUARDED_STORE: FeatureLevel = FeatureLevel(7);
     /// Mirrors store what they exclude, what the operator has accepted, and what they have promoted.
     pub const CHECKED_MIRRORS: FeatureLevel = FeatureLevel(7);
@@ -35,7 +35,7 @@ impl FeatureLevel {
     /// The highest level that this build knows.
     pub const HIGHEST: FeatureLevel = FeatureLevel::SAFEGUARDS;
 
-    /// The levels that a node supports whose highest is this one.
+    /// Returns the range of levels that a node supports if this is its highest level.
     pub fn and_below(self) -> FeatureRange {
         FeatureRange { min: FeatureLevel::FIRST.0, max: self.0 }
     }

@@ -1,4 +1,4 @@
-//! What a mirror stores beside its options, from feature level 7 on. All of it is removed with the mirror.
+//! The exclusions and notes that a mirror stores besides its options, from feature level 7 on. They are deleted with the mirror.
 
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
@@ -28,11 +28,11 @@ impl Exclusions {
     }
 }
 
-/// What a note says about its subject.
+/// The kind of fact that a note records about its subject.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[non_exhaustive]
 pub enum NoteKind {
-    /// The operator has accepted the difference of this name.
+    /// The operator has accepted the incompatibility with this name.
     Accepted,
     /// The topic of this name was promoted, and then deleted here.
     Deleted,
@@ -50,7 +50,7 @@ pub(super) struct MirrorNotes {
 impl MirrorNotes {
     pub fn records(self, mirror: String) -> impl Iterator<Item = MirrorRecord> + Send {
         let MirrorNotes { exclusions, notes } = self;
-        // A mirror without exclusions may be at a level without their record.
+        // Omit the record for a mirror without exclusions, since the feature level may not support it.
         let first =
             (!exclusions.is_empty()).then(|| MirrorRecord::Exclusions { mirror: mirror.clone(), exclusions });
         let notes = notes.into_iter().map(move |(kind, subject)| MirrorRecord::Note {
@@ -81,7 +81,7 @@ impl MirrorNotes {
 }
 
 impl Image {
-    /// What the mirror leaves out of the topics and groups that its options select.
+    /// Returns the patterns of the topics and groups that the mirror excludes from its selection.
     pub fn mirror_exclusions(&self, mirror: &str) -> Exclusions {
         self.mirrors.notes.get(mirror).map(|stored| stored.exclusions.clone()).unwrap_or_default()
     }
@@ -98,7 +98,7 @@ impl Image {
         of_kind.map(|(_, subject)| subject.as_str()).collect()
     }
 
-    /// Whether the operator has accepted the difference of this name.
+    /// Whether the operator has accepted the incompatibility with this name.
     pub fn mirror_accepts(&self, mirror: &str, name: &str) -> bool {
         self.mirror_has_note(mirror, NoteKind::Accepted, name)
     }
@@ -124,7 +124,7 @@ impl Image {
         names
     }
 
-    /// Whether the mirror has promoted topics, and has no others. Its source may then be taken apart.
+    /// Whether the mirror has promoted topics, and has no others. Its source may then be decommissioned.
     pub fn mirror_is_promoted(&self, mirror: &str) -> bool {
         let has_promoted = self.mirror(mirror).is_some_and(|found| found.was_promoted)
             || !self.promoted_by_mirror(mirror).is_empty();

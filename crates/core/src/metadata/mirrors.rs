@@ -20,7 +20,7 @@ use crate::Millis;
 /// The size of a record's ids, numbers and lengths, for the bound on the image.
 const FIXED_BYTES: usize = 64;
 
-/// What the operator has asked a mirror to copy.
+/// The operator's choice of what a mirror copies.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MirrorOptions {
@@ -32,7 +32,7 @@ pub struct MirrorOptions {
     pub groups: String,
     #[serde(default)]
     pub acls: bool,
-    /// The most bytes per second that are fetched.
+    /// The maximum number of bytes per second that are fetched.
     pub rate: Option<u64>,
 }
 
@@ -44,14 +44,14 @@ pub struct Mirror {
     pub id: Uuid,
     pub source_cluster: String,
     pub options: MirrorOptions,
-    /// Rises with each new supervisor, which fences the requests of the former one.
+    /// The supervisor epoch. It rises with each new supervisor, which fences the requests of the previous one.
     pub epoch: u64,
-    /// The move is finished: a topic was promoted, and all others were promoted, halted or deleted. The ACLs then belong to this
-    /// cluster, also if further topics appear.
+    /// Whether the migration is finished: one topic was promoted, and all others were promoted, halted or deleted. The ACLs then
+    /// belong to this cluster, even if further topics appear.
     pub was_promoted: bool,
 }
 
-/// Where a topic comes from.
+/// The origin of a mirrored topic, and the state of its copying.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mirrored {
     /// The name of its mirror.
@@ -59,9 +59,9 @@ pub struct Mirrored {
     /// The topic's id at the source; [`TopicId::NONE`] if the source has no ids.
     pub source_id: TopicId,
     pub stage: MirrorStage,
-    /// The topic has all that the source had at this time. At first it is the time of its creation.
+    /// The topic has all records that the source had at this time. Initially, this is the topic's creation time.
     pub caught_up_at: Millis,
-    /// The topic is compacted, and has lagged for longer than its tombstones stay.
+    /// Whether the topic is compacted, and has lagged for longer than the source retains tombstones.
     pub may_lack_tombstones: bool,
 }
 
@@ -69,7 +69,7 @@ pub struct Mirrored {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MirrorStage {
     Copying,
-    /// The source no longer continues this topic, which stays read-only.
+    /// The source's log no longer continues this copy, so copying has stopped. The topic stays read-only.
     Halted {
         reason: String,
     },
@@ -97,19 +97,19 @@ pub enum MirrorRecord {
         acl: Acl,
         mirror: Option<String>,
     },
-    /// From feature level 7 on.
+    /// A mirror's exclusions. Needs feature level 7.
     Exclusions {
         mirror: String,
         exclusions: Exclusions,
     },
-    /// From feature level 7 on.
+    /// A note of a mirror. Needs feature level 7.
     Note {
         mirror: String,
         kind: NoteKind,
         subject: String,
         is_removed: bool,
     },
-    /// From feature level 7 on.
+    /// The origins of a mirrored topic's settings. Needs feature level 7.
     Settings {
         id: TopicId,
         copied: CopiedSettings,
@@ -125,7 +125,7 @@ impl Mirror {
 }
 
 impl Mirrored {
-    /// Why the topic is no longer copied, if it has halted.
+    /// The reason why the topic is no longer copied, if it has halted.
     pub fn halt(&self) -> Option<&str> {
         match &self.stage {
             MirrorStage::Halted { reason } => Some(reason),
@@ -226,7 +226,8 @@ impl Image {
         self.mirrors.acls.get(acl).map(String::as_str)
     }
 
-    /// The broker that supervises all mirrors. It is not the controller, since a dedicated one needs no access to a source.
+    /// The broker that supervises all mirrors. The controller does not do this, so that a dedicated controller needs no access to
+    /// a source.
     pub fn mirror_supervisor(&self) -> Option<NodeId> {
         self.lowest_active_broker()
     }

@@ -1,24 +1,25 @@
-//! The removals of nodes and the balance that the operator has requested. They are part of the metadata, so that each controller
-//! continues them, and apart from registrations, which a restart replaces.
+//! The node removals and the replica balancing that the operator has requested. They are stored in the metadata, so that a new
+//! controller continues them. They are separate from registrations, which a restart replaces.
 
 use std::collections::BTreeMap;
 
 use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
 use serde::{Deserialize, Serialize};
 
-/// How far a node's removal has come.
+/// The stage of a node's removal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Departure {
-    /// The node's replicas move, and then its vote ends. It may still be elected, and the operator may cancel.
+    /// The node's replicas are moved away, and then it is removed from the voters. It may still be elected, and the operator may
+    /// cancel.
     Draining,
-    /// The node has neither replicas nor a vote, and shuts down. Then its registration and its membership end.
+    /// The node has no replicas, is not a voter, and is shutting down. It is then unregistered and removed from the quorum.
     Stopping,
-    /// The node has left. An empty disk may join under its id.
+    /// The node has left. A node with empty disks may join under its id.
     Removed,
 }
 
-/// The state of the last balance.
+/// The state of the last replica balancing run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Balance {
@@ -28,12 +29,13 @@ pub enum Balance {
     Cancelled,
 }
 
-/// All changes of nodes. One record replaces the whole, which grows with the number of nodes only.
+/// The state of all node removals and of balancing. One record replaces the whole value, whose size depends only on the number of
+/// nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NodeChanges {
     pub departures: BTreeMap<NodeId, Departure>,
     pub balance: Balance,
-    /// Counts the requests for a balance, so that the late end of one does not end the next.
+    /// The number of requested balancing runs. It prevents a late completion of one run from ending the next.
     pub balances: u64,
     /// The targets of the moves that were last begun for these changes. All other reassignments are the operator's own.
     pub moves: BTreeMap<(TopicId, PartitionIndex), Vec<NodeId>>,

@@ -19,7 +19,7 @@ impl fmt::Display for PartitionEpoch {
     }
 }
 
-/// The broker epoch that a leader states for a present member of the ISR, whose real epoch it need not know. A broker that was
+/// The broker epoch that a leader states for a current member of the ISR, whose real epoch it need not know. A broker that was
 /// fenced since has left the ISR, which changed the partition epoch, so the controller rejects the request.
 pub(crate) const KNOWN_MEMBER: BrokerEpoch = BrokerEpoch(-1);
 
@@ -36,7 +36,7 @@ pub struct Partition {
     /// Rises whenever the leader changes, a new incarnation of it takes over, or a replica is removed.
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
-    /// Eligible leader replicas (KIP-966): they are not in the ISR, but have every committed record.
+    /// Eligible leader replicas (KIP-966), which are not in the ISR but have every committed record.
     pub elr: BTreeSet<NodeId>,
     /// The newest epoch whose leader may lack committed records; [`LeaderEpoch::NONE`] if each had all of them.
     pub last_unclean_epoch: LeaderEpoch,
@@ -80,7 +80,7 @@ impl Partition {
 
     /// The partition with its replicas in these data directories.
     pub(crate) fn in_directories(self, directories: Vec<Uuid>) -> Partition {
-        assert_eq!(directories.len(), self.replicas.len(), "each replica has a directory");
+        assert_eq!(directories.len(), self.replicas.len(), "each replica must have a directory");
         Partition { directories, ..self }
     }
 
@@ -117,7 +117,7 @@ impl Partition {
         next
     }
 
-    /// The partition under a replica that may lack committed records. It alone is in sync.
+    /// Returns the partition with a leader that may lack committed records. The leader becomes the only ISR member.
     pub(crate) fn elect_uncleanly(&self, leader: NodeId) -> Partition {
         let epoch = LeaderEpoch(self.leader_epoch.0 + 1);
         Partition {
@@ -147,8 +147,8 @@ impl Partition {
         next
     }
 
-    /// The partition after the log of the replica on `node` was lost. That replica is eligible no more, and stays in the ISR
-    /// only if no other one has every committed record: the log may come back with its directory.
+    /// The partition after the log of the replica on `node` was lost. That replica leaves the ELR. It stays in the ISR only if no
+    /// other replica has every committed record, since the log may return with its directory.
     pub(crate) fn without_log(&self, node: NodeId) -> Partition {
         let mut next = self.without(node);
         next.elr.remove(&node);

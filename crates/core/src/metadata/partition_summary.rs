@@ -1,5 +1,5 @@
-//! Counts of partitions and replicas, and the index of moves. They follow each change of a partition, so that no query scans
-//! all topics.
+//! Counts of partitions and replicas, and the index of reassignments. They are updated with each change of a partition, so that
+//! no query scans all topics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,8 +38,9 @@ impl ReplicaCount {
     /// Ranks a disk or a shard of a broker for a new replica: the lowest rank gets it. `self` is the whole load of that resource, and
     /// `of_topic` its part of the replica's topic.
     ///
-    /// The topic counts first, since otherwise an added disk would get all of a busy topic. Leaders serve the clients, so they are
-    /// spread separately. Plain turns would put them all in one place if the replication factor divides the number of resources.
+    /// The topic counts first, since otherwise an added disk would get all of a busy topic. Leaders serve the clients, so they
+    /// are spread separately. Plain round robin would put them all in one place if the replication factor divides the number of
+    /// resources.
     #[doc(hidden)]
     pub fn rank(self, of_topic: ReplicaCount, is_preferred: bool) -> [usize; 4] {
         if is_preferred {
@@ -50,7 +51,7 @@ impl ReplicaCount {
     }
 }
 
-/// What is derived from the partitions of all topics.
+/// Counts and indexes derived from the partitions of all topics.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct PartitionSummary {
     /// The replicas of each broker that has any.
@@ -58,7 +59,7 @@ pub(super) struct PartitionSummary {
     /// The replicas of each data directory that has any.
     in_directories: OrdMap<Uuid, ReplicaCount>,
     totals: PartitionTotals,
-    /// The partitions that move.
+    /// The partitions that are being reassigned.
     moving: OrdSet<(TopicId, PartitionIndex)>,
 }
 

@@ -1,4 +1,5 @@
-//! Which brokers have found the cluster's object store, from feature level 7 on. A broker without it cannot serve tiered records.
+//! Tracks which brokers can access the cluster's object store, from feature level 7 on. A broker without access cannot serve
+//! tiered records.
 
 use imbl::OrdMap;
 use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
@@ -20,14 +21,15 @@ pub struct ReachReport {
     pub is_found: bool,
 }
 
-/// What is known about a broker and the store, from the worst to the best. An outage for all brokers does not change it.
+/// A broker's known access to the object store, ordered from worst to best. An outage that affects all brokers does not change
+/// it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[non_exhaustive]
 pub enum StoreReach {
     /// The broker has failed to read the store's marker while another one could.
     Lacking,
     Unknown,
-    /// A former process of the broker has found the store. The present one may have another URL.
+    /// An earlier incarnation of the broker could access the store. The current one may be configured with another URL.
     Earlier,
     Found,
 }
@@ -54,7 +56,8 @@ impl ReachImage {
 }
 
 impl Image {
-    /// What is known about this broker and the store. Below feature level 7, and without a store, each counts as having found it.
+    /// Returns the broker's known access to the object store. Below feature level 7, or without a store, every broker counts as
+    /// having access.
     pub fn store_reach(&self, node: NodeId) -> StoreReach {
         let Some(store) = self.tier_store() else { return StoreReach::Found };
         if !self.has_level(FeatureLevel::GUARDED_STORE) {
@@ -90,7 +93,7 @@ impl Image {
         self.reach.reports.get(&node).copied()
     }
 
-    /// The brokers that stay in the cluster, and of which less than `needed` is known.
+    /// Returns the brokers that are not being removed, and whose known access to the object store is below `needed`.
     pub(crate) fn brokers_below(&self, needed: StoreReach) -> impl Iterator<Item = NodeId> + '_ {
         let nodes = self.brokers().map(|broker| broker.node);
         nodes.filter(move |node| !self.is_leaving(*node) && self.store_reach(*node) < needed)

@@ -1,4 +1,4 @@
-//! Moves of a partition to other brokers (KIP-455): what a move does to the partition's state, and when it is complete.
+//! Partition reassignments (KIP-455), also called moves: how one changes the partition's state, and when it is complete.
 //!
 //! During a move the partition has the replicas of both lists. Replicas are removed in one step at the end, so no move and no
 //! cancellation ever removes one that is needed. Each removal begins a new leader epoch: a leader that skips images would
@@ -25,7 +25,7 @@ pub struct Reassignment {
     pub target: Vec<NodeId>,
 }
 
-/// What a move waits for.
+/// The condition that a reassignment is waiting for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MoveWait {
     Leader,
@@ -33,12 +33,12 @@ pub enum MoveWait {
     Broker(NodeId),
     /// An added replica is not in sync yet.
     Copy(NodeId),
-    /// Too few replicas of the target are in sync for the others to go.
+    /// Too few target replicas are in sync for the old replicas to be removed.
     InSync {
         present: usize,
         needed: usize,
     },
-    /// The leader is not in the target, and waits until the others have all that it has acknowledged.
+    /// The leader is not in the target, and waits until the other replicas have all records that it has acknowledged.
     Handover,
 }
 
@@ -47,12 +47,12 @@ impl fmt::Display for MoveWait {
         match self {
             MoveWait::Leader => f.write_str("the partition has no leader"),
             MoveWait::Broker(node) => write!(f, "broker {node} is down, or its data directory has failed"),
-            MoveWait::Copy(node) => write!(f, "broker {node} copies the records"),
+            MoveWait::Copy(node) => write!(f, "broker {node} is still copying the records"),
             MoveWait::InSync { present, needed } => {
                 write!(f, "{present} replicas of the target are in sync, and {needed} must be: start the brokers of the others, or \
                     remove them with `norn node remove`")
             }
-            MoveWait::Handover => f.write_str("the leader hands over"),
+            MoveWait::Handover => f.write_str("the leader is handing over its leadership"),
         }
     }
 }
@@ -89,7 +89,7 @@ impl Partition {
         self.replicas.iter().copied().filter(|node| !self.target().contains(node))
     }
 
-    /// What the move waits for, as far as the partition's own state shows it; `None` if nothing.
+    /// Returns the condition that the move waits for according to the partition's own state, or `None` if there is none.
     pub(crate) fn move_wait(&self, min_insync_replicas: usize) -> Option<MoveWait> {
         let target = &self.reassignment.as_ref()?.target;
         if let Some(node) = self.adding().find(|node| !self.isr.contains(node)) {
@@ -110,8 +110,8 @@ impl Partition {
         }
     }
 
-    /// The partition on its way to `target`. `place` chooses the data directory of each new replica. A replica that was added
-    /// for an earlier target goes at once, unless it may be the only one with all committed records.
+    /// Returns the partition with a reassignment to `target`. `place` chooses the data directory of each new replica. A replica
+    /// that was added for an earlier target is removed at once, unless it may be the only one with all committed records.
     pub(crate) fn moving_to(&self, target: &[NodeId], place: impl FnMut(NodeId) -> Uuid) -> Partition {
         let original = self.original().to_vec();
         let stays = |node: &NodeId| original.contains(node) || self.is_electable(*node);
@@ -122,7 +122,7 @@ impl Partition {
         Partition { reassignment, ..self.with_replicas(replicas, place) }
     }
 
-    /// The partition after the end of its move, if that waits for nothing. Otherwise the same partition.
+    /// Returns the partition with its reassignment completed, if that is ready. Otherwise returns the partition unchanged.
     pub(crate) fn complete_move(self, min_insync_replicas: usize) -> Partition {
         if self.reassignment.is_none() || self.move_wait(min_insync_replicas).is_some() {
             return self;
@@ -146,7 +146,8 @@ impl Partition {
         }
     }
 
-    /// `next` as the state after this one: in the next partition epoch, and in a new leader epoch if it lacks a replica.
+    /// Returns `next` as the successor of this state. It gets the next partition epoch, and a new leader epoch if a replica was
+    /// removed.
     pub(crate) fn succeeded_by(&self, mut next: Partition) -> Partition {
         next.partition_epoch.0 = self.partition_epoch.0 + 1;
         if self.replicas.iter().any(|node| !next.replicas.contains(node)) {

@@ -18,7 +18,7 @@ pub(super) struct Registrations {
 }
 
 impl Registrations {
-    /// No registrations yet, as at the beginning of a snapshot.
+    /// Creates an empty set of registrations, as at the start of a snapshot.
     pub fn after_epoch(last_epoch: BrokerEpoch) -> Registrations {
         Registrations { by_node: OrdMap::new(), last_epoch }
     }
@@ -33,7 +33,7 @@ impl Registrations {
 
     pub fn register(&mut self, broker: &Broker) -> Applied {
         if broker.epoch <= self.by_node.get(&broker.node).map_or(BrokerEpoch(0), |known| known.epoch) {
-            return Err("the broker's epoch does not rise");
+            return Err("the broker epoch does not increase");
         }
         self.last_epoch = self.last_epoch.max(broker.epoch);
         let before = self.by_node.insert(broker.node, Arc::new(broker.clone()));

@@ -18,7 +18,8 @@ pub(crate) struct RequestWindow {
 pub(crate) enum Known {
     /// The request was executed, with this outcome.
     Outcome(Bytes),
-    /// The outcome was dropped after the sender said that it had it. So this copy was delayed, and nobody waits for its answer.
+    /// The result was dropped after the sender acknowledged it. This request is therefore a delayed duplicate, and nobody waits
+    /// for its response.
     Dropped,
     /// The request was not executed.
     New,
@@ -55,7 +56,7 @@ impl RequestWindow {
         outcome: Bytes,
     ) -> Result<(), &'static str> {
         if counter < self.lowest_unanswered {
-            return Err("the outcomes of its time are dropped");
+            return Err("the result of this request was already dropped");
         }
         self.lowest_unanswered = self.lowest_unanswered.max(lowest_unanswered.min(counter));
         while let Some((oldest, _)) = self.outcomes.get_min() {

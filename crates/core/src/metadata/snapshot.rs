@@ -99,7 +99,7 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
     };
     let brokers: Vec<Record> = image.registrations().cloned().map(Record::RegisterBroker).collect();
 
-    // A cluster that has never changed its nodes may be at a level without this record.
+    // Omit this record if no node change has ever happened, since the feature level may not support it.
     let node_changes = Some(image.node_changes()).filter(|changes| **changes != NodeChanges::default());
     let node_changes = node_changes.cloned().map(Record::NodeChanges);
     let acls: Vec<_> = image.acls().iter().cloned().collect();

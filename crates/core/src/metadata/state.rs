@@ -13,7 +13,7 @@ use super::request_window::RequestWindow;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct State {
     pub(super) image: Image,
-    /// The request window of each broker's present incarnation.
+    /// The request window of each broker's current incarnation.
     pub(super) requests: OrdMap<NodeId, RequestWindow>,
 }
 
@@ -70,7 +70,7 @@ impl State {
         }
     }
 
-    /// The window of a broker's present incarnation.
+    /// The window of a broker's current incarnation.
     pub(crate) fn window(&self, node: NodeId, epoch: BrokerEpoch) -> Option<&RequestWindow> {
         self.requests.get(&node).filter(|window| window.epoch == epoch)
     }

@@ -1,9 +1,9 @@
-//! Kafka's intervals between syncs (`flush.messages`, `flush.ms`) beside Norn's `flush.mode`.
+//! Relates Kafka's fsync intervals (`flush.messages`, `flush.ms`) to Norn's `flush.mode`.
 //!
-//! `sync` satisfies any interval, since it syncs each record before the acknowledgement. `async` never syncs, so it contradicts
-//! an interval, and a change that combines both is rejected. But a topic's own interval wins over a mode that it only inherits, so
-//! that tools can copy Kafka's topics. The combination also arises as brokers are started with settings that the controller does
-//! not see. In both cases the topic is synced.
+//! `sync` satisfies any interval, since it fsyncs each record before the acknowledgement. `async` never fsyncs, so it contradicts
+//! an interval, and a change that combines both is rejected. But a topic's own interval wins over a mode that it only inherits,
+//! so that tools can copy Kafka's topics. The combination also arises as brokers are started with settings that the controller
+//! does not see. In both cases the topic is fsynced.
 
 use super::config_def::ConfigError;
 use super::config_layers::ConfigLayers;
@@ -12,7 +12,7 @@ use super::topic_config_table::TOPIC_CONFIGS;
 /// The topic settings that the rule is about.
 const NAMES: [&str; 3] = ["flush.mode", "flush.messages", "flush.ms"];
 
-/// Whether a topic or broker setting is `flush.mode` or an interval between syncs.
+/// Whether a topic or broker setting is `flush.mode` or an interval between fsyncs.
 pub(crate) fn bears_on_them(name: &str) -> bool {
     let named = |def: &str| {
         TOPIC_CONFIGS.get(def).is_ok_and(|def| def.synonyms.iter().any(|synonym| synonym.name == name))
@@ -20,14 +20,14 @@ pub(crate) fn bears_on_them(name: &str) -> bool {
     NAMES.iter().any(|def| *def == name || named(def))
 }
 
-/// Returns an error if these layers set an interval between syncs although `flush.mode` is `async`.
+/// Returns an error if these layers set an interval between fsyncs although `flush.mode` is `async`.
 pub fn unkept(layers: &ConfigLayers<'_>) -> Result<(), ConfigError> {
     let value = |name| TOPIC_CONFIGS.get(name).ok().and_then(|def| layers.value(def));
     if value("flush.mode").is_none_or(|set| set.value.trim() != "async") {
         return Ok(());
     }
     for name in ["flush.messages", "flush.ms"] {
-        // The default is the longest interval there is: no sync but the operating system's.
+        // The default is the longest possible interval, which leaves flushing to the operating system.
         if let Some(set) = value(name).filter(|set| set.value.trim().parse() != Ok(i64::MAX)) {
             return Err(ConfigError::NeverSynced { name: set.name, value: set.value });
         }

@@ -8,9 +8,9 @@ use crate::tier::Retention;
 /// The setting that makes a topic tiered. Brokers have no default for it.
 pub const TIERED_SETTING: &str = "remote.storage.enable";
 
-/// The value of a local limit that stands for the total one.
+/// The value of a local retention limit that means "use the total retention limit".
 const AS_TOTAL: i64 = -2;
-/// Each local limit, with its total one.
+/// The name of each local retention limit, with the name of the corresponding total limit.
 const LIMITS: [(&str, &str); 2] =
     [("local.retention.ms", "retention.ms"), ("local.retention.bytes", "retention.bytes")];
 
@@ -19,7 +19,7 @@ pub(crate) fn is_tiered(configs: &ConfigMap) -> bool {
     configs.get(TIERED_SETTING).is_some_and(|value| value == "true")
 }
 
-/// What the leaders of a tiered topic do. The default copies and deletes nothing.
+/// The settings that control a tiered topic's leaders. The default value neither uploads nor deletes anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TierConfig {
     /// Whether new records are copied to the store.
@@ -29,7 +29,7 @@ pub struct TierConfig {
 }
 
 impl TierConfig {
-    /// The settings that hold under these layers.
+    /// Resolves the effective settings from these layers.
     pub fn resolve(layers: &ConfigLayers<'_>) -> Result<TierConfig, ConfigError> {
         let get = Typed { layers };
         let [ms, bytes] = LIMITS.map(|(local, total)| match get.long(local) {

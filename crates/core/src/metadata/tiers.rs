@@ -1,4 +1,4 @@
-//! What the metadata says about tiered storage: which offsets of each partition the object store has, and which store that is.
+//! The metadata of tiered storage: which offsets of each partition are in the object store, and which store that is.
 //! [`crate::tier`] has the rules by which both change.
 
 use std::ops::Range;
@@ -16,7 +16,8 @@ use crate::tier::{Claim, Manifest, ObjectId, OwnerEpoch, Span};
 /// The size of a [`Tier`] in a snapshot.
 pub(super) const TIER_BYTES: usize = 128;
 
-/// The committed part of a partition in the store. Its manifest may still list records outside `start..end`, which do not count.
+/// The tiered state of a partition: the committed range of its log in the object store. Its manifest may still list records
+/// outside `start..end`, which are ignored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Tier {
     /// The records below this offset are deleted. See [`Tier::log_start`].
@@ -31,11 +32,12 @@ pub struct Tier {
     pub oldest: Span,
     pub newest_ms: i64,
     pub manifest: Option<ObjectId>,
-    /// Whether the store still has deleted records, which the leader has to remove.
+    /// Whether the store still contains deleted records, which the leader has to remove.
     pub is_trimmed: bool,
-    /// Whether the store may have commits that this metadata has lost. The leader accepts no records until it has looked.
+    /// Whether the store may have commits that this metadata has lost. The leader accepts no records until it has checked the
+    /// store.
     pub is_outdated: bool,
-    /// Rises when the uploads that are under way become void.
+    /// A counter that rises to invalidate the uploads in progress.
     pub generation: u32,
 }
 
@@ -69,20 +71,21 @@ impl Tier {
     }
 }
 
-/// The store that all brokers have been able to read.
+/// The cluster's object store, which all brokers have been able to read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct TierStore {
     /// Random. The store has a marker with this name.
     pub id: Uuid,
-    /// The newest claim that this cluster may have written.
+    /// The newest fencing token that this cluster may have written to the store.
     pub claim: Claim,
-    /// Whether this metadata is an old copy, whose original may still use the store. No broker changes an object meanwhile.
+    /// Whether this metadata is an old copy, whose original may still use the store. No broker changes any object while this is
+    /// set.
     pub is_superseded: bool,
     /// Whether such a copy has taken the store over. The store may then have partitions that only the original had added.
     pub is_inherited: bool,
 }
 
-/// What a cluster has committed about its ownership of the store, from feature level 7 on.
+/// The committed state of the cluster's ownership of the object store, from feature level 7 on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct TierOwner {
@@ -186,7 +189,8 @@ impl Image {
         self.tiers.owner.unwrap_or_default()
     }
 
-    /// The time (Unix ms) up to which a topic's deletions no longer wait. A deleted topic that has one cannot be restored.
+    /// Returns the time (Unix ms) up to which a topic's deletions skip their delay. A deleted topic with such a time cannot be
+    /// restored.
     pub fn tier_purged_ms(&self, topic: TopicId) -> Option<i64> {
         self.tiers.purged_ms.get(&topic).copied()
     }

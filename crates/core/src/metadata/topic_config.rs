@@ -12,27 +12,27 @@ use crate::throttle::{ThrottledReplicas, FOLLOWER_REPLICAS, LEADER_REPLICAS};
 /// When an append counts as durable (Norn's own; `flush.mode`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum FlushMode {
-    /// Once fdatasync, or a sync of the disk's journal, covers it.
+    /// An append is durable once an fdatasync of its file or of the disk's journal covers it.
     Sync,
-    /// Once the write returned: Kafka's page-cache promise.
+    /// An append counts as durable once it is written to the page cache, as in Kafka.
     Async,
 }
 
-/// What happens to old data (`cleanup.policy`).
+/// The policy for old data (`cleanup.policy`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CleanupPolicy {
     pub delete: bool,
     pub compact: bool,
 }
 
-/// Whose clock stamps a record (`message.timestamp.type`).
+/// The source of a record's timestamp (`message.timestamp.type`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TimestampSource {
     CreateTime,
     LogAppendTime,
 }
 
-/// The settings that hold for one topic on one broker.
+/// The effective settings of one topic on one broker.
 #[derive(Clone, PartialEq, Debug)]
 pub struct TopicConfig {
     pub cleanup_policy: CleanupPolicy,
@@ -43,9 +43,9 @@ pub struct TopicConfig {
     pub index_interval_bytes: i32,
     pub max_compaction_lag_ms: i64,
     pub max_message_bytes: i32,
-    /// A record's timestamp may lie at most so far after the broker's clock.
+    /// How far a record's timestamp may be ahead of the broker's clock.
     pub message_timestamp_after_max_ms: i64,
-    /// A record's timestamp may lie at most so far before the broker's clock.
+    /// How far a record's timestamp may be behind the broker's clock.
     pub message_timestamp_before_max_ms: i64,
     pub message_timestamp_type: TimestampSource,
     pub min_cleanable_dirty_ratio: f64,
@@ -71,7 +71,7 @@ pub struct TopicConfig {
 }
 
 impl TopicConfig {
-    /// The settings that hold under these layers.
+    /// Resolves the effective settings from these layers.
     pub fn resolve(layers: &ConfigLayers<'_>) -> Result<TopicConfig, ConfigError> {
         let get = Typed { layers };
         let config = TopicConfig {
@@ -138,8 +138,8 @@ impl TopicConfig {
         TopicConfig::resolve(layers)
     }
 
-    /// The config of a topic whose settings this build does not understand. Any other value could break a promise of the true one: no record
-    /// is accepted, none is deleted, and none is committed before all replicas have synced it.
+    /// Returns the fallback config for a topic whose settings this build cannot parse. It is the only choice that cannot violate
+    /// the real settings: no record is accepted or deleted, and none is committed before all replicas have fsynced it.
     pub fn frozen() -> TopicConfig {
         TopicConfig {
             cleanup_policy: CleanupPolicy { delete: false, compact: false },

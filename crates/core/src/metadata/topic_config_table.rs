@@ -4,7 +4,7 @@ use super::config_def::Allowed::{Any, AtLeast, Between, BetweenOr, EachOf, OneOf
 use super::config_def::ConfigType::{Boolean, Double, Int, List, Long, String};
 use super::config_def::{Allowed, ConfigDef, ConfigTable, ConfigType, Synonym, UpdateMode};
 
-const RECOMPRESS: &str = "batches stay as their producer compressed them";
+const RECOMPRESS: &str = "batches keep the compression that their producer chose";
 
 const fn topic(
     name: &'static str,
@@ -45,8 +45,8 @@ const DEFS: &[ConfigDef] = &[
         "delete",
         EachOf(&["compact", "delete"]),
         &[same("log.cleanup.policy")],
-        "What becomes of old segments: `delete` drops them at the retention limits, `compact` \
-         keeps the last record of each key.",
+        "The policy for old segments: `delete` removes them at the retention limits, `compact` keeps the \
+         last record of each key.",
     ),
     topic(
         "compression.gzip.level",
@@ -54,7 +54,7 @@ const DEFS: &[ConfigDef] = &[
         "-1",
         BetweenOr(1, 9, -1),
         &[same("compression.gzip.level")],
-        "The level of gzip where the broker compresses.",
+        "The gzip level that is used when the broker compresses batches.",
     )
     .without_effect(RECOMPRESS),
     topic(
@@ -63,7 +63,7 @@ const DEFS: &[ConfigDef] = &[
         "9",
         Between(1, 17),
         &[same("compression.lz4.level")],
-        "The level of lz4 where the broker compresses.",
+        "The lz4 level that is used when the broker compresses batches.",
     )
     .without_effect(RECOMPRESS),
     topic(
@@ -81,7 +81,7 @@ const DEFS: &[ConfigDef] = &[
         "3",
         Between(-131_072, 22),
         &[same("compression.zstd.level")],
-        "The level of zstd where the broker compresses.",
+        "The zstd level that is used when the broker compresses batches.",
     )
     .without_effect(RECOMPRESS),
     topic(
@@ -107,7 +107,8 @@ const DEFS: &[ConfigDef] = &[
         "9223372036854775807",
         AtLeast(1),
         &[same("log.flush.interval.messages")],
-        "Kafka syncs after so many records. With any value but the default, Norn syncs each record, as with flush.mode=sync.",
+        "In Kafka, the number of records between fsyncs. With any value but the default, Norn fsyncs \
+         each record, as with flush.mode=sync.",
     ),
     topic(
         "flush.mode",
@@ -115,7 +116,7 @@ const DEFS: &[ConfigDef] = &[
         "sync",
         OneOf(&["sync", "async"]),
         &[same("flush.mode")],
-        "Norn's own: when an append counts as durable. `sync`: after fdatasync; `async`: once \
+        "Specific to Norn: when an append counts as durable. `sync`: after fdatasync; `async`: once \
          written to the page cache, as in Kafka.",
     ),
     topic(
@@ -124,7 +125,8 @@ const DEFS: &[ConfigDef] = &[
         "9223372036854775807",
         AtLeast(0),
         &[same("log.flush.interval.ms"), same("log.flush.scheduler.interval.ms")],
-        "Kafka syncs after so many milliseconds. With any value but the default, Norn syncs each record, as with flush.mode=sync.",
+        "In Kafka, the time between fsyncs. With any value but the default, Norn fsyncs each record, as \
+         with flush.mode=sync.",
     ),
     topic(
         "follower.replication.throttled.replicas",
@@ -140,13 +142,13 @@ const DEFS: &[ConfigDef] = &[
         "4096",
         AtLeast(0),
         &[same("log.index.interval.bytes")],
-        "About how many bytes of log lie between two index entries.",
+        "The approximate number of log bytes between two index entries.",
     ),
     ConfigDef::new(
         "internal.segment.bytes",
         Int,
         None,
-        "The size of a segment file, below the least that segment.bytes allows. For tests.",
+        "The size of a segment file, which may be below the minimum of segment.bytes. For tests.",
     )
     .allowed(AtLeast(256))
     .hidden(),
@@ -164,7 +166,8 @@ const DEFS: &[ConfigDef] = &[
         "-2",
         AtLeast(-2),
         &[same("log.local.retention.bytes")],
-        "Of a tiered topic, how much stays on the local disk; -2 takes retention.bytes.",
+        "The number of bytes per partition that a tiered topic keeps on the local disk; -2 uses \
+         retention.bytes.",
     ),
     topic(
         "local.retention.ms",
@@ -172,7 +175,7 @@ const DEFS: &[ConfigDef] = &[
         "-2",
         AtLeast(-2),
         &[same("log.local.retention.ms")],
-        "Of a tiered topic, how long records stay on the local disk; -2 takes retention.ms.",
+        "How long a tiered topic keeps records on the local disk; -2 uses retention.ms.",
     ),
     topic(
         "max.compaction.lag.ms",
@@ -180,7 +183,7 @@ const DEFS: &[ConfigDef] = &[
         "9223372036854775807",
         AtLeast(1),
         &[same("log.cleaner.max.compaction.lag.ms")],
-        "How long a record may stay out of compaction.",
+        "The maximum time for which a record may remain uncompacted.",
     ),
     topic(
         "max.message.bytes",
@@ -188,7 +191,7 @@ const DEFS: &[ConfigDef] = &[
         "1048588",
         AtLeast(0),
         &[same("message.max.bytes")],
-        "The largest record batch that is taken, as sent.",
+        "The maximum size of a record batch, as sent by the producer.",
     ),
     topic(
         "message.timestamp.after.max.ms",
@@ -196,7 +199,7 @@ const DEFS: &[ConfigDef] = &[
         "3600000",
         AtLeast(0),
         &[same("log.message.timestamp.after.max.ms")],
-        "How far a record's timestamp may lie after the broker's clock.",
+        "How far a record's timestamp may be ahead of the broker's clock.",
     ),
     topic(
         "message.timestamp.before.max.ms",
@@ -204,7 +207,7 @@ const DEFS: &[ConfigDef] = &[
         "9223372036854775807",
         AtLeast(0),
         &[same("log.message.timestamp.before.max.ms")],
-        "How far a record's timestamp may lie before the broker's clock.",
+        "How far a record's timestamp may be behind the broker's clock.",
     ),
     topic(
         "message.timestamp.type",
@@ -212,7 +215,7 @@ const DEFS: &[ConfigDef] = &[
         "CreateTime",
         OneOf(&["CreateTime", "LogAppendTime"]),
         &[same("log.message.timestamp.type")],
-        "Whether the producer or the broker stamps records.",
+        "Whether the producer or the broker sets the timestamps of records.",
     ),
     topic(
         "min.cleanable.dirty.ratio",
@@ -220,7 +223,7 @@ const DEFS: &[ConfigDef] = &[
         "0.5",
         Between(0, 1),
         &[same("log.cleaner.min.cleanable.ratio")],
-        "The share of uncompacted log at which compaction starts.",
+        "The fraction of the log that must be uncompacted before compaction starts.",
     ),
     topic(
         "min.compaction.lag.ms",
@@ -228,7 +231,7 @@ const DEFS: &[ConfigDef] = &[
         "0",
         AtLeast(0),
         &[same("log.cleaner.min.compaction.lag.ms")],
-        "How long a record stays out of compaction at least.",
+        "The minimum time for which a record remains uncompacted.",
     ),
     topic(
         "min.insync.replicas",
@@ -236,8 +239,8 @@ const DEFS: &[ConfigDef] = &[
         "1",
         AtLeast(1),
         &[same("min.insync.replicas")],
-        "How many replicas must be in sync for acks=all to succeed; at most the replication \
-         factor counts.",
+        "The number of replicas that must be in sync for acks=all to succeed, capped at the replication \
+         factor.",
     ),
     topic(
         "preallocate",
@@ -245,7 +248,7 @@ const DEFS: &[ConfigDef] = &[
         "false",
         Any,
         &[same("log.preallocate")],
-        "Whether a new segment's file gets its full size at once.",
+        "Whether a new segment file is preallocated at its full size.",
     )
     .without_effect("segments are never preallocated"),
     topic(
@@ -254,7 +257,7 @@ const DEFS: &[ConfigDef] = &[
         "false",
         Any,
         &[],
-        "Of a tiered topic, whether copying to the remote storage has stopped.",
+        "Whether a tiered topic stops copying records to the remote storage.",
     ),
     topic(
         "remote.log.delete.on.disable",
@@ -288,7 +291,7 @@ const DEFS: &[ConfigDef] = &[
         "1073741824",
         AtLeast(1_048_576),
         &[same("log.segment.bytes")],
-        "The size at which a segment file is closed.",
+        "The size at which the log rolls to a new segment file.",
     ),
     topic(
         "segment.index.bytes",
@@ -296,7 +299,7 @@ const DEFS: &[ConfigDef] = &[
         "10485760",
         AtLeast(4),
         &[same("log.index.size.max.bytes")],
-        "The largest offset index of a segment.",
+        "The maximum size of a segment's offset index.",
     ),
     topic(
         "segment.jitter.ms",
@@ -304,8 +307,8 @@ const DEFS: &[ConfigDef] = &[
         "0",
         AtLeast(0),
         &[same("log.roll.jitter.ms"), hours("log.roll.jitter.hours")],
-        "The most that is taken off segment.ms at random, so that segments do not all close at \
-         once.",
+        "The maximum random jitter that is subtracted from segment.ms, so that segments do not all roll \
+         at once.",
     )
     .without_effect("segments roll without jitter"),
     topic(
@@ -314,7 +317,7 @@ const DEFS: &[ConfigDef] = &[
         "604800000",
         AtLeast(1),
         &[same("log.roll.ms"), hours("log.roll.hours")],
-        "The age at which a segment file is closed though it is not full.",
+        "The age at which the log rolls to a new segment file, even if the current one is not full.",
     ),
     topic(
         "unclean.leader.election.enable",
@@ -322,7 +325,8 @@ const DEFS: &[ConfigDef] = &[
         "false",
         Any,
         &[same("unclean.leader.election.enable")],
-        "Whether a replica that was not in sync may lead when no other is left; loses records.",
+        "Whether an out-of-sync replica may become leader when no in-sync replica is left. This can lose \
+         records.",
     ),
 ];
 

@@ -31,7 +31,7 @@ pub struct Topic {
     /// The topic's own settings.
     pub configs: ConfigMap,
     pub(super) origin: Option<Arc<Mirrored>>,
-    /// Empty without an origin.
+    /// The settings that the topic's mirror has set. Empty if the topic has no origin.
     copied_settings: Arc<CopiedSettings>,
 }
 
@@ -79,7 +79,7 @@ impl Topic {
         self.is_tiered() || self.tiers.values().any(|tier| tier.is_trimmed)
     }
 
-    /// What the object store has of a partition. It has no records once the topic is no longer tiered.
+    /// Returns the tiered state of a partition. It has no records once the topic is no longer tiered.
     pub fn tier(&self, index: PartitionIndex) -> Option<Tier> {
         if let Some(tier) = self.tiers.get(&index) {
             return Some(**tier);
@@ -148,7 +148,7 @@ impl TopicsImage {
     /// Adds a topic without partitions, whose id and name must be free.
     pub fn create(&mut self, id: TopicId, name: &TopicName) -> Applied {
         if self.by_id.contains_key(&id) || self.by_name(name).is_some() || self.colliding(name).is_some() {
-            return Err("two topics of one name");
+            return Err("two topics have the same name");
         }
 
         let topic = Topic {
@@ -227,7 +227,7 @@ impl TopicsImage {
     ) -> Applied {
         let partition = self.partition_mut(topic, index).ok_or("there is no such partition")?;
         if change.partition_epoch <= partition.partition_epoch {
-            return Err("the partition epoch does not rise");
+            return Err("the partition epoch does not increase");
         }
         let after = Arc::new(partition.changed(change));
         let before = std::mem::replace(partition, after.clone());
@@ -239,7 +239,7 @@ impl TopicsImage {
     pub fn change_replicas(&mut self, topic: TopicId, index: PartitionIndex, next: &Partition) -> Applied {
         let partition = self.partition_mut(topic, index).ok_or("there is no such partition")?;
         if next.partition_epoch <= partition.partition_epoch {
-            return Err("the partition epoch does not rise");
+            return Err("the partition epoch does not increase");
         }
         let after = Arc::new(next.clone());
         let before = std::mem::replace(partition, after.clone());
@@ -273,7 +273,7 @@ impl TopicsImage {
         }
     }
 
-    /// Computes the summary anew.
+    /// Recomputes the partition summary.
     #[cfg(test)]
     pub fn recount(&mut self) {
         self.summary = PartitionSummary::default();

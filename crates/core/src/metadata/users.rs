@@ -52,7 +52,7 @@ impl ScramMechanism {
     }
 }
 
-/// What a server keeps of a password (RFC 5802). The keys allow guessing the password offline, so `Debug` hides them.
+/// The salted keys that a server stores for a password (RFC 5802). They allow offline password guessing, so `Debug` hides them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScramCredential {
     pub salt: Vec<u8>,
@@ -159,7 +159,7 @@ impl Users {
 
     pub(super) fn set_created(&mut self, created: u64) -> Applied {
         if created < self.created {
-            return Err("the number of created credentials falls");
+            return Err("the number of created credentials decreases");
         }
         self.created = created;
         Ok(Resize::default())

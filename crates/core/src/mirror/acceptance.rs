@@ -1,4 +1,5 @@
-//! Decides which differences an operator's words accept, and whether a move may end in spite of the others. Pure.
+//! Decides which incompatibilities (*differences*) an operator accepts, and whether the remaining ones block a promotion or a
+//! deletion. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,7 +13,7 @@ use crate::controller::Failure;
 use crate::health::Partitions;
 use crate::metadata::{FeatureLevel, Image, MirrorStage};
 
-/// Why a command about differences is rejected.
+/// The reason why a command about incompatibilities is rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum AcceptError {
@@ -47,7 +48,7 @@ impl From<AcceptError> for Failure {
     }
 }
 
-/// One line about any number of differences that are not accepted.
+/// A one-line summary of the incompatibilities that are not accepted.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Unaccepted {
     line: String,
@@ -55,7 +56,7 @@ pub struct Unaccepted {
 }
 
 impl Unaccepted {
-    /// `None` without any differences.
+    /// Summarizes the incompatibilities. Returns `None` if there are none.
     pub fn of(differences: &[&Difference]) -> Option<Unaccepted> {
         let first = differences.first()?;
         let mut names = Partitions::default();
@@ -73,7 +74,8 @@ impl Unaccepted {
         Some(Unaccepted { line, first: first.name.clone() })
     }
 
-    /// The first name as one word for a shell. Any client of the source can choose the name of a group.
+    /// Returns the first name, quoted for a shell. The quoting matters because any client of the source can choose a group's
+    /// name.
     pub fn example(&self) -> String {
         if self.first.chars().all(|c| c.is_ascii_alphanumeric() || ":._-/".contains(c)) {
             self.first.clone()
@@ -89,7 +91,8 @@ impl fmt::Display for Unaccepted {
     }
 }
 
-/// The names that these words accept anew. `KIND:*` stands for the present differences of that kind, which may be none.
+/// Returns the names that the operator's arguments newly accept. `KIND:*` stands for all current incompatibilities of that kind,
+/// which may be none.
 pub fn resolve(
     image: &Image,
     mirror: &str,
@@ -111,11 +114,14 @@ pub fn resolve(
     let of_kinds = present.iter().filter(|difference| kinds.contains(difference.kind()));
     names.extend(of_kinds.map(|difference| difference.name.clone()));
     names.retain(|name| !image.mirror_accepts(mirror, name));
-    assert!(names.iter().all(|name| present.contains(name)), "only a present difference is accepted");
+    assert!(
+        names.iter().all(|name| present.contains(name)),
+        "only an existing incompatibility can be accepted"
+    );
     Ok(names)
 }
 
-/// Whether the metadata can hold an acceptance.
+/// Checks that the feature level allows storing an acceptance.
 pub fn check_level(image: &Image) -> Result<(), AcceptError> {
     if image.has_level(FeatureLevel::CHECKED_MIRRORS) {
         Ok(())
@@ -124,7 +130,7 @@ pub fn check_level(image: &Image) -> Result<(), AcceptError> {
     }
 }
 
-/// The differences that are not accepted. One whose topics are all promoted is past, and does not count.
+/// Returns the incompatibilities that are not accepted, except those whose topics are all promoted.
 pub fn open<'a>(image: &Image, mirror: &str, present: &'a Differences) -> Vec<&'a Difference> {
     let is_open = |difference: &&Difference| {
         !image.mirror_accepts(mirror, &difference.name) && !difference.is_past(image, mirror)
@@ -132,7 +138,8 @@ pub fn open<'a>(image: &Image, mirror: &str, present: &'a Differences) -> Vec<&'
     present.iter().filter(is_open).collect()
 }
 
-/// Whether the differences allow the planned promotion of these topics, or of all. `accepted` adds to the stored acceptance.
+/// Whether the incompatibilities allow the planned promotion of these topics, or of all. `accepted` adds to the stored
+/// acceptance.
 pub fn check_promotion(
     image: &Image,
     mirror: &str,
@@ -145,7 +152,7 @@ pub fn check_promotion(
     Unaccepted::of(&blocking).map_or(Ok(()), |open| Err(AcceptError::Promotion { open }))
 }
 
-/// Whether the differences allow the deletion of the mirror, after which nothing reports them.
+/// Whether the incompatibilities allow the deletion of the mirror, after which nothing reports them.
 pub fn check_deletion(image: &Image, mirror: &str, present: &Differences) -> Result<(), AcceptError> {
     Unaccepted::of(&open(image, mirror, present)).map_or(Ok(()), |open| Err(AcceptError::Deletion { open }))
 }
@@ -159,7 +166,7 @@ pub fn is_abandoned(image: &Image, mirror: &str) -> bool {
             .all(|(_, origin)| matches!(origin.stage, MirrorStage::Promoted { is_forced: true, .. }))
 }
 
-/// A line for health and the log, if a difference is not accepted.
+/// Returns a line for the health report and the log, if an incompatibility is not accepted.
 pub fn problem(image: &Image, mirror: &str, present: &Differences) -> Option<String> {
     let unaccepted = Unaccepted::of(&open(image, mirror, present))?;
     let when = if check_level(image).is_ok() { "" } else { " after `norn cluster upgrade`" };

@@ -1,4 +1,5 @@
-//! Decides which ACLs follow the source. Those of promoted topics do not, since the source locks out the clients that have moved.
+//! Decides which ACLs are copied from the source. ACLs of promoted topics are not, since the source uses them to lock out clients
+//! that have migrated.
 //!
 //! All other ACLs follow until the migration is finished: one topic is promoted, and all others are promoted,
 //! halted or deleted. Later topics of the source do not reopen the migration. Only `--replace` does, once it
@@ -26,7 +27,7 @@ fn by_stage<'a>(image: &'a Image, mirror: &str) -> (Vec<&'a str>, Vec<&'a str>) 
 /// The ACLs to add, and those to remove.
 pub fn changes(image: &Image, mirror: &str, source: &BTreeSet<Acl>) -> (Vec<Acl>, Vec<Acl>) {
     let (promoted, mirrored) = by_stage(image, mirror);
-    // After a change of the patterns, the next move begins only with its first topic.
+    // After a change of the patterns, the next migration starts only when its first topic is mirrored.
     if mirrored.is_empty() && !promoted.is_empty() {
         return (vec![], vec![]);
     }
@@ -36,7 +37,8 @@ pub fn changes(image: &Image, mirror: &str, source: &BTreeSet<Acl>) -> (Vec<Acl>
     (added.cloned().collect(), removed.cloned().collect())
 }
 
-/// The ways in which the source's ACLs protect less here. `unknown` counts those that Norn cannot store.
+/// Returns the incompatibilities by which the source's ACLs give less protection here. `unknown` counts the ACLs that Norn cannot
+/// store.
 pub fn differences(
     image: &Image,
     defaults: &Defaults,
@@ -61,8 +63,8 @@ pub fn differences(
     }
     if unknown > 0 {
         let text = format!(
-            "{unknown} of the source's ACLs are not copied, since Norn lacks their type of resource or their operation. Check that no \
-             client relies on them"
+            "{unknown} of the source's ACLs are not copied, since Norn does not support their resource \
+             type or operation. Check that no client relies on them"
         );
         add("unknown", text);
     }
@@ -79,8 +81,8 @@ pub fn differences(
     all
 }
 
-/// A difference for each copy that lacks one of its original's denials, for a mirror whose ACLs no longer follow. A denial that
-/// also covers a promoted topic locks out the clients that have moved, and does not count.
+/// Returns an incompatibility for each mirrored topic that lacks a DENY ACL of its source, once the mirror no longer copies ACLs.
+/// A DENY ACL that also covers a promoted topic is ignored, since it only locks out clients that have migrated.
 pub fn missing_denials(image: &Image, mirror: &str, source: &BTreeSet<Acl>) -> Vec<Difference> {
     let (promoted, mirrored) = by_stage(image, mirror);
     let mut missing: Vec<&Acl> = source.iter().filter(|acl| acl.permission == Permission::Deny).collect();
@@ -90,8 +92,8 @@ pub fn missing_denials(image: &Image, mirror: &str, source: &BTreeSet<Acl>) -> V
     for topic in mirrored {
         let Some(denial) = missing.iter().find(|acl| covers(acl, &[topic])) else { continue };
         let text = format!(
-            "topic {topic} lacks a denial here, since ACLs no longer follow after the promotion of all earlier topics. Add it with \
-             `norn acl add`: {denial}"
+            "topic {topic} lacks a DENY ACL here, since ACLs are no longer copied after the promotion of \
+             all earlier topics. Add it with `norn acl add`: {denial}"
         );
         all.push(Difference::new(
             DifferenceKind::Acls,
@@ -107,7 +109,7 @@ fn matches_nobody(acl: &Acl) -> bool {
     !acl.principal.starts_with("User:") || (acl.host != WILDCARD && acl.host.parse::<IpAddr>().is_err())
 }
 
-/// A warning for each copied denial that stops producers of a promoted topic.
+/// A warning for each copied DENY ACL that stops producers of a promoted topic.
 pub(super) fn denials(image: &Image, mirror: &str) -> Vec<String> {
     let (promoted, _) = by_stage(image, mirror);
     let denials = image.acls_of_mirror(mirror).filter(|acl| {

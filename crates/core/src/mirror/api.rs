@@ -15,15 +15,15 @@ pub struct MirrorStatus {
     pub name: String,
     pub source_cluster: String,
     pub options: MirrorOptions,
-    /// How long ago the source has answered the present supervisor, if it has.
+    /// How long ago the source has answered the current supervisor, if it has.
     pub last_contact_ms: Option<u64>,
     pub topics: Vec<TopicStatus>,
     /// The groups whose offsets are copied.
     pub groups: usize,
     pub acls: usize,
-    /// What fails now.
+    /// The current errors.
     pub errors: Vec<String>,
-    /// What is skipped, or may be missing.
+    /// Warnings about data that is skipped, or may be missing.
     pub warnings: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! The messages of `norn mirror` with exclusions and differences.
+//! The messages of `norn mirror` that include exclusions and incompatibilities (*differences*).
 //!
 //! Their JSON extends that of [`api`](super::api), which is all that a build for feature level 6 knows. A command that uses no
 //! addition has the same JSON in both forms, and each form reads the other's answers.
@@ -14,7 +14,7 @@ use super::difference::{Difference, Differences};
 use crate::controller::Failure;
 use crate::metadata::{Exclusions, Image, MirrorOptions, NoteKind};
 
-/// What the operator asks for. Each command may be repeated, at any broker.
+/// An operator's command about mirrors. Each command may be retried, at any broker.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "command", deny_unknown_fields)]
 #[non_exhaustive]
@@ -23,12 +23,12 @@ pub enum CheckedCommand {
     Create {
         name: String,
         options: MirrorOptions,
-        /// An existing mirror of the same source gets these options.
+        /// Whether to replace the options of an existing mirror of the same source.
         #[serde(default)]
         replace: bool,
         #[serde(default)]
         dry_run: bool,
-        /// `None` for the existing mirror's pattern, or the default.
+        /// The pattern of topics to exclude. `None` keeps the existing mirror's pattern, or uses the default.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         exclude_topics: Option<String>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -43,7 +43,7 @@ pub enum CheckedCommand {
     #[serde(rename = "mirror_promote")]
     Promote {
         name: String,
-        /// Empty for all topics.
+        /// The topics to promote. An empty list stands for all topics.
         #[serde(default)]
         topics: Vec<String>,
         #[serde(default)]
@@ -57,37 +57,37 @@ pub enum CheckedCommand {
     #[serde(rename = "mirror_delete")]
     Delete {
         name: String,
-        /// Differences do not prevent the deletion.
+        /// Whether to delete the mirror even if incompatibilities are not accepted.
         #[serde(default, skip_serializing_if = "Not::not")]
         force: bool,
     },
-    /// Each of `differences` is a name, or `KIND:*`.
+    /// Accepts incompatibilities. Each entry of `differences` is a name, or `KIND:*`.
     #[serde(rename = "mirror_accept")]
     Accept { name: String, differences: Vec<String> },
-    /// Forgets that these deleted topics were promoted.
+    /// Forgets that these deleted topics were promoted, so that they are mirrored again.
     #[serde(rename = "mirror_recopy")]
     Recopy { name: String, topics: Vec<String> },
 }
 
 impl CheckedCommand {
-    /// How the tag of each command begins.
+    /// The prefix of each command's tag.
     #[doc(hidden)]
     pub const PREFIX: &str = "mirror_";
 }
 
-/// The outcome of a command. If differences are the reason for an error, the answer describes the mirror too.
+/// The outcome of a command. If incompatibilities are the reason for an error, the answer describes the mirror too.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct CheckedAnswer {
-    /// Kafka's code, or 0.
+    /// Kafka's error code, or 0 on success.
     pub error_code: i16,
     pub error: String,
-    /// The answer to a promotion has only the topics that the promotion names, and their differences.
+    /// The answer to a promotion has only the topics that the promotion names, and their incompatibilities.
     pub mirrors: Vec<CheckedStatus>,
-    /// What a planned promotion waits for.
+    /// The conditions that a planned promotion is still waiting for.
     pub waits: Vec<String>,
-    /// False in the answer of a build for feature level 6, which reports no differences.
+    /// False in the answer of a build for feature level 6, which reports no incompatibilities.
     pub is_checked: bool,
 }
 
@@ -115,7 +115,7 @@ pub struct CheckedStatus {
     pub deleted_topics: Vec<String>,
 }
 
-/// A difference in a status.
+/// An incompatibility, as a mirror's status lists it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ListedDifference {
@@ -125,7 +125,7 @@ pub struct ListedDifference {
 }
 
 impl CheckedStatus {
-    /// `accepted` adds to the stored acceptance.
+    /// Builds a mirror's status. The names in `accepted` count as accepted, in addition to the stored ones.
     pub fn new(
         image: &Image,
         status: MirrorStatus,

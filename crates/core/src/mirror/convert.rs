@@ -10,12 +10,12 @@ use norn_protocol::batch::{
 };
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 
-/// The producer of all markers in a mirror. No cluster gives out this id.
+/// The producer of all markers in a mirror. No cluster allocates this id.
 pub const MARKER_PRODUCER: ProducerId = ProducerId(i64::MAX);
 
-/// The offsets of one batch, and of one segment.
+/// The maximum number of offsets in one batch, and in one segment.
 const BATCH_OFFSETS_MAX: i64 = 1 << 31;
-/// The most offsets that one conversion covers, so that a write creates few segments.
+/// The maximum number of offsets that one conversion covers, so that a write creates few segments.
 const STEP_OFFSETS_MAX: i64 = 8 * BATCH_OFFSETS_MAX;
 /// The highest offset that is copied: a million records each second for two years. The gap below a higher one would take too many
 /// segments.
@@ -34,7 +34,7 @@ pub struct Position {
     pub epoch: LeaderEpoch,
 }
 
-/// What a source has sent of one partition to a `read_committed` consumer.
+/// The data that the source has returned for one partition to a `read_committed` fetch.
 #[derive(Clone, Debug)]
 pub struct Fetched {
     /// The last batch may be incomplete.
@@ -62,14 +62,14 @@ impl Run {
     }
 }
 
-/// What continues a mirror's log, and the position after that.
+/// The batches to append to a mirror's log, and the position after them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Converted {
     pub runs: Vec<Run>,
     pub next: Position,
 }
 
-/// Why nothing can be copied at a position.
+/// The reason why nothing can be copied at a position.
 #[derive(Debug, thiserror::Error)]
 pub enum ConvertError {
     #[error("the source stores these records in a format from before Kafka 0.11")]
@@ -80,14 +80,14 @@ pub enum ConvertError {
     Unreadable(#[from] RecordError),
     #[error("the source has sent a batch at offset {0}, which overlaps earlier ones or is not committed")]
     Misplaced(Offset),
-    #[error("the source's offset {0} is above 2^46, the highest that a mirror copies")]
+    #[error("the source's offset {0} is above 2^46, the highest offset that a mirror copies")]
     OffsetTooHigh(Offset),
-    #[error("a batch of {0} bytes is longer than 100 MiB, the most that a mirror copies")]
+    #[error("a batch of {0} bytes is longer than 100 MiB, the largest size that a mirror copies")]
     TooLong(usize),
 }
 
-/// Converts the beginning of what was fetched `at` a position. After some batches, one that cannot be copied only ends the conversion.
-/// The next fetch begins with it.
+/// Converts the leading batches that were fetched `at` a position. If a batch that cannot be copied follows valid ones, the
+/// conversion ends there without an error. The next fetch starts with that batch.
 pub fn convert(at: Position, fetched: &Fetched) -> Result<Converted, ConvertError> {
     let mut out = Output::new(at, fetched.records.len());
     let mut aborted = AbortedProducers::new(fetched);
@@ -110,7 +110,7 @@ pub fn convert(at: Position, fetched: &Fetched) -> Result<Converted, ConvertErro
         };
         match added {
             Ok(()) => {}
-            // No CRC covers a base offset, so the wrong one may be that of an earlier batch.
+            // No CRC covers a base offset, so the corrupt offset may be in an earlier batch. Discard the whole conversion.
             Err(error @ ConvertError::Misplaced(_)) => return Err(error),
             Err(error) if out.next == at => return Err(error),
             Err(_) => break,
@@ -119,7 +119,8 @@ pub fn convert(at: Position, fetched: &Fetched) -> Result<Converted, ConvertErro
     Ok(out.finish())
 }
 
-/// Empty batches from a position towards `start`, below which the source has deleted all. A long way takes several calls.
+/// Returns empty batches that fill the gap from a position up to `start`, the source's log start offset. A large gap takes
+/// several calls.
 pub fn skip_to(at: Position, start: Offset) -> Result<Converted, ConvertError> {
     if start > OFFSET_MAX {
         return Err(ConvertError::OffsetTooHigh(start));
@@ -170,7 +171,8 @@ fn add(
     let kept = if aborted.visit(&batch) || header.is_empty() {
         None
     } else if header.is_control() {
-        // librdkafka advances only by records and markers, and a segment with empty batches is not sent by sendfile.
+        // Use a marker where possible. librdkafka advances only on records and markers, and a segment with empty batches cannot
+        // be sent with sendfile.
         (header.last_offset_delta == 0).then(|| marker(&header, epoch))
     } else if base < at.end {
         batch.starting_at(at.end)?
@@ -199,7 +201,8 @@ fn validate(batch: &Batch) -> Result<(), ConvertError> {
     }
 }
 
-/// A marker that ends no transaction. It keeps the source's epoch as that of its coordinator, since it may have no sequence.
+/// Builds a marker that ends no transaction. It stores the source's leader epoch in the coordinator epoch field, since a marker
+/// must not have a sequence.
 fn marker(original: &BatchHeader, coordinator_epoch: LeaderEpoch) -> Batch {
     let producer_id = MARKER_PRODUCER;
     let producer_epoch = ProducerEpoch(0);
@@ -223,7 +226,7 @@ impl AbortedProducers {
         AbortedProducers { ahead, current: BTreeSet::new() }
     }
 
-    /// Notes the next batch. Returns whether it has aborted records.
+    /// Records the next batch. Returns whether it has aborted records.
     fn visit(&mut self, batch: &Batch) -> bool {
         let Batch { header, bytes } = batch;
         while let Some((producer, _)) = self.ahead.pop_if(|(_, first)| *first <= header.last_offset()) {

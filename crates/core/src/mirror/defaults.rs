@@ -1,4 +1,5 @@
-//! The defaults of this cluster's brokers, as far as they concern a move. Each broker has a file of its own, which the metadata lack.
+//! The broker defaults of this cluster that matter for a migration. They come from each broker's own file, and are not in the
+//! metadata.
 //!
 //! The settings file of a dedicated controller is not compared, although it decides on unclean elections and
 //! the default replication factor.
@@ -28,7 +29,7 @@ impl Defaults {
         Defaults { replicas, files }
     }
 
-    /// The part of a broker's settings that concerns a move. No secret is among them.
+    /// Returns the part of a broker's settings that matters for a migration. It contains no secrets.
     pub fn excerpt(file: &ConfigMap) -> ConfigMap {
         let of_topics = TOPIC_CONFIGS.defs.iter().flat_map(|def| def.synonyms).map(|synonym| synonym.name);
         let names = of_topics.chain([AUTHORIZER, ALLOW_EVERYONE, MODE_SETTING]);
@@ -59,7 +60,7 @@ impl Defaults {
         self.layers(image, &NO_CONFIGS).all(|layers| has_value(&layers, name, value))
     }
 
-    /// A broker that rejects no request because of an ACL.
+    /// Returns a broker that does not enforce ACLs, if there is one.
     pub(super) fn unguarded_broker(&self, image: &Image) -> Option<NodeId> {
         let enforces = |file: &ConfigMap| match image.authorizer_mode() {
             Some(mode) => mode == Mode::Enforce,

@@ -1,4 +1,4 @@
-//! Which mirrors may exist, what their patterns select, and why a command is rejected.
+//! Validates mirror definitions, evaluates their patterns, and defines the errors of mirror commands.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,21 +9,24 @@ use crate::assignor::{Pattern, PatternError};
 use crate::controller::Failure;
 use crate::metadata::{is_internal, Exclusions, FeatureLevel, Image, LevelTooLow, Mirror, MirrorOptions};
 
-/// The most mirrors of a cluster. Each has its own tasks, connections and series of metrics.
+/// The maximum number of mirrors in a cluster. Each has its own tasks, connections and metric series.
 pub const MIRRORS_MAX: usize = 32;
-/// The first mirror moves the cluster's producer ids to a multiple of this, beyond those of any Kafka.
+/// The first mirror advances the cluster's next producer id to a multiple of this, beyond the ids of any Kafka cluster.
 pub const PRODUCER_ID_STEP: i64 = 1 << 40;
 /// The topics that a new mirror leaves out, as MirrorMaker does. Services keep their own state in them.
 const EXCLUDED_BY_DEFAULT: &str = "__.*";
 const NAME_BYTES_MAX: usize = 64;
 const ADDRESSES_BYTES_MAX: usize = 4096;
-/// The characters of a message that may quote a source.
+/// The maximum length in characters of a message that may quote a source.
 const LINE_CHARS_MAX: usize = 600;
 
-/// Why a request about mirrors is rejected.
+/// The reason why a request about mirrors is rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MirrorError {
-    #[error("a mirror's name has 1 to {NAME_BYTES_MAX} letters, digits, '.', '_' and '-', and begins with a letter or a digit")]
+    #[error(
+        "a mirror's name must have 1 to {NAME_BYTES_MAX} letters, digits, '.', '_' and '-', and begin \
+         with a letter or a digit"
+    )]
     Name,
     #[error("--from takes HOST:PORT, or several with commas, in at most {ADDRESSES_BYTES_MAX} bytes")]
     Addresses,
@@ -40,7 +43,7 @@ pub enum MirrorError {
     Exists { name: String },
     #[error("mirror {name} exists, and copies from another cluster: choose another name")]
     OtherSource { name: String },
-    #[error("the cluster has {MIRRORS_MAX} mirrors, which is the most")]
+    #[error("the cluster has {MIRRORS_MAX} mirrors, which is the maximum")]
     TooMany,
     #[error("there is no mirror {name}: `norn mirror status` lists all")]
     Unknown { name: String },
@@ -52,7 +55,7 @@ pub enum MirrorError {
         "topic {topic} has halted: {reason}. Accepting a difference does not end a halt. Promote this topic alone with --force, and then the others as planned, or delete it to have it copied again"
     )]
     Halted { topic: String, reason: String },
-    #[error("the mirror has another supervisor by now")]
+    #[error("another broker has become the mirror's supervisor")]
     Fenced,
     #[error("a topic has changed since it was compared with the source")]
     Changed,
@@ -225,15 +228,15 @@ fn compile(flag: &'static str, text: &str) -> Result<Pattern, MirrorError> {
     Pattern::compile(&format!("(?s){text}")).map_err(|error| {
         let reason = match error {
             PatternError::Invalid { reason, .. } => reason,
-            PatternError::TooLong { len } => format!("{len} bytes are too many"),
-            PatternError::TooManyGroups { groups } => format!("{groups} capturing groups are too many"),
+            PatternError::TooLong { len } => format!("{len} bytes exceed the maximum length"),
+            PatternError::TooManyGroups { groups } => format!("{groups} capturing groups exceed the maximum"),
         };
         MirrorError::Pattern { flag, reason }
     })
 }
 
-/// The text with which each alternative of a pattern begins. A source hides what a user may not describe, so only a request for
-/// such a name reveals the missing grant.
+/// Returns the literal prefix of each alternative of a pattern. A source hides topics that the user may not describe, so only a
+/// request for such a name reveals the missing permission.
 pub fn prefixes(pattern: &str) -> Vec<String> {
     let prefix = |alternative: &str| {
         let literal =
@@ -243,8 +246,8 @@ pub fn prefixes(pattern: &str) -> Vec<String> {
     alternatives(pattern).into_iter().map(prefix).collect()
 }
 
-/// Whether the pattern `wide` evidently matches each topic that `narrow` does. Only their alternatives are compared, so the answer
-/// may be a false no.
+/// Whether the pattern `wide` evidently matches each topic that `narrow` does. Only their alternatives are compared, so false
+/// negatives are possible.
 pub(crate) fn includes(wide: &str, narrow: &str) -> bool {
     let of_wide = alternatives(wide);
     if narrow.is_empty() || of_wide.contains(&".*") || wide.starts_with(&format!("{narrow}|")) {
@@ -256,7 +259,8 @@ pub(crate) fn includes(wide: &str, narrow: &str) -> bool {
     alternatives(narrow).into_iter().all(is_included)
 }
 
-/// Whether `new` evidently excludes the topics that `former` does. The default exclusion has none that an application moves.
+/// Returns whether `new` evidently excludes all topics that `former` excludes. The default exclusion is ignored, since it covers
+/// no application topics.
 pub(crate) fn excludes_as_much(new: &Exclusions, former: &Exclusions) -> bool {
     let replaces_default = former.topics == EXCLUDED_BY_DEFAULT && !new.topics.is_empty();
     replaces_default || includes(&new.topics, &former.topics)
@@ -316,7 +320,7 @@ pub fn find<'a>(image: &'a Image, name: &str) -> Result<&'a Arc<Mirror>, MirrorE
     image.mirror(name).ok_or_else(|| MirrorError::Unknown { name: one_line(name) })
 }
 
-/// A text that may come from a source or a client, fit for the log, health and the metadata.
+/// Sanitizes text from a source or a client for use in the log, the health report and the metadata.
 pub fn one_line(text: &str) -> String {
     text.chars().take(LINE_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

@@ -1,4 +1,5 @@
-//! What a move would leave behind, change or make less safe. The operator accepts each such difference by its name.
+//! Incompatibilities (*differences*) between a source and this cluster: anything that a migration would lose, change or make less
+//! safe. The operator accepts each by its name.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +8,14 @@ use serde::{Deserialize, Serialize};
 use super::definition::one_line;
 use crate::metadata::Image;
 
-/// The size of the differences that a supervisor keeps and reports: some 50,000. A promotion also heeds the others.
+/// The size limit of the incompatibilities that a supervisor keeps and reports, enough for about 50,000. A promotion also checks
+/// those beyond the limit.
 const LISTED_BYTES_MAX: usize = 16 << 20;
-/// The size of a difference in JSON without its texts, and that of a topic without its name.
+/// The size of an incompatibility in JSON without its texts, and that of a topic without its name.
 const FIXED_BYTES: usize = 48;
 const TOPIC_BYTES: usize = 3;
 
-/// The first part of a difference's name.
+/// The kind of an incompatibility, which is the first part of its name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum DifferenceKind {
@@ -25,18 +27,18 @@ pub enum DifferenceKind {
     Format,
     /// A setting has another effect here.
     Setting,
-    /// The copy survives fewer failures than the original.
+    /// The mirrored topic has fewer replicas than the source's, and so tolerates fewer failures.
     Replicas,
     /// The copy may lack records or tombstones that the source had.
     Records,
-    /// A group would not go on where it was at the source.
+    /// A group would not resume at the position that it had at the source.
     Group,
     /// The copies are not protected as the originals are.
     Acls,
 }
 
 impl DifferenceKind {
-    /// Whether a kind has this word.
+    /// Returns whether `word` is the name of a kind.
     pub(super) fn exists(word: &str) -> bool {
         use DifferenceKind::{Acls, Format, Group, Records, Rejected, Replicas, Setting, Taken};
         [Taken, Rejected, Format, Setting, Replicas, Records, Group, Acls]
@@ -58,15 +60,15 @@ impl DifferenceKind {
     }
 }
 
-/// One entry of the comparison between a source and this cluster.
+/// One incompatibility between a source and this cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Difference {
     /// `KIND:SUBJECT`, such as `replicas:orders`. It is the same in each round.
     pub name: String,
-    /// The topics whose planned promotion it prevents. Without any, it prevents that of each topic.
+    /// The topics whose planned promotion this incompatibility blocks. If empty, it blocks the promotion of all topics.
     pub topics: Vec<String>,
-    /// What differs, and how to remove the difference.
+    /// A description of the incompatibility, and of how to fix it.
     pub text: String,
 }
 
@@ -79,17 +81,17 @@ impl Difference {
         Difference::new(kind, topic, vec![topic.to_owned()], text)
     }
 
-    /// The word of the difference's kind.
+    /// Returns the name of the incompatibility's kind.
     pub fn kind(&self) -> &str {
         self.name.split(':').next().unwrap_or_default()
     }
 
-    /// Whether the difference matters for the promotion of these topics. Without any, the promotion is that of all.
+    /// Returns whether the incompatibility affects the promotion of these topics. An empty list stands for all topics.
     pub fn concerns(&self, topics: &[String]) -> bool {
         topics.is_empty() || self.topics.is_empty() || self.topics.iter().any(|topic| topics.contains(topic))
     }
 
-    /// Whether the difference concerns only topics that the mirror has promoted.
+    /// Whether the incompatibility concerns only topics that the mirror has promoted.
     pub(super) fn is_past(&self, image: &Image, mirror: &str) -> bool {
         !self.topics.is_empty() && self.topics.iter().all(|topic| image.mirror_has_promoted(mirror, topic))
     }
@@ -101,12 +103,12 @@ impl Difference {
     }
 }
 
-/// Differences by their names.
+/// A set of incompatibilities, by name.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Differences(BTreeMap<String, Difference>);
 
 impl Differences {
-    /// Two differences with one name become one, which prevents the promotions that either does.
+    /// Adds an incompatibility. Two with the same name are merged into one, which blocks the promotions that either blocks.
     pub fn add(&mut self, difference: Difference) {
         let Some(known) = self.0.get_mut(&difference.name) else {
             self.0.insert(difference.name.clone(), difference);
@@ -132,7 +134,7 @@ impl Differences {
         self.0.values()
     }
 
-    /// Adds the former differences for which this round could not look. `has_compared` gets the topics of each.
+    /// Keeps the previous incompatibilities that this round could not check. `has_compared` is called with the topics of each.
     pub fn carry_over(&mut self, former: &Differences, has_compared: impl Fn(&[String]) -> bool) {
         for difference in former.iter() {
             if !self.contains(&difference.name) && !has_compared(&difference.topics) {
@@ -141,7 +143,8 @@ impl Differences {
         }
     }
 
-    /// The differences that fit into a report. Accepted ones are dropped first, so each of the others is listed in the end.
+    /// Returns the incompatibilities that fit into a report. Accepted ones are dropped first, so each of the others is eventually
+    /// listed.
     pub fn bounded(self, image: &Image, mirror: &str) -> Differences {
         let mut present: Vec<_> =
             self.0.into_values().filter(|difference| !difference.is_past(image, mirror)).collect();

@@ -4,7 +4,7 @@ use norn_protocol::types::{LeaderEpoch, Offset};
 
 use super::convert::Position;
 
-/// What the source's leader of one epoch says of its log.
+/// The state of the source's log, as reported by the leader of one epoch.
 #[derive(Clone, Copy, Debug)]
 pub struct SourceLog {
     pub leader_epoch: LeaderEpoch,
@@ -26,8 +26,8 @@ pub enum Continuity {
 }
 
 impl SourceLog {
-    /// The log to compare with, if OffsetForLeaderEpoch has named no true end. Kafka answers -1 for an old message format, and some
-    /// services answer 0 to every request. Returns `None` if the answer holds.
+    /// Returns a fallback description of the log, if OffsetForLeaderEpoch returned no real end offset. Kafka answers -1 for an
+    /// old message format, and some services answer 0 to every request. Returns `None` if the original answer is valid.
     ///
     /// The same leader must have named `high_watermark` before that answer. A true end is then never below it.
     pub fn without_epochs(self, high_watermark: Offset) -> Option<SourceLog> {
@@ -35,7 +35,7 @@ impl SourceLog {
         if self.end > Offset::ZERO || self.end == high_watermark {
             return None;
         }
-        // A leader that only lacks its present epoch may still know where an earlier one ends.
+        // A leader that only lacks its current epoch may still know where an earlier one ends.
         let epoch_end = if self.end < Offset::ZERO { self.epoch_end } else { None };
         Some(SourceLog { end: high_watermark, epoch_end, ..self })
     }

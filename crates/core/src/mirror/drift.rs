@@ -1,7 +1,7 @@
-//! Decides whether a group that has its own offset here goes on where it was at the source. Pure.
+//! Decides whether a group with its own offset in this cluster resumes where it was at the source. Pure.
 //!
-//! A higher offset is normal for a consumer that has moved early and begun at a copy. One that has found no copy has begun by its
-//! reset policy, and may have skipped the records in between. Only the earlier comparisons tell the two apart.
+//! A higher offset is normal for a consumer that migrated early and started from a copied offset. A consumer that found no copied
+//! offset started from its reset policy, and may have skipped records. Only the earlier comparisons distinguish the two cases.
 
 use std::collections::BTreeSet;
 
@@ -9,13 +9,16 @@ use norn_protocol::types::{Offset, PartitionIndex};
 
 use crate::group::LocalOffset;
 
-/// How a group's own offset departs from its work at the source.
+/// The way in which a group's own offset conflicts with its progress at the source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Drift {
     #[error("has its own offsets here, and has read further at the source, so it would repeat that work: delete or reset its offsets here")]
     Behind,
-    #[error("has begun here before its offsets were copied, and is beyond those at the source, so it may have skipped records: delete or reset its offsets here")]
+    #[error(
+        "started consuming here before its offsets were copied, and is ahead of its offsets at the \
+         source, so it may have skipped records: delete or reset its offsets here"
+    )]
     Ahead,
 }
 
@@ -28,7 +31,7 @@ impl Uncopied {
         self.0.is_empty()
     }
 
-    /// Takes note of a stored copy, which a consumer may replace before the next comparison.
+    /// Records that an offset was copied. A consumer may replace it before the next comparison.
     pub fn copied(&mut self, partition: PartitionIndex) {
         self.0.remove(&partition);
     }

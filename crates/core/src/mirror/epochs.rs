@@ -23,7 +23,7 @@ const ERA_EPOCHS: i32 = 10_000_000;
 /// How far a source's epoch may have risen since the mirror last saw it.
 const UNSEEN_EPOCHS_MAX: i32 = ERA_EPOCHS / 2;
 
-/// The first epoch of the era that contains `epoch`.
+/// Returns the first epoch of the era (the epoch range that a promotion starts) that contains `epoch`.
 fn era_of(epoch: LeaderEpoch) -> Option<LeaderEpoch> {
     (epoch.0 >= FIRST_ERA).then(|| LeaderEpoch(epoch.0 - epoch.0 % ERA_EPOCHS))
 }
@@ -40,11 +40,15 @@ fn era_after(epoch: LeaderEpoch) -> Option<LeaderEpoch> {
 /// The epoch that a promotion gives to a copy.
 pub(crate) fn promoted(copy: LeaderEpoch) -> LeaderEpoch {
     let next = era_after(copy).unwrap_or(LeaderEpoch(copy.0 + 1));
-    assert!(next > copy, "a promotion fences the fetches of epoch {copy}");
+    assert!(
+        next > copy,
+        "a promotion must raise the leader epoch above {copy} to fence the mirror's fetches"
+    );
     next
 }
 
-/// Whether a copy has to take over its source's epoch, so that its promotion begins an era above that epoch.
+/// Returns whether a mirrored partition must adopt its source's leader epoch, so that its promotion starts an epoch range above
+/// it.
 pub(crate) fn must_raise(copy: LeaderEpoch, source: LeaderEpoch) -> bool {
     source > copy && era_after(source) > era_after(copy)
 }
@@ -54,7 +58,8 @@ pub fn has_era_after(source: LeaderEpoch) -> bool {
     era_after(source).is_some()
 }
 
-/// A copy takes over the epoch of a source that was itself promoted. A forced promotion could no longer ask for that epoch.
+/// A request to raise a mirrored partition's leader epoch to that of a source that was itself promoted. This happens in advance,
+/// since a forced promotion could no longer query the source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EpochRaise {
     pub(crate) topic: TopicId,
@@ -73,7 +78,7 @@ pub fn raises(topic: &Topic, source_leaders: &[(NodeId, LeaderEpoch)]) -> Vec<Ep
     raises
 }
 
-/// What the metadata say about the epochs of a partition.
+/// The facts from the metadata that decide how a mirrored or promoted partition's leader epochs are reported to consumers.
 #[derive(Clone, Copy, Debug)]
 pub struct Lineage {
     current: LeaderEpoch,
@@ -82,11 +87,11 @@ pub struct Lineage {
     copy_end: Option<Offset>,
 }
 
-/// How a leader answers for an epoch that may be one of a source.
+/// A leader's OffsetForLeaderEpoch answer for an epoch that may come from the source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct CopiedEpoch {
-    /// The epoch in the answer. A client that sees one above the leader's takes all metadata for outdated.
+    /// The epoch in the answer. A client that sees one above the leader's treats all metadata as outdated.
     pub epoch: LeaderEpoch,
     /// The offset in the answer is the true end of this epoch in the leader's log.
     pub ends_with: LeaderEpoch,
@@ -140,7 +145,8 @@ impl Lineage {
 
     /// The epoch with which a group resumes after a commit with this epoch.
     ///
-    /// With one above the leader's, Java's next consumer would read nothing. Without any, it would miss a truncation.
+    /// With an epoch above the leader's, the next Java consumer would read nothing. Without any epoch, it would miss a
+    /// truncation.
     pub fn resumed_epoch(self, epoch: LeaderEpoch) -> LeaderEpoch {
         // The consumer may know of a promotion before its coordinator does.
         if self.is_mirrored && epoch < promoted(self.current) {

@@ -27,7 +27,7 @@ use norn_protocol::types::{Offset, TopicId};
 /// an empty list.
 pub type Ends = BTreeMap<String, Vec<Option<Offset>>>;
 
-/// A partition that holds offsets back.
+/// A lagging partition that delays the copying of group offsets.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Lag {
     topic: String,
@@ -47,7 +47,7 @@ impl fmt::Display for Lag {
     }
 }
 
-/// Why the newest offsets may not be stored.
+/// The reason why the newest group offsets cannot be stored yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Delay {
@@ -59,7 +59,7 @@ pub struct Delay {
     pub lags: Vec<Lag>,
 }
 
-/// The offsets of one round, and the ends that the copies must reach for them.
+/// The group offsets of one round, and the end offsets that the mirrored partitions must reach before they are stored.
 #[derive(Clone, Debug)]
 struct Waiting<T> {
     offsets: BTreeMap<TopicId, T>,
@@ -72,7 +72,7 @@ struct Waiting<T> {
 pub struct Holdback<T> {
     released: BTreeMap<TopicId, T>,
     released_read_at: Option<Instant>,
-    /// Later offsets do not displace these, since a busy source would always be ahead of its copies.
+    /// The offsets that are held back. Newer offsets do not replace them, since a busy source is always ahead of its mirror.
     waiting: Option<Waiting<T>>,
 }
 
@@ -82,13 +82,13 @@ impl<T: Clone> Holdback<T> {
         &self.released
     }
 
-    /// The offsets that wait for their results.
+    /// Returns the group offsets that are held back until the records written before them are copied.
     pub fn waiting(&self) -> impl Iterator<Item = (&TopicId, &T)> {
         self.waiting.iter().flat_map(|waiting| &waiting.offsets)
     }
 
-    /// Takes the readings of a round. `source` has the topics that are being copied or about to be. They must be listed, and their
-    /// ends read, after `offsets`. `copied` has the ends in this cluster.
+    /// Processes the readings of a polling round. `source` has the topics that are being copied or about to be. They must be
+    /// listed, and their ends read, after `offsets`. `copied` has the ends in this cluster.
     pub fn observe(
         &mut self,
         offsets: BTreeMap<TopicId, T>,
@@ -112,17 +112,18 @@ impl<T: Clone> Holdback<T> {
         let is_stalled = self.waiting.is_some();
         let waiting = self.waiting.get_or_insert(newest);
         let lags = waiting.lags(copied);
-        assert!(!lags.is_empty(), "offsets wait only for a partition that lags");
+        assert!(!lags.is_empty(), "group offsets may be held back only for a partition that lags");
         Some(Delay { since: self.released_read_at.unwrap_or(waiting.read_at), is_stalled, lags })
     }
 
-    /// Forgets the offsets that wait. The next ends may come from older metadata than theirs, and must not lower them.
+    /// Drops the offsets that are held back. The next end offsets may come from older metadata, and must not lower their
+    /// thresholds.
     pub fn discard_waiting(&mut self) {
         self.waiting = None;
     }
 
-    /// Releases the last offsets of a topic that is ready for its planned promotion, for which other topics do not count. That
-    /// promotion may take effect rounds later, so no older offsets remain.
+    /// Releases the final offsets of a topic that is ready for its planned promotion, regardless of other topics. The promotion
+    /// may take effect several rounds later, so older offsets are dropped.
     pub fn release_last(&mut self, topic: TopicId, offsets: T) {
         if let Some(waiting) = &mut self.waiting {
             waiting.offsets.insert(topic, offsets.clone());
@@ -133,7 +134,7 @@ impl<T: Clone> Holdback<T> {
     fn release(&mut self, reached: Waiting<T>) {
         assert!(
             self.released_read_at <= Some(reached.read_at),
-            "offsets are released in the order of their reading"
+            "group offsets must be released in the order in which they were read"
         );
         self.released = reached.offsets;
         self.released_read_at = Some(reached.read_at);
@@ -142,7 +143,8 @@ impl<T: Clone> Holdback<T> {
 }
 
 impl<T> Waiting<T> {
-    /// Any later end is as good as the first. It replaces an unknown end, and one that the source has truncated.
+    /// Replaces each required end offset that is unknown, or that the source has truncated, with a newer reading. Any later end
+    /// offset is as safe as the first.
     fn refine(&mut self, source: &Ends) {
         self.needed.retain(|topic, needed| {
             let Some(later) = source.get(topic) else { return false };

@@ -1,4 +1,4 @@
-//! What the decisions of a mirror must achieve. Only debug builds check this.
+//! Invariants of a mirror's decisions. Only debug builds check them.
 
 use norn_protocol::types::Offset;
 
@@ -13,8 +13,8 @@ use crate::Millis;
 pub(super) fn check_runs(first: Offset, runs: &[Run], next: Position) {
     let mut read = Position { end: first, ..next };
     for run in runs {
-        assert_eq!(run.first, read.end, "a run begins where the last one ends");
-        assert!(!run.bytes.is_empty(), "a run has batches");
+        assert_eq!(run.first, read.end, "a run of batches must start where the previous one ends");
+        assert!(!run.bytes.is_empty(), "a run must contain batches");
         let mut records = 0;
         for batch in run.batches() {
             read = Position { end: batch.header.next_offset(), epoch: source_epoch(&batch) };
@@ -22,7 +22,7 @@ pub(super) fn check_runs(first: Offset, runs: &[Run], next: Position) {
                 records += batch.header.record_count as u64;
             }
         }
-        assert_eq!(run.records, records, "a run counts the records that consumers get");
+        assert_eq!(run.records, records, "a run's record count must match its non-control batches");
     }
     assert_eq!(read, next, "the position follows from the log");
 }
@@ -32,7 +32,7 @@ pub(super) fn check_note(stored: &Mirrored, note: &TopicChange, step_ms_min: i64
     let TopicChange::CaughtUp { at_ms, may_lack_tombstones, .. } = note else { return };
     let has_advanced = Millis(*at_ms).since(stored.caught_up_at) >= step_ms_min;
     let adds_risk = *may_lack_tombstones && !stored.may_lack_tombstones;
-    assert!(has_advanced || adds_risk, "no note repeats what is stored: {note:?}");
+    assert!(has_advanced || adds_risk, "a progress update must differ from what is stored: {note:?}");
 }
 
 /// Checks that the updates of one topic leave nothing to do about its settings. `has_level` says whether their origins are stored.
@@ -47,27 +47,44 @@ pub(super) fn check_updates(
     let mut origins = former;
     for update in updates.iter().filter(|update| update.copied.is_some()) {
         origins = update.copied.as_ref();
-        assert!(origins != former || !update.unset.is_empty(), "only a change is stored: {update:?}");
-        assert!(topic.is_some() || update.replicas == Some(source.replicas), "a copy asks for all replicas");
+        assert!(
+            origins != former || !update.unset.is_empty(),
+            "an update must change the stored settings: {update:?}"
+        );
+        assert!(
+            topic.is_some() || update.replicas == Some(source.replicas),
+            "a new mirrored topic must request the source's replication factor"
+        );
     }
-    assert!(!has_level || origins.is_some(), "a new copy knows the origins of its settings");
+    assert!(!has_level || origins.is_some(), "a new mirrored topic must record the origins of its settings");
 
     for name in COPIED_SETTINGS.into_iter().chain(OPTIONAL_SETTINGS) {
         let before = topic.and_then(|topic| topic.configs.get(name));
         let after = value_after(name, before, updates);
         if source.disputed.contains(name) {
-            assert_eq!(after, before, "{name} stays while the source's brokers disagree");
+            assert_eq!(after, before, "{name} must not change while the source's brokers disagree on it");
             continue;
         }
 
         let value = source.values.get(name);
         let wanted = value.map(|value| &value.text);
-        assert!(wanted.is_none() || after == wanted, "a copy gets the {name} of its source");
+        assert!(
+            wanted.is_none() || after == wanted,
+            "a mirrored topic must get the source's value of {name}"
+        );
         let (true, Some(origins)) = (has_level, origins) else { continue };
         if OPTIONAL_SETTINGS.contains(&name) {
-            assert_eq!(origins.optional.get(name), wanted, "the mirror knows its own value of {name}");
+            assert_eq!(
+                origins.optional.get(name),
+                wanted,
+                "the mirror must record the value that it set for {name}"
+            );
         } else if let Some(value) = value {
-            assert_ne!(origins.inherited.contains(name), value.is_own, "only a default {name} is inherited");
+            assert_ne!(
+                origins.inherited.contains(name),
+                value.is_own,
+                "{name} must be marked inherited exactly if it is a default at the source"
+            );
         }
     }
 }

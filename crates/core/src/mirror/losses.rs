@@ -1,5 +1,5 @@
-//! The differences that arise while records are copied. No later comparison with the source would find them, so the metadata keep
-//! their causes.
+//! Incompatibilities that arise from records lost during copying. A later comparison with the source would not find them, so the
+//! metadata stores their causes.
 //!
 //! A lag of up to 16 s is too short to measure, so it never causes `records:T:tombstones`. If a leader fails
 //! right after skipping records, `records:T:skipped` can be missed.
@@ -12,7 +12,7 @@ use super::difference::{Difference, DifferenceKind};
 use super::status::Copies;
 use crate::metadata::{Image, NoteKind};
 
-/// The topics in which a leader has skipped offsets since it leads.
+/// Returns the topics in which a current leader has skipped offsets.
 pub fn skipped(copies: &Copies) -> BTreeSet<TopicId> {
     let lacking =
         copies.iter().filter(|(_, copied)| copied.iter().flatten().any(|partition| partition.skipped > 0));
@@ -34,7 +34,7 @@ pub fn differences(image: &Image, mirror: &str, skipped: &BTreeSet<TopicId>) -> 
     losses
 }
 
-/// The names that the losses of this topic can have.
+/// Returns the names of the incompatibilities that losses in this topic can cause.
 pub(crate) fn names(topic: &str) -> [String; 2] {
     [of_skipped(topic).name, of_tombstones(topic).name]
 }

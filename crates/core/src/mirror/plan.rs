@@ -1,7 +1,8 @@
-//! The comparison of a source's topics with this cluster: what the mirror changes here, and what differs all the same.
+//! Compares a source's topics with this cluster. The result lists the changes that the mirror makes here, and the remaining
+//! incompatibilities.
 //!
-//! The check before a move and each round make the same plan. A round gives it the controller's answers, and the check those of a
-//! rehearsal on a copy of the metadata.
+//! The check before a migration and each polling round build the same plan. A round completes it with the controller's responses.
+//! The check uses a dry run on a copy of the metadata instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +20,9 @@ use crate::health::Partitions;
 use crate::metadata::{ConfigMap, CopiedSettings, FeatureLevel, Image, Topic};
 use crate::Millis;
 
-const UNGROWN: &str = "cannot get the source's new partitions. Accepting this permits no planned promotion of it. Promote this \
-                       topic alone with --force, which leaves their records behind, or remove the cause";
+const UNGROWN: &str =
+    "cannot get the source's new partitions. Accepting this does not allow a planned promotion of the \
+     topic. Promote this topic alone with --force, which leaves their records behind, or remove the cause";
 
 /// A change of a topic, with the parts that need [`FeatureLevel::CHECKED_MIRRORS`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -65,14 +67,15 @@ pub struct Plan {
     pub new: Vec<String>,
     /// The topics with a change that waits until the source's brokers agree.
     pub disputed: Vec<String>,
-    /// The failures that the next round is likely not to have, by topic.
+    /// The transient failures, by topic. The next round is unlikely to repeat them.
     pub errors: Vec<(String, Failure)>,
     /// The topics that each remark concerns.
     remarks: BTreeMap<String, Vec<String>>,
 }
 
 impl Plan {
-    /// `compared` must come from `image` and `listing`. `settings` lacks the topics that the source has not described.
+    /// Builds the plan. `compared` must come from `image` and `listing`. `settings` lacks the topics that the source has not
+    /// described.
     pub fn of(
         image: &Image,
         defaults: &Defaults,
@@ -88,7 +91,10 @@ impl Plan {
         for name in compared.new.iter().chain(&compared.continued) {
             let original = found(listing, name).expect("the source has each topic that is new or continued");
             let topic = image.topic_by_name(name).map(|topic| &**topic);
-            assert!(topic.is_none_or(|topic| topic.mirrored().is_some()), "a mirror changes only its copies");
+            assert!(
+                topic.is_none_or(|topic| topic.mirrored().is_some()),
+                "a mirror may change only mirrored topics"
+            );
             let source = settings.get(name);
             let following = source.map(|source| Following::new(image, defaults, source, topic));
             let configs = following.as_ref().map(|following| &following.configs);
@@ -98,7 +104,7 @@ impl Plan {
                 .collect();
             debug_assert!(
                 updates.iter().all(|update| has_effect(&update.change, topic)),
-                "a mirror asks only for changes: {updates:?}"
+                "each update that a mirror requests must have an effect: {updates:?}"
             );
 
             if let (Some(source), Some(following)) = (source, following) {
@@ -127,11 +133,12 @@ impl Plan {
         }
     }
 
-    /// Names that differ only in case are distinct, unless a broker's file system ignores case. There the later topic stays offline,
-    /// which health reports, and which prevents its planned promotion.
+    /// Warns about topic names that differ only in case. On a case-insensitive file system the later topic stays offline, which
+    /// the health report shows and which blocks its planned promotion.
     fn note_spellings(&mut self, image: &Image) {
         const REMARK: &str =
-            "another topic's name differs only in case, which needs data directories that tell case apart";
+            "another topic's name differs only in case, which needs data directories on a case-sensitive \
+             file system";
         if self.new.is_empty() {
             return;
         }
@@ -150,13 +157,13 @@ impl Plan {
         updates.map(|(topic, _)| topic.clone()).collect()
     }
 
-    /// Takes the answers that a controller with these settings would give.
+    /// Completes the plan with a dry run of a controller with these settings.
     pub fn rehearse(&mut self, config: &ControllerConfig, image: &Image, mirror: &str) {
         let updates = self.updates.iter().map(|(_, update)| update.clone()).collect();
         self.conclude(rehearse_updates(config, image, mirror, updates));
     }
 
-    /// Takes the controller's answer to each of the updates.
+    /// Completes the plan with the controller's result for each update.
     pub fn conclude(&mut self, results: Vec<Result<(), Failure>>) {
         assert_eq!(results.len(), self.updates.len(), "each update has an answer");
         let mut uncreated = BTreeSet::new();
@@ -202,7 +209,7 @@ impl Plan {
     }
 }
 
-/// Whether the change would make the topic differ from its present state.
+/// Whether the change would make the topic differ from its current state.
 fn has_effect(change: &TopicChange, topic: Option<&Topic>) -> bool {
     let Some(topic) = topic else { return matches!(change, TopicChange::Create { .. }) };
     match change {
@@ -233,7 +240,7 @@ fn complete(
     let former = topic.copied_settings();
     assert!(
         unset.iter().all(|name| former.optional.contains_key(name)),
-        "a mirror removes only its own settings"
+        "a mirror may remove only settings that it has set"
     );
     if unset.is_empty() && following.copied == *former {
         return;
@@ -246,7 +253,7 @@ fn complete(
     updates[0].copied = Some(following.copied);
 }
 
-/// Whether the failure comes from the moment or from the other updates of the request, and not from the topic.
+/// Returns whether the failure is transient or caused by other updates in the request, and not by the topic itself.
 fn is_passing(failure: &Failure) -> bool {
     matches!(failure.code, ErrorCode::TopicAlreadyExists | ErrorCode::BrokerNotAvailable)
         || *failure == Failure::from(ControllerError::BatchTooLarge)
@@ -260,7 +267,8 @@ fn taken(image: &Image, name: &str) -> Difference {
             (None, None) => "this cluster has a topic of that name".to_owned(),
         };
     let text = format!(
-        "topic {name} is not copied, since {reason}. Delete the topic here, or leave the source's out with --exclude-topics"
+        "topic {name} is not copied, since {reason}. Delete the topic here, or exclude the source's \
+         topic with --exclude-topics"
     );
     Difference::of_topic(DifferenceKind::Taken, name, &text)
 }

@@ -1,4 +1,5 @@
-//! Follows one topic through the rounds of its supervisor: when it was last caught up, and whether a promotion would lose anything.
+//! Tracks one topic across the supervisor's polling rounds: when it was last caught up, and whether a promotion would lose
+//! anything.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,13 +13,14 @@ use super::topics::TopicChange;
 use crate::metadata::{Mirrored, Topic, TopicConfig};
 use crate::Millis;
 
-/// The most notes of one topic in their usual interval.
+/// The maximum number of progress records for one topic within the usual interval between them.
 const NOTES_MAX: i64 = 60;
-/// A busy copy that keeps up seems to lag by two rounds. A third interval and a second allow for the time that they take.
+/// The lag, in polling intervals, that cannot be measured. A busy topic that keeps up appears to lag by two rounds. A third
+/// interval plus one second allows for the duration of the rounds.
 const UNMEASURED_INTERVALS: u32 = 3;
 const UNMEASURED_EXTRA: Duration = Duration::from_secs(1);
 
-/// What the leader of a mirrored partition reports.
+/// The progress report from the leader of a mirrored partition.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Copied {
     /// The mirrored partition's high watermark.
@@ -60,7 +62,7 @@ impl Commit {
     }
 }
 
-/// What the supervisor remembers of a topic.
+/// The supervisor's state for one topic.
 #[derive(Clone, Debug)]
 pub struct Tracker {
     readiness: Readiness,
@@ -69,7 +71,7 @@ pub struct Tracker {
     caught_up_at: Millis,
     /// The source's end offsets at `caught_up_at`, if this tracker has seen them.
     reached: Vec<Offset>,
-    /// Rounds cannot tell a lag up to this from none.
+    /// The largest lag that polling cannot distinguish from no lag.
     unmeasured_ms: i64,
     /// Whether a leader has reported an error since `caught_up_at`.
     has_failed: bool,
@@ -89,18 +91,18 @@ impl Tracker {
         }
     }
 
-    /// A tracker that does not take the `interval` between its readings for a lag.
+    /// Creates a tracker that does not count the `interval` between its readings as lag.
     pub fn with_interval(origin: &Mirrored, interval: Duration) -> Tracker {
         let unmeasured = interval * UNMEASURED_INTERVALS + UNMEASURED_EXTRA;
         Tracker { unmeasured_ms: unmeasured.as_millis() as i64, ..Tracker::new(origin) }
     }
 
-    /// The topic has all that the source had at this time.
+    /// Returns the latest time for which the topic has all records that the source had.
     pub fn caught_up_at(&self) -> Millis {
         self.caught_up_at
     }
 
-    /// Takes a reading that has ended `now`.
+    /// Processes a reading of the source that finished `now`.
     pub fn observe(
         &mut self,
         topic: &Topic,
@@ -143,7 +145,7 @@ impl Tracker {
         let origin = topic.origin()?;
         let may_lack_tombstones = self.may_lack_tombstones;
         let at = if has_renewed { self.caught_up_at } else { origin.caught_up_at };
-        // The next supervisor counts the note's age as lag, so a topic with short-lived tombstones gets more notes.
+        // The next supervisor counts the age of the stored progress as lag, so store it more often if tombstones are short-lived.
         let age_ms = at.since(origin.caught_up_at);
         let interval_ms = interval.as_millis() as i64;
         let is_due = age_ms >= interval_ms
@@ -160,7 +162,8 @@ impl Tracker {
         Some(note)
     }
 
-    /// The ends at which the topic may be promoted, or what it waits for. The last reading and `copied` are later than `began`.
+    /// Returns the end offsets at which the topic may be promoted, or the condition that it waits for. The last reading and
+    /// `copied` must be newer than `began`.
     pub fn final_ends(
         &self,
         copied: &[Option<Copied>],

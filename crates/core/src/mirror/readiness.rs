@@ -9,7 +9,7 @@ use super::progress::{Copied, Reading};
 const QUIET_MIN: Duration = Duration::from_secs(2);
 const QUIET_MAX: Duration = Duration::from_secs(10);
 
-/// What the planned promotion of a topic waits for.
+/// The condition that the planned promotion of a topic is waiting for.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Wait {
@@ -17,9 +17,9 @@ pub enum Wait {
     Unread,
     #[error("it has {here} partitions here and {source_count} at the source. If this cluster rejects the others, remove the cause, or promote this topic alone with --force, which leaves their records behind")]
     Partitions { here: usize, source_count: usize },
-    #[error("partition {partition} has no leader here that answers")]
+    #[error("partition {partition} has no responding leader here")]
     NoLeaderHere { partition: usize },
-    #[error("partition {partition} has no leader at the source that answers")]
+    #[error("partition {partition} has no responding leader at the source")]
     NoLeaderAtSource { partition: usize },
     #[error("partition {partition} cannot be copied: {error}")]
     Failing { partition: usize, error: String },
@@ -47,7 +47,7 @@ pub(super) struct Readiness {
 }
 
 impl Readiness {
-    /// Takes a reading that has ended `now`.
+    /// Processes a reading of the source that finished `now`.
     pub fn observe(&mut self, reading: Reading, now: Instant) {
         if self.last.as_ref().is_none_or(|(last, _)| *last != reading) {
             self.last = Some((reading, now));
@@ -76,14 +76,14 @@ impl Readiness {
             return Err(Wait::Changing { seconds: quiet.as_secs() });
         }
 
-        // Equal ends do not prove equal records. A fetch from the source's present leader does.
+        // Equal ends do not prove equal records. A fetch from the source's current leader does.
         let is_uncompared = |partition: &Copied| partition.since_fetch.is_none_or(|time| time > unchanged);
         if let Some(partition) = copied.iter().flatten().position(is_uncompared) {
             return Err(Wait::Uncompared { partition });
         }
 
         let ends_here = copied.iter().flatten().map(|partition| &partition.end);
-        assert!(ends_here.eq(&ends), "a topic is promoted at the ends of both clusters");
+        assert!(ends_here.eq(&ends), "a planned promotion requires equal end offsets in both clusters");
         Ok(ends)
     }
 }

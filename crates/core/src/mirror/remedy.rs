@@ -1,12 +1,12 @@
-//! Decides what a mirror does about an error of its source. A halt is final, so an error is lasting only if neither time nor a
-//! change of settings can end it.
+//! Decides how a mirror handles an error from its source. Halting a topic is final, so an error counts as permanent only if
+//! neither time nor a change of settings can fix it.
 
 use norn_protocol::types::Offset;
 use norn_protocol::ErrorCode;
 
 use super::convert::ConvertError;
 
-/// The attempts in a row that must give a lasting error. A single false response halts no topic.
+/// The number of consecutive attempts that must fail with a permanent error, so that a single wrong response halts no topic.
 const LASTING_ATTEMPTS: u32 = 3;
 
 const GRANT: &str = "grant the mirror's user READ on the topic at the source";
@@ -22,15 +22,15 @@ const OLD_RECORDS: &str =
 const OTHER_TOOL: &str =
     "name the topic in --exclude-topics, delete this copy, and move the topic with MirrorMaker";
 
-/// What ends an error.
+/// The way in which an error is resolved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Remedy {
-    /// The error passes by itself.
+    /// The error is transient, and a retry resolves it.
     Retry,
     /// The error stays until the operator acts. It is retried slowly.
     Operator,
-    /// The error is lasting, and its topic halts.
+    /// The error is permanent, and its topic halts.
     Halt,
 }
 
@@ -110,7 +110,7 @@ pub struct Attempts {
 }
 
 impl Attempts {
-    /// Whether the last failure was a lasting one.
+    /// Returns whether the last failure was a permanent one.
     pub fn has_lasting(&self) -> bool {
         self.lasting_in_a_row > 0
     }

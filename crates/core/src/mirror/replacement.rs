@@ -1,8 +1,8 @@
-//! Decides whether another cluster has replaced the source of a mirror, which halts all its topics for good.
+//! Decides whether another cluster has replaced the source of a mirror, which halts all its topics permanently.
 
 use std::time::{Duration, Instant};
 
-/// What a supervisor remembers of the answers at its source's addresses.
+/// The supervisor's record of which cluster answers at the source's addresses.
 #[derive(Clone, Debug, Default)]
 pub struct Replacement {
     /// Since when only another cluster has answered.
@@ -22,7 +22,10 @@ impl Replacement {
         since_fetch: Option<Duration>,
         tolerance: Duration,
     ) -> bool {
-        assert!(!tolerance.is_zero(), "a single answer halts no topic");
+        assert!(
+            !tolerance.is_zero(),
+            "the tolerance must be positive, so that a single response cannot halt a topic"
+        );
         let lasted = now.saturating_duration_since(*self.since.get_or_insert(now));
         if since_fetch.is_some_and(|time| time < lasted) {
             self.since = None;

@@ -1,4 +1,5 @@
-//! Which names automatic creation leaves to mirrors. A local topic would keep the source's from ever being copied.
+//! Decides which topic names are reserved for mirrors, and excluded from automatic creation. A local topic would prevent the
+//! source's topic from ever being copied.
 //!
 //! Until the migration is finished, a mirror reserves all names that its patterns select, even if the source
 //! lacks them or is unreachable. Excluded and promoted names are free. Afterwards it reserves only the
@@ -16,7 +17,7 @@ pub struct Reservation<'a> {
     image: &'a Image,
     mirror: &'a Arc<Mirror>,
     selection: Selection,
-    /// After the move this cluster is the primary, whose applications must be able to create topics.
+    /// Whether the migration is finished. This cluster is then the primary, whose applications must be able to create topics.
     is_finished: bool,
 }
 
@@ -26,7 +27,7 @@ impl<'a> Reservation<'a> {
         image.mirrors().filter_map(|mirror| Reservation::of(image, mirror)).collect()
     }
 
-    /// `None` if the mirror's patterns are invalid, so that it copies nothing.
+    /// Returns the mirror's reservation, or `None` if its patterns are invalid, so that it copies nothing.
     fn of(image: &'a Image, mirror: &'a Arc<Mirror>) -> Option<Reservation<'a>> {
         let selection = Selection::of(&mirror.name, &mirror.options).ok()?;
         let selection = selection.excluding(&image.mirror_exclusions(&mirror.name)).ok()?;

@@ -1,6 +1,7 @@
 //! Decides which settings the copy of a topic has, and how they differ from those of its original.
 //!
-//! Until its promotion, the copy itself sets all that decides which records it has. So no default of this cluster can remove a record.
+//! Until its promotion, a mirrored topic explicitly sets every setting that affects which records it keeps. So no default of this
+//! cluster can remove a record.
 
 use norn_protocol::types::TopicId;
 
@@ -13,7 +14,7 @@ use crate::metadata::{
     TIERED_SETTING,
 };
 
-/// The copy of a topic, as it will be once it has followed its source.
+/// A mirrored topic, as it will be once it has adopted its source's settings.
 pub(super) struct Following<'a> {
     image: &'a Image,
     defaults: &'a Defaults,
@@ -28,7 +29,7 @@ pub(super) struct Following<'a> {
 }
 
 impl<'a> Following<'a> {
-    /// `topic` is `None` if the copy does not exist yet.
+    /// Computes the settings of a mirrored topic. `topic` is `None` if it does not exist here yet.
     pub fn new(
         image: &'a Image,
         defaults: &'a Defaults,
@@ -82,7 +83,8 @@ impl<'a> Following<'a> {
         };
     }
 
-    /// The copy never gets less than this cluster's default. A value of the operator stays, since it may keep the topic available.
+    /// Adopts the source's `min.insync.replicas`, but never less than this cluster's default. A value that the operator has set
+    /// is kept, since it may keep the topic available.
     fn follow_min_in_sync(&mut self) {
         let needed = self.needed_in_sync();
         let default = self.image.min_insync_replicas_of(TopicId::NONE);
@@ -227,12 +229,12 @@ impl<'a> Following<'a> {
 /// A local setting under which the copy is less safe than its original.
 struct Weakness {
     name: &'static str,
-    /// The value that removes the difference.
+    /// The value that removes the incompatibility.
     needed: String,
     effect: &'static str,
 }
 
-/// The brokers that can get replicas. One that is down counts, so that a restart gives no topic fewer replicas for good.
+/// The brokers that can get replicas. One that is down counts, so that a restart gives no topic fewer replicas permanently.
 pub(crate) fn staying_brokers(image: &Image) -> usize {
     image.brokers().filter(|broker| !image.is_leaving(broker.node)).count()
 }

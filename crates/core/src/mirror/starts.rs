@@ -1,4 +1,4 @@
-//! Copies the start offset of a share-partition, as the write of a leader without an epoch.
+//! Copies the start offset of a share-partition from a mirror's source. The copy is written as if by a leader without an epoch.
 //!
 //! The share coordinator rejects such a write once a real leader has written, so no copy replaces progress made here. A write also
 //! names the version that it replaces, so a delayed copy changes nothing after a later copy or a reset.
@@ -8,12 +8,13 @@ use norn_protocol::types::{LeaderEpoch, Offset};
 use crate::group::LocalOffset;
 use crate::share_state::{Progress, Request, Snapshot};
 
-/// Whether the state only stands in for a missing one, at a coordinator that has lost records.
+/// Returns whether the state is only a placeholder for one that a coordinator has lost.
 pub fn is_substitute(state: &Snapshot) -> bool {
     state.version.state_epoch < 0 && state.leader_epoch == LeaderEpoch::NONE
 }
 
-/// The state's start offset, and who has set it. A state that the group coordinator has begun at 0 still waits for its first copy.
+/// Returns the state's start offset, and whether a mirror or a local client set it. A state that the group coordinator
+/// initialized at 0 is still waiting for its first copy.
 pub fn local_offset(state: &Snapshot) -> LocalOffset {
     match state.progress.start_offset {
         None => LocalOffset::Missing,
@@ -27,7 +28,7 @@ pub fn local_offset(state: &Snapshot) -> LocalOffset {
 /// The write that gives the state this start offset, if one is due. The last copy before a promotion always writes, which fences
 /// the delayed ones. The caller must find that it still supervises the topic after it has read `state`.
 pub fn copy(state: &Snapshot, start: Offset, is_last: bool) -> Option<Request> {
-    assert!(start >= Offset::ZERO, "only a start offset that the source has chosen is copied");
+    assert!(start >= Offset::ZERO, "the log start offset to copy from the source must not be negative");
     match local_offset(state) {
         LocalOffset::Own(_) => None,
         LocalOffset::Copied(stored) if stored == start && !is_last => None,

@@ -11,13 +11,13 @@ use super::progress::Copied;
 use crate::health::Partitions;
 use crate::metadata::{Image, Mirror, MirrorStage, Mirrored, NoteKind, Topic};
 
-/// The lines of one kind that an answer has.
+/// The maximum number of lines of each kind in a response.
 const LINES_MAX: usize = 20;
 
 /// The reports of leaders, by topic and partition.
 pub type Copies = BTreeMap<TopicId, Vec<Option<Copied>>>;
 
-/// What the supervisor has found in its last round.
+/// The findings of the supervisor's last polling round.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     pub last_contact_ms: Option<u64>,
@@ -81,7 +81,7 @@ pub fn describe(image: &Image, mirror: &Mirror, report: &Report, copies: &Copies
             warnings.extend(open_transaction(name, copied));
         }
 
-        // Until the promotion, these losses are differences.
+        // Until the promotion, these losses are reported as incompatibilities instead.
         let is_promoted = topic.mirrored().is_none();
         let skipped = copied.iter().flatten().map(|partition| partition.skipped).fold(0, u64::saturating_add);
         if skipped > 0 {
@@ -178,8 +178,9 @@ fn service_topics(mirror: &Mirror, topics: &[TopicStatus]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "the source itself may keep writing to {names}, and then no promotion of all topics ends. To leave a topic out, repeat \
-         `norn mirror create` with --replace and --exclude-topics or narrower --topics, and then delete the topic here"
+        "the source itself may keep writing to {names}, in which case a promotion of all topics never \
+         finishes. To leave a topic out, repeat `norn mirror create` with --replace and --exclude-topics \
+         or narrower --topics, and then delete the topic here"
     ))
 }
 
@@ -206,7 +207,7 @@ fn describe_topic(
     for partition in 0..ends.len().max(source_ends.len()) {
         let fetched = copied.get(partition).and_then(|report| report.as_ref()?.source_end);
         let source_end = source_ends.get(partition).copied().flatten().max(fetched);
-        // Of a partition that only the source has, nothing is copied.
+        // Nothing is copied yet of a partition that exists only at the source.
         let end = ends.get(partition).copied().unwrap_or(Some(Offset::ZERO));
         let (Some(Offset(copied)), Some(Offset(source_end))) = (end, source_end) else {
             lag = None;

@@ -30,7 +30,7 @@ pub const COPIED_SETTINGS: [&str; 11] = [
 pub const OPTIONAL_SETTINGS: [&str; 4] =
     ["compression.type", "internal.segment.bytes", "segment.bytes", "segment.ms"];
 
-/// What one broker of the source says about topics, by their names.
+/// The topics that one broker of the source reports, by name.
 pub type Listing = BTreeMap<String, Listed>;
 
 /// A topic in the source's metadata.
@@ -62,16 +62,17 @@ pub enum TopicChange {
     CaughtUp { id: TopicId, at_ms: i64, may_lack_tombstones: bool },
 }
 
-/// The names of the topics that concern a mirror, by what becomes of them.
+/// The names of the topics that concern a mirror, grouped by how the mirror treats them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Comparison {
     /// The topics to create here.
     pub new: Vec<String>,
     /// The topics that are being copied, and are still the same at the source.
     pub continued: Vec<String>,
-    /// Being copied, and not in the listing as they were. Only [`halt_reason`] says whether they are gone.
+    /// The topics that are being copied, but are missing or changed in the listing. Only [`halt_reason`] decides whether they are
+    /// gone.
     pub doubtful: Vec<String>,
-    /// The selected topics whose names other topics have here, or collide with.
+    /// The selected topics whose names are already used here, or collide with a name here.
     pub taken: Vec<String>,
     /// The selected topics that cannot be read now.
     pub unreadable: Vec<String>,
@@ -84,7 +85,8 @@ pub fn found<'a>(listing: &'a Listing, name: &str) -> Option<&'a SourceTopic> {
     }
 }
 
-/// The source's topic of which this one is a copy. Without ids, only fewer partitions reveal another topic.
+/// Returns the source's topic of which this one is a copy. If the source has no topic ids, only a lower partition count reveals a
+/// recreated topic.
 pub fn original<'a>(listing: &'a Listing, topic: &Topic) -> Option<&'a SourceTopic> {
     let source = found(listing, &topic.name)?;
     let known = topic.origin()?.source_id;
@@ -106,7 +108,7 @@ pub fn compare(image: &Image, mirror: &str, selection: &Selection, listing: &Lis
         match (image.topic_by_name(name), listed) {
             (_, Listed::Missing) => {}
             (Some(topic), _) if topic.origin().is_some_and(|origin| origin.mirror == mirror) => {}
-            // The topic has moved. Whether it exists here is up to its application.
+            // The topic was promoted, so the mirror does not create it again even if it was deleted here.
             _ if image.mirror_has_promoted(mirror, name) => {}
             (Some(_), _) => sorted.taken.push(name.clone()),
             (None, _) if image.colliding_topic(name).is_some() => sorted.taken.push(name.clone()),
@@ -117,8 +119,8 @@ pub fn compare(image: &Image, mirror: &str, selection: &Selection, listing: &Lis
     sorted
 }
 
-/// Why the topic would halt by this answer to a request for its name. One broker's metadata may be outdated, so the topic halts only
-/// if each broker of the source gives a reason.
+/// Returns the reason to halt the topic, according to one broker's metadata response. One broker's metadata may be outdated, so
+/// the topic halts only if each broker of the source gives a reason.
 pub fn halt_reason(listing: &Listing, topic: &Topic) -> Option<&'static str> {
     match listing.get(&*topic.name)? {
         Listed::Missing => Some("it was deleted at the source"),
@@ -166,7 +168,7 @@ pub fn changes(
     needed
 }
 
-/// Adds what another broker of the source knows beyond the listing: further topics and partitions, and later leaders.
+/// Merges another source broker's listing into this one: additional topics and partitions, and newer leaders.
 pub fn merge(listing: &mut Listing, other: Listing) {
     for (name, said) in other {
         match (listing.entry(name).or_insert(Listed::Missing), said) {

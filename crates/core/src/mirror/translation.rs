@@ -1,5 +1,5 @@
-//! Translates the settings that a source reports for a topic into those of Kafka 4, which Norn has. Each result is valid here. Where
-//! the source's meaning is unknown, the translation deletes and rejects the least.
+//! Translates the settings that a source reports for a topic into those of Kafka 4, which Norn has. Each result is valid here.
+//! Where the source's meaning is unknown, the translation chooses the value that deletes and rejects the fewest records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,9 +38,9 @@ const FEATURES: [&str; 6] = [
     "redpanda.key.schema.id.validation",
     "redpanda.value.schema.id.validation",
 ];
-/// Longer than any name or valid value of the settings that are translated.
+/// A length limit that exceeds any name or valid value of the translated settings.
 const TEXT_CHARS_MAX: usize = 64;
-/// The most settings of one topic that are reported as not copied.
+/// The maximum number of settings per topic that are reported as not copied.
 const UNCOPIED_MAX: usize = 16;
 
 /// A value, and whether the source's topic sets it itself.
@@ -66,7 +66,7 @@ pub struct SourceSettings {
     pub(super) old_format: Option<String>,
     pub(super) is_tiered: bool,
     pub(super) elects_uncleanly: bool,
-    /// Whether the source syncs the topic's records, instead of leaving that to the operating system.
+    /// Whether the source fsyncs the topic's records, instead of leaving that to the operating system.
     pub(super) is_synced: bool,
 }
 
@@ -137,7 +137,8 @@ impl SourceSettings {
         }
     }
 
-    /// Notes the values that another broker of the source does not confirm. An outdated `cleanup.policy` could remove records for good.
+    /// Records the values that another broker of the source does not confirm. An outdated `cleanup.policy` could remove records
+    /// permanently.
     pub fn compare_with(&mut self, other: Option<&SourceSettings>) {
         for name in translated_names() {
             if other.is_none_or(|other| other.values.get(name) != self.values.get(name)) {
@@ -146,7 +147,7 @@ impl SourceSettings {
         }
     }
 
-    /// The replicas that have each record which the source has acknowledged for `acks=all`.
+    /// Returns the number of replicas that have each record that the source acknowledged with `acks=all`.
     pub(super) fn min_in_sync(&self) -> usize {
         let value: Option<usize> = self.values.get(MIN_IN_SYNC).and_then(|value| value.text.parse().ok());
         value.unwrap_or(1).min(self.replicas)
@@ -159,7 +160,7 @@ fn translated_names() -> impl Iterator<Item = &'static str> {
 
 /// Adds the settings of Kafka 4 that follow from others.
 fn rename(reported: &mut BTreeMap<&str, Value>, replicas: usize) {
-    // Kafka 3.6 to 3.9 have all three, and apply the former setting where a new one has its default (`LogConfig`).
+    // Kafka 3.6 to 3.9 have all three, and apply the old setting where a new one has its default (`LogConfig`).
     if let Some(former) = reported.remove(TIMESTAMP_DIFFERENCE) {
         for name in TIMESTAMP_LIMITS {
             let limit = reported.entry(name).or_insert_with(|| former.clone());
@@ -201,7 +202,7 @@ fn equivalent(def: &ConfigDef, text: &str) -> Option<String> {
     def.check(&translated).is_ok().then(|| def.canonical(&translated))
 }
 
-/// The value for one without an equivalent. Before Kafka 4, `segment.bytes` could be as low as 14.
+/// Returns a substitute for a value without an equivalent here. For example, `segment.bytes` could be as low as 14 before Kafka 4.
 fn substitute(def: &ConfigDef, text: &str) -> Option<String> {
     match (def.allowed, text.parse::<u64>()) {
         (Allowed::AtLeast(least), Ok(_)) => Some(least.to_string()),

@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use crate::controller::Failure;
 use crate::metadata::{Balance, Departure};
 
-/// What the operator asks for. Each command may be repeated, and returns before the cluster has done the work.
+/// An operator's command about nodes. Each command may be retried, and returns before the cluster has done the work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
     // Lists the nodes. The braces are needed, since serde ignores unknown fields of a unit variant.
     List {},
-    /// Gives a vote to a node that has joined.
+    /// Makes a node that has joined a voter.
     Add {
         node: NodeId,
     },
@@ -25,7 +25,7 @@ pub enum Command {
         node: NodeId,
     },
     Balance {},
-    /// Answers with the moves that a balance would make.
+    /// Returns the reassignments that balancing would start.
     PlanBalance {},
     CancelBalance {},
 }
@@ -34,7 +34,7 @@ pub enum Command {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Answer {
-    /// Kafka's code, or 0.
+    /// Kafka's error code, or 0 on success.
     pub error_code: i16,
     pub error: String,
     pub warnings: Vec<String>,
@@ -44,9 +44,9 @@ pub struct Answer {
     /// Nodes that have left, and whose ids no other node has now.
     pub removed: Vec<NodeId>,
     pub nodes: Vec<NodeStatus>,
-    /// The moves under way, or those of a plan.
+    /// The moves in progress, or those of a plan.
     pub moves: Vec<MoveStatus>,
-    /// Why a removal or a move cannot go on now.
+    /// The reasons why a removal or a reassignment is currently blocked.
     pub waits: Vec<String>,
 }
 
@@ -82,13 +82,13 @@ pub enum NodeState {
     Unregistered,
 }
 
-/// A partition on its way to other replicas.
+/// A partition that is being reassigned.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MoveStatus {
     pub topic: String,
     pub partition: PartitionIndex,
     pub from: Vec<NodeId>,
     pub to: Vec<NodeId>,
-    /// What the new replicas still have to copy; `None` if it is unknown.
+    /// The number of bytes that the new replicas still have to copy; `None` if it is unknown.
     pub bytes_left: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! Whether a node may leave, and the steps that end it once its replicas have moved.
+//! Decides whether a node may be removed, and which steps finish its removal once its replicas have moved.
 
 use std::collections::BTreeSet;
 
@@ -13,13 +13,13 @@ use crate::metadata::{Departure, Image};
 pub enum Step {
     /// Make the voter a learner.
     Demote,
-    /// End its membership in the quorum, for good.
+    /// Remove the node from the quorum permanently.
     EndMembership,
     Ask(NodeRequest),
 }
 
-/// The steps that are due, for each leaving node without replicas. Fenced nodes come first: without their votes the others have a
-/// majority sooner.
+/// Returns the steps that are due for each leaving node without replicas. Fenced nodes come first, since removing them from the
+/// voters makes a majority easier to reach.
 pub fn next_steps(image: &Image, roster: &Roster) -> Vec<(NodeId, Step)> {
     let step = |(node, departure): (NodeId, Departure)| {
         let step = match (departure, image.broker(node)) {
@@ -27,7 +27,7 @@ pub fn next_steps(image: &Image, roster: &Roster) -> Vec<(NodeId, Step)> {
             (Departure::Draining, _) if check_store_remains(image, node).is_err() => return None,
             _ if roster.voters.contains(&node) => Step::Demote,
             (Departure::Draining, _) => Step::Ask(NodeRequest::Stop { node }),
-            // The broker serves clients until its shutdown has it fenced, and needs its registration for that.
+            // The broker serves clients until its shutdown fences it, and needs its registration until then.
             (_, Some(broker)) if !broker.fenced => return None,
             (_, Some(_)) => Step::Ask(NodeRequest::Unregister { node }),
             (_, None) if roster.members.contains(&node) => Step::EndMembership,
@@ -78,7 +78,7 @@ pub fn check_removal(
 pub struct DefaultFactor {
     pub setting: &'static str,
     pub replicas: usize,
-    /// The only topic that takes it, if it is for an internal one.
+    /// The internal topic to which the setting applies, if it applies to only one.
     pub topic: Option<&'static str>,
 }
 
@@ -100,7 +100,7 @@ pub fn unmet_defaults(image: &Image, node: NodeId, factors: &[DefaultFactor]) ->
     factors.iter().filter(is_unmet).map(warning).collect()
 }
 
-/// The voters that are left after this removal and all others. A majority of them must run, if the node's vote is to end.
+/// Returns the voters that remain after this and all other removals. If the node is a voter, a majority of them must be running.
 pub(super) fn check_remaining_voters(
     image: &Image,
     roster: &Roster,

@@ -16,7 +16,7 @@ pub struct ShortTopic {
 }
 
 impl InternalFactors {
-    /// The replicas that the brokers which run and stay can give a topic; 0 unless it is internal.
+    /// Returns the replication factor that the running, non-leaving brokers can give a topic; 0 unless it is internal.
     pub fn wanted(&self, image: &Image, topic: &str) -> usize {
         let brokers =
             image.brokers().filter(|broker| broker.is_active() && !image.is_leaving(broker.node)).count();

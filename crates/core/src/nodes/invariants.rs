@@ -1,4 +1,4 @@
-//! What holds for each plan, and for the moves that begin together. Production does not check this.
+//! Invariants of each plan, and of the reassignments that start together. Production builds do not check them.
 
 use norn_protocol::types::NodeId;
 
@@ -8,7 +8,7 @@ use super::planner::{PlannedMove, Stranded};
 use super::MOVES_PER_BROKER;
 use crate::metadata::{Image, MoveWait, ReplicaCount};
 
-/// The most partitions of a plan that is checked.
+/// The maximum number of partitions of a plan that is checked.
 const PARTITIONS_CHECKED_MAX: usize = 256;
 
 /// Checks the partitions before and after a plan, and the loads that the planner has kept.
@@ -24,10 +24,18 @@ pub(super) fn check_plan(
         return;
     }
     for (node, host) in &layout.hosts {
-        assert_eq!(loads.on(*node), count(after, *node), "the load of node {node} counts its replicas");
+        assert_eq!(
+            loads.on(*node),
+            count(after, *node),
+            "the computed load of node {node} must match its replicas"
+        );
         for partitions in after.chunk_by(|one, next| one.topic == next.topic) {
             let of_topic = partitions.first().map(|first| loads.of_topic(first.topic, *node));
-            assert_eq!(of_topic, Some(count(partitions, *node)), "the load of node {node} counts each topic");
+            assert_eq!(
+                of_topic,
+                Some(count(partitions, *node)),
+                "the computed load of node {node} must match its replicas of each topic"
+            );
         }
 
         let mut added_bytes = 0_u64;
@@ -46,7 +54,8 @@ pub(super) fn check_plan(
                         stranded.iter().any(|other| (other.topic, other.index, other.node) == replica);
                     assert_eq!(
                         has, is_reported,
-                        "a replica on a leaving broker moves, or is reported: {next:?}"
+                        "a replica on a broker that is being removed must be moved, or be reported as \
+                         stranded: {next:?}"
                     );
                 }
                 Role::Available if balance && next.mobility == Mobility::Free => {}
@@ -55,7 +64,7 @@ pub(super) fn check_plan(
         }
         assert!(
             host.space.is_none_or(|space| added_bytes <= space.free),
-            "a plan overfills no disk of node {node}"
+            "a plan must not exceed the free disk space of node {node}"
         );
     }
 
@@ -65,7 +74,7 @@ pub(super) fn check_plan(
         let factors = former.replicas.len()..=former.replicas.len().max(wanted);
         assert!(
             factors.contains(&next.replicas.len()),
-            "only an internal topic grows: {former:?} to {next:?}"
+            "only an internal topic may gain replicas: {former:?} to {next:?}"
         );
         if is_balanced {
             check_balanced(loads, next);
@@ -74,7 +83,7 @@ pub(super) fn check_plan(
             let may_move = is_left && next.mobility != Mobility::Leaderless;
             assert!(
                 may_move || former.replicas == next.replicas,
-                "a removal leaves other partitions alone: {next:?}"
+                "a node removal must not move unrelated partitions: {next:?}"
             );
         }
     }
@@ -100,7 +109,11 @@ fn check_balanced(loads: &Loads<'_>, partition: &Placed) {
                     && loads.can_take(to, partition)
                     && loads.may_fill(partition, from, to)
             };
-            assert!(!improves, "a balance leaves no step undone: from node {from} to {to} in {partition:?}");
+            assert!(
+                !improves,
+                "a balancing plan must include each move that improves the balance: from node {from} to \
+                 {to} in {partition:?}"
+            );
         }
     }
 }
@@ -111,7 +124,11 @@ pub(super) fn check_begun(image: &Image, moves: &[PlannedMove]) {
     for planned in moves {
         let partition = image.topic(planned.topic).and_then(|topic| topic.partition(planned.index));
         let target = partition.map(|partition| partition.target());
-        assert_eq!(target, Some(planned.from.as_slice()), "a void move is dropped");
+        assert_eq!(
+            target,
+            Some(planned.from.as_slice()),
+            "a planned move must be dropped if its partition has changed"
+        );
         for node in planned.added() {
             let is_active = image.broker(node).is_some_and(|broker| broker.is_active());
             assert!(is_active && !image.is_leaving(node), "a move begins only while node {node} can take it");
@@ -131,6 +148,9 @@ pub(super) fn check_begun(image: &Image, moves: &[PlannedMove]) {
     }
     for node in needed {
         let copies = busy.iter().filter(|other| **other == node).count();
-        assert!(copies <= MOVES_PER_BROKER, "node {node} takes part in few moves at a time, not in {copies}");
+        assert!(
+            copies <= MOVES_PER_BROKER,
+            "node {node} takes part in {copies} concurrent moves, which exceeds the limit"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! The planner's view of a cluster: where the replicas will be once the moves under way are complete.
+//! The planner's view of a cluster: where the replicas will be once the moves in progress are complete.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,13 @@ use super::usage::{Space, Usage};
 use super::InternalFactors;
 use crate::metadata::{Broker, Image, StoreReach};
 
-/// What a plan may do with a broker.
+/// A broker's role in a plan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Role {
     Available,
     /// The broker keeps its replicas, and gets no others.
     Down,
-    /// The broker loses all its replicas, whether it runs or not.
+    /// All replicas are moved off the broker, whether it is running or not.
     Leaving,
 }
 
@@ -22,19 +22,20 @@ pub(super) enum Role {
 pub(super) struct Host {
     pub role: Role,
     pub rack: Option<String>,
-    /// `None` sets no limit.
+    /// The broker's disk space. `None` sets no limit.
     pub space: Option<Space>,
     /// How many more replicas it can hold; `None` if it has no such limit.
     pub spare_logs: Option<usize>,
-    /// Whether its present process has found the object store.
+    /// Whether the broker's current incarnation can access the object store.
     pub has_store: bool,
 }
 
-/// What a plan may do with a partition.
+/// Whether a plan may move a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Mobility {
     Free,
-    /// The partition moves already, or has too few replicas in sync for a move to end. Only a leaving broker is reason enough.
+    /// The partition is already being reassigned, or has too few in-sync replicas to finish a reassignment. It is moved only off
+    /// a leaving broker.
     Pinned,
     Leaderless,
 }

@@ -1,4 +1,4 @@
-//! What each broker carries while a plan is made, and what one step would change about that.
+//! Tracks each broker's load while a plan is made, and computes the effect of a single step on it.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,11 @@ use crate::metadata::ReplicaCount;
 const FULL_PERCENT: u64 = 85;
 /// A balance fills a disk up to this percentage. The gap to [`FULL_PERCENT`] keeps a growing replica from moving straight back.
 const FILL_PERCENT: u64 = 80;
-/// Where all disks exceed [`FILL_PERCENT`]: the percentage points by which a balance may fill one beyond the disk that it relieves.
+/// The percentage points by which balancing may fill a disk beyond the disk that it relieves, if all disks exceed
+/// [`FILL_PERCENT`].
 const FILL_MARGIN_PERCENT: u64 = 5;
 
-/// What moving one replica changes, in order of importance. Less is better.
+/// The effect of moving one replica, with the fields in order of importance. Lower is better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct Effect {
     /// Pairs of the partition's replicas that share a rack.
@@ -31,7 +32,8 @@ struct Load<'a> {
     count: ReplicaCount,
     /// The bytes on its disks once the steps so far are done.
     used: u64,
-    /// The bytes and logs that it can still take. Replicas that leave add nothing, since they may leave after others have come.
+    /// The bytes and logs that the broker can still take. Departing replicas free nothing here, since they may leave only after
+    /// new ones arrive.
     spare_bytes: u64,
     spare_logs: usize,
 }
@@ -113,7 +115,7 @@ impl<'a> Loads<'a> {
         self.can_serve(node, partition) && self.brokers.get(&node).is_some_and(has_capacity)
     }
 
-    /// Whether the disks of `to` stay empty enough for a move that nothing forces.
+    /// Returns whether the disks of `to` keep enough free space for an optional move.
     pub fn may_fill(&self, partition: &Placed, from: NodeId, to: NodeId) -> bool {
         let (Some(from), Some(to)) = (self.brokers.get(&from), self.brokers.get(&to)) else { return false };
         let limit = FILL_PERCENT.max(from.percent(from.used) + FILL_MARGIN_PERCENT);

@@ -1,8 +1,9 @@
 //! Removes nodes and balances replicas.
 //!
-//! The metadata say which nodes leave and whether a balance runs ([`NodeChanges`](crate::metadata::NodeChanges)). All else follows
-//! from the image, so a new controller continues the work: the `planner` decides where replicas go, the [`Mover`] when, and
-//! `departure` what ends a node that has none left. `status` describes all this for the operator.
+//! The metadata records which nodes are leaving and whether balancing is running ([`NodeChanges`](crate::metadata::NodeChanges)).
+//! Everything else follows from the image, so a new controller continues the work. `planner` decides where replicas go, the
+//! [`Mover`] decides when, and `departure` finishes the removal of a node without replicas. `status` describes all this for the
+//! operator.
 
 mod api;
 mod departure;

@@ -1,7 +1,7 @@
 //! Decides when the moves of a plan begin, when a new plan is due, and when a balance is complete.
 //!
-//! A plan costs time in proportion to all partitions, so it is kept while the brokers stay the same. Nothing here has to survive a
-//! change of controller: the next one plans anew.
+//! A plan costs time in proportion to all partitions, so it is kept while the brokers stay the same. Nothing here has to survive
+//! a change of controller: the next one makes a new plan.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -13,20 +13,21 @@ use super::PartitionId;
 use crate::controller::NodeRequest;
 use crate::metadata::{Balance, Broker, Image, MoveWait, StoreReach};
 
-/// The moves for which one broker sends or copies records at a time.
+/// The maximum number of concurrent moves for which one broker sends or copies records.
 pub const MOVES_PER_BROKER: usize = 4;
-/// The most moves under way, which bounds the record that lists them. One decision considers at most this many planned moves.
+/// The maximum number of ongoing moves, which bounds the record that lists them. One decision considers at most this many planned
+/// moves.
 const MOVES_MAX: usize = 1_000;
-/// How long a move may wait for a broker before it is taken back. A restart should not discard what was copied.
+/// How long a move may wait for a broker before it is cancelled. A restart should not discard what was copied.
 const BLOCKED_MAX: Duration = Duration::from_secs(15);
-/// After this time the sizes on which a plan rests count as outdated.
+/// The age after which the log sizes that a plan used count as outdated.
 const PLAN_AGE_MAX: Duration = Duration::from_secs(60);
-/// The least time between two plans on the same basis, after one that had moves.
+/// The minimum time between two plans from the same inputs, if the first had moves.
 const REPLAN_PAUSE: Duration = Duration::from_millis(100);
-/// The least time between two plans on the same basis, after one that had no moves.
+/// The minimum time between two plans from the same inputs, if the first had no moves.
 const IDLE_REPLAN_PAUSE: Duration = Duration::from_secs(1);
 
-/// The facts on which a plan rests. The plan is void once they change.
+/// The inputs of a plan. The plan is discarded once they change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Basis {
     brokers: Vec<(NodeId, BrokerState)>,
@@ -36,7 +37,7 @@ struct Basis {
     balance: Option<u64>,
 }
 
-/// What a plan assumes of a broker.
+/// The state of a broker that a plan assumes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum BrokerState {
     Active,
@@ -75,7 +76,8 @@ struct Planned {
     /// The moves that have not begun.
     queue: VecDeque<PlannedMove>,
     was_empty: bool,
-    /// Whether no move of an earlier plan was under way, whose partition the planner would have left out.
+    /// Whether no move of an earlier plan was in progress when this plan was made. The planner leaves out the partitions of such
+    /// moves.
     was_quiet: bool,
 }
 
@@ -83,7 +85,7 @@ struct Planned {
 #[derive(Debug, Default)]
 pub struct Mover {
     planned: Option<Planned>,
-    /// Since when each move waits for something other than its own progress.
+    /// For each blocked move, the time since which it has been waiting for something other than its own progress.
     blocked: BTreeMap<PartitionId, Instant>,
 }
 
@@ -104,7 +106,7 @@ impl Mover {
         now >= planned.at + lifetime
     }
 
-    /// Takes the plan for this image.
+    /// Stores the plan that was made for this image.
     pub fn set_plan(&mut self, plan: Plan, image: &Image, now: Instant) {
         self.planned = Some(Planned {
             basis: Basis::of(image),
@@ -115,7 +117,8 @@ impl Mover {
         });
     }
 
-    /// What to ask of the controller now. The moves in it leave the plan: if the request fails, the next plan has them again.
+    /// Returns the next request for the controller. Its moves are removed from the plan. If the request fails, the next plan
+    /// includes them again.
     pub fn next_request(&mut self, image: &Image, now: Instant) -> Option<NodeRequest> {
         let partitions = self.overdue(image, now);
         if !partitions.is_empty() {
@@ -153,7 +156,7 @@ impl Mover {
     }
 }
 
-/// For how many of the planned moves each broker sends or copies records. A blocked move occupies nobody.
+/// Returns the number of planned moves for which each broker sends or copies records. Blocked moves do not count.
 fn copying(image: &Image) -> BTreeMap<NodeId, usize> {
     let mut counts = BTreeMap::new();
     for ((topic, _), partition) in image.planned_moves() {
@@ -167,7 +170,7 @@ fn copying(image: &Image) -> BTreeMap<NodeId, usize> {
     counts
 }
 
-/// Takes the moves from the front of the queue whose brokers have capacity, and drops those that are void.
+/// Takes the moves from the front of the queue whose brokers have capacity, and drops outdated ones.
 fn take_ready(queue: &mut VecDeque<PlannedMove>, image: &Image) -> Vec<PlannedMove> {
     let mut counts = copying(image);
     let mut ready = vec![];

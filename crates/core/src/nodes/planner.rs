@@ -16,12 +16,12 @@ use super::layout::{Layout, Mobility, Placed, Role};
 use super::loads::{Effect, Loads};
 use crate::metadata::ReplicaCount;
 
-/// Other replicas for one partition, or the same in another order.
+/// A planned reassignment of one partition: different replicas, or the same ones in another order.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PlannedMove {
     pub topic: TopicId,
     pub index: PartitionIndex,
-    /// The replicas for which the move was planned. It is void if the partition has others by now.
+    /// The replicas for which the move was planned. The move is dropped if the partition now has other replicas.
     pub from: Vec<NodeId>,
     pub to: Vec<NodeId>,
 }
@@ -33,12 +33,12 @@ impl PlannedMove {
     }
 }
 
-/// Why a replica cannot leave its broker now.
+/// The reason why a replica cannot leave its broker now.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Obstacle {
-    /// No replica could be copied.
+    /// The partition has no leader to copy from.
     Leaderless,
-    /// Each broker that runs and stays has a replica already, or lacks the store of a tiered partition.
+    /// Every running, non-leaving broker already has a replica, or cannot access the object store that a tiered partition needs.
     NoBroker,
     /// The others lack disk space or memory.
     NoSpace,
@@ -53,20 +53,20 @@ pub struct Stranded {
     pub obstacle: Obstacle,
 }
 
-/// At most one move for each partition. Those off leaving brokers come first.
+/// A plan with at most one move per partition. Moves off leaving brokers come first.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Plan {
     pub moves: Vec<PlannedMove>,
     pub stranded: Vec<Stranded>,
 }
 
-/// Which of the steps that even out counts are taken. The stricter passes come first: without them a new broker would get all of
-/// one topic, and some brokers would give away what they need back later.
+/// A balancing pass, which selects the kinds of steps that may even out the counts. The stricter passes run first. Without them,
+/// a new broker would get all of one topic, and some brokers would give away replicas that they need back later.
 #[derive(Clone, Copy, Debug)]
 enum Pass {
     /// As `Shares`, and the step also evens out the partition's topic.
     Topics,
-    /// From a broker above the mean to one below it.
+    /// Steps from a broker above the mean count to one below it.
     Shares,
     Any,
 }
@@ -185,7 +185,7 @@ fn evacuate(loads: &mut Loads<'_>, partition: &mut Placed) -> Vec<Stranded> {
         }
     }
 
-    // The leader changes anyway, so the choice costs nothing.
+    // The preferred leader changes anyway, so choosing the best one costs nothing.
     if partition.replicas.first().copied() != first {
         let can_lead = |node: NodeId| loads.role(node) == Role::Available && loads.can_serve(node, partition);
         let places = partition.replicas.iter().enumerate().filter(|(_, node)| can_lead(**node));
@@ -258,7 +258,7 @@ fn move_replica(loads: &mut Loads<'_>, goal: &Goal, partition: &mut Placed) -> b
             let is_repair = (effect.rack_pairs, effect.excess_bytes) < (0, 0);
             let fits = loads.can_take(to, partition) && loads.may_fill(partition, from, to);
             if fits && (is_repair || goal.admits(loads, partition.topic, from, to)) {
-                // Among equal steps a follower moves, since that keeps the leader.
+                // Among equally good steps, prefer moving a follower, since that keeps the leader.
                 let lead = goal.lead_in_topic(loads, partition.topic, from, to);
                 steps.push((effect, Reverse(lead), Reverse(place), to));
             }

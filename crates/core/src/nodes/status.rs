@@ -1,4 +1,4 @@
-//! Describes the nodes, the moves under way, and why any of them waits.
+//! Describes the nodes, the moves in progress, and why any of them waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,8 +25,9 @@ pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -
     let alone = usage.0.iter().filter(|(_, report)| report.founds_alone && roster.members.len() > 1);
     let warnings = alone.map(|(node, _)| {
         format!(
-            "the settings of node {node} name no other node, so it would found a new cluster on an empty disk: remove \
-             controller.quorum.voters there, and list other nodes in controller.quorum.bootstrap.servers"
+            "the settings of node {node} name no other node, so it would bootstrap a new cluster on an \
+             empty disk: remove controller.quorum.voters there, and list other nodes in \
+             controller.quorum.bootstrap.servers"
         )
     });
     let moves = image.reassignments().map(|(topic, index, partition)| MoveStatus {
@@ -49,7 +50,7 @@ pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -
     }
 }
 
-/// As [`describe`], with the moves that a balance of the image's `layout` would make instead of those under way.
+/// As [`describe`], with the moves that a balance of the image's `layout` would make instead of those in progress.
 pub fn describe_plan_for(
     layout: &Layout,
     image: &Image,
@@ -67,7 +68,7 @@ pub fn describe_plan_for(
     };
     let down = image.brokers().filter(|broker| !broker.is_active() && !image.is_leaving(broker.node));
     let warnings = down
-        .map(|broker| format!("broker {} is down: it keeps its replicas, and gets no others", broker.node));
+        .map(|broker| format!("broker {} is down: it keeps its replicas, and gets no new ones", broker.node));
     let mut warnings: Vec<String> = warnings.collect();
     let without_store = active_without_store(image);
     if !without_store.is_empty() && image.topics().any(|topic| topic.is_tiered()) {
@@ -79,7 +80,7 @@ pub fn describe_plan_for(
     Answer { warnings, moves, ..describe(image, roster, usage, listener) }
 }
 
-/// The brokers that could take tiered replicas if they had found the store.
+/// The brokers that could take tiered replicas if they could access the object store.
 fn active_without_store(image: &Image) -> Vec<NodeId> {
     let is_active = |node: &NodeId| image.broker(*node).is_some_and(|broker| broker.is_active());
     image.brokers_below(StoreReach::Found).filter(is_active).collect()
@@ -126,7 +127,7 @@ fn address(endpoint: &Endpoint) -> String {
     }
 }
 
-/// What keeps moves and removals from going on.
+/// Returns the reasons why reassignments and node removals are blocked.
 fn waits(image: &Image, roster: &Roster, usage: &Usage) -> Vec<String> {
     let mut waits = blocked_moves(image, |_| true);
     waits.extend(obstacles(image, &evacuation(image, usage)));
@@ -159,7 +160,7 @@ pub fn blocked_removals(image: &Image, roster: &Roster, usage: &Usage) -> BTreeM
     blocked
 }
 
-/// Why a leaving node may not stop, if no other broker has the store.
+/// Returns the reason why a leaving node must not stop yet, if no other broker can access the object store.
 fn wait_for_store(image: &Image, node: NodeId) -> Option<String> {
     if image.departure(node) != Some(Departure::Draining) {
         return None;
@@ -176,7 +177,7 @@ fn evacuation(image: &Image, usage: &Usage) -> Plan {
     }
 }
 
-/// What the moves of the chosen partitions wait for, other than their own progress.
+/// Returns the reasons why the selected partitions' reassignments are blocked, apart from copying.
 fn blocked_moves(image: &Image, is_chosen: impl Fn(&Partition) -> bool) -> Vec<String> {
     let mut blocked: BTreeMap<String, Partitions> = BTreeMap::new();
     for (topic, index, partition) in image.reassignments().filter(|(_, _, partition)| is_chosen(partition)) {
@@ -190,7 +191,7 @@ fn blocked_moves(image: &Image, is_chosen: impl Fn(&Partition) -> bool) -> Vec<S
     blocked.iter().map(|(wait, names)| format!("{names}: {wait}")).collect()
 }
 
-/// Why replicas have to stay on leaving brokers, with advice.
+/// The reason why replicas have to stay on leaving brokers, with advice.
 pub fn obstacles(image: &Image, plan: &Plan) -> Vec<String> {
     let without_store = active_without_store(image);
     let mut tiered: BTreeMap<NodeId, Partitions> = BTreeMap::new();
@@ -216,7 +217,7 @@ pub fn obstacles(image: &Image, plan: &Plan) -> Vec<String> {
                 "there is no leader to copy from: start a broker with a replica that was in sync, or give up the records: \
                  reassign the partition and run an unclean election, or delete the topic"
             }
-            Obstacle::NoBroker => "each other broker that runs has a replica already: start another one",
+            Obstacle::NoBroker => "every other running broker already has a replica: start another one",
             Obstacle::NoSpace => "the other brokers lack disk space or memory: free some, or add a broker",
         };
         lines.push(format!("{names} cannot leave node {node}, since {reason}"));

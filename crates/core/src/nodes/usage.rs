@@ -15,14 +15,14 @@ pub struct Space {
     pub free: u64,
 }
 
-/// What one node says of itself.
+/// One node's report of its disk usage.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct UsageReport {
     /// `None` if a disk did not answer.
     pub space: Option<Space>,
     /// The bytes of each open log.
     pub logs: BTreeMap<PartitionId, u64>,
-    /// Whether its settings name no other node, so that it would found a new cluster on an empty disk.
+    /// Whether its settings name no other node, so that it would bootstrap a new cluster on an empty disk.
     pub founds_alone: bool,
 }
 

@@ -11,7 +11,7 @@ pub struct AbortedTransaction {
     pub first: Offset,
     /// The offset of its marker.
     pub marker: Offset,
-    /// No transaction with a later marker begins below this offset. It ends a search.
+    /// No transaction with a later marker begins below this offset. A search can stop here.
     pub last_stable: Offset,
 }
 
@@ -44,8 +44,8 @@ impl Aborted {
             .filter(move |aborted| aborted.first < to)
     }
 
-    /// An index for questions about single batches. [`Aborted::overlapping`] would pass all aborts that have happened during a long
-    /// transaction, for each batch of that time.
+    /// Builds an index for looking up single batches. For each batch, [`Aborted::overlapping`] would scan all aborts that
+    /// happened during a long transaction.
     pub fn by_producer(&self) -> AbortedByProducer {
         let span = |txn: &AbortedTransaction| Span {
             producer_id: txn.producer_id,

@@ -1,5 +1,5 @@
-//! The producers of batches that a replica does not have, since only the object store keeps them. Without their states, a retry
-//! of such a batch would be appended again.
+//! Producer state for batches that exist only in the object store, and not on this replica. Without that state, a retry of such a
+//! batch would be appended again.
 
 use std::collections::btree_map::Entry;
 
@@ -25,7 +25,8 @@ impl ProducerTable {
         }
     }
 
-    /// The offset below which the table lacks the producers, until it inherits them. It cannot check batches meanwhile.
+    /// Returns the offset below which the table lacks producer state. The table cannot check batches until it inherits that
+    /// state.
     pub fn unknown_below(&self) -> Option<Offset> {
         self.unknown_below
     }
@@ -93,7 +94,7 @@ impl ProducerEntry {
         self.last_marker = self.last_marker.filter(|marker| marker.offset >= end).or(earlier.last_marker);
 
         match self.batches.front().copied() {
-            // A marker has begun the epoch.
+            // A marker started this epoch, so there is no earlier sequence in it.
             None if self.epoch > earlier.epoch => self.may_have_gap = false,
             None => {
                 self.epoch = earlier.epoch;

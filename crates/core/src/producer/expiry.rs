@@ -1,8 +1,8 @@
 //! Forgets idle producers.
 //!
-//! A producer expires by the time at which its last batch was appended. A log does not store that time, and a batch's timestamp is
-//! the client's choice. So a replica that copies or replays old batches counts from now, unless a table that has seen them appended
-//! has forgotten their producers already.
+//! A producer expires based on the time at which its last batch was appended. The log does not store that time, and the client
+//! chooses a batch's timestamp. So a replica that copies or replays old batches counts from now. The exception is producers that
+//! were already expired by a table that saw the original appends.
 
 use norn_protocol::types::{Offset, ProducerId};
 
@@ -11,12 +11,12 @@ use super::table::ProducerTable;
 use crate::Millis;
 
 impl ProducerTable {
-    /// Removes producers that have appended nothing for `ttl_ms`, unless they have an open transaction. Returns their number.
+    /// Removes producers that appended nothing for `ttl_ms`, unless they have an open transaction. Returns their number.
     pub fn expire(&mut self, now: Millis, ttl_ms: i64) -> usize {
         self.expire_below(Offset::ZERO, now, ttl_ms)
     }
 
-    /// As [`ProducerTable::expire`], but also removes the producers that end below another table's
+    /// As [`ProducerTable::expire`], but also removes the producers whose last offset is below another table's
     /// [`ProducerTable::active_from`]. Their timestamps must have expired too, since the other table also lacks the producers of
     /// records that it has never seen.
     pub fn expire_below(&mut self, active_from: Offset, now: Millis, ttl_ms: i64) -> usize {
@@ -34,7 +34,7 @@ impl ProducerTable {
         before - self.producers.len()
     }
 
-    /// The offset below which no producer of the table ends, except those with an open transaction.
+    /// Returns the lowest last offset of the table's producers, ignoring those with an open transaction.
     pub fn active_from(&self) -> Offset {
         self.outside_transactions().map(ProducerEntry::last_offset).fold(self.end, Offset::min)
     }

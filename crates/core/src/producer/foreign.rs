@@ -16,7 +16,7 @@ use crate::Millis;
 pub(crate) struct ForeignBatch {
     pub span: BatchSpan,
     pub digest: u32,
-    /// When its producer has last appended. The batch expires as that producer would have.
+    /// The time of its producer's last append. The batch expires when that producer would have.
     pub appended_at: Millis,
 }
 
@@ -41,7 +41,10 @@ impl ProducerTable {
         let candidate = self.foreign.get(&(header.producer_id, header.producer_epoch, header.base_sequence));
         let original = candidate.filter(|original| digest_of(header, &batch.bytes) == Some(original.digest));
         let Some(ForeignBatch { span, .. }) = original else { return self.check(header, log_end) };
-        assert!(span.last_offset < log_end, "a foreign batch is in the log");
+        assert!(
+            span.last_offset < log_end,
+            "a duplicate of a batch copied from another cluster must lie below the log end"
+        );
         Verdict::Duplicate { first: span.first_offset, last: span.last_offset, timestamp: span.timestamp }
     }
 }

@@ -1,6 +1,7 @@
-//! The batches of one connection that were rejected before they reached their partition.
+//! Tracks the batches of one connection that were rejected before they reached their partition.
 //!
-//! A partition's [`Rejections`](super::Rejections) cannot know of these, so the connection tells which batches follow them.
+//! A partition's [`Rejections`](super::Rejections) never sees these batches, so the connection flags the batches that follow
+//! them.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -10,7 +11,7 @@ use norn_protocol::produce::TopicRef;
 
 use super::rejections::{is_sequenced, Gap};
 
-/// The gaps that one connection remembers.
+/// The maximum number of sequence gaps that one connection remembers.
 const GAPS_MAX: usize = 4096;
 
 /// The last rejected batch for each partition and producer. The key is a hash of those, since a client chooses the length of a name.
@@ -23,7 +24,7 @@ impl Gaps {
         self.0.is_empty()
     }
 
-    /// Notes that a batch does not reach its partition.
+    /// Records that a batch does not reach its partition.
     pub fn add(&mut self, topic: &TopicRef, index: i32, batch: &BatchHeader) {
         if !is_sequenced(batch) {
             return;
@@ -34,7 +35,7 @@ impl Gaps {
         self.0.insert(key(topic, index, batch), Gap::of(batch));
     }
 
-    /// Forgets the gap of a batch's producer in this partition. Returns whether the batch lies behind it.
+    /// Forgets the gap of a batch's producer in this partition. Returns whether the batch comes after the gap.
     pub fn take(&mut self, topic: &TopicRef, index: i32, batch: &BatchHeader) -> bool {
         if self.is_empty() {
             return false;

@@ -35,7 +35,7 @@ pub struct Ending {
     pub cause: Cause,
 }
 
-/// The origin of the decision to end a transaction.
+/// The originator of the decision to end a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cause {
     /// The transaction's coordinator has decided, by the record at `prepare_offset` of its log. `leader_epoch` is
@@ -62,7 +62,7 @@ impl Ending {
     }
 }
 
-/// What a leader does with an [`Ending`].
+/// A leader's decision about an [`Ending`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MarkerVerdict {
     /// The leader appends this marker.
@@ -118,7 +118,7 @@ impl Markers {
                 ErrorCode::TransactionCoordinatorFenced
             }
             (Cause::Prepared { .. }, _) => return MarkerVerdict::New(marker),
-            // An epoch that no coordinator has reached would fence the producer's coordinator for good.
+            // An epoch that no coordinator has reached would fence the producer's coordinator permanently.
             (Cause::Operator | Cause::OperatorWithEpochBump | Cause::Hanging { .. }, _) => {
                 let coordinator_epoch = coordinator.unwrap_or(LeaderEpoch(0));
                 return MarkerVerdict::New(EndMarker { coordinator_epoch, ..marker });
@@ -127,7 +127,7 @@ impl Markers {
         MarkerVerdict::Rejected(error)
     }
 
-    /// Notes that the marker of this request is appended at `offset`.
+    /// Records that the marker of this request is appended at `offset`.
     pub fn record(&mut self, ending: &Ending, offset: Offset, now: Millis) {
         if let Cause::Prepared { prepare_offset, .. } = ending.cause {
             let EndMarker { producer_id, coordinator_epoch, .. } = ending.marker;
@@ -135,7 +135,7 @@ impl Markers {
         }
     }
 
-    /// Forgets markers of which no copy can be on its way.
+    /// Drops markers that are too old for a retry to still be in flight.
     pub fn expire(&mut self, now: Millis) {
         self.0.retain(|_, appended| now.since(appended.at) < REMEMBERED_MS);
     }

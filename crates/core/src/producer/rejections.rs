@@ -1,8 +1,8 @@
 //! Keeps a producer's batches in order while the table cannot check their sequences.
 //!
-//! A producer without a state may begin with any sequence (KIP-360). If its first batch is rejected, or has gone to the previous leader,
-//! the second would be appended, and the first never could. Apache Kafka does that. Here the second is rejected too, and so are all
-//! later ones, until the client goes back. A client that goes back resumes with its oldest unacknowledged batch.
+//! A producer without state may start with any sequence (KIP-360). If its first batch is rejected, or went to the previous
+//! leader, the second would be appended and the first never could be. Apache Kafka behaves that way. Norn rejects the second
+//! batch and all later ones, until the client retries from its oldest unacknowledged batch.
 //!
 //! The table does reject the second batch of a known producer, but with OUT_OF_ORDER_SEQUENCE_NUMBER. librdkafka then bumps its epoch,
 //! and duplicates the unacknowledged batches of its other partitions. So that batch gets the transient error of the first instead.
@@ -16,10 +16,11 @@ use norn_protocol::ErrorCode;
 
 use super::table::ProducerTable;
 
-/// The producers that one partition remembers. The lowest ids, which are the oldest, are forgotten first.
+/// The maximum number of producers that one partition tracks here. The lowest ids, which are the oldest, are dropped first.
 pub(super) const PRODUCERS_MAX: usize = 256;
 
-/// The last batch of each producer that got a transient error. Not persisted, since the batches behind it end with their connection.
+/// The last batch of each producer that got a transient error. Not persisted, since the batches that follow it are lost with
+/// their connection.
 #[derive(Debug, Default)]
 pub struct Rejections {
     /// The producers whose next sequence is unknown. Their order depends on these entries, so known producers must not displace them.
@@ -60,19 +61,20 @@ impl Gap {
         }
     }
 
-    /// Whether a batch of the same producer lies behind the gap.
+    /// Returns whether a batch of the same producer comes after the gap.
     pub fn precedes(&self, batch: &BatchHeader) -> bool {
         match batch.producer_epoch.cmp(&self.epoch) {
             Ordering::Less => false,
             Ordering::Equal => !self.next_sequence.is_after(batch.base_sequence),
-            // In a new epoch, Java's client numbers its batches in flight from 0, and sends a fresh one before it repeats them.
+            // In a new epoch, the Java client renumbers its in-flight batches from 0, and may send a new batch before it retries
+            // them.
             Ordering::Greater => batch.base_sequence != Sequence(0),
         }
     }
 }
 
 impl Rejections {
-    /// Notes that a batch was rejected.
+    /// Records that a batch was rejected.
     pub fn add(&mut self, table: &ProducerTable, batch: &BatchHeader, error: ErrorCode) {
         if !is_sequenced(batch) || !error.is_retriable() {
             return;
@@ -84,7 +86,7 @@ impl Rejections {
         }
     }
 
-    /// Notes that a batch before this one was rejected on its way to the partition.
+    /// Records that a batch before this one was rejected on its way to the partition.
     pub fn add_predecessor(&mut self, table: &ProducerTable, batch: &BatchHeader) {
         if !is_sequenced(batch) {
             return;
@@ -96,7 +98,7 @@ impl Rejections {
         }
     }
 
-    /// Notes that a batch before this one may have gone to the previous leader. This costs each unknown producer one retry.
+    /// Records that a batch before this one may have gone to the previous leader. This costs each unknown producer one retry.
     pub fn suspect_predecessor(&mut self, table: &ProducerTable, batch: &BatchHeader) {
         if batch.base_sequence == Sequence(0) || !table.may_lack_predecessor(batch) {
             return;
@@ -119,8 +121,8 @@ impl Rejections {
         Some(rejected.error)
     }
 
-    /// Notes that a batch is rejected with `error`, and returns the error for its response. A batch that is out of order because an
-    /// earlier one got a transient error gets that error too. Its own retry does not, so a real gap is still reported.
+    /// Records that a batch is rejected with `error`, and returns the error for its response. A batch that is out of order
+    /// because an earlier one got a transient error gets that error too. Its own retry does not, so a real gap is still reported.
     #[doc(hidden)]
     pub fn reject(&mut self, table: &ProducerTable, batch: &BatchHeader, mut error: ErrorCode) -> ErrorCode {
         if let (ErrorCode::OutOfOrderSequenceNumber, Some(earlier)) =
@@ -134,8 +136,8 @@ impl Rejections {
         error
     }
 
-    /// This replica has become the leader. Unknown producers may have continued elsewhere since their rejections. For the others
-    /// the table shows that, and a batch that was rejected just before the election still explains the next one.
+    /// Drops the entries of unknown producers when this replica becomes leader, since they may have continued elsewhere. For
+    /// known producers the table shows that, and a batch rejected just before the election still explains the next error.
     #[doc(hidden)]
     pub fn forget_unchecked(&mut self) {
         self.unchecked.clear();
@@ -148,7 +150,8 @@ impl Rejections {
         self.unchecked.insert(producer_id, rejected);
     }
 
-    /// The size of the table bounds these entries, so that each known producer has space for one.
+    /// Stores a producer's latest rejection. The table's size limits the number of entries, so each known producer has space for
+    /// one.
     fn insert_latest(&mut self, table: &ProducerTable, producer_id: ProducerId, rejected: Rejected) {
         if self.latest.len() >= table.len() + PRODUCERS_MAX {
             self.latest.retain(|id, _| table.producers.contains_key(id));

@@ -23,22 +23,22 @@ pub struct Rewind {
     live: ProducerTable,
     base: ProducerTable,
     end: Offset,
-    /// The search goes no further back.
+    /// The lowest offset that the search reads.
     floor: Offset,
     /// The producers whose states need earlier batches.
     wanted: BTreeSet<ProducerId>,
-    /// What the batches from the window's end up to `end` say of the wanted producers.
+    /// The state of the wanted producers according to the batches from the window's end up to `end`.
     found: ProducerTable,
     window: Range<Offset>,
-    /// The same for the batches of the window below `next`.
+    /// The state of the wanted producers according to the window's batches below `next`.
     in_window: ProducerTable,
     next: Offset,
 }
 
 impl Rewind {
-    /// `live` has the states at or after `end`, and `base` has earlier ones, or is empty.
+    /// Starts the search. `live` has the states at or after `end`, and `base` has earlier ones, or is empty.
     pub fn new(mut live: ProducerTable, base: ProducerTable, log_start: Offset, end: Offset) -> Rewind {
-        assert!(base.end <= end, "the base precedes the end");
+        assert!(base.end <= end, "the base snapshot must not be beyond the rewind's end offset");
         live.inherit(&base);
         let ahead = live.producers.iter().filter(|(_, entry)| entry.last_offset() >= end);
         let wanted = ahead.filter(|(_, entry)| !has_whole_history(entry)).map(|(id, _)| *id).collect();
@@ -63,7 +63,7 @@ impl Rewind {
         (!has_ended).then_some(self.next)
     }
 
-    /// Takes whole, verified batches, of which the first contains [`Rewind::next_offset`].
+    /// Processes whole, verified batches. The first must contain [`Rewind::next_offset`].
     pub fn push(&mut self, batches: &Bytes) {
         // The live table has the times of the appends.
         let unknown_time = Millis::default();

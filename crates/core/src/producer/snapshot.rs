@@ -221,7 +221,11 @@ impl ProducerTable {
         if let (Ok(stored), false) = (&mut stored, self.transactions.is_used()) {
             stored.transactions = self.transactions.clone();
         }
-        assert_eq!(stored.as_ref(), Ok(self), "a snapshot gives its table back");
+        assert_eq!(
+            stored.as_ref(),
+            Ok(self),
+            "a producer snapshot must decode to the table that was encoded"
+        );
     }
 
     /// Decodes what [`ProducerTable::encode`] wrote.

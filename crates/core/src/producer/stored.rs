@@ -1,7 +1,7 @@
-//! The producers' states that a manifest carries, and how far a cluster may rely on them.
+//! The producer state that a manifest contains, and how far a cluster may rely on it.
 //!
-//! They have no transactions. A manifest ends at or below the last stable offset, so its objects have the outcome of all their
-//! records. A log that begins within a transaction therefore must not wait for a marker.
+//! The stored state has no transactions. A manifest ends at or below the last stable offset, so its objects have the outcome of
+//! all their records. A log that begins within a transaction therefore must not wait for a marker.
 
 use std::collections::BTreeMap;
 
@@ -18,15 +18,16 @@ use crate::metadata::{TierOwner, TierStore};
 use crate::tier::OwnerEpoch;
 use crate::Millis;
 
-/// A manifest has the producers that wrote last, up to this number. Each takes 60 to 250 bytes.
+/// The maximum number of producers in a manifest, which keeps those that wrote last. Each takes 60 to 250 bytes.
 pub(super) const PRODUCERS_MAX: usize = 10_000;
 
-/// The stored producers whose ids and epochs mean the same in this cluster. The batches of all others are foreign.
+/// Selects the stored producers whose ids and epochs are valid in this cluster. The batches of all others are treated as foreign.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Trust {
     All,
-    /// A recovery has moved the ids past the used ones, but a transactional producer may get its former epochs again.
+    /// Only non-transactional producers are valid. A recovery skips the used producer ids, but a transactional producer may get
+    /// its old epochs again.
     NonTransactional,
     Nobody,
 }
@@ -73,7 +74,10 @@ impl StoredProducers {
 
     /// The states for a later manifest of the same log. They still lack the digests of the batches since.
     pub fn followed_by(&self, mut table: ProducerTable, writer: OwnerEpoch) -> StoredProducers {
-        assert!(!table.transactions.is_used() && table.unknown_below.is_none(), "the states are rewound");
+        assert!(
+            !table.transactions.is_used() && table.unknown_below.is_none(),
+            "the producer table must be complete and have no transaction state"
+        );
         keep_latest(&mut table.producers, PRODUCERS_MAX, ProducerEntry::last_offset);
         keep_latest(&mut table.foreign, PRODUCERS_MAX * BATCHES_KEPT, |batch| batch.span.last_offset);
         let digests =
@@ -90,7 +94,7 @@ impl StoredProducers {
         offsets
     }
 
-    /// Notes the digest of the first of these verified batches.
+    /// Records the digest of the first of these verified batches.
     pub fn add_digest(&mut self, batches: &[u8]) {
         let Some(Ok((header, batch))) = BatchIter::new(batches).next() else { return };
         if let Some(digest) = digest_of(&header, batch) {
@@ -98,8 +102,8 @@ impl StoredProducers {
         }
     }
 
-    /// Decides for the committed manifest of a cluster with this metadata. A cluster from a backup commits the manifests of its
-    /// original, which has given out the ids that the backup gives out next.
+    /// Decides which producers of the committed manifest are valid in a cluster with this metadata. A cluster restored from a
+    /// backup commits its original's manifests, and the original has already allocated the ids that the backup allocates next.
     pub fn trust(&self, store: &TierStore, owner: &TierOwner) -> Trust {
         let may_have_adopted = store.is_superseded || store.is_inherited || owner.has_yielded;
         if !may_have_adopted {

@@ -32,18 +32,18 @@ use super::table::ProducerTable;
 use super::transactions::OpenTransaction;
 use crate::txn::Testimony;
 
-/// Why an open transaction may have ended.
+/// The reason why an open transaction may have ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Suspicion {
-    /// The transaction has been open for longer than any may.
+    /// The transaction has been open for longer than any transaction is allowed to be.
     Overdue,
-    /// The transaction's latest batch precedes an unclean election, or a loss of power without syncs.
+    /// The transaction's latest batch precedes an unclean election, or a power loss without fsyncs.
     Inherited,
     /// The producer has a later epoch, which it gets only after all markers are written.
     Superseded,
 }
 
-/// An open transaction about which the coordinators are asked.
+/// A possibly hanging transaction, whose state the leader requests from the coordinators.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Suspect {
     pub producer_id: ProducerId,
@@ -52,22 +52,22 @@ pub struct Suspect {
     pub suspicion: Suspicion,
 }
 
-/// What has become of a [`Suspect`].
+/// The outcome of a [`Suspect`], according to its coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
-    /// The coordinator's next marker may end it.
+    /// The transaction is still open, and the coordinator's next marker may end it.
     Open,
     /// The suspect is either the coordinator's open transaction or an aborted one. It must be aborted, if possible
     /// in all partitions.
     Doubtful,
     Committed,
-    /// The transaction was aborted, or nobody can exclude that.
+    /// The transaction was aborted, or an abort cannot be ruled out.
     Aborted,
 }
 
 impl Suspect {
-    /// Decides by the coordinator's answer. In the first protocol version, a producer's transactions share one epoch. Once it has
-    /// aborted one in the partition, any batch of that epoch may be aborted.
+    /// Decides the outcome from the coordinator's state for the producer. In the first protocol version, a producer's
+    /// transactions share one epoch. Once it has aborted one in the partition, any batch of that epoch may be aborted.
     pub fn fate(&self, testimony: &Testimony) -> Fate {
         let has_no_abort = testimony.aborted_until.is_some_and(|epoch| epoch < self.producer_epoch);
         let has_begun = testimony.begun_until >= Some(self.producer_epoch);
@@ -79,18 +79,19 @@ impl Suspect {
             Suspicion::Inherited if is_epoch_open && (testimony.has_own_epoch || has_no_abort) => Fate::Open,
             Suspicion::Inherited if is_epoch_open => Fate::Doubtful,
             _ if has_begun && has_no_abort && !is_epoch_open => Fate::Committed,
-            // An abort under way is not awaited: the lost leader may have acknowledged its marker.
+            // Do not wait for an abort in progress, since the lost leader may already have acknowledged its marker.
             _ => Fate::Aborted,
         }
     }
 }
 
-/// The suspects of a leader, in one leader epoch.
+/// A leader's possibly hanging transactions, in one leader epoch.
 #[derive(Debug, Default)]
 pub struct Suspects {
-    /// The records below this offset precede the last unclean election, or loss of power without syncs.
+    /// The records below this offset precede the last unclean election, or power loss without fsyncs.
     inherited_below: Offset,
-    /// What the leader has learned of a producer's transaction, with the offset of its latest batch. `None`: it is still open.
+    /// For each producer, the offset of its latest batch and the leader's finding about its transaction. `None` means that it is
+    /// still open.
     findings: BTreeMap<ProducerId, (Offset, Option<Suspicion>)>,
 }
 
@@ -99,7 +100,7 @@ impl Suspects {
         Suspects { inherited_below, findings: BTreeMap::new() }
     }
 
-    /// Whether any producer is held back.
+    /// Returns whether any producer is blocked until its transaction is checked.
     pub fn is_any(&self, table: &ProducerTable) -> bool {
         let transactions = table.transactions();
         if transactions.oldest_open().is_some_and(|first| first < self.inherited_below) {
@@ -120,7 +121,7 @@ impl Suspects {
         suspects.collect()
     }
 
-    /// The fate of this suspect is [`Fate::Open`].
+    /// Records that this suspect was found to be [`Fate::Open`].
     pub fn clear(&mut self, suspect: &Suspect) {
         self.findings.entry(suspect.producer_id).or_insert((suspect.open.last, None));
     }
@@ -130,7 +131,7 @@ impl Suspects {
         batch.is_transactional() && self.holds(table, batch.producer_id, batch.producer_epoch.0.into())
     }
 
-    /// Whether a new marker must be sent again later. An abort shows no record, so it never waits.
+    /// Whether a new marker must be sent again later. An abort exposes no records, so it never waits.
     pub fn holds_marker(&mut self, table: &ProducerTable, ending: &Ending) -> bool {
         let Ending { marker, cause } = ending;
         // A marker may raise the epoch of its own transaction by one.

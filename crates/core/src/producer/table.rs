@@ -16,7 +16,7 @@ use crate::Millis;
 /// (`max.in.flight.requests.per.connection`), so that every batch that they may send again is recorded.
 pub const BATCHES_KEPT: usize = 5;
 
-/// What the broker does with a client's batch.
+/// The broker's decision about a client's batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     /// The batch is new, and is appended.
@@ -120,8 +120,8 @@ impl ProducerTable {
     /// Checks a client's batch (Kafka's `ProducerAppendInfo`). `log_end` is the log end offset.
     ///
     /// A sequence that is older than the recorded batches gets OUT_OF_ORDER_SEQUENCE_NUMBER, as in Kafka since 1.1.
-    /// DUPLICATE_SEQUENCE_NUMBER would be wrong: clients take it for success, and whether the original was
-    /// acknowledged is unknown.
+    /// DUPLICATE_SEQUENCE_NUMBER would be wrong: clients treat it as success, and whether the original was acknowledged is
+    /// unknown.
     pub fn check(&self, batch: &BatchHeader, log_end: Offset) -> Verdict {
         if !batch.producer_id.is_some() {
             return Verdict::New;
@@ -146,7 +146,10 @@ impl ProducerTable {
                 return Verdict::Rejected(ErrorCode::UnknownProducerId);
             }
             if let Some(original) = entry.duplicate(batch) {
-                assert!(original.last_offset < log_end, "a recorded batch is in the log");
+                assert!(
+                    original.last_offset < log_end,
+                    "the original of a duplicate batch must lie below the log end"
+                );
                 return Verdict::Duplicate {
                     first: original.first_offset,
                     last: original.last_offset,
@@ -207,13 +210,13 @@ impl ProducerTable {
         self.transactions.assert_ordered();
     }
 
-    /// Notes that the high watermark has advanced.
+    /// Records that the high watermark has advanced.
     pub fn commit(&mut self, high_watermark: Offset) {
         self.transactions.commit(high_watermark);
     }
 
-    /// The aborted records below `offset` are deleted or cleaned. Consumers must not learn of their transactions any more: without
-    /// the marker, they would skip the producer's later records too.
+    /// Drops the aborted transactions below `offset`, whose records are deleted or compacted. Consumers must no longer be told
+    /// about them: without the marker, they would skip the producer's later records too.
     pub fn forget_aborted(&mut self, offset: Offset) {
         self.transactions.forget_below(offset);
     }
@@ -223,12 +226,12 @@ impl ProducerTable {
         self.transactions.forget_open();
     }
 
-    /// Notes that a repair is about to restore transactional batches at `offset`, which may be the first of the log.
+    /// Records that a repair is about to restore transactional batches at `offset`, which may be the first of the log.
     pub fn expect_transactions(&mut self, offset: Offset) {
         self.transactions.seen.get_or_insert((offset, offset));
     }
 
-    /// A replay skips the corrupt batches from `at` on.
+    /// Records that a replay skips the corrupt batches from `at` on.
     pub fn skip_corrupt(&mut self, at: Offset) {
         self.accept_gaps();
         self.transactions.skip_corrupt(at);
@@ -263,8 +266,8 @@ impl ProducerTable {
         }
     }
 
-    /// Corrupt or deleted batches follow those in the table, and any producer may have written them. Until each producer
-    /// sends again, a gap in its sequence is accepted.
+    /// Accepts a sequence gap from each producer until it sends again. This is needed if corrupt or deleted batches follow those
+    /// in the table, since any producer may have written them.
     pub fn accept_gaps(&mut self) {
         for entry in self.producers.values_mut() {
             entry.may_have_gap = true;

@@ -7,8 +7,8 @@ use norn_protocol::types::{Offset, ProducerId};
 
 use super::aborted::{Aborted, AbortedTransaction};
 
-/// The ended transactions that are distinguished while their markers are not committed. A replay knows no high watermark,
-/// and would otherwise keep all of the log.
+/// The maximum number of ended transactions that are tracked separately while their markers are uncommitted. A replay has no high
+/// watermark, and would otherwise keep every transaction of the log.
 const ENDED_MAX: usize = 4096;
 
 /// A transaction without a marker.
@@ -20,8 +20,8 @@ pub struct OpenTransaction {
     pub last: Offset,
 }
 
-/// A transaction whose marker may lie above the high watermark. A new leader may lack the marker, so the transaction still
-/// holds the last stable offset.
+/// A transaction whose marker may lie above the high watermark. A new leader may lack the marker, so the transaction still holds
+/// back the last stable offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Ended {
     pub first: Offset,
@@ -43,7 +43,8 @@ pub struct Transactions {
     pub(super) open: BTreeMap<ProducerId, OpenTransaction>,
     /// The first offsets of the open transactions.
     firsts: BTreeSet<Offset>,
-    /// Both offsets rise: a transaction that lies within a later one cannot hold the last stable offset.
+    /// The ended transactions, with both offsets ascending. A transaction that lies within a later one is dropped, since it
+    /// cannot hold back the last stable offset.
     pub(super) ended: VecDeque<Ended>,
     pub(super) aborted: Aborted,
     pub(super) unread: Vec<Unread>,
@@ -108,7 +109,7 @@ impl Transactions {
         }
     }
 
-    /// Notes that the log has no aborted records below `offset` any more.
+    /// Records that the log has no aborted records below `offset` any more.
     pub(super) fn forget_below(&mut self, offset: Offset) {
         self.aborted.forget_below(offset);
         self.unread.retain(|unread| unread.at >= offset);
@@ -144,13 +145,13 @@ impl Transactions {
         }
         self.ended.push_back(Ended { first, marker: offset });
         if self.ended.len() > ENDED_MAX {
-            // The two oldest become one, which holds the last stable offset for longer.
+            // Merge the two oldest entries. That only holds back the last stable offset for longer.
             self.ended[1].first = self.ended[0].first;
             self.ended.pop_front();
         }
     }
 
-    /// Notes that corrupt batches begin at `at`. The next marker of an open transaction's producer may belong to a
+    /// Records that corrupt batches begin at `at`. The next marker of an open transaction's producer may belong to a
     /// later transaction.
     pub(super) fn skip_corrupt(&mut self, at: Offset) {
         let from = self.oldest_open().map_or(at, |first| at.min(first));
@@ -178,7 +179,7 @@ impl Transactions {
         debug_assert_eq!(self.firsts.len(), self.open.len(), "exactly the open transactions are indexed");
         debug_assert!(
             self.ended.iter().rev().take(2).is_sorted_by(|later, earlier| earlier.first < later.first),
-            "no ended transaction hides an older one that holds the last stable offset"
+            "ended transactions must be ordered by first offset, so that the last stable offset is correct"
         );
     }
 

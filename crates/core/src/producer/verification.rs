@@ -1,6 +1,6 @@
 //! Decides whether a batch may open a transaction in a partition (KIP-890).
 //!
-//! A batch that arrives after its transaction's marker would open one that nobody ends. So the leader first asks the
+//! A batch that arrives after its transaction's marker would open a hanging transaction. So the leader first asks the
 //! coordinator, and the producer's batches wait meanwhile.
 //!
 //! The answer can be stale when it arrives, because the transaction may have ended in the meantime. So the
@@ -25,9 +25,9 @@ use norn_protocol::ErrorCode;
 
 use super::table::{ProducerTable, Verdict};
 
-/// The batches of one producer that wait. Clients have five in flight.
+/// The maximum number of batches per producer that wait for verification. Clients have at most five in flight.
 const WAITING_OF_PRODUCER_MAX: usize = 64;
-/// The batches that wait in one partition.
+/// The maximum number of batches per partition that wait for verification.
 const WAITING_MAX: usize = 4096;
 
 /// The coordinator's answer that a producer's transaction is ongoing, and includes the partition.
@@ -53,8 +53,9 @@ impl ProducerTable {
         }
     }
 
-    /// Whether a batch has overtaken the first of its transaction, which may be on its way to an earlier leader. That one could never
-    /// follow it. An unknown producer may begin with any sequence, but a transaction with its own epoch begins with 0.
+    /// Returns whether a batch has overtaken the first batch of its transaction, which may have gone to an earlier leader and
+    /// could never be appended after it. An unknown producer may start with any sequence, but a transaction with its own epoch
+    /// starts with 0.
     pub fn overtakes_first(&self, batch: &BatchHeader, verified: Verified) -> bool {
         let entry = self.producers.get(&batch.producer_id);
         let is_unknown =
@@ -77,7 +78,7 @@ impl ProducerTable {
     }
 }
 
-/// The batches that wait for a verification, of each producer in their order.
+/// The batches that wait for verification, in order for each producer.
 #[derive(Debug)]
 pub struct Unverified<T> {
     batches: BTreeMap<ProducerId, Vec<T>>,
@@ -119,7 +120,11 @@ impl<T> Unverified<T> {
     pub fn take(&mut self, producer_id: ProducerId) -> Vec<T> {
         let batches = self.batches.remove(&producer_id).unwrap_or_default();
         self.len -= batches.len();
-        debug_assert_eq!(self.len == 0, self.batches.values().all(Vec::is_empty), "each batch counts once");
+        debug_assert_eq!(
+            self.len == 0,
+            self.batches.values().all(Vec::is_empty),
+            "the batch count must match the waiting batches"
+        );
         batches
     }
 

@@ -3,8 +3,8 @@
 //! Kafka measures a rate in samples, and forgets what a client exceeded once a sample expires. A bucket forgets nothing, so the
 //! rate holds over any longer time.
 //!
-//! A Produce is appended before it is paid, so producers can pile up a long debt. Those that stay connected share the rate meanwhile,
-//! and those that leave take their part of the debt with them ([`Buckets::take_turn`]).
+//! A Produce request is appended before it is charged, so producers can build up a large debt. Connected producers share the rate
+//! meanwhile, and a producer's part of the debt is dropped when it disconnects ([`Buckets::take_turn`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,10 +14,11 @@ use super::rates::QuotaKind;
 use crate::metadata::ConfigMap;
 use crate::token_bucket::TokenBucket;
 
-/// Clients choose their ids. Above this number of buckets, a user's new client ids share one. Above twice that, new users do too.
+/// The limit on the number of buckets, since clients choose their ids. Above it, a user's new client ids share one bucket. Above
+/// twice the limit, new users do too.
 const BUCKETS_MAX: usize = 10_000;
 
-/// The least time between two searches for buckets that can be dropped.
+/// The minimum time between two searches for buckets that can be dropped.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The largest debt. It bounds the time for which a connection is paused.
@@ -42,7 +43,7 @@ pub struct Windows {
 }
 
 impl Windows {
-    /// From a node's settings, with Kafka's defaults.
+    /// Reads the windows from a node's settings, with Kafka's defaults.
     pub fn of(settings: &ConfigMap) -> Windows {
         let number = |name: String| settings.get(&name).and_then(|value| value.trim().parse::<u32>().ok());
         let window = |prefix: &str| Window {
@@ -58,7 +59,7 @@ impl Windows {
         let savings_max = size * f64::from(window.count);
         let debt_max = DEBT_MAX.as_secs_f64();
         match kind {
-            // A small start, since a client that only sends is mostly measured from its first byte.
+            // Start with few tokens, since a client that only sends usually measures its rate from its first byte.
             QuotaKind::Produce | QuotaKind::Fetch => Terms { size, start: size / 2.0, savings_max, debt_max },
             // Request quotas cause short pauses, so a larger debt would punish a client long after it has slowed down.
             QuotaKind::Request => {
@@ -107,15 +108,19 @@ impl Bucket {
         let balance = self.seconds.balance();
         debug_assert!(
             (-terms.debt_max..=terms.savings_max).contains(&balance),
-            "debt and savings are bounded"
+            "a quota's token balance must stay within its limits"
         );
         let mut refilled = self.seconds.clone();
         refilled.refill(1.0, terms.savings_max, now);
-        debug_assert_eq!(balance, refilled.balance(), "a client has the tokens of all time that has passed");
+        debug_assert_eq!(
+            balance,
+            refilled.balance(),
+            "a quota's token bucket must be refilled up to the current time"
+        );
     }
 }
 
-/// A connection's part of a bucket's debt, from one request. It goes back to [`Buckets::end_turn`].
+/// A connection's share of a bucket's debt, from one request. The caller returns it with [`Buckets::end_turn`].
 #[derive(Debug)]
 pub struct Turn {
     /// The time until the requests before it are paid.
@@ -133,7 +138,7 @@ fn delay_of(debt_seconds: f64) -> Duration {
     Duration::from_millis((debt_seconds * 1000.0).max(0.0) as u64)
 }
 
-/// What a bucket holds at one moment.
+/// A bucket's token balance at one moment.
 #[derive(Clone, Copy, Debug)]
 pub struct Balance {
     seconds: f64,
@@ -147,7 +152,7 @@ impl Balance {
         delay_of(-self.seconds)
     }
 
-    /// The tokens that one request should take: the savings, but between a tenth of a window and a whole one. Never 0.
+    /// The tokens that one request should take: the saved tokens, but between a tenth of a window and a whole one. Never 0.
     pub fn share(&self) -> u64 {
         let seconds = self.seconds.clamp(self.window_seconds * SHARE_MIN, self.window_seconds);
         ((seconds * self.per_second) as u64).max(1)
@@ -182,7 +187,7 @@ impl Buckets {
         self.charge(limit, user, 0.0, now)
     }
 
-    /// Takes tokens, and returns what is left. `user` decides with whom the client shares a bucket if there are too many.
+    /// Takes tokens, and returns the remaining balance. If there are too many buckets, `user` selects the shared bucket.
     pub fn charge(&mut self, limit: &Limit, user: &str, tokens: f64, now: Duration) -> Balance {
         let terms = self.windows.terms(limit.kind);
         let per_second = limit.per_second().max(f64::MIN_POSITIVE);

@@ -20,7 +20,7 @@ pub struct QuotaChange {
     pub edits: Vec<(QuotaKind, Option<Rate>)>,
 }
 
-/// Why an entry is invalid.
+/// The reason why an entry is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum QuotaError {
     #[error("Invalid empty client quota entity")]
@@ -52,15 +52,15 @@ pub enum QuotaError {
 }
 
 impl QuotaError {
-    /// Kafka's code.
+    /// Returns Kafka's error code.
     pub fn code(&self) -> ErrorCode {
         ErrorCode::InvalidRequest
     }
 }
 
 impl QuotaChange {
-    /// `entity` has types with their names, `None` for the default. `ops` has keys with their values, `None` to remove one. As in
-    /// Kafka, removing a key that cannot be set is no error.
+    /// Validates one entry of the request. `entity` has types with their names, `None` for the default. `ops` has keys with their
+    /// values, `None` to remove one. As in Kafka, removing a key that cannot be set is no error.
     pub fn parse<'a>(
         entity: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
         ops: impl IntoIterator<Item = (&'a str, Option<f64>)>,

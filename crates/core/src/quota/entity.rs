@@ -1,4 +1,4 @@
-//! Whom a quota is for.
+//! The entities to which quotas apply.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -82,7 +82,7 @@ impl fmt::Display for Entity {
     }
 }
 
-/// The one name of an address. Java writes IPv6 differently, and a socket may map IPv4 to IPv6.
+/// Returns the canonical name of an address. Java writes IPv6 differently, and a socket may map IPv4 to IPv6.
 pub(super) fn address_name(address: IpAddr) -> String {
     address.to_canonical().to_string()
 }

@@ -16,7 +16,7 @@ pub struct Payer {
     pub client_id: String,
 }
 
-/// A rate, and who shares it. Clients with equal limits use the same bucket, so a changed rate starts without debt.
+/// A rate, and the clients that share it. Clients with equal limits use the same bucket, so a changed rate starts without debt.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Limit {
     pub kind: QuotaKind,
@@ -33,7 +33,7 @@ impl Limit {
         Limit { kind, rate, owner: owner.map(str::to_owned), client_id }
     }
 
-    /// The tokens of a second: bytes, seconds of a thread, partitions or connections.
+    /// Returns the tokens per second: bytes, thread seconds, partitions or connections.
     pub fn per_second(&self) -> f64 {
         match self.kind {
             QuotaKind::Request => self.rate.get() / 100.0,

@@ -4,18 +4,18 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What a quota limits. The numbers are those in the metadata log.
+/// The resource that a quota limits. The numbers are those in the metadata log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum QuotaKind {
-    /// Bytes of Produce requests a second.
+    /// Produce request bytes per second.
     Produce = 0,
-    /// Bytes of Fetch responses a second.
+    /// Fetch response bytes per second.
     Fetch = 1,
     /// Time for handling requests, in percent of one thread.
     Request = 2,
-    /// Created and deleted partitions a second.
+    /// Created and deleted partitions per second.
     Mutation = 3,
-    /// New connections of an IP address a second.
+    /// New connections per second from one IP address.
     Connection = 4,
 }
 

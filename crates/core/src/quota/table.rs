@@ -46,8 +46,8 @@ impl Quotas {
         before.unwrap_or_default()
     }
 
-    /// The quota of the most specific entity that has one of this kind, in Kafka's order. Clients share it if they are equal in
-    /// the types that this entity names, so a default gives each user or client id the whole rate.
+    /// The quota of the most specific entity that has one of this kind, in Kafka's order. Clients share the quota if they agree
+    /// in each entity type that it names, so a default gives each user or client id the whole rate.
     pub fn limit(&self, kind: QuotaKind, payer: &Payer) -> Option<Limit> {
         let user = || Name::Exact(payer.user.clone());
         let client = || Name::Exact(payer.client_id.clone());

@@ -1,4 +1,4 @@
-//! What holds for the metadata with which a recovered cluster begins. Production does not check this.
+//! Invariants of the metadata with which a recovered cluster starts. Production builds do not check them.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +16,18 @@ pub fn check_recovered(
     for (former, next) in before.registrations().zip(after.registrations()) {
         assert!(
             next.fenced && next.epoch > former.epoch,
-            "no process from before a recovery serves: {next:?}"
+            "a recovery must fence each node and raise its broker epoch: {next:?}"
         );
         let departure = if survivors.contains_key(&next.node) { None } else { before.departure(next.node) };
-        assert_eq!(after.departure(next.node), departure, "only the removals of survivors are cancelled");
+        assert_eq!(
+            after.departure(next.node),
+            departure,
+            "a recovery must cancel the removals of surviving nodes only"
+        );
     }
     assert!(
         after.tier_store().is_none_or(|store| store.is_superseded),
-        "the cluster only reads its store after a recovery"
+        "after a recovery, the object store must be read-only for the cluster"
     );
 
     assert_eq!(plans.len(), after.partition_totals().all, "the plan shows each partition");
@@ -33,11 +37,11 @@ pub fn check_recovered(
         let [Some(former), Some(next)] = states else { continue };
         assert!(
             next.leader.is_none() && next.last_unclean_epoch == next.leader_epoch,
-            "each partition awaits a leader in an unclean epoch: {next:?}"
+            "each partition must be leaderless in an unclean leader epoch: {next:?}"
         );
         assert!(
             plan.end.is_none_or(|end| end.epoch <= next.leader_epoch),
-            "no log has a later epoch: {plan:?}"
+            "no surviving log may have a later epoch than the new leader epoch: {plan:?}"
         );
         let is_electable = |node: &NodeId| match plan.end {
             Some(_) => plan.in_sync.contains(node),
@@ -46,7 +50,8 @@ pub fn check_recovered(
         assert!(
             next.replicas.iter().all(|node| next.is_electable(*node) == is_electable(node))
                 && plan.in_sync.iter().all(|node| next.replicas.contains(node)),
-            "the replicas with the best log are elected, or else the lost ones: {next:?} for {plan:?}"
+            "the electable replicas must be the survivors with the best log, or the lost replicas if \
+             none survives: {next:?} for {plan:?}"
         );
     }
 }

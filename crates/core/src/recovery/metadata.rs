@@ -20,12 +20,13 @@ use crate::metadata::{
     Record, State,
 };
 
-/// How far epochs advance in one recovery: beyond what lost entries can have used. Leader epochs allow some 2,000 recoveries.
+/// How far epochs advance in one recovery, so that they exceed any epoch in lost entries. The range of leader epochs allows about
+/// 2,000 recoveries.
 const EPOCH_JUMP: i64 = 1_000_000;
-/// The number of producer ids that a recovery skips. Each start of a broker takes a block.
+/// The number of producer ids that a recovery skips. Each broker startup takes a block of ids.
 const PRODUCER_ID_JUMP: i64 = 1_000_000_000_000;
 
-/// What becomes of a partition.
+/// The recovery plan for one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartitionPlan {
     pub topic: TopicName,
@@ -37,7 +38,7 @@ pub struct PartitionPlan {
     pub outlook: Outlook,
 }
 
-/// What is known about the records of a partition.
+/// The expected completeness of a partition's records after the recovery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outlook {
     /// A survivor had every committed record as of the last entry of the metadata log.
@@ -104,7 +105,7 @@ pub(super) fn recovered(
 }
 
 /// Raises the feature level to the one at which lost nodes can be removed, skips producer ids, and fences all brokers under new
-/// epochs, so that no process from before the recovery is taken for a present one.
+/// epochs, so that no process from before the recovery is mistaken for a current one.
 fn cluster_records(image: &Image, recoveries: i64) -> Vec<Record> {
     let level = image.feature_level().max(FeatureLevel::NODE_CHANGES);
     let first_epoch = ahead(image.last_broker_epoch().0, EPOCH_JUMP, recoveries, i64::MAX);
@@ -126,7 +127,7 @@ fn best(ends: &[(NodeId, LogEnd)]) -> (Option<LogEnd>, BTreeSet<NodeId>) {
     let best_filled = logs.clone().filter(|end| end.epoch != LeaderEpoch::NONE).max();
     let best_empty = logs.filter(|end| end.epoch == LeaderEpoch::NONE).max();
     let best = match (best_filled, best_empty) {
-        // An empty log has no epoch to compare, but all before its end was committed, and then deleted.
+        // An empty log has no epoch to compare, but all records before its end were committed, and then deleted.
         (Some(filled), Some(empty)) if empty.offset > filled.offset => Some(empty),
         (filled, empty) => filled.or(empty),
     };
@@ -162,7 +163,7 @@ fn without_leader(
     }
 }
 
-/// `value` after this many jumps. They take at most half of what is left up to `max`.
+/// Returns `value` advanced by `jumps` times `jump`, but by at most half of the distance to `max`.
 fn ahead(value: i64, jump: i64, jumps: i64, max: i64) -> i64 {
     value + jump.saturating_mul(jumps).min(max.saturating_sub(value) / 2)
 }

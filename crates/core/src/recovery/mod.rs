@@ -1,8 +1,8 @@
-//! Plans the recovery of a cluster that has lost a majority of its voters for good.
+//! Plans the recovery of a cluster that has permanently lost a majority of its voters.
 //!
-//! Each surviving node describes its disks in a [`Report`]. The [`Plan`] depends on these reports alone, so each survivor finds the
-//! same one, and executes its own part. The node with the newest metadata log founds the quorum anew, as its only member. All
-//! others give up their metadata logs, and join it.
+//! Each surviving node describes its disks in a [`Report`]. The [`Plan`] depends on these reports alone, so each survivor finds
+//! the same one, and executes its own part. The node with the newest metadata log bootstraps a new quorum, as its only member.
+//! All others discard their metadata logs, and join it.
 
 mod invariants;
 mod metadata;

@@ -1,4 +1,4 @@
-//! Decides whose metadata log stays, and what each survivor has to do.
+//! Decides which survivor's metadata log is kept, and what each survivor has to do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,20 +8,20 @@ use super::metadata::{recovered, PartitionPlan};
 use super::report::{FoundLog, MetadataCopy, Report};
 use crate::metadata::{ApplyError, FeatureLevel, Image, State};
 
-/// What the survivors do.
+/// The recovery steps of all survivors.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
     /// The number of the recovery whose quorum all survivors belong to afterwards.
     pub recovery: u32,
-    /// `None` if that quorum exists already.
+    /// The bootstrap of the new quorum; `None` if that quorum already exists.
     pub refounding: Option<Refounding>,
     /// The survivors that give up their metadata logs, and join the quorum as learners.
     pub joiners: BTreeSet<NodeId>,
-    /// Logs that the metadata do not assign to their nodes. A start could delete them, so they are renamed before.
+    /// Logs that the metadata does not assign to their nodes. Startup could delete them, so they are renamed first.
     pub strays: BTreeMap<NodeId, Vec<FoundLog>>,
 }
 
-/// The beginning of a new metadata log.
+/// The bootstrap of a new metadata log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refounding {
     /// The only member of the new quorum.
@@ -37,7 +37,7 @@ pub struct Refounding {
     pub partitions: Vec<PartitionPlan>,
 }
 
-/// Why the reports allow no plan.
+/// The reason why the reports allow no plan.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PlanError {
     #[error("there are two different reports of node {node}: pass only its latest")]
@@ -45,18 +45,20 @@ pub enum PlanError {
     #[error("node {} belongs to cluster {}, and node {} to {}: pass the reports of one cluster", one.0, one.1, other.0, other.1)]
     TwoClusters { one: (NodeId, String), other: (NodeId, String) },
     #[error(
-        "nodes {one} and {other} were recovered apart from each other, so that their records may contradict each other: keep the one \
-         whose data count, and give the other empty log.dirs"
+        "nodes {one} and {other} were recovered independently, so their records may contradict each \
+         other: keep the node whose data you need, and give the other empty log.dirs"
     )]
     RecoveredApart { one: NodeId, other: NodeId },
     #[error(
-        "no survivor has a readable metadata log: pass the report of one that has with --survivor, or restore __cluster_metadata from a \
-         copy"
+        "no survivor has a readable metadata log: pass the report of a node that has one with \
+         --survivor, or restore __cluster_metadata from a copy"
     )]
     NoMetadata,
     #[error("the metadata of node {node} cannot be recovered: {source}")]
     Metadata { node: NodeId, source: ApplyError },
-    #[error("the report of node {node} has an impossible position in the metadata log: make it again")]
+    #[error(
+        "the report of node {node} has an impossible position in the metadata log: create the report again"
+    )]
     Position { node: NodeId },
 }
 
@@ -75,7 +77,7 @@ impl Plan {
             return Ok(Plan::joining(copy.recovery, &survivors, Some(copy.state.image())));
         }
 
-        // Some survivors may have executed an earlier plan whose founder has not.
+        // Some survivors may have executed an earlier plan, while that plan's initial voter has not.
         let prepared_for = reports.iter().map(Report::recovery).max().unwrap_or(0);
         let last_known = copy.recovery.max(heard_of);
         let recovery = last_known.saturating_add(1).max(prepared_for);
@@ -112,7 +114,8 @@ impl Plan {
         now.recovery() >= self.recovery
     }
 
-    /// Whether a node still has the disks that the plan is based on. An interrupted attempt may have renamed some strays.
+    /// Whether a node still has the disks that the plan is based on. An interrupted attempt may have renamed some unassigned
+    /// logs.
     pub fn is_based_on(&self, reported: &Report, now: &Report) -> bool {
         let strays = self.strays.get(&now.node).into_iter().flatten();
         let strays: BTreeSet<_> = strays.map(|log| (log.topic_id, log.partition)).collect();

@@ -1,4 +1,4 @@
-//! What a surviving node has on its disks, and the file in which that gets to the other survivors.
+//! The report of a surviving node's disks, and the file format in which it is passed to the other survivors.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub struct Report {
 pub struct MetadataCopy {
     /// The number of the recovery that began this log; 0 for the cluster's first log.
     pub recovery: u32,
-    /// The log ids of its founders, by node.
+    /// The log ids of its initial voters, by node.
     pub founders: BTreeMap<NodeId, Uuid>,
     /// The log ids of its voters, by node.
     pub voters: BTreeMap<NodeId, Uuid>,
@@ -56,7 +56,7 @@ pub struct FoundLog {
     pub end: Option<LogEnd>,
 }
 
-/// How far a log reaches. Of two logs with records, the greater one has more of what was committed.
+/// The end of a log. Of two non-empty logs, the one with the greater end has more committed records.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LogEnd {
@@ -67,7 +67,7 @@ pub struct LogEnd {
     pub is_intact: bool,
 }
 
-/// Why some bytes are no report.
+/// The reason why some bytes are not a valid report.
 #[derive(Debug, thiserror::Error)]
 #[error("it is not a report that this version of `norn metadata recover --report` has written: {0}")]
 pub struct ReportError(serde_json::Error);
@@ -89,7 +89,7 @@ impl Report {
 }
 
 /// A state as the chunks of its snapshot, in base64. It lacks the users, whose keys stay in the data directory: the node that
-/// founds the new quorum takes them from its own log.
+/// bootstraps the new quorum takes them from its own log.
 mod snapshot_text {
     use base64::engine::general_purpose::STANDARD;
     use base64::Engine;

@@ -1,8 +1,8 @@
-//! Compares a state with the one that its log gives.
+//! Compares an in-memory state with the state that is loaded from its log.
 //!
-//! A state that differs from its records serves clients correctly until the next failover, which few runs have at the right moment.
-//! So the simulator loads a copy at any time. Each comparison destructures its state: a new field is either compared, or named as
-//! volatile.
+//! A state that differs from its records serves clients correctly until the next failover, which few simulator runs have at the
+//! right moment. So the simulator loads a copy at any time. Each comparison destructures its state: a new field is either
+//! compared, or named as volatile.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use norn_protocol::batch::{BatchHeader, EndMarker, Record};
 
-/// The characters that an error shows of a value, before its first difference and in all.
+/// The number of characters of a value that an error shows before the first difference, and in total.
 const SHOWN_BEFORE: usize = 80;
 const SHOWN_MAX: usize = 240;
 

@@ -1,4 +1,4 @@
-//! What holds for the searches for corrupt records.
+//! Invariants of the searches for corrupt records.
 
 use norn_protocol::types::Offset;
 
@@ -7,22 +7,31 @@ use super::{CorruptRecords, Restored, Search};
 pub(super) fn check_search(records: &CorruptRecords, search: &Search) {
     assert!(
         search.leader.is_none() || records.is_restoring(),
-        "only a log that is being restored depends on its leader"
+        "only a log that is being restored may depend on its leader for repair"
     );
     if let Some(source) = records.source.filter(|source| search.replicas.contains(source)) {
         assert_eq!(
             search.replicas.first(),
             Some(&source),
-            "the replica that had the last records is asked first"
+            "the replica that supplied the last records must be asked first"
         );
     }
 }
 
 /// Checks the end of a round of searches. Before it, the producers' states lacked the records from `hidden_from` on.
 pub(super) fn check_end(records: &CorruptRecords, restored: Restored, hidden_from: Option<Offset>) {
-    assert!(records.deadline.is_none(), "the next round waits anew for silent replicas");
-    assert!(!records.blocks_producers(), "producers wait only during a round of searches");
-    assert!(!(restored.log && records.is_restoring()), "a log is restored once");
+    assert!(
+        records.deadline.is_none(),
+        "the deadline for unresponsive replicas must be reset after a repair"
+    );
+    assert!(
+        !records.blocks_producers(),
+        "producers may be blocked only during a round of searches for missing records"
+    );
+    assert!(
+        !(restored.log && records.is_restoring()),
+        "a log that is reported as restored must no longer be restoring"
+    );
 
     if records.missing.is_empty() {
         assert!(
@@ -32,10 +41,18 @@ pub(super) fn check_end(records: &CorruptRecords, restored: Restored, hidden_fro
         assert_eq!(
             restored.producers,
             hidden_from.is_some(),
-            "the producers are read again if they lacked records"
+            "the producer state must be rebuilt exactly if it lacked records"
         );
     } else {
-        assert_eq!(records.hidden_from(), hidden_from, "missing records stay hidden from the producers");
-        assert!(!restored.producers, "the producers are incomplete while records are missing");
+        assert_eq!(
+            records.hidden_from(),
+            hidden_from,
+            "the offset from which the producer state lacks records must not change while records are \
+             missing"
+        );
+        assert!(
+            !restored.producers,
+            "the producer state must not be reported as restored while records are missing"
+        );
     }
 }

@@ -19,8 +19,8 @@ pub struct Bounds {
 pub enum FetchAt {
     /// There are committed records at this offset.
     Readable,
-    /// Nothing yet. Also between the high watermark and the end: after a failover the new leader's
-    /// high watermark may be behind what consumers have seen, and an error would reset them.
+    /// No records are readable yet, so the Fetch waits. This includes offsets between the high watermark and the log end. After a
+    /// failover, the new leader's high watermark may be behind what consumers have seen, and an error would reset them.
     Waits,
     /// OFFSET_OUT_OF_RANGE.
     OutOfRange,
@@ -38,8 +38,8 @@ impl Bounds {
         }
     }
 
-    /// The latest offset, as ListOffsets gives it (KIP-207): not known until the high watermark has
-    /// reached the start of the leader's epoch, since before it may lie behind an earlier answer.
+    /// Returns the latest offset for ListOffsets (KIP-207). It is unavailable until the high watermark reaches the start of the
+    /// leader's epoch, since until then it may be lower than an earlier answer.
     pub fn latest(&self, epoch_start: Offset) -> Result<Offset, ErrorCode> {
         if self.high_watermark >= epoch_start {
             Ok(self.high_watermark)

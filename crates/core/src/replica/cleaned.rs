@@ -23,12 +23,13 @@
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 
-/// A replica's knowledge of compaction. The task keeps it in the log's checkpoint.
+/// A replica's compaction state. The partition's task stores it in the log's checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cleaned {
     /// Below this offset the log has at most one record of each key (Kafka's first dirty offset).
     pub offset: Offset,
-    /// The log may lack records that a record below this offset has replaced. It may end earlier, while it copies a cleaned log.
+    /// The end of the sparse part of the log, which may lack records that a record below this offset has replaced. The log may
+    /// end before this offset while it copies a compacted log.
     pub sparse_end: Offset,
     /// All replicas have cleaned up to here, or have copied only from such replicas. Tombstones below it may expire.
     pub everywhere: Offset,
@@ -62,8 +63,8 @@ impl Cleaned {
         self.sparse_end > Offset::ZERO || self.everywhere > Offset::ZERO
     }
 
-    /// Whether the checkpoint, which says `stored`, has to be written before the log's next records. A minimum that this log has
-    /// reached itself can wait for the next pass.
+    /// Returns whether the checkpoint, which contains `stored`, must be written before the log's next records. An increase of the
+    /// replicas' minimum cleaned offset that this log has itself reached can wait for the next pass.
     pub fn must_replace(&self, stored: &Cleaned) -> bool {
         self.sparse_end != stored.sparse_end
             || (self.is_any() && self.unclean_epoch != stored.unclean_epoch)
@@ -86,7 +87,7 @@ impl Cleaned {
         leader.everywhere > self.offset.max(self.everywhere).max(log_start)
     }
 
-    /// Takes over what an Append says. `copied_from` is the first offset of its records, if it has any.
+    /// Adopts the leader's compaction state from an Append. `copied_from` is the first offset of its records, if it has any.
     pub(super) fn follow(&mut self, leader: LeaderCleaned, copied_from: Option<Offset>) {
         self.everywhere = self.everywhere.max(leader.everywhere);
         if copied_from.is_some_and(|from| from < leader.sparse_end) {
@@ -94,7 +95,8 @@ impl Cleaned {
         }
     }
 
-    /// The log leads from `end` on. If it was elected before it had copied all, the offsets from there on get new records.
+    /// Updates the state for a replica that becomes leader at `end`. If it was elected before it had copied everything, the
+    /// offsets from `end` on get new records.
     pub(super) fn lead(&mut self, end: Offset, unclean_epoch: LeaderEpoch) {
         self.sparse_end = self.sparse_end.min(end);
         self.everywhere = self.everywhere.min(end);

@@ -1,4 +1,4 @@
-//! What a replica tells those who derive state from its log: the cleaner, and the table of producers.
+//! The information that a replica provides to the log cleaner and to the producer table.
 
 use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
 
@@ -12,7 +12,7 @@ impl Replica {
         self
     }
 
-    /// What the checkpoint should say. It must be durable before the records of an Append are written.
+    /// Returns the compaction state for the checkpoint. It must be durable before the records of an Append are written.
     pub fn cleaned(&self) -> Cleaned {
         self.shared.log.cleaned
     }

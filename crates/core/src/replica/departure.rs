@@ -1,7 +1,8 @@
 //! The handover of a leader that a reassignment moves away.
 //!
-//! The controller never removes a living leader unasked, since its successor might lack records that were acknowledged with
-//! `acks=1`. Once the move waits for nothing else, the leader drains, and then asks for the ISR without itself.
+//! The controller never removes a live leader without its request, since the successor might lack records that were acknowledged
+//! with `acks=1`. Once the move waits for nothing else, the leader *drains*: it waits until its successors have all acknowledged
+//! records. It then requests an ISR without itself.
 //!
 //! The ISR can change during the drain, and a new member might lack acknowledged records. The leader's
 //! request names the partition epoch, so the controller accepts it only for the very ISR for which the leader
@@ -19,7 +20,7 @@ use crate::metadata::MoveWait;
 /// How long a leader waits for a moment at which its followers are close behind, so that a drain hardly delays its producers.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How far the handover is, in the present partition epoch.
+/// The stage of the handover, in the current partition epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Departure {
     #[default]
@@ -33,7 +34,7 @@ pub(super) enum Departure {
 }
 
 impl Departure {
-    /// The stage that the leader's present state allows.
+    /// The stage that the leader's current state allows.
     pub fn next(self, successors: &Successors<'_>, now: Instant) -> Departure {
         let shared = successors.shared;
         let min_isr = shared.settings.min_insync_replicas;

@@ -20,14 +20,14 @@ use super::progress::Progress;
 use super::shared::Shared;
 use super::state::Replica;
 
-/// The two highest values of [`DiskReport::slow_for`] that a frame can carry stand for a lack of space. A leader of version 0.5 takes
-/// them for a slow disk, and so keeps the replica out of the ISR as well.
+/// The two highest values of [`DiskReport::slow_for`] that a frame can carry encode a lack of disk space. A leader of version 0.5
+/// interprets them as a slow disk, and so keeps the replica out of the ISR as well.
 const EXHAUSTED: Duration = Duration::from_micros(u32::MAX as u64);
 const LOW: Duration = Duration::from_micros(u32::MAX as u64 - 1);
 /// The highest value that stands for a slow disk.
 const SLOW_FOR_MAX: Duration = Duration::from_micros(u32::MAX as u64 - 2);
 
-/// Which writes a replica's disk has space for. A greater value is better.
+/// The level of free space on a replica's disk, by the writes that it still accepts. A greater value is better.
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Headroom {
@@ -57,14 +57,14 @@ impl DiskReport {
         }
     }
 
-    /// When the disk ceases to count as slow, if it does at `now`.
+    /// Returns the time at which the disk stops counting as slow, if it is slow at `now`.
     pub(super) fn slow_until(self, now: Instant) -> Option<Instant> {
         self.slow_for.filter(|time| *time <= SLOW_FOR_MAX).map(|time| now + time)
     }
 }
 
 impl Replica {
-    /// Takes a new measurement of the disk's free space.
+    /// Records a new measurement of the disk's free space.
     #[doc(hidden)]
     pub fn set_headroom(&mut self, headroom: Headroom, now: Instant, actions: &mut Vec<Action>) {
         self.shared.headroom = headroom;
@@ -97,7 +97,8 @@ pub(super) fn is_too_full(follower: &Progress, followers: &Followers, shared: &S
         return follower.headroom < needed;
     }
 
-    // A member leaves only for replicas that have answered. A replica that is outside does not join while a new leader awaits them.
+    // An ISR member leaves only if enough other replicas have responded. A replica outside the ISR does not join while a new
+    // leader still waits for those responses.
     let is_member = shared.isr().any(|node| *node == follower.node);
     let is_healthy = |node: &&NodeId| match followers.get(node) {
         Some(member) => {

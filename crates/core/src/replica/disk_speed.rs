@@ -1,8 +1,9 @@
 //! Detects a gray failure of a replica's disk: it works, but much more slowly than those of the other replicas.
 //!
-//! `acks=all` waits for the slowest replica in sync, so one such disk slows down all producers of its partitions. Each replica compares
-//! its own *disk time*, which the latest records took to be flushed, with the longest of the other replicas in sync. The verdict stays with
-//! the replica when leaders change, and outlasts its cause: a disk that fails on and off does not get its partitions back in between.
+//! `acks=all` waits for the slowest in-sync replica, so one such disk slows down all producers of its partitions. Each replica
+//! compares its *disk time*, the time to write and flush its latest records, with the longest among the other in-sync replicas.
+//! The *verdict* that a disk is slow survives leader changes, and lasts for a while after the disk recovers. So a disk that fails
+//! intermittently does not get its partitions back in between.
 
 use std::time::{Duration, Instant};
 
@@ -12,17 +13,18 @@ use crate::metadata::FlushMode;
 
 /// The shortest disk time that can count as slow, however fast the other disks are. A healthy hard disk needs this long.
 const SLOW_FROM: Duration = Duration::from_millis(20);
-/// The least number of flushes that a verdict rests on.
+/// The minimum number of flushes from which a disk can be classified as slow.
 const FLUSHES_MIN: u64 = 5;
-/// A verdict lasts for this many times [`Settings::write_time_max`], so that a new series can renew it in time.
+/// A disk stays classified as slow for this multiple of [`Settings::write_time_max`], so that a new series of slow flushes can
+/// renew the classification in time.
 const VERDICT_LASTS: u32 = 2;
 
-/// How fast the disk of one replica is.
+/// The measured latency of one replica's disk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DiskSpeed {
     /// How long the latest write took.
     write_time: Duration,
-    /// The latest disk time; `None` before the first.
+    /// The time that the latest records took to be written and flushed; `None` before the first.
     pub time: Option<Duration>,
     /// The longest disk time of the other replicas in sync; `None` if one is unknown, or if this replica is not compared with them.
     pub others: Option<Duration>,
@@ -31,7 +33,8 @@ pub(super) struct DiskSpeed {
     pub slow_until: Option<Instant>,
 }
 
-/// Flushes of which three quarters were slow, at each moment since the first. Single flushes of healthy disks vary too much.
+/// A series of flushes in which at least three quarters were slow at every point. A series is needed because single flushes of
+/// healthy disks vary too much.
 #[derive(Clone, Copy, Debug)]
 struct Series {
     began: Instant,
@@ -41,7 +44,7 @@ struct Series {
 }
 
 impl DiskSpeed {
-    /// A write has ended after this time.
+    /// Records the duration of a finished write.
     pub fn written(&mut self, took: Duration, settings: &Settings, now: Instant, actions: &mut Vec<Action>) {
         self.write_time = took;
         self.check_stall(took, settings, now);
@@ -50,7 +53,7 @@ impl DiskSpeed {
         }
     }
 
-    /// A flush has ended after this time.
+    /// Records the duration of a finished flush.
     pub fn flushed(&mut self, took: Duration, settings: &Settings, now: Instant, actions: &mut Vec<Action>) {
         self.check_stall(took, settings, now);
         if settings.flush_mode == FlushMode::Sync {
@@ -62,7 +65,7 @@ impl DiskSpeed {
         self.slow_until.is_some_and(|until| now < until)
     }
 
-    /// What a follower tells its leader.
+    /// Returns the disk report that a follower sends to its leader.
     pub fn report(&self, now: Instant) -> DiskReport {
         let slow_for = self.slow_until.filter(|until| now < *until).map(|until| until - now);
         DiskReport { time: self.time, slow_for }

@@ -1,4 +1,5 @@
-//! Finds for each replica the longest disk time among the other members of the ISR, with which it compares its own.
+//! Finds for each replica the longest flush latency (disk time) among the other members of the ISR, with which it compares its
+//! own.
 
 use std::time::Duration;
 

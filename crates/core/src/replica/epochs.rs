@@ -9,7 +9,7 @@ pub struct EpochStart {
     pub start: Offset,
 }
 
-/// A position in a log: the epoch of the last record before `end`. An (epoch, offset) pair identifies one record for ever, so
+/// A position in a log: the epoch of the last record before `end`. An (epoch, offset) pair identifies one record forever, so
 /// two logs that contain the same position are equal up to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EpochEnd {

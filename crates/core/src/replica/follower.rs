@@ -25,7 +25,7 @@ pub(super) struct PendingOpen {
 /// The state of one leader epoch, or of a partition without a leader.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Follower {
-    /// The exchange with the leader of this epoch, once its Open was accepted.
+    /// The replication session (exchange) with the leader of this epoch, once its Open was accepted.
     exchange: Option<Exchange>,
     pub followed: Option<Followed>,
     /// The offset from which records are to be copied again, once no write is in progress.
@@ -87,7 +87,7 @@ pub(super) fn answer_open(open: &PendingOpen, partition: Option<&Partition>, nod
     } else if !partition.replicas.contains(&node) {
         Some(Body::NotReplica { partition_epoch })
     } else if partition.leader != Some(open.leader) {
-        // The sender's metadata are not this cluster's. No later image agrees with it, since an epoch has one leader.
+        // The sender's metadata is not this cluster's. No later image can agree with it, since an epoch has only one leader.
         Some(Body::NotYet)
     } else {
         None
@@ -148,7 +148,7 @@ impl Follower {
         }
     }
 
-    /// Removes the records from `from` on, and has the leader send them again. Nobody may count on this log for them.
+    /// Truncates the records from `from` on, and makes the leader send them again. The log must not be needed as a copy of them.
     fn copy_again(&mut self, from: Offset, shared: &mut Shared, now: Instant, actions: &mut Vec<Action>) {
         if !may_copy_again(shared) || from >= shared.log.end {
             return;
@@ -193,11 +193,12 @@ impl Follower {
                 exchange.stage = Stage::Writing;
                 truncate(shared, common, exchange.id.leader_epoch, now, actions)?;
                 if shared.log.write.is_none() {
-                    // The log has to wait for the controller. The leader opens another exchange.
+                    // The log has to wait for the controller. The leader will open another replication session.
                     self.exchange = None;
                 }
             }
-            // The leader opens another exchange after a pause. A Mismatch would make it repeat the same records at once.
+            // The leader opens another replication session after a delay. A Mismatch would make it resend the same records at
+            // once.
             (Body::Append(append), _) if !append.has_valid_epochs(exchange.id.leader_epoch) => {
                 self.exchange = None
             }
@@ -257,7 +258,8 @@ impl Exchange {
 
         let mut appending = None;
         if append.end > append.prev.end {
-            // An epoch that this replica led without a record would claim those that follow.
+            // Drop an epoch in which this replica led without writing a record, or the following records would be attributed to
+            // it.
             shared.log.epochs.truncate(shared.log.end);
             shared.log.write_started(append.epochs, now);
             actions.push(Action::AppendReceived);
@@ -269,7 +271,7 @@ impl Exchange {
     }
 }
 
-/// Whether the log may drop committed records to copy them again: it is being repaired, and nobody counts on it.
+/// Whether the log may drop committed records to copy them again: it is being repaired, and no other node relies on it.
 fn may_copy_again(shared: &Shared) -> bool {
     shared.is_repairing && !is_electable(shared)
 }
@@ -278,7 +280,7 @@ fn is_electable(shared: &Shared) -> bool {
     shared.partition.as_ref().is_none_or(|known| known.is_electable(shared.node))
 }
 
-/// Removes all records, which the leader then sends again. Nobody may count on this log for them.
+/// Removes all records, which the leader then sends again. The log must not be needed as a copy of them.
 fn begin_anew(log: &mut Log, now: Instant, actions: &mut Vec<Action>) {
     log.restart(log.start, now);
     actions.push(Action::Restart { start: log.start, lost: 0 });
@@ -299,7 +301,8 @@ fn is_left_out(shared: &Shared, append: &Append) -> bool {
     log.cleaned.was_left_out(append.cleaned, log.start) && log.start < log.end && !is_electable(shared)
 }
 
-/// The offset up to which the leader may count on this log. One that is being repaired counts for nothing, which keeps it out of the ISR.
+/// Returns the offset up to which the leader may rely on this log. A log that is being repaired acknowledges nothing, which keeps
+/// it out of the ISR.
 fn acknowledged_offset(shared: &Shared) -> Offset {
     if shared.is_repairing && shared.isr().all(|member| *member != shared.node) {
         shared.log.start
@@ -308,7 +311,7 @@ fn acknowledged_offset(shared: &Shared) -> Offset {
     }
 }
 
-/// Takes over the leader's bounds, as far as this log reaches.
+/// Adopts the leader's high watermark and log start offset, up to this log's end.
 fn apply_bounds(shared: &mut Shared, high_watermark: Offset, log_start: Offset, actions: &mut Vec<Action>) {
     shared.raise_high_watermark(high_watermark.min(shared.log.end), actions);
     let start = log_start.min(shared.log.high_watermark);
@@ -339,7 +342,7 @@ fn truncate(
     };
     let high_watermark = log.high_watermark;
 
-    // Without syncs, each leader resets an empty log, whether or not it has lost records.
+    // Without fsyncs, each leader resets an empty log, whether or not it has lost records.
     let is_precaution = log.start == log.end && shared.settings.flush_mode == FlushMode::Async;
     let lost = if is_precaution || is_copied_again { 0 } else { (high_watermark.0 - end.0).max(0) };
     let is_explained = shared.settings.flush_mode == FlushMode::Async

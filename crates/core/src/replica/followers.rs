@@ -4,7 +4,7 @@ use norn_protocol::types::NodeId;
 
 use super::progress::Progress;
 
-/// The followers in the rising order of their nodes. Most partitions have two, and a tree would take the memory of eleven.
+/// The followers, sorted by node id. Most partitions have two, and a B-tree would allocate space for eleven.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Followers(Vec<Progress>);
 

@@ -1,4 +1,4 @@
-//! What holds for a replica after each step. Production checks only the offsets of its log.
+//! Invariants of a replica after each step. Production builds check only the offsets of its log.
 
 use std::time::{Duration, Instant};
 
@@ -10,14 +10,14 @@ use super::message::{Action, Event};
 use super::peer::Body;
 use super::state::{Replica, Role};
 
-/// The steps that each batch causes get the costly checks at one in this number of log ends.
+/// Steps that occur for each batch run the expensive checks only at one in this number of log end offsets.
 const SAMPLED_ENDS: i64 = 32;
-/// The most waiting requests of a replica that gets the costly checks.
+/// The expensive checks are skipped for a replica with more waiting requests than this.
 const SAMPLED_REQUESTS_MAX: usize = 64;
 /// How far a check looks ahead for a replica without a deadline.
 const HORIZON: Duration = Duration::from_secs(3600);
 
-/// What the checks need to know of a replica before its step.
+/// The facts about a replica before its step that the checks need.
 pub(super) struct Before {
     bounds: Bounds,
     cleaned: Cleaned,
@@ -31,7 +31,7 @@ pub(super) struct Before {
 }
 
 impl Replica {
-    /// Notes the state before a step. `None` in production.
+    /// Records the state before a step. `None` in production.
     pub(super) fn before_step(&self, event: &Event) -> Option<Before> {
         let is_request = matches!(event, Event::Await { .. } | Event::AwaitLogStart { .. });
         cfg!(debug_assertions).then(|| Before {
@@ -58,7 +58,7 @@ impl Replica {
         (is_rare || is_at_sample) && self.waiting() <= SAMPLED_REQUESTS_MAX
     }
 
-    /// Asserts the invariants of a step that has ordered `actions`.
+    /// Asserts the invariants of a step that has produced `actions`.
     pub(super) fn assert_step(&self, before: Option<Before>, now: Instant, actions: &[Action]) {
         let log = &self.shared.log;
         assert!(log.start <= log.high_watermark, "log start <= high watermark: {log:?}");
@@ -69,13 +69,22 @@ impl Replica {
         let removes = |action: &Action| matches!(action, Action::Truncate { .. } | Action::Restart { .. });
         if !actions.iter().any(removes) {
             assert!(log.end >= before.bounds.end, "only a truncation lowers the log end: {log:?}");
-            assert!(log.high_watermark >= before.bounds.high_watermark, "or the high watermark: {log:?}");
-            assert!(log.start >= before.bounds.start, "or the log start: {log:?}");
+            assert!(
+                log.high_watermark >= before.bounds.high_watermark,
+                "only a truncation may lower the high watermark: {log:?}"
+            );
+            assert!(
+                log.start >= before.bounds.start,
+                "only a truncation may lower the log start offset: {log:?}"
+            );
             self.assert_high_watermark(&before, actions);
         }
         if let Some(epoch) = self.leads_in() {
             let follows = |action: &Action| removes(action) || matches!(action, Action::AppendReceived);
-            assert!(!actions.iter().any(follows), "a leader's log changes only by its own records");
+            assert!(
+                !actions.iter().any(follows),
+                "a leader must not truncate its log or append replicated records"
+            );
             self.assert_leader(epoch, before.led_in);
             self.assert_cleaned(&before);
         }
@@ -89,14 +98,17 @@ impl Replica {
         if before.is_sampled {
             self.assert_deadline(now);
             for follower in self.awaited_followers() {
-                assert!(!self.is_catching_up(follower, now), "no commit waits for a throttled follower");
+                assert!(
+                    !self.is_catching_up(follower, now),
+                    "a follower that the high watermark waits for must not be throttled"
+                );
             }
         }
     }
 
-    /// Lets time pass for a copy of the replica, which must have nothing to do before the deadline that it states.
+    /// Advances the time for a copy of the replica, and asserts that it has nothing to do before its next deadline.
     fn assert_deadline(&self, now: Instant) {
-        // The verdict on the replica's own disk ends without a tick.
+        // The slow-disk classification of the replica's own disk expires without a tick.
         if self.shared.disk.is_slow(now) {
             return;
         }
@@ -109,11 +121,14 @@ impl Replica {
         let pause = deadline.saturating_duration_since(now).saturating_sub(Duration::from_micros(1));
         if !pause.is_zero() {
             let orders = copy.orders_at(now + pause);
-            assert!(orders.is_empty(), "nothing is due before the next deadline: {orders:?} after {pause:?}");
+            assert!(
+                orders.is_empty(),
+                "no action may become due before the next deadline: {orders:?} after {pause:?}"
+            );
         }
     }
 
-    /// The orders of a tick, without the checks of a step.
+    /// Returns the actions of a tick, without running the checks of a step.
     fn orders_at(&mut self, now: Instant) -> Vec<Action> {
         let mut actions = vec![];
         if let Role::Leader(leader) = &mut self.role {
@@ -139,12 +154,22 @@ impl Replica {
         let Cleaned { offset, sparse_end, everywhere, unclean_epoch } = self.cleaned();
         if everywhere > before.cleaned.everywhere {
             let known = leader.cleaned_offsets().filter_map(|(_, cleaned)| cleaned);
-            assert!(everywhere <= known.fold(offset, Ord::min), "tombstones wait for each replica");
+            assert!(
+                everywhere <= known.fold(offset, Ord::min),
+                "the offset cleaned on all replicas must not exceed any replica's cleaned offset"
+            );
         }
         if before.led_in != Some(leader.epoch()) {
             let last_unclean = self.partition().map(|partition| partition.last_unclean_epoch);
-            assert!(sparse_end <= leader.epoch_start, "the records of a new epoch have replaced none");
-            assert_eq!(Some(unclean_epoch), last_unclean, "a leader's log outlasts its unclean election");
+            assert!(
+                sparse_end <= leader.epoch_start,
+                "the compacted part of the log must end before the start of the current leader epoch"
+            );
+            assert_eq!(
+                Some(unclean_epoch),
+                last_unclean,
+                "a leader's log must record the partition's last unclean epoch"
+            );
         }
     }
 
@@ -155,7 +180,11 @@ impl Replica {
         match &self.role {
             Role::Leader(leader) => {
                 let starts = actions.iter().any(|action| matches!(action, Action::StartEpoch { .. }));
-                assert_eq!(starts, before.led_in != Some(leader.epoch()), "each epoch is stored once");
+                assert_eq!(
+                    starts,
+                    before.led_in != Some(leader.epoch()),
+                    "each leader epoch must be started exactly once"
+                );
                 leader.check_invariants(&self.shared, now, actions);
             }
             Role::Follower(follower) => {
@@ -185,7 +214,7 @@ impl Replica {
             assert!(led_in < Some(epoch), "leader epochs rise");
             assert!(!self.is_writing(), "an epoch begins when no write is in progress");
             assert_eq!(self.epoch_start(), Some(log.end), "an epoch begins at the log end");
-            assert_eq!(self.waiting(), 0, "no request of an earlier epoch waits in this one");
+            assert_eq!(self.waiting(), 0, "no request of an earlier leader epoch may still be waiting");
         }
     }
 
@@ -196,7 +225,10 @@ impl Replica {
                 assert_eq!(self.leads_in(), Some(message.id.leader_epoch), "only the leader sends records");
                 assert_ne!(*to, self.shared.node, "a leader is not its own follower");
                 assert!(append.end <= log.end, "a leader sends only written records: {append:?}");
-                assert!(append.high_watermark <= log.high_watermark, "or its own high watermark: {append:?}");
+                assert!(
+                    append.high_watermark <= log.high_watermark,
+                    "an Append must not carry a high watermark above the leader's: {append:?}"
+                );
             }
             Body::Ack { flushed, .. } => {
                 let durable = self.shared.flushed_offset().max(log.start);

@@ -25,7 +25,7 @@ use super::shared::Shared;
 /// Pause after a request that changed nothing.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Requests for the present partition epoch.
+/// Requests for the current partition epoch.
 #[derive(Clone, Debug, Default)]
 pub(super) struct IsrRequests {
     /// The request that is pending, or committed and not yet in the image.
@@ -56,8 +56,8 @@ impl IsrRequests {
         self.current.is_some()
     }
 
-    /// Whether to send a request even if the ISR should stay as it is. It raises the partition epoch, which voids the earlier
-    /// one.
+    /// Whether to send a request even if the ISR should stay as it is. It raises the partition epoch, which invalidates an
+    /// earlier request with an unknown result.
     pub fn is_unknown(&self) -> bool {
         self.is_unknown
     }

@@ -44,7 +44,7 @@ pub(super) struct Leader {
     departure: Departure,
     /// The end of the records that this leader or an earlier one may have acknowledged for `acks=1`.
     acknowledged: Offset,
-    /// Whether another replica has named a later leader epoch.
+    /// Whether another replica has reported a later leader epoch.
     pub is_superseded: bool,
 }
 
@@ -163,7 +163,7 @@ impl Leader {
         self.until_durable.len() + self.until_committed.len() + self.until_deleted.len()
     }
 
-    /// The image shows a newer state of the partition in the same leader epoch: earlier ISR requests are void.
+    /// Handles a newer state of the partition in the same leader epoch, which invalidates earlier ISR requests.
     pub fn follow_image(
         &mut self,
         shared: &Shared,
@@ -332,7 +332,7 @@ impl Leader {
         shared.stalls_at()
     }
 
-    /// Advances the high watermark, answers requests, replicates, and adapts the ISR, as far as the present state allows.
+    /// Advances the high watermark, answers requests, replicates, and adapts the ISR, as far as the current state allows.
     pub fn advance(&mut self, shared: &mut Shared, now: Instant, actions: &mut Vec<Action>) {
         self.waits_for_joiners_until = None;
         if shared.has_min_isr() {

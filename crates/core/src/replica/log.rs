@@ -44,7 +44,7 @@ impl Log {
     /// records, and this log lost them in a crash before it had.
     pub fn new(opened: OpenedLog) -> Log {
         let OpenedLog { start, end, high_watermark, epochs } = opened;
-        assert!(start <= end, "a log does not end before it starts");
+        assert!(start <= end, "the log start offset must not exceed the log end offset");
         Log {
             start,
             end,
@@ -64,13 +64,13 @@ impl Log {
     }
 
     pub fn write_started(&mut self, epochs: Vec<EpochStart>, now: Instant) {
-        assert!(self.write.is_none(), "no write while an older one is under way");
+        assert!(self.write.is_none(), "a write must not start while another is in progress");
         self.write = Some(Write { began: now, epochs });
     }
 
     pub fn written(&mut self, end: Offset) {
         assert!(end >= self.end, "offsets rise");
-        let write = self.write.take().expect("a write that ends has begun");
+        let write = self.write.take().expect("a completed write must have been started");
         for start in write.epochs {
             self.epochs.assign(start);
         }
@@ -82,9 +82,9 @@ impl Log {
     }
 
     pub fn flushed(&mut self, end: Offset) {
-        let flush = self.flushes.pop_front().expect("a flush that ends has begun");
+        let flush = self.flushes.pop_front().expect("a completed flush must have been started");
         let end = flush.valid_to.map_or(end, |valid_to| end.min(valid_to));
-        assert!(end <= self.end, "what is durable was written");
+        assert!(end <= self.end, "the flushed offset must not exceed the log end offset");
         self.flushed = self.flushed.max(end);
     }
 
@@ -118,7 +118,7 @@ impl Log {
 
     /// Moves the log start up to `start`. All records before it were committed.
     pub fn delete_before(&mut self, start: Offset) {
-        assert!(start <= self.end, "a log does not end before it starts");
+        assert!(start <= self.end, "the log start offset must not exceed the log end offset");
         self.start = self.start.max(start);
         self.high_watermark = self.high_watermark.max(self.start);
         self.epochs.delete_before(self.start);

@@ -12,7 +12,8 @@ use super::shared::Shared;
 use super::successors::Successors;
 use crate::metadata::{Partition, KNOWN_MEMBER};
 
-/// The fewest other members that must remain for a slow or full replica to leave the ISR, whatever `min.insync.replicas` permits.
+/// The minimum number of other ISR members that must remain for a slow or full replica to leave, regardless of
+/// `min.insync.replicas`.
 const REPLICAS_BESIDE_SLOW_MIN: usize = 2;
 
 /// The ISR that the leader wants.
@@ -32,7 +33,7 @@ pub(super) fn propose_isr(
     let Successors { shared, followers, isr_requests, .. } = *successors;
     let leaves = |follower: &Progress| has_to_leave(follower, successors, now);
 
-    // A member that has to leave must not wait for a replica that the controller does not admit.
+    // The removal of a member must not be blocked by a joining replica that the controller rejects.
     let is_shrinking = partition.isr.iter().any(|member| followers.get(member).is_some_and(&leaves));
     let mut isr: Vec<(NodeId, BrokerEpoch)> = vec![];
     let mut added = BTreeSet::new();
@@ -73,10 +74,11 @@ fn has_to_leave(follower: &Progress, successors: &Successors<'_>, now: Instant) 
         || successors.excludes(follower.node)
 }
 
-/// Whether a replica belongs outside the ISR because of its slow or full disk: enough others are in it. The replica still gets all records.
+/// Returns whether a replica is excluded from the ISR because its disk is slow or full, and enough others are in it. The replica
+/// still gets all records.
 ///
-/// A member leaves only on a recent verdict, and only for replicas that have shown to be there. Otherwise, of disks that stalled
-/// together, the one whose verdict ends last would have to leave.
+/// A member leaves only if its disk was recently found slow, and only if the remaining replicas have responded. Otherwise, if
+/// several disks stalled together, the last one to recover would have to leave.
 pub(super) fn is_spared(node: NodeId, followers: &Followers, shared: &Shared, now: Instant) -> bool {
     if followers.get(&node).is_some_and(|follower| is_too_full(follower, followers, shared, now)) {
         return true;

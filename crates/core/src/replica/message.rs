@@ -1,4 +1,4 @@
-//! The interface of a replica: the events that it takes and the actions that it gives.
+//! The interface of a replica: its input events and its output actions.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -79,7 +79,7 @@ pub struct OpenedLog {
 pub enum AlterOutcome {
     /// The change is committed; the image will show it.
     Committed,
-    /// The controller has rejected this very request, and will not carry it out later.
+    /// The controller has rejected this request, and will not carry it out later.
     Rejected,
     /// No answer in time. The controller may still carry it out.
     Unknown,
@@ -92,31 +92,32 @@ pub enum Event {
     Assigned(Arc<Partition>),
     /// The topic's or the broker's settings changed.
     Configured(Settings),
-    /// A write of the leader's own records begins. It ends with `Appended` or `StorageFailed`.
+    /// A write of the leader's own records has started. It ends with `Appended` or `StorageFailed`.
     WriteStarted,
     /// A write has ended: the log ends at `end`. One event for all that was written together.
     Appended { end: Offset },
-    /// A truncation that was ordered has ended.
+    /// A requested truncation has finished.
     Truncated,
-    /// A flush of all that is written begins, not during a truncation. It ends with `Flushed` or `StorageFailed`; flushes end
-    /// in their order.
+    /// A flush of all written records has started, never during a truncation. It ends with `Flushed` or `StorageFailed`. Flushes
+    /// finish in order.
     FlushStarted,
-    /// The oldest flush has ended: what it was asked for is durable up to `end`.
+    /// The oldest flush has finished, and its records are durable up to `end`.
     Flushed { end: Offset },
-    /// A write, a truncation or a flush failed. Final: this log does not lead again before it is opened anew. Operations that
-    /// are still in progress may end later, which has no effect.
+    /// A write, a truncation or a flush failed. The failure is final: this replica does not lead again until its log is reopened.
+    /// Operations that are still in progress may end later, which has no effect.
     StorageFailed,
     /// The log's first offset moved up to `start`.
     LogStartMoved { start: Offset },
-    /// The log lacks records before its end, which are being repaired; or it is whole again. Meanwhile it does not join the ISR.
+    /// True: the log lacks records before its end, which are being repaired. False: the log is complete again. The replica does
+    /// not join the ISR during a repair.
     Repairing(bool),
     /// The records from this offset on cannot be repaired in place. A follower that cannot be elected copies them again.
     RepairFailed { from: Offset },
     /// The log's durable cleaned offset is `offset`, and records below `sparse_end` are about to replace older ones. Not during a
     /// truncation.
     Cleaned { offset: Offset, sparse_end: Offset },
-    /// A request waits for records `first..=last`, which are in the log: its own, just appended, or, of a duplicate, the
-    /// original's.
+    /// A request waits for the records `first..=last`, which are in the log. They are its own newly appended records, or the
+    /// original records if it is a duplicate.
     Await { slot: Slot, acks: Acks, first: Offset, last: Offset, deadline: Instant },
     /// A DeleteRecords request waits until all replicas in sync start at `start`, as this one does.
     AwaitLogStart { slot: Slot, start: Offset, deadline: Instant },
@@ -124,7 +125,7 @@ pub enum Event {
     Connected { node: NodeId, broker_epoch: BrokerEpoch },
     /// The connection to another replica is closed. Its last messages may still follow.
     Disconnected { node: NodeId },
-    /// Messages to another replica take this much longer than usual at present. The task says so before a `Tick`.
+    /// Messages to another replica take this much longer than usual at present. The task reports this before a `Tick`.
     LinkDelayed { node: NodeId, delay: Duration },
     /// Another replica sent a message. An Append is handed over only while [`super::Replica::is_writing`] is false.
     Received { from: NodeId, message: Message },
@@ -136,19 +137,19 @@ pub enum Event {
     Tick,
 }
 
-/// Orders to the partition's task, to be executed in this order.
+/// Actions for the partition's task, to be executed in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
     /// Store that `epoch` starts at `start`, before anything is appended in it.
     StartEpoch { epoch: LeaderEpoch, start: Offset },
-    /// Publish the new high watermark, and store it for the next start.
+    /// Publish the new high watermark, and store it for the next startup.
     AdvanceHighWatermark(Offset),
     /// Answer a waiting request: with the base offset of its records or the log start, or an error. Each slot once.
     Answer { slot: Slot, result: Result<Offset, ErrorCode> },
     /// Ask the controller to elect another leader for this partition (`ResignLeadership`), until it has decided. A replica that
     /// is not offline remains the leader if no other one can lead.
     Resign { epoch: LeaderEpoch, is_offline: bool },
-    /// Write the records of the Append that was just received; all others are dropped.
+    /// Write the records of the Append that was just received. The records of an Append without this action are dropped.
     AppendReceived,
     /// Truncate the log to `end`, and store the high watermark with that. `lost`: committed records that are lost, which only
     /// an unclean election or `flush.mode=async` explains.
@@ -161,12 +162,12 @@ pub enum Action {
     GiveUpEligibility,
     /// Close the log and report the reason: it may lack committed records.
     TakeOffline(OfflineReason),
-    /// Tell the operator that the disk counts as slow from now on: it took `time` to flush records, and no other more than `others`.
+    /// Tell the operator that the disk now counts as slow. Its flush took `time`, while no other replica took more than `others`.
     ReportSlowDisk { time: Duration, others: Duration },
     /// Send a message to another replica, if a connection to it is open.
     Send { to: NodeId, message: Message },
-    /// Ask the controller for another ISR (AlterPartition). The broker epoch of a member is -1 if it is one already. A leader
-    /// that is moved away leaves itself out, which hands the partition over.
+    /// Ask the controller for another ISR (AlterPartition). The broker epoch of a member is -1 if it is already in the ISR. A
+    /// leader that a reassignment removes leaves itself out, which hands the partition over.
     AlterPartition {
         request: u64,
         leader_epoch: LeaderEpoch,
@@ -175,7 +176,7 @@ pub enum Action {
     },
 }
 
-/// Why a replica goes offline instead of following its leader.
+/// The reason why a replica goes offline instead of following its leader.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OfflineReason {
     #[error(

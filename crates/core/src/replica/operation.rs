@@ -9,7 +9,7 @@ use super::message::Action;
 use super::state::Replica;
 
 impl Replica {
-    /// An operation has the log from now on. One runs at a time.
+    /// Records that an operation has started on the log. Only one runs at a time.
     #[doc(hidden)]
     pub fn operation_began(&mut self, now: Instant) {
         self.shared.busy_since = Some(now);

@@ -1,9 +1,9 @@
 //! The messages between the leader and a follower of a partition.
 //!
-//! The leader opens an *exchange* once per follower and leader epoch, and again whenever positions no longer match. The
-//! follower states its last epoch and log end. While that position is not in the leader's log, the leader answers with the end
-//! of the largest common epoch, and the follower truncates (KIP-101, KIP-279). After that, Appends go one way and Acks the
-//! other.
+//! The leader opens a replication session, called an *exchange*, once per follower and leader epoch, and again whenever positions
+//! no longer match. The follower states its last epoch and log end. While that position is not in the leader's log, the leader
+//! answers with the end of the largest common epoch, and the follower truncates (KIP-101, KIP-279). After that, Appends go one
+//! way and Acks the other.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::cleaned::LeaderCleaned;
 use super::epochs::{EpochEnd, EpochStart};
 use crate::metadata::PartitionEpoch;
 
-/// Identifies one exchange of a leader and a follower. Both ignore messages of any other.
+/// Identifies one replication session between a leader and a follower. Both ignore messages of any other session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct OpenId {
     pub leader_epoch: LeaderEpoch,
@@ -33,9 +33,9 @@ pub struct Message {
 pub enum Body {
     /// Leader: this node leads in this epoch. The follower answers once it has seen this state of the partition.
     Open { partition_epoch: PartitionEpoch },
-    /// Follower: the partition is in this leader epoch by now.
+    /// Follower: the partition is in this leader epoch now.
     Stale { leader_epoch: LeaderEpoch },
-    /// Follower: in this partition epoch it is no replica.
+    /// Follower: it is not a replica in this partition epoch.
     NotReplica { partition_epoch: PartitionEpoch },
     /// Follower: its image is older than the Open. It sends [`Body::Ready`] by itself once the image is new enough.
     NotYet,
@@ -56,7 +56,7 @@ pub enum Body {
     Ack { flushed: Offset, log_start: Offset, cleaned: Offset, disk: DiskReport },
 }
 
-/// How fast a follower's disk is.
+/// A follower's report of its disk latency.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DiskReport {
     /// How long its latest records took to be flushed.
@@ -65,7 +65,7 @@ pub struct DiskReport {
     pub slow_for: Option<Duration>,
 }
 
-/// Records of the leader's log, which the connection takes from there: those from `prev.end` to `end`.
+/// A range of the leader's log, from `prev.end` to `end`. The connection reads the records from the log when it sends them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Append {
     /// The position before the first record.
@@ -81,8 +81,8 @@ pub struct Append {
 }
 
 impl Append {
-    /// Makes one Append of this and the next one, unless that begins elsewhere, or has other news than records of the same epoch and
-    /// a high watermark. Returns whether it did.
+    /// Merges the next Append into this one, if it is adjacent and adds only records of the same epoch and a high watermark.
+    /// Returns whether it was merged.
     pub fn extend(&mut self, next: &Append) -> bool {
         let epoch = self.epochs.last().map_or(self.prev.epoch, |last| last.epoch);
         let continues = next.prev == EpochEnd { epoch, end: self.end }

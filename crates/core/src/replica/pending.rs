@@ -1,4 +1,4 @@
-//! Acknowledgements that wait for an offset to be passed, each until its deadline.
+//! Pending acknowledgements, each waiting until an offset is passed or its deadline expires.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -30,7 +30,7 @@ struct Pending {
 
 impl PendingAcks {
     pub fn push(&mut self, slot: Slot, first: Offset, last: Offset, deadline: Instant) {
-        // A quiet partition has one request at a time, and the first growth would allocate for four.
+        // An idle partition has one request at a time, and the default growth would allocate space for four.
         if self.by_last.capacity() == 0 {
             self.by_last.reserve_exact(1);
             self.by_deadline.reserve_exact(1);

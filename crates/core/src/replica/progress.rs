@@ -15,30 +15,31 @@ use super::message::Action;
 use super::peer::{Append, Body, Message, OpenId};
 use crate::metadata::PartitionEpoch;
 
-/// After this time without progress the leader opens the exchange again, since a message may be lost.
+/// The timeout without progress after which the leader reopens the replication session, since a message may have been lost.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
-/// Each unanswered Open doubles that time, up to this. A follower with very many partitions may need seconds to answer all, and
-/// another Open voids the answer that is on its way.
+/// The maximum retry timeout, which doubles with each unanswered Open. A follower with very many partitions may need seconds to
+/// answer all, and another Open invalidates the answer in flight.
 const RETRY_MAX: Duration = Duration::from_secs(4);
 /// After this time the leader asks again whether an offline replica has its log open, or a full one has space.
 const OFFLINE_RETRY: Duration = Duration::from_secs(5);
-/// How long after it was last caught up a replica holds up the high watermark to join the ISR.
+/// How long after a replica was last caught up the high watermark waits for it to join the ISR.
 const JOIN_TIME: Duration = Duration::from_millis(200);
-/// A replica behind a slow link or disk is never that close under a steady load, and its move would not end. So it gets twice this
-/// time once it has caught up [`SLOW_ROUNDS`] times within this time. One that is still getting closer needs fewer rounds.
+/// The time limit of a catch-up round for a slow replica. Behind a slow link or disk, a replica under steady load is never close
+/// enough to join, and its move would not finish. So the high watermark waits twice this time for it, once it has caught up
+/// [`SLOW_ROUNDS`] times within this limit. A replica that is still getting closer needs fewer rounds.
 const SLOW_ROUND_MAX: Duration = Duration::from_secs(1);
 const SLOW_ROUNDS: u32 = 20;
-/// Unacknowledged Appends per follower. Further records wait, and one Append carries them together.
+/// The maximum number of unacknowledged Appends per follower. Further records wait, and are then sent in one Append.
 const APPENDS_MAX: usize = 8;
 
-/// The epochs that a leader opens exchanges with.
+/// The epochs with which a leader opens replication sessions.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lead {
     pub epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
 }
 
-/// One follower, since this replica leads in its epoch.
+/// The replication progress of one follower in the current leader epoch.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
     pub node: NodeId,
@@ -49,7 +50,8 @@ pub(super) struct Progress {
     /// The follower's flushed offset, as last acknowledged.
     pub flushed: Option<Offset>,
     pub log_start: Offset,
-    /// The follower's cleaned offset, as acknowledged in this exchange. In the next one it may have another log.
+    /// The follower's cleaned offset, as acknowledged in this replication session. In the next session, the follower may have
+    /// another log.
     pub cleaned: Option<Offset>,
     /// Whether the follower reported that its log is offline.
     pub is_offline: bool,
@@ -71,7 +73,8 @@ pub(super) struct Progress {
     caught_up_at: Option<Instant>,
     /// Whether `caught_up_at` comes from the follower's acknowledgements, and not only from the leader's start.
     has_caught_up: bool,
-    /// A later instant, and the leader's log end then: when the follower reaches it, it was caught up at that instant.
+    /// A later instant, and the leader's log end at that instant. Once the follower reaches that offset, it counts as caught up
+    /// as of that instant.
     target: (Instant, Offset),
     /// While a move waits for the follower to join the ISR: how often it has reached a `target` within [`SLOW_ROUND_MAX`].
     rounds: Option<u32>,
@@ -96,7 +99,7 @@ enum State {
         next: EpochEnd,
         /// The follower is known to have the records below this offset.
         confirmed: Offset,
-        /// The leader's cleaned offset when the exchange was opened.
+        /// The leader's cleaned offset when the replication session was opened.
         cleaned_at_open: Offset,
         /// The ends of Appends that the follower has not acknowledged.
         unacknowledged: VecDeque<Offset>,
@@ -134,24 +137,24 @@ impl Progress {
         }
     }
 
-    /// Whether a move waits for this follower to join the ISR.
+    /// Sets whether a move waits for this follower to join the ISR.
     pub fn set_awaited(&mut self, is_awaited: bool) {
         self.rounds = is_awaited.then(|| self.rounds.unwrap_or(0));
     }
 
-    /// Whether the exchange is not open yet, or waits for an acknowledgement.
+    /// Whether the replication session is not open yet, or waits for an acknowledgement.
     pub fn is_busy(&self) -> bool {
         !matches!(&self.state, State::Replicating { unacknowledged, .. } if unacknowledged.is_empty())
     }
 
-    /// Whether the follower has acknowledged an Append on an open exchange, and its disk responds.
+    /// Whether the follower has acknowledged an Append on an open replication session, and its disk responds.
     pub fn is_replicating(&self) -> bool {
         matches!(self.state, State::Replicating { .. })
             && self.flushed.is_some()
             && self.caught_up_at.is_some()
     }
 
-    /// The first offset that the follower has not been sent; `None` unless the exchange is open.
+    /// The first offset that the follower has not been sent; `None` unless the replication session is open.
     pub fn unsent(&self) -> Option<Offset> {
         match &self.state {
             State::Replicating { next, .. } => Some(next.end),
@@ -159,7 +162,7 @@ impl Progress {
         }
     }
 
-    /// A connection to this incarnation is open.
+    /// Handles a new connection to this incarnation of the follower.
     pub fn connected(
         &mut self,
         broker_epoch: BrokerEpoch,
@@ -185,7 +188,7 @@ impl Progress {
         }
     }
 
-    /// An idle follower was caught up until now: its lag begins with the end of its connection.
+    /// Handles a closed connection. An idle follower was caught up until now, so its lag starts here.
     pub fn disconnected(&mut self, log_end: Offset, now: Instant) {
         self.update_caught_up(log_end, now);
         self.broker_epoch = None;
@@ -211,7 +214,7 @@ impl Progress {
         actions.push(Action::Send { to: self.node, message: Message { id, body } });
     }
 
-    /// Takes an answer of the follower. With `begins_anew`, a Ready is answered as if the logs had nothing in common.
+    /// Handles a message from the follower. With `begins_anew`, a Ready is answered as if the logs had nothing in common.
     pub fn receive(
         &mut self,
         message: Message,
@@ -238,7 +241,7 @@ impl Progress {
                 self.headroom = disk.headroom();
                 self.acknowledged(flushed, log_start, log, now);
             }
-            // The follower has a newer image. When this node gets it, it stops leading or opens the exchange again.
+            // The follower has a newer image. When this node gets it, it stops leading or opens the replication session again.
             Body::Stale { .. } | Body::NotReplica { .. } => {
                 self.state = State::Idle;
                 self.retry_at = None;
@@ -246,7 +249,7 @@ impl Progress {
             Body::Offline => {
                 self.is_offline = true;
                 self.state = State::Idle;
-                // The end of the connection may have overtaken this message. No Open could then end the wait.
+                // The disconnect may have been processed before this message. Set no retry then, since no Open could be sent.
                 self.retry_at = self.broker_epoch.is_some().then(|| now + OFFLINE_RETRY);
             }
             Body::Stalled => {
@@ -382,13 +385,13 @@ impl Progress {
     }
 
     /// Whether the records that the follower needs next have been deleted or compacted. Queued Appends still read the former log,
-    /// which may take hours under a throttle. A new exchange drops them, and continues with the log as it is now.
+    /// which may take hours under a throttle. A new replication session drops them, and continues with the log as it is now.
     fn copies_removed_records(&self, log: &Log) -> bool {
         let State::Replicating { confirmed, cleaned_at_open, .. } = self.state else { return false };
         confirmed < log.start || confirmed.max(cleaned_at_open) < log.cleaned.offset
     }
 
-    /// Ends an old verdict on the disk, and opens the exchange again after too long without progress.
+    /// Clears an expired slow-disk classification, and reopens the replication session after too long without progress.
     pub fn tick(&mut self, lead: Lead, now: Instant, actions: &mut Vec<Action>) {
         self.slow_until = self.slow_until.filter(|until| now < *until);
         if self.retry_at().is_some_and(|at| at <= now) {
@@ -396,7 +399,8 @@ impl Progress {
         }
     }
 
-    /// About how long the follower has been silent, if a tick at `now` opens its exchange again for that reason.
+    /// Returns roughly how long the follower has been silent, if a tick at `now` would reopen its replication session for that
+    /// reason.
     pub fn overdue_silence(&self, now: Instant) -> Option<Duration> {
         let overdue = now.checked_duration_since(self.retry_at()?)?;
         match self.state {
@@ -419,15 +423,15 @@ impl Progress {
         self.retry_at.map(|at| at.max(self.retry_held_until))
     }
 
-    /// Postpones a retry by the link's delay: another Open would void the records that are still on their way. The delay changes, so
-    /// the retry is held only for a short time at once.
+    /// Postpones a retry by the link's delay, since another Open would invalidate the records in flight. The delay varies, so
+    /// each call postpones the retry only briefly.
     pub fn link_delayed(&mut self, delay: Duration, now: Instant) {
         if self.retry_at.is_some_and(|at| at <= now && now < at + delay) {
             self.retry_held_until = now + RETRY / 2;
         }
     }
 
-    /// Updates when the follower was last caught up, by its flushed offset and the leader's present and earlier log ends.
+    /// Updates when the follower was last caught up, by its flushed offset and the leader's current and earlier log ends.
     pub fn update_caught_up(&mut self, log_end: Offset, now: Instant) {
         if self.broker_epoch.is_none() || self.is_stalled {
             return;

@@ -1,7 +1,7 @@
-//! Which followers serve consumers (KIP-392).
+//! Decides which followers serve consumers (KIP-392).
 //!
-//! A leader names only followers that meet their own condition too, once their image has arrived. Otherwise a consumer would be sent
-//! back and forth for ever.
+//! A leader sends consumers only to followers that will agree to serve them once their image is current. Otherwise a consumer
+//! would be redirected back and forth forever.
 
 use std::time::Duration;
 
@@ -32,8 +32,9 @@ impl ReadReplica {
 }
 
 impl Replica {
-    /// Lets a new high watermark wait up to `delay` for records to travel with, in a partition that sends no consumers to followers.
-    /// That saves a third of the messages, but a successor of a leader that fails may begin with an older high watermark.
+    /// Lets a new high watermark wait up to `delay` to be sent together with records, in a partition that sends no consumers to
+    /// followers. That saves a third of the messages, but the successor of a failed leader may start with an older high
+    /// watermark.
     pub fn with_high_watermark_delay(mut self, delay: Duration) -> Replica {
         self.shared.high_watermark_delay = delay;
         self

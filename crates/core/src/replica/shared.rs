@@ -29,7 +29,7 @@ pub(super) struct Shared {
     pub last_request: u64,
     pub disk: DiskSpeed,
     pub headroom: Headroom,
-    /// When the operation that has the log began.
+    /// The start time of the operation that is running on the log.
     pub busy_since: Option<Instant>,
     /// The value of the last [`super::Event::Repairing`].
     pub is_repairing: bool,
@@ -50,7 +50,8 @@ impl Shared {
 
     /// Whether writes have to be flushed.
     ///
-    /// A replica that a move adds is synced until it is in the ISR, in any mode: a copy that is durable is about to be deleted.
+    /// A replica that a move adds is fsynced in any mode until it is in the ISR, since the move is about to delete a durable
+    /// copy.
     pub fn needs_syncs(&self) -> bool {
         let is_added = |known: &Partition| known.is_new_replica(self.node) && !known.isr.contains(&self.node);
         self.settings.flush_mode == FlushMode::Sync || self.partition.as_deref().is_some_and(is_added)

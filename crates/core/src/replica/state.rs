@@ -23,7 +23,8 @@ use crate::metadata::Partition;
 
 /// One partition's replica on this node. Owned by the partition's task, beside the log.
 ///
-/// Always: log start ≤ high watermark ≤ log end. The high watermark falls only with a truncation that says what is lost.
+/// Invariant: log start ≤ high watermark ≤ log end. The high watermark falls only with a truncation that reports the lost
+/// records.
 #[derive(Clone, Debug)]
 pub struct Replica {
     pub(super) shared: Shared,
@@ -65,7 +66,7 @@ impl Replica {
         Bounds { start: log.start, high_watermark: log.high_watermark, end: log.end }
     }
 
-    /// The replica's present state.
+    /// The replica's current state.
     pub fn state(&self) -> ReplicaState {
         let Shared { log, partition, settings, .. } = &self.shared;
         ReplicaState {
@@ -97,7 +98,7 @@ impl Replica {
         self.shared.needs_syncs()
     }
 
-    /// Whether this replica leads, and nothing waits for that follower: its records may be throttled.
+    /// Returns whether this replica leads and no request waits for that follower, so that its replication may be throttled.
     pub fn is_catching_up(&self, follower: NodeId, now: Instant) -> bool {
         self.leader().is_some_and(|leader| leader.successors(&self.shared).is_far(follower, now))
     }
@@ -171,7 +172,7 @@ impl Replica {
         self.leader()?.unsent(&self.shared)
     }
 
-    /// What the pending acks wait for: each replica in sync with its flushed offset. Empty unless this replica leads.
+    /// Describes what the pending acks wait for: each in-sync replica with its flushed offset. Empty unless this replica leads.
     pub fn describe_pending(&self) -> String {
         self.leader().map(|leader| leader.describe_pending(&self.shared)).unwrap_or_default()
     }
@@ -205,13 +206,15 @@ impl Replica {
         self.shared.handovers.admit_any(until);
     }
 
-    /// What this replica does for clients while its node has no controller. The processes of the `ended` nodes seem to have ended.
+    /// Returns the service that this replica gives clients while its node has no controller. The `ended` nodes appear to have
+    /// stopped.
     pub fn isolated_service(&self, permits_unclean_election: bool, ended: &BTreeSet<NodeId>) -> Service {
         let Some(leader) = self.leader() else { return Service::Full };
         leader.successors(&self.shared).service(leader.is_superseded, permits_unclean_election, ended)
     }
 
-    /// The followers whose exchanges a tick at `now` opens again, each with about the time for which it has not answered.
+    /// Returns the followers whose replication sessions a tick at `now` reopens, each with roughly the time for which it has been
+    /// silent.
     pub fn silent_followers(&self, now: Instant) -> Vec<(NodeId, Duration)> {
         self.leader().map(|leader| leader.silent_followers(now)).unwrap_or_default()
     }
@@ -249,7 +252,7 @@ impl Replica {
         }
     }
 
-    /// Handles an event; appends the resulting orders to `actions`.
+    /// Handles an event, and appends the resulting actions to `actions`.
     pub fn step(&mut self, event: Event, now: Instant, actions: &mut Vec<Action>) {
         let before = self.before_step(&event);
         let earlier_actions = actions.len();
@@ -287,7 +290,7 @@ impl Replica {
                 match &mut self.role {
                     Role::Leader(leader) => {
                         let is_in_log = first <= last && last < self.shared.log.end;
-                        assert!(is_in_log, "what is waited for is in the log");
+                        assert!(is_in_log, "the offsets that a request waits for must be in the log");
                         leader.await_records(slot, acks, first, last, deadline, actions)
                     }
                     _ => actions.push(Action::Answer { slot, result: Err(not_leading) }),
@@ -336,7 +339,7 @@ impl Replica {
             partition.leader_epoch < known.leader_epoch || partition.partition_epoch <= known.partition_epoch
         });
         if is_outdated {
-            // Images come in their order; an older one was overtaken (KAFKA-13790).
+            // Ignore a partition state that is older than the current one (KAFKA-13790).
             return;
         }
 
@@ -349,7 +352,7 @@ impl Replica {
             }
             Role::Follower(_) if is_same_epoch => {}
             Role::Leader(_) | Role::Follower(_) => {
-                // An exchange belongs to one leader epoch, even if the same node leads in the next.
+                // A replication session belongs to one leader epoch, even if the same node leads in the next.
                 let former = std::mem::replace(&mut self.role, Role::Follower(Follower::default()));
                 if let Role::Leader(leader) = former {
                     leader.end(ErrorCode::NotLeaderOrFollower, actions);
@@ -360,7 +363,7 @@ impl Replica {
 
     fn appended(&mut self, end: Offset, now: Instant, actions: &mut Vec<Action>) {
         if matches!(self.role, Role::Offline(_)) {
-            // A flush failed during this write, which ended both for the replica.
+            // A flush failed during this write, so the replica has already abandoned both operations.
             return;
         }
 
@@ -441,7 +444,7 @@ impl Replica {
         }
     }
 
-    /// Does everything that the present state allows. Runs after each event.
+    /// Does everything that the current state allows. Runs after each event.
     pub(super) fn advance(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.shared.handovers.expire(now);
         let is_free = matches!(self.role, Role::Follower(_)) && !self.is_writing();

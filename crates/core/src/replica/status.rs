@@ -1,4 +1,4 @@
-//! What a replica shows of itself, to metrics and to checks.
+//! The state that a replica exposes to metrics and to checks.
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 
@@ -23,7 +23,7 @@ pub struct Replication {
     pub is_unclean: bool,
 }
 
-/// What a replica has and does at one moment, for checks across all replicas.
+/// A snapshot of a replica's role and offsets, for checks across all replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaState {
     /// The partition epoch in the newest image that the replica has applied.

@@ -19,7 +19,7 @@ pub struct StuckFollowers(Vec<Behind>);
 struct Behind {
     node: NodeId,
     flushed: Option<Offset>,
-    /// `None` once the follower is stuck.
+    /// The time at which the follower will count as stuck; `None` once it does.
     stuck_at: Option<Instant>,
 }
 

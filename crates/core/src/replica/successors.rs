@@ -80,14 +80,14 @@ impl Handovers {
     }
 }
 
-/// What a leader does for clients while its node has no controller.
+/// The service that a leader gives clients while its node has no controller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Service {
     /// No other replica can have been elected.
     #[default]
     Full,
-    /// The processes of all rivals seem to have ended, so clients have no better broker to read from. New records are rejected
-    /// nevertheless: a firewall may refuse connections too.
+    /// All other electable replicas appear to have stopped, so clients have no better broker to read from. New records are
+    /// rejected nevertheless: a firewall may refuse connections too.
     ReadOnly,
     /// Clients are sent to the replica that the controller has most likely elected.
     Redirect(NodeId),
@@ -116,8 +116,8 @@ impl Successors<'_> {
             || (handovers.preferred_until.is_some() && self.has_preferred())
     }
 
-    /// How long a new high watermark may wait for records. A planned successor should begin with the latest one. So should one that
-    /// would be below `min.insync.replicas`, where it cannot raise its own.
+    /// How long a new high watermark may wait for records. A planned successor should begin with the latest one. The same applies
+    /// to a successor that would be below `min.insync.replicas`, since it could not raise the high watermark itself.
     pub fn high_watermark_delay(&self) -> Duration {
         if self.is_handing_over() || self.shared.isr().count() <= self.shared.settings.min_insync_replicas {
             Duration::ZERO
@@ -192,8 +192,9 @@ impl Successors<'_> {
         !is_member || (handovers.waits_until.is_none() && self.members().any(has_all))
     }
 
-    /// What the leader does while it has no controller. `is_superseded`: a follower has named a later leader epoch. `is_any_electable`:
-    /// the topic permits unclean elections. The addresses of the `ended` nodes refuse connections.
+    /// Returns the service that the leader gives clients while it has no controller. `is_superseded`: a follower has named a
+    /// later leader epoch. `is_any_electable`: the topic permits unclean elections. The addresses of the `ended` nodes refuse
+    /// connections.
     pub fn service(&self, is_superseded: bool, is_any_electable: bool, ended: &BTreeSet<NodeId>) -> Service {
         let Some(partition) = &self.shared.partition else { return Service::Full };
         // The controller's order: first the ISR, then the ELR, each in the order of the replicas.
@@ -224,8 +225,9 @@ impl Successors<'_> {
         self.isr_requests.maximal_isr(self.shared).filter(|node| *node != self.shared.node)
     }
 
-    /// The end of the records that all possible successors have; `None` if there is no successor. A replica of the ELR is elected
-    /// after the leader's end, so it counts while it runs. `with_stopped`: also if it has stopped, since it may start first.
+    /// Returns the end of the records that all possible successors have, or `None` if there is no successor. An ELR replica
+    /// counts while it is running, since it may be elected once the leader stops. With `with_stopped`, a stopped one counts too,
+    /// since it may start first.
     fn common_end(&self, with_stopped: bool) -> Option<Offset> {
         let eligible = self.shared.partition.iter().flat_map(|partition| &partition.elr).copied();
         let is_connected =

@@ -1,4 +1,4 @@
-//! The tier wins: a replica leads only with a log that continues the records in the object store.
+//! Gives the object store precedence: a replica leads only with a log that continues the tiered records.
 
 use std::time::Instant;
 
@@ -7,13 +7,14 @@ use super::state::{Replica, Role};
 use crate::metadata::{Partition, Tier};
 
 impl Replica {
-    /// Must directly precede the [`Event::Assigned`](super::Event::Assigned) in which this replica is elected, while it is not
-    /// writing. If the log has lost tiered records or has others in their place, it is reset to the remote log end offset. The epoch then
-    /// starts after the returned order is executed.
+    /// Reconciles the log with the tiered records. The call must directly precede the [`Event::Assigned`](super::Event::Assigned)
+    /// in which this replica is elected, while it is not writing. If the log has lost tiered records or has others in their
+    /// place, it is reset to the remote log end offset. The epoch then starts after the returned action is executed.
     pub fn yield_to_tier(&mut self, elected: &Partition, tier: &Tier, now: Instant) -> Option<Action> {
         let log = &mut self.shared.log;
         let last = tier.end.plus(-1);
-        // Only an unclean election gives two records one offset. Any other difference is a corrupt epoch, which must cost no records.
+        // Only an unclean election can put different records at one offset. Any other mismatch is a corrupt epoch, which must not
+        // cause records to be dropped.
         let epoch = log
             .epochs
             .at(last)

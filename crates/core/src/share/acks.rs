@@ -4,7 +4,7 @@ use norn_protocol::{types::Offset, ErrorCode};
 
 use super::runs::{count, Offsets};
 
-/// What a member says about a record that it has acquired.
+/// The type of a member's acknowledgement for an acquired record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AckType {
     /// The offset has no record, since compaction has removed it.
@@ -14,14 +14,17 @@ pub enum AckType {
     Reject,
 }
 
-/// Why none of the acknowledgements takes effect.
+/// The reason why none of the acknowledgements takes effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AckError {
     #[error("Acknowledged offsets must be at least 0, ascend, and not overlap.")]
     Offsets,
     #[error("A batch of acknowledgements needs one type, or one for each of its offsets.")]
     Count,
-    #[error("{0} is no type of acknowledgement: use 0 (gap), 1 (accept), 2 (release), 3 (reject), or with IsRenewAck 4 (renew).")]
+    #[error(
+        "{0} is not a valid acknowledgement type: use 0 (gap), 1 (accept), 2 (release), 3 (reject), or \
+         with IsRenewAck 4 (renew)."
+    )]
     Type(i8),
     #[error(
         "This share session holds no lock on offset {0}: it has expired (share.record.lock.duration.ms), the record is \
@@ -47,7 +50,7 @@ const RENEW: i8 = 4;
 pub struct Acks(Vec<(Offsets, Option<AckType>)>);
 
 impl Acks {
-    /// Takes the batches of a request: the first offset, the last one, and the types.
+    /// Parses the acknowledgement batches of a request. Each has a first offset, a last offset, and the types.
     pub fn parse<'a>(batches: impl IntoIterator<Item = (i64, i64, &'a [i8])>) -> Result<Acks, AckError> {
         let acks = Acks::parse_with_renewals(batches)?;
         if acks.has_renewals() {

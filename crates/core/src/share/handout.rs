@@ -1,22 +1,23 @@
-//! Which records one response may have together.
+//! Decides which records may be delivered together in one response.
 //!
-//! A member that fails on one record usually fails all that it got with it, and each of those loses a delivery. So records travel
-//! with fewer others as they near the delivery limit, and only the record that causes the failures reaches it.
+//! A member that fails on one record usually fails all records that it got with it, and each of those uses up a delivery attempt.
+//! So records are delivered in smaller sets as they near the delivery limit, and only the record that causes the failures reaches
+//! it.
 
 use super::{
     partition::Holder,
     runs::{count, Offsets},
 };
 
-/// The records of a response shortly before they go one by one. Each such response repeats their whole batch, so only a few of the
-/// batch's records should get that far.
+/// The maximum number of records per response, in the attempt before they are delivered one by one. Each single delivery resends
+/// the whole batch, so only a few of a batch's records should get that far.
 const FEW: usize = 32;
 
-/// The most records with which a record may be delivered, itself included, after `earlier` deliveries. `None` if
+/// The maximum number of records with which a record may be delivered, itself included, after `earlier` deliveries. `None` if
 /// there is no limit.
 ///
-/// The last but one delivery is single too. A client that fetches ahead and then closes wastes only one delivery of one record, so it
-/// never leaves a row of records of which it could waste the last.
+/// The second to last delivery is single too. A client that prefetches and then closes wastes only one attempt of one record. So
+/// it never leaves a run of records whose last attempt it could waste.
 pub(super) fn together_max(earlier: i16, limit: i16) -> Option<usize> {
     match (earlier, limit.saturating_sub(earlier)) {
         (..=0, _) => None,
@@ -26,7 +27,7 @@ pub(super) fn together_max(earlier: i16, limit: i16) -> Option<usize> {
     }
 }
 
-/// A request for the records of one partition.
+/// A member's request to acquire records of one partition.
 #[derive(Clone, Copy, Debug)]
 pub struct Claim {
     pub holder: Holder,
@@ -36,7 +37,7 @@ pub struct Claim {
     pub batch_size: usize,
 }
 
-/// What records near the delivery limit demand of a response.
+/// The restriction that records near the delivery limit put on a response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Restriction {
     None,
@@ -46,7 +47,7 @@ pub enum Restriction {
     Withheld,
 }
 
-/// The offsets that one claim has got so far.
+/// The offsets that one acquire request has acquired so far.
 pub(super) struct Handout {
     claim: Claim,
     delivery_limit: i16,
@@ -83,7 +84,8 @@ impl Handout {
         self.taken += count(offsets);
     }
 
-    /// The beginning of these offsets that the member gets too. `holds_locks` says whether it has others of this partition.
+    /// Returns the leading part of these offsets that the member may also acquire. `holds_locks` says whether it already holds
+    /// locks in this partition.
     pub fn admit(
         &mut self,
         offsets: Offsets,

@@ -19,8 +19,8 @@ use crate::{
     share_state::{DeliveryState, Progress, StateBatch, BATCHES_MAX},
 };
 
-/// The most offsets in flight, even if the rest of a batch exceeds `share.partition.max.record.locks`. Each needs at most two
-/// stored batches: its own, and one for the finished offsets behind it.
+/// The maximum number of offsets in flight, even if the rest of a batch exceeds `share.partition.max.record.locks`. Each needs at
+/// most two stored batches: its own, and one for the finished offsets behind it.
 pub const IN_FLIGHT_MAX: usize = BATCHES_MAX / 2;
 
 /// The owner of locks: one share session on one partition.
@@ -144,7 +144,7 @@ impl SharePartition {
         }
     }
 
-    /// The state to store. Locks are not part of it: their records count as available, without the present delivery.
+    /// The state to store. Locks are not part of it: their records count as available, without the current delivery.
     pub fn progress(&self) -> Progress {
         let locked = self.locked.iter().map(|(offsets, lock)| (offsets, lock.deliveries - 1));
         let mut in_flight: Vec<_> = self.available.iter().chain(locked).collect();
@@ -163,7 +163,10 @@ impl SharePartition {
         };
         for (offsets, deliveries) in in_flight {
             debug_assert!(at <= offsets.start, "an offset in flight is either available or locked: {self:?}");
-            debug_assert!(offsets.end <= self.end, "an offset in flight was delivered or passed: {self:?}");
+            debug_assert!(
+                offsets.end <= self.end,
+                "an in-flight offset must be below the share-partition's end offset: {self:?}"
+            );
             add(at..offsets.start, DeliveryState::Archived, 0);
             at = offsets.end;
             if deliveries > 0 {
@@ -242,8 +245,8 @@ impl SharePartition {
         self.claim(Claim { holder, is_first: true, batch_size: usize::MAX }, spans, settings, now).0
     }
 
-    /// Locks what the batches have for a member, and archives those without records. The spans ascend. They may have been read for
-    /// an earlier state.
+    /// Locks the available records of these batches for a member, and archives batches without records. The spans must be
+    /// ascending. They may have been read for an earlier state.
     pub fn claim(
         &mut self,
         claim: Claim,
@@ -332,7 +335,7 @@ impl SharePartition {
         Ok(renewed)
     }
 
-    /// Ends all acknowledged locks or none. Records that the log has deleted are ignored.
+    /// Applies the acknowledgements atomically. Records that the log has deleted are ignored.
     pub fn acknowledge(&mut self, holder: Holder, acks: &Acks) -> Result<(), AckError> {
         for offsets in acks.ranges() {
             let mut at = offsets.start.max(self.log_start);
@@ -406,7 +409,7 @@ impl SharePartition {
 
     fn advance_start(&mut self) {
         let start = self.available.first().into_iter().chain(self.locked.first()).min().unwrap_or(self.end);
-        assert!(start >= self.start, "a finished offset stays finished");
+        assert!(start >= self.start, "the share-partition's start offset must not decrease");
         if std::mem::replace(&mut self.start, start) != start {
             self.changes.push(Change::Start(start));
         }

@@ -57,7 +57,7 @@ impl<T: Copy + PartialEq> Runs<T> {
         self.count += count(&offsets);
         let Range { mut start, mut end } = offsets;
         if let Some((first, &(end_before, value_before))) = self.runs.range(..end).next_back() {
-            assert!(end_before <= start, "an offset has one state");
+            assert!(end_before <= start, "runs of offsets must not overlap");
             if end_before == start && value_before == value {
                 start = *first;
             }

@@ -23,9 +23,10 @@
 
 use std::time::{Duration, Instant};
 
-/// How long after the beginning of a successful write a leader may deliver. A busy one writes far more often anyway.
+/// The leader's lease: how long after the start of a successful state write it may deliver records. A busy leader writes far more
+/// often anyway.
 const LEASE: Duration = Duration::from_millis(250);
-/// How long a successor waits for the lease. The rest allows for clocks of different speeds.
+/// How long a new leader waits for its predecessor's lease to expire. The margin allows for clock drift.
 const LEASE_WAIT: Duration = Duration::from_millis(300);
 
 /// Numbers the writes of one task, from 1.
@@ -59,7 +60,7 @@ pub struct Writes {
 }
 
 impl Writes {
-    /// The state was read, perhaps from a deposed coordinator. It counts once it is written back.
+    /// Records that the state was read. It may come from a deposed coordinator, so it is valid only once it is written back.
     pub fn loaded(&mut self, is_of_earlier_leader: bool) {
         self.has_predecessor |= is_of_earlier_leader;
         self.is_required = true;
@@ -73,7 +74,7 @@ impl Writes {
         WriteNumber(self.begun.0 + 1)
     }
 
-    /// Whether to write the present state now.
+    /// Whether to write the current state now.
     pub fn begin(&mut self, now: Instant) -> bool {
         let begins = self.is_required && self.in_flight.is_none();
         if begins {
@@ -84,7 +85,7 @@ impl Writes {
         begins
     }
 
-    /// Notes that the write in flight is committed.
+    /// Records that the write in flight is committed.
     pub fn succeeded(&mut self, now: Instant) {
         self.committed = self.in_flight.take();
         if std::mem::take(&mut self.has_predecessor) {
@@ -110,7 +111,7 @@ impl Writes {
         self.confirms_from.filter(|from| now < *from)
     }
 
-    /// Whether all is stored, and a later task of this leader has nothing to wait for.
+    /// Returns whether all changes are stored, and a later task of this leader would have nothing to wait for.
     pub fn is_idle(&self, now: Instant) -> bool {
         !self.is_required && self.in_flight.is_none() && self.waits_until(now).is_none()
     }

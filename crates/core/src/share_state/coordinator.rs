@@ -22,7 +22,7 @@ use crate::group::{AppendToken, RecordError, Slot, NAME_LEN_MAX};
 use crate::reload::{replay, same, Logged, Reload};
 use crate::Millis;
 
-/// The most bytes of an append with more than one record. They take about a millisecond.
+/// The maximum size of an append with more than one record. Processing that size takes about a millisecond.
 const APPEND_BYTES_MAX: usize = 64 << 10;
 
 /// The pause before the search for the state of deleted topics continues, after it has made no progress.
@@ -59,8 +59,8 @@ impl Loader {
         self.table.apply(record);
     }
 
-    /// Passes records that cannot be read. They may have the start offset that a leader has chosen for any state so far, and a second
-    /// choice by `share.auto.offset.reset` could skip records.
+    /// Skips records that cannot be read. They may contain the start offset that a leader chose for any state loaded so far, and
+    /// choosing again by `share.auto.offset.reset` could skip records.
     pub fn skip_lost_records(&mut self) {
         for key in &std::mem::take(&mut self.undecided) {
             self.table.default_to_zero(key);
@@ -83,7 +83,7 @@ impl Loader {
     }
 }
 
-/// The loaded share-partitions of one partition. It never writes or calls itself.
+/// The loaded share-partitions of one partition. The coordinator does no I/O itself.
 #[derive(Debug)]
 pub struct Coordinator {
     table: Table,
@@ -146,7 +146,7 @@ impl Sweep {
 }
 
 impl Coordinator {
-    /// Handles one event. `time` is the present instant, and the wall-clock time for records. `exists` says whether this node's
+    /// Handles one event. `time` is the current instant, and the wall-clock time for records. `exists` says whether this node's
     /// image has a topic.
     pub fn step(
         &mut self,

@@ -22,7 +22,7 @@ pub(super) struct Deletions {
 }
 
 impl Deletions {
-    /// Notes a deletion. It need not be committed, since its fence alone shows that earlier requests are outdated.
+    /// Records a deletion. It need not be committed, since its fence alone shows that earlier requests are outdated.
     pub fn add(&mut self, key: &ShareKey, fence: Fence) {
         if self.is_after(key, fence) || self.fences.insert(key.clone(), fence).is_some() {
             return;

@@ -61,7 +61,7 @@ pub enum Event {
     DeadlineReached,
 }
 
-/// An order to the caller.
+/// An action for the caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     Reply {

@@ -19,8 +19,8 @@ const FENCE_TAG: u32 = 10_000;
 const RECORD_BYTES: usize = 128;
 const BATCH_BYTES: usize = 20;
 
-/// Orders the changes that group coordinators ask for. It is the position of a record that the group coordinator has committed
-/// just before, so a deposed coordinator cannot get a later one than its successor.
+/// A fencing token that orders the changes that group coordinators request. It is the log position of a record that the group
+/// coordinator has just committed, so a deposed coordinator cannot get a later one than its successor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fence {
     /// The id of `__consumer_offsets`.
@@ -62,7 +62,7 @@ impl Record {
         (key.finish(), self.value.as_deref().map(encode_value))
     }
 
-    /// About the size of the key and the value.
+    /// Returns the approximate size of the key and the value.
     pub(super) fn bytes(&self) -> usize {
         let batches = self.value.as_ref().map_or(0, |stored| stored.snapshot.progress.batches.len());
         self.key.group.len() + RECORD_BYTES + batches * BATCH_BYTES

@@ -1,7 +1,7 @@
-//! What one request does to the stored state of its share-partition.
+//! Decides how one request changes the stored state of its share-partition.
 //!
 //! Calls may arrive late and repeatedly. A leader's write names the version that it replaces, and a group coordinator's change
-//! names a [`Fence`]. So a repeat is confirmed without an effect, and a call that others have overtaken changes nothing.
+//! names a [`Fence`]. So a retry succeeds without an effect, and a stale call changes nothing.
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 
@@ -86,7 +86,8 @@ fn initialize(
     if !progress.is_valid() {
         return Err(StateError::Invalid);
     }
-    // A count would begin again after a deletion, and a leader could take the new state for the one that it knows.
+    // Derive the epoch from the fence. A counter would restart after a deletion, and a leader could mistake the new state for the
+    // one that it knows.
     let mut state_epoch = fence.offset.0 as i32 & i32::MAX;
     if stored.is_some_and(|stored| stored.snapshot.version.state_epoch == state_epoch) {
         state_epoch = state_epoch.wrapping_add(1) & i32::MAX;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
 
-/// The most batches of one snapshot. Each record in flight may have its own, with archived ranges in between. The encoded
-/// snapshot is then still within the 1 MiB that its topic allows.
+/// The maximum number of batches of one snapshot. Each record in flight may have its own, with archived ranges in between. The
+/// encoded snapshot is then still within the 1 MiB that its topic allows.
 pub const BATCHES_MAX: usize = 40_000;
 
 /// Names a share-partition.
@@ -58,7 +58,8 @@ pub struct StateBatch {
     pub delivery_count: i16,
 }
 
-/// All that the leader of a share-partition stores. Offsets from the start offset on that no batch contains are available.
+/// The state that the leader of a share-partition stores. Offsets at or above the start offset that no batch contains are
+/// available.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// `None` until a leader has chosen it by `share.auto.offset.reset`.
@@ -115,12 +116,12 @@ pub struct Snapshot {
     pub progress: Progress,
 }
 
-/// Why the state of a share-partition was not read or changed.
+/// The reason why the state of a share-partition was not read or changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
     #[error("the share group has no state for this partition")]
     Missing,
-    #[error("the state of the share-partition has changed meanwhile")]
+    #[error("the state of the share-partition was changed concurrently")]
     Stale,
     #[error("a later leader of the partition has written its state")]
     Deposed,

@@ -40,7 +40,7 @@ impl Table {
         }
     }
 
-    /// Describes the first difference from the table that the log gives. See [`crate::reload`].
+    /// Describes the first difference from the table that is loaded from the log. See [`crate::reload`].
     pub fn compare(&self, loaded: &Table) -> Result<(), String> {
         let Table { by_topic, len } = self;
         same_entries("the share-partitions of a topic", by_topic, &loaded.by_topic)?;

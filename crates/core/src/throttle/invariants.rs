@@ -1,4 +1,4 @@
-//! What holds between the limits on some records and their settings.
+//! Invariants that relate the replication limits to their settings.
 
 use super::{Limit, Limits, Rates, Throttle};
 
@@ -8,18 +8,19 @@ pub(super) fn check_limits(rates: &Rates, throttle: Throttle, limits: Limits) {
     assert_eq!(
         holds(Limit::Leader),
         leader && throttle.is_leader_listed,
-        "a leader's rate limits the listed leaders"
+        "the leader throttle rate must apply exactly to the listed leader replicas"
     );
     assert_eq!(
         holds(Limit::Follower),
         follower && throttle.is_follower_listed,
-        "a follower's rate limits the listed followers"
+        "the follower throttle rate must apply exactly to the listed follower replicas"
     );
 
     let is_other_move = throttle.is_move && !holds(Limit::Leader) && !holds(Limit::Follower);
     assert_eq!(
         [Limit::MoveOut, Limit::MoveIn].map(holds),
         [move_out && is_other_move, move_in && is_other_move],
-        "reassignment.rate limits the moves that Kafka's settings do not"
+        "reassignment.rate must apply exactly to the reassignments that Kafka's throttle settings do not \
+         cover"
     );
 }

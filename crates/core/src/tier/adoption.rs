@@ -1,4 +1,4 @@
-//! How much a leader with old metadata adopts of a manifest that a clone of its cluster has written.
+//! Decides how much a leader with old metadata adopts of a manifest that a clone of its cluster has written.
 //!
 //! Clones use the same leader epochs, so only the bytes of a batch show whether both have the same records up to there.
 
@@ -15,14 +15,15 @@ use crate::metadata::Tier;
 pub enum Comparison {
     Same,
     Different,
-    /// One of them cannot be read. The log has this epoch there, and no record of its segment is newer than `newest_ms`.
+    /// One of the two batches cannot be read. The log has this epoch at the offset, and no record of its segment is newer than
+    /// `newest_ms`.
     Unknown {
         epoch: Option<LeaderEpoch>,
         newest_ms: i64,
     },
 }
 
-/// The decision on the newest manifest, by a leader that may have acknowledged other records.
+/// A leader's decision about the newest manifest, if the leader may have acknowledged other records.
 #[derive(Debug)]
 pub struct Adoption<'a> {
     tier: Tier,
@@ -39,7 +40,8 @@ impl<'a> Adoption<'a> {
         Adoption { tier: *tier, newest, log, retention: Retention::default(), now_ms: 0 }
     }
 
-    /// Lets records that cannot be compared go, if the topic's total retention would delete them. All others stay.
+    /// Allows records that cannot be compared to be dropped, if the topic's total retention would delete them. All others are
+    /// kept.
     pub fn with_retention(self, retention: Retention, now_ms: i64) -> Adoption<'a> {
         Adoption { retention, now_ms, ..self }
     }
@@ -49,14 +51,14 @@ impl<'a> Adoption<'a> {
         self.last_tiered().into_iter().chain(self.last_untiered()).collect()
     }
 
-    /// The tier to commit. `answers` has all [`Self::questions`].
+    /// Returns the tiered state to commit. `answers` has the comparison for each of the [`Self::questions`].
     pub fn decide(&self, answers: &BTreeMap<Offset, Comparison>) -> Tier {
         // The log has deleted these records and later ones, as it may while tiering is off. They would return with a gap after them.
         if !self.tier.has_records() && self.newest.end < self.log.start {
             return self.newest.tier_up_to(self.tier.end);
         }
         if self.last_tiered().is_some_and(|offset| answers[&offset] == Comparison::Different) {
-            // Nothing tells where they parted, so all local records are uploaded again.
+            // The point of divergence is unknown, so all local records are uploaded again.
             return self.newest.tier_up_to(self.log.start.max(self.tier.start));
         }
         let is_shared = self.last_untiered().is_none_or(|offset| match answers[&offset] {
@@ -85,7 +87,8 @@ impl<'a> Adoption<'a> {
         (last >= self.tier.end.max(self.log.start)).then_some(last)
     }
 
-    /// Whether retention explains that the manifest lacks `offset`. A trim may have meant other records than those of the log.
+    /// Whether retention explains that the manifest lacks `offset`. An explicit deletion does not count, since it may have
+    /// targeted other records than the log's.
     fn has_expired(&self, offset: Offset, newest_ms: i64) -> bool {
         let is_old = self.retention.ms.is_some_and(|keep| self.now_ms.saturating_sub(newest_ms) > keep);
         // The writer has also counted the records that it had yet to upload.
@@ -93,8 +96,9 @@ impl<'a> Adoption<'a> {
         offset < self.newest.start && (is_old || is_surplus)
     }
 
-    /// Whether the other cluster seems to have had the record at `offset`, before it deleted it. A backup's records are older than
-    /// all that its original wrote afterwards. A cluster that knows the manifest has run beside its writer, so that shows nothing.
+    /// Returns whether this cluster appears to be a plain backup, whose original had the record at `offset` and then deleted it.
+    /// A backup's records are older than everything that its original wrote afterwards. That proves nothing for a cluster that
+    /// knows the manifest, since it ran concurrently with the writer.
     fn is_plain_backup(&self, offset: Offset, epoch: Option<LeaderEpoch>, newest_ms: i64) -> bool {
         let has_same_epoch = self.newest.epoch_at(offset).is_none_or(|stored| Some(stored) == epoch);
         let following = self.newest.objects_from(offset).first();
@@ -104,7 +108,8 @@ impl<'a> Adoption<'a> {
 }
 
 impl Manifest {
-    /// The tier with its records below `end`. An object may straddle that end: readers stop there, and the owner replaces it.
+    /// Returns the tiered state with the manifest's records below `end`. An object may straddle `end`. Readers then stop there,
+    /// and the owner replaces the object.
     pub fn tier_up_to(&self, end: Offset) -> Tier {
         let end = end.min(self.end);
         let mut shorter = self.ending_at(end);

@@ -14,7 +14,7 @@ pub use self::extended::{
 };
 use super::StoredTopic;
 
-/// The most entries in one answer. A shorter page is the last.
+/// The maximum number of entries in one answer. A shorter page is the last.
 pub const PAGE: usize = 2000;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -77,7 +77,8 @@ pub struct Described {
     pub is_own: bool,
 }
 
-/// The signs of life of other clusters with one id. While one runs, a name changes in each of its intervals.
+/// The leases of other clusters with the same cluster id. While such a cluster runs, one lease name changes in each of its
+/// intervals.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Claims {
     pub names: Vec<String>,
@@ -94,7 +95,7 @@ pub struct PartitionStatus {
     pub start: Offset,
     pub tiered_end: Offset,
     pub tiered_bytes: u64,
-    /// The local start and the high watermark. Only the leader knows them, and the error.
+    /// The local log start offset and the high watermark. Only the leader reports them, and the error.
     pub local: Option<(Offset, Offset)>,
     pub error: Option<String>,
 }

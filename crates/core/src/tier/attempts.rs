@@ -1,12 +1,12 @@
-//! Decides when a request to the object store is sent again, and when its failure is final.
+//! Decides when a request to the object store is retried, and when its failure is final.
 //!
-//! All times count from the first attempt. The caller ends the request at the first answer that a repetition cannot change.
+//! All times count from the first attempt. The caller ends the request at the first answer that a retry cannot change.
 
 use std::time::Duration;
 
-/// If a fifth of all attempts fail, one request in 200 million reaches this number.
+/// The maximum number of failed attempts. If a fifth of all attempts fail, one request in 200 million reaches it.
 const FAILURES_MAX: u32 = 12;
-/// The pauses double between these bounds. They add up to at most 1.6 s, after which the caller learns why a store is down.
+/// The backoff doubles between these bounds. The delays add up to at most 1.6 s, after which the caller gets the store's error.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
@@ -34,12 +34,12 @@ enum Next {
 }
 
 impl Attempts {
-    /// A request whose first attempt has just been sent. It is repeated only after a failure.
+    /// A request whose first attempt has just been sent. It is retried only after a failure.
     pub fn new(deadline: Duration) -> Attempts {
         Attempts { deadline, stalled_after: None, next: Next::Never, failures: 0, has_missed: false }
     }
 
-    /// As [`Attempts::new`], for a request of this size that is also repeated when it stalls.
+    /// As [`Attempts::new`], for a request of this size that is also retried when it stalls.
     pub fn hedged(deadline: Duration, bytes: u64) -> Attempts {
         let stalled_after = STALLED_AFTER + Duration::from_millis(bytes / EXPECTED_BYTES_PER_MS);
         Attempts {
@@ -73,21 +73,22 @@ impl Attempts {
         true
     }
 
-    /// An attempt was throttled or has failed. Returns whether the request goes on.
+    /// Records a failed or throttled attempt. Returns whether the request is retried.
     pub fn survives_failure(&mut self, now: Duration, random: u8) -> bool {
-        assert!(self.failures < FAILURES_MAX, "a request ends with its last failure");
+        assert!(self.failures < FAILURES_MAX, "a request must not be retried after its last allowed failure");
         let half_pause = (PAUSE_MIN * 2u32.pow(self.failures)).min(PAUSE_MAX) / 2;
         let jitter = half_pause * u32::from(random) / u32::from(u8::MAX);
         self.next = Next::AfterFailure(now + half_pause + jitter);
         self.failures += 1;
         debug_assert!(
             self.due().unwrap_or(self.deadline) <= now + PAUSE_MAX,
-            "the next attempt or the deadline follows a failure within the longest pause"
+            "after a failure, the next attempt or the deadline must come within the maximum backoff"
         );
         self.failures < FAILURES_MAX
     }
 
-    /// An attempt has not found the object. Returns whether to replace all attempts in flight by a second look.
+    /// Records that an attempt did not find the object. Returns whether to confirm that with a new attempt, which replaces all
+    /// attempts in flight.
     pub fn doubts_miss(&mut self, now: Duration) -> bool {
         self.await_answer(now);
         !std::mem::replace(&mut self.has_missed, true)

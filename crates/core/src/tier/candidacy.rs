@@ -1,15 +1,15 @@
-//! What a cluster checks and writes before it becomes the owner of a store, beyond the leases that `ownership` watches.
+//! The checks and writes of a cluster before it becomes the owner of a store, apart from the leases that `ownership` watches.
 //!
 //! | name | meaning |
 //! | --- | --- |
 //! | `CLUSTER/store-ID/endpoints-HASH` | A broker of the last owner advertises the endpoints with this hash. |
 //! | a lease of epoch 0 | An *announcement*: the broker runs, and waits to become the owner. |
 //!
-//! A clone of a stopped cluster looks like its restart, except that it usually has other endpoints. Such a cluster needs an operator's
-//! confirmation. It does not become the owner before that, so the original finds the store as it has left it.
+//! A clone of a stopped cluster looks like a restart of that cluster, except that it usually has other endpoints. Such a cluster
+//! needs an operator's confirmation. It does not become the owner before that, so the original finds the store as it has left it.
 //!
-//! A cluster has no lease during the wait after a crash, and would seem lost to take-overs and to clones. Its announcements prevent
-//! that. Only a `held` one keeps other clusters waiting, so that a drill never delays its original.
+//! A cluster has no lease while it waits after a crash, so clones and takeovers would consider it lost. Its announcements prevent
+//! that. Only an announcement in the state `held` makes other clusters wait, so that a recovery drill never delays its original.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +19,8 @@ use std::{
 use super::{Lease, LeaseState, SILENT_CHECKS};
 use crate::metadata::Endpoint;
 
-/// The number of listings with a new announcement that proves a rival alive. The first may show the last put of a former peer.
+/// The number of listings with a new announcement that proves that a rival cluster is alive. The first may only show the last put
+/// of a former peer.
 const RISES_OF_LIVING: u32 = 2;
 
 /// Whether this is an announcement, and no lease of an owner.
@@ -58,7 +59,7 @@ pub struct Rivals {
 }
 
 impl Rivals {
-    /// Takes the announcements of a listing. `peers` are the holders that are brokers of this cluster.
+    /// Processes the announcements of a listing. `peers` are the holders that are brokers of this cluster.
     pub fn observe<'a>(
         &mut self,
         announcements: impl Iterator<Item = &'a Lease>,
@@ -85,7 +86,7 @@ impl Rivals {
         }
     }
 
-    /// Whether another cluster waits for the store too. Nothing tells which of the two is the original.
+    /// Whether another cluster waits for the store too. There is no way to tell which of the two is the original.
     pub fn is_any_running(&self, now: Instant) -> bool {
         self.running_until.is_some_and(|until| now < until)
     }

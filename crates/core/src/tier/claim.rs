@@ -1,8 +1,9 @@
 //! Decides which of several copies of one cluster may change the store.
 //!
-//! A cluster that is started from a backup has all ids of its original, and would delete the original's objects. So one
-//! broker keeps writing a claim into the store, whose number it commits first. A higher claim than the metadata's proves that the
-//! metadata is an old copy. That cluster only reads, until the claim has stood still for so long that the original must be gone.
+//! A cluster that is started from a backup has all ids of its original, and would delete the original's objects. So one broker
+//! keeps writing a fencing token (*claim*) to the store, after committing its number. A claim in the store above the metadata's
+//! proves that the metadata is an old copy. That cluster only reads, until the claim has been unchanged for so long that the
+//! original must be gone.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -15,16 +16,17 @@ pub const SILENT_CHECKS: u32 = 10;
 /// The number of checks in a row without a renewal, after which any broker renews its cluster's lease. A single check may just have
 /// missed one.
 const STAND_IN_CHECKS: u32 = 2;
-/// The number of renewals that shows that the original runs. One or two may be puts that have outlived it.
+/// The number of renewals that proves that the original is running. One or two may be delayed puts of a stopped process.
 const RENEWALS_OF_LIVING: u32 = 3;
 
-/// A cluster's lease on the store. The upper half is a counter. The lower half is random, so that two clones with the same
+/// A fencing token for the object store. The upper half is a counter. The lower half is random, so that two clones with the same
 /// counter differ.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Claim(pub u64);
 
 impl Claim {
-    /// What a probe writes and deletes to try its permissions. It is below all others, and a renewal removes one that was left behind.
+    /// The claim that a probe writes and deletes to test its permissions. It is below all others, and a renewal removes one that
+    /// was left behind.
     pub const TRIAL: Claim = Claim(0);
 
     /// A higher claim.
@@ -54,7 +56,7 @@ pub fn store_folder(cluster: &str, store: Uuid) -> String {
     format!("{}/store-{}", cluster_folder(cluster), store.simple())
 }
 
-/// What a broker does after it has listed the claims.
+/// A broker's next action after it has listed the claims.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClaimStep {
     /// Write the cluster's claim again.
@@ -66,7 +68,7 @@ pub enum ClaimStep {
     TakeOver(Claim),
 }
 
-/// What one node has seen of the claims in the store.
+/// One node's observations of the claims in the store.
 #[derive(Debug, Default)]
 pub struct ClaimWatch {
     is_superseded: bool,
@@ -97,7 +99,7 @@ impl ClaimWatch {
             return higher.map_or(ClaimStep::Renew, ClaimStep::Yield);
         }
 
-        // An original that has run beside this copy may only be restarting.
+        // An original that has run concurrently with this copy may only be restarting.
         if self.silent_checks >= SILENT_CHECKS && self.renewals < RENEWALS_OF_LIVING {
             ClaimStep::TakeOver(higher.unwrap_or(store.claim))
         } else {
@@ -105,12 +107,13 @@ impl ClaimWatch {
         }
     }
 
-    /// Whether no other broker renews the claim. The cluster would then seem to be gone, although this broker may still write.
+    /// Returns whether this broker has to renew the claim, since no other broker does. Otherwise the cluster would seem to be
+    /// gone, although this broker may still write.
     pub fn needs_stand_in(&self) -> bool {
         self.silent_checks >= STAND_IN_CHECKS
     }
 
-    /// This broker has replaced the claims with its own, which is no sign of another broker.
+    /// Records that this broker has replaced the claims with its own, so that this is not mistaken for another broker's renewal.
     pub fn renewed(&mut self, name: String) {
         self.seen = vec![name];
     }

@@ -1,4 +1,4 @@
-//! How a partition's [`Tier`] changes. Its leader asks, and the controller applies these rules.
+//! The rules by which a partition's [`Tier`] changes. The leader requests a change, and the controller applies these rules.
 
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use super::ObjectId;
 use crate::metadata::Tier;
 
-/// A switch-off moves the generation to a multiple of this. Any other generation shows that a gap after the tier may be a loss.
+/// Disabling tiering advances the generation to a multiple of this. In any other generation, a gap after the tiered records may
+/// be a data loss.
 const GENERATIONS_PER_SWITCH: u32 = 1 << 16;
 
 /// A leader's request. The controller accepts it only in the partition's current leader epoch.
@@ -46,7 +47,7 @@ impl Tier {
             TierChange::Found { newest, .. } if newest.manifest >= self.manifest => {
                 (newest, self.generation.wrapping_add(1))
             }
-            // An outdated tier stays so, since its folder may keep objects that a later leader must not take for garbage.
+            // Keep the outdated flag, since the folder may keep objects that a later leader must not mistake for garbage.
             TierChange::Cleared if self.manifest.is_none() => {
                 return Some(Tier { is_trimmed: false, ..*self })
             }
@@ -65,7 +66,7 @@ impl Tier {
         (next.start <= next.end).then_some(next)
     }
 
-    /// The tier without the records below `start`, which pulls the end along.
+    /// Returns the tiered state without the records below `start`. The end is raised to `start` if it is lower.
     pub fn starting_at(&self, start: Offset) -> Tier {
         if start <= self.start {
             return *self;
@@ -80,8 +81,8 @@ impl Tier {
         Tier { is_trimmed: true, generation: next.unwrap_or(GENERATIONS_PER_SWITCH), ..Tier::default() }
     }
 
-    /// Whether a log with this start has deleted all of the tier's records before the topic was tiered. Since then it has dropped
-    /// only records below the tier's end, and only a recovery lowers that.
+    /// Whether a log with this start has deleted all of the tier's records before the topic was tiered. Since tiering was
+    /// enabled, the log has dropped only records below the tier's end, and only a recovery lowers that.
     pub fn was_deleted_by(&self, local_start: Offset) -> bool {
         self.takes_gap_for_deletion() && self.end < local_start
     }
@@ -90,7 +91,8 @@ impl Tier {
         self.has_records() && self.generation.is_multiple_of(GENERATIONS_PER_SWITCH)
     }
 
-    /// The same tier in a generation in which no local start passes for a deletion; `None` if none does in this one.
+    /// Returns the same tiered state in a generation in which a higher local log start offset is not treated as a deletion.
+    /// Returns `None` if that already holds.
     pub(crate) fn with_possible_loss(&self) -> Option<Tier> {
         self.takes_gap_for_deletion().then(|| Tier { generation: self.generation + 1, ..*self })
     }
@@ -100,12 +102,13 @@ impl Tier {
         self.manifest.is_none() && self.is_trimmed && self.generation > 0
     }
 
-    /// The tier in metadata that may have lost commits.
+    /// Returns the tiered state marked as outdated, for metadata that may have lost commits.
     pub fn outdated(&self) -> Tier {
         Tier { is_outdated: true, generation: self.generation.wrapping_add(1), ..*self }
     }
 
-    /// Whether a log has the tier's history. `epoch` is that of its record before the remote log end offset, if it has one.
+    /// Returns whether a log continues the tiered records. `epoch` is that of its record before the remote log end offset, if it
+    /// has one.
     pub fn is_continued_by(&self, log_end: Offset, epoch: Option<LeaderEpoch>) -> bool {
         let is_known = self.has_records() && self.end_epoch != LeaderEpoch::NONE;
         log_end >= self.end && epoch.is_none_or(|epoch| !is_known || epoch == self.end_epoch)

@@ -1,4 +1,5 @@
-//! What the owner may delete in the store, and when. Deleted records wait for a delay, during which a manifest still lists them.
+//! Decides which objects the store's owner may delete, and when. Deleted records are kept for a delay, during which a manifest
+//! still lists them.
 //!
 //! Retention, DeleteRecords, merges and repairs list their objects as dropped in the next manifest, with the
 //! time. Deleting a topic or switching tiering off writes a tombstone: the last manifest, with the time. The
@@ -19,7 +20,7 @@ use uuid::Uuid;
 use super::{is_fork, DropCause, Dropped, Ledger, Manifest, ObjectEntry, ObjectId, ObjectName, Prefix};
 use crate::metadata::Tier;
 
-/// The wait of one partition's deletions, at one moment.
+/// The deletion delay of one partition, evaluated at one moment.
 #[derive(Clone, Copy, Debug)]
 pub struct Delay {
     now_ms: i64,
@@ -43,13 +44,14 @@ pub enum Retirement {
 }
 
 impl Delay {
-    /// `purged_ms` is the topic's time in the metadata.
+    /// Creates the delay. `purged_ms` is the time of the topic's last purge in the metadata.
     pub fn new(delay: Duration, purged_ms: Option<i64>, now_ms: i64) -> Delay {
         let delay_ms = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
         Delay { now_ms, delay_ms, purged_ms, purged_below: Offset::ZERO, is_switch_purged: false }
     }
 
-    /// Adds the tier at the time of the last purge. A deletion gets its time only with the next manifest, which may follow that purge.
+    /// Adds the tiered state at the time of the last purge. This is needed because a deletion gets its timestamp only with the
+    /// next manifest, which may follow that purge.
     pub fn with_purged_tier(self, purged: &Tier, present: &Tier) -> Delay {
         if purged.generation != present.generation {
             return self;
@@ -66,12 +68,12 @@ impl Delay {
         self.now_ms
     }
 
-    /// The offset below which deleted records no longer wait.
+    /// Returns the offset below which deleted records skip the delay.
     pub fn purged_below(&self) -> Offset {
         self.purged_below
     }
 
-    /// Whether a deletion of this time (Unix ms) no longer waits.
+    /// Returns whether the delay is over for a deletion at this time (Unix ms).
     pub fn is_over(&self, at_ms: i64) -> bool {
         self.has_passed(at_ms) || self.purged_ms >= Some(at_ms)
     }
@@ -80,8 +82,8 @@ impl Delay {
         self.delay_ms == 0 || at_ms.saturating_add(self.delay_ms) <= self.now_ms
     }
 
-    /// The entry in the next ledger; `None` if the object is plain garbage. A purged one counts as waiting until it is gone, and gets
-    /// the time of the purge, so that a later leader knows.
+    /// Returns the entry for the next manifest, or `None` if the object is plain garbage. A purged object stays listed until it
+    /// is deleted. Its entry gets the time of the purge, so that a later leader knows about the purge.
     pub(super) fn entry_for(&self, dropped: Dropped) -> Option<Dropped> {
         if !self.is_due(&dropped) {
             return Some(dropped);
@@ -97,7 +99,7 @@ impl Delay {
         dropped.fork().is_none() && (is_purged || self.is_over(dropped.at_ms))
     }
 
-    /// `deleted_ms` is the time in the folder's newest manifest, if that is a tombstone.
+    /// Decides the next step for the folder. `deleted_ms` is the time in the folder's newest manifest, if that is a tombstone.
     pub fn retirement(&self, deleted_ms: Option<i64>, is_outdated: bool) -> Retirement {
         match deleted_ms {
             None if is_outdated => Retirement::Forget,
@@ -115,7 +117,7 @@ impl Ledger {
         Manifest::new(prefix.clone(), Offset::ZERO).into()
     }
 
-    /// The dropped objects that only wait for their time.
+    /// Returns the dropped objects that are only waiting for their deletion delay.
     fn waiting(&self) -> Vec<&Dropped> {
         let forked = self.forked_ids();
         let is_waiting = |object: &ObjectEntry| {
@@ -184,7 +186,8 @@ impl Ledger {
         self
     }
 
-    /// What a purge leaves of this ledger: the objects of forks. Any other name up to the sequence of `id` is its garbage.
+    /// Returns the ledger that remains after a purge, which lists only the objects of forks. Any other name up to the sequence of
+    /// `id` is garbage.
     pub fn purged(mut self, id: ObjectId) -> Ledger {
         self.manifest = Manifest { id, ..self.manifest.ending_at(Offset::ZERO) };
         self.annex.dropped.retain(|dropped| dropped.fork().is_some());

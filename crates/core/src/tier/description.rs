@@ -1,4 +1,4 @@
-//! What a manifest says of its topic and of its writer. A change of that needs a new manifest.
+//! The description of the topic and of the writer in a manifest. A change of the description requires a new manifest.
 
 use uuid::Uuid;
 
@@ -43,7 +43,7 @@ impl Description {
         defaults
     }
 
-    /// Adds the facts of feature level 7.
+    /// Adds the fields of the manifest extension (annex) of feature level 7.
     pub fn with_annex(self, store: Uuid, mut defaults: ConfigMap) -> Description {
         defaults.retain(|name, _| !self.configs.contains_key(name));
         Description { store: Some(store), defaults, ..self }
@@ -55,7 +55,7 @@ impl Description {
 }
 
 impl Ledger {
-    /// `None` for a tombstone, which describes no tiered topic.
+    /// Returns the ledger's description, or `None` for a tombstone, which describes no tiered topic.
     pub fn description(&self) -> Option<Description> {
         if self.annex.deleted_ms.is_some() {
             return None;

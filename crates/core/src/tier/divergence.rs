@@ -1,7 +1,7 @@
-//! Which manifests of a folder belong to another log than the newest one does.
+//! Tracks which manifests of a folder belong to a different log than the newest manifest does.
 //!
-//! Clones share offsets, leader epochs and even timestamps. Once a fork is purged or lost, only these entries keep its writer from
-//! taking the owner's records for its own.
+//! Clones share offsets, leader epochs and even timestamps. Once a fork is purged or lost, only these entries keep its writer
+//! from mistaking the owner's records for its own.
 //!
 //! Only the owner's manifest records where a clone has diverged. A manifest that is rebuilt from the objects
 //! alone loses that entry, and none is written if tiering was disabled in between. The other cluster can then
@@ -12,7 +12,7 @@ use norn_protocol::types::Offset;
 use super::{Comparison, Ledger, ObjectId};
 use crate::metadata::Tier;
 
-/// A ledger forgets the oldest beyond this number.
+/// The maximum number of divergences in a ledger. The oldest are dropped first.
 const DIVERGENCES_MAX: usize = 1000;
 
 /// The manifests after `after` and up to `last` may have other records from `start` on.
@@ -36,7 +36,7 @@ impl Ledger {
         tier.has_records().then_some(start.max(tier.start))
     }
 
-    /// What the next manifest of `tier` must note when it outranks this ledger.
+    /// Returns the divergences that the next manifest of `tier` must record when it supersedes this ledger.
     ///
     /// `fork_start` is the result of [`Self::fork_start`] for `last` and `has_clones`. Trimmed records need no fork, but a backup of
     /// their writer still expects them.
@@ -55,7 +55,7 @@ impl Ledger {
         }
 
         let differs = last == Comparison::Different || (has_clones && last != Comparison::Same);
-        // It may be the uncommitted manifest of a former leader, which has found others.
+        // This may be the uncommitted manifest of a former leader, which had found other divergences.
         let mut divergences = self.annex.divergences.clone();
         if differs || fork_start.is_some() {
             divergences.push(Divergence { after, last: id, start: fork_start.unwrap_or(tier.end) });

@@ -1,5 +1,5 @@
-//! What footers and manifests have in common: a magic and a version, big-endian fields, and then the length and the CRC-32C of it all.
-//! The length comes last, so that a footer can be found from the end of its object.
+//! The envelope of footers and manifests: a magic number and a version, big-endian fields, and then the length and the CRC-32C of
+//! all that. The length comes last, so that a footer can be found from the end of its object.
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 use norn_protocol::types::{LeaderEpoch, Offset};
@@ -7,13 +7,13 @@ use norn_protocol::types::{LeaderEpoch, Offset};
 use super::name::ObjectId;
 
 const VERSION: u16 = 1;
-/// A restored log continues at a stored offset, and its appends must not overflow.
+/// The highest valid offset. A restored log continues at a stored offset, and its appends must not overflow.
 const OFFSET_MAX: i64 = 1 << 62;
 
-/// Why bytes are not the object that they should be.
+/// The reason why bytes are not a valid object of the expected kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
-    #[error("it ends too early")]
+    #[error("it is truncated")]
     Truncated,
     #[error("its checksum is wrong")]
     Checksum,

@@ -99,7 +99,7 @@ impl Footer {
         chunks: Vec<Chunk>,
         lists: &[Vec<AbortedTransaction>],
     ) -> Bytes {
-        assert_eq!(chunks.len(), lists.len(), "each chunk has a list");
+        assert_eq!(chunks.len(), lists.len(), "each chunk has a list of aborted transactions");
         let footer = Footer { chunks, aborted: united(lists.iter().flatten()) };
         let is_one_list_enough = footer.chunks.iter().zip(lists).all(|(chunk, own)| {
             let common = footer.aborted.overlapping(chunk.first, chunk.next);
@@ -150,7 +150,8 @@ fn within(aborted: &Aborted, chunk: &Chunk) -> Aborted {
     own
 }
 
-/// One transaction for each marker. They may come from different logs, so their last stable offsets are computed again.
+/// Merges the transactions into one entry per marker. They may come from different logs, so their last stable offsets are
+/// recomputed.
 fn united<'a>(transactions: impl Iterator<Item = &'a AbortedTransaction>) -> Aborted {
     let mut by_marker: BTreeMap<_, _> = transactions.map(|txn| (txn.marker, *txn)).collect();
     let mut lowest_first = Offset(i64::MAX);

@@ -1,7 +1,7 @@
-//! A *fork* has the records of an uncommitted manifest that the owner's log lacks, or has otherwise.
+//! A *fork* preserves the records of an uncommitted manifest that are missing or different in the owner's log.
 //!
-//! It gets a manifest with the same id in the folder of a derived topic id. Its objects stay as long as that manifest does. So does the
-//! original manifest, from which the cluster that wrote it goes on reading.
+//! A fork gets a manifest with the same id, in the folder of a derived topic id. Its objects are kept as long as that manifest
+//! exists. So is the original manifest, which the cluster that wrote it still reads.
 //!
 //! If a diverged cluster becomes the owner again, shared records that its clone has merged exist only in the
 //! clone's fork. Consumers read them from there, but `norn tier verify` reports their objects as missing.
@@ -82,7 +82,8 @@ impl Ledger {
 
     /// The offset from which `other` is a fork of this committed ledger; `None` if it is plain garbage, or preserved already.
     ///
-    /// `log` has the local offsets, and `last` compares the last batch of `other`. A cluster that `has_clones` preserves it in doubt.
+    /// `log` has the local offsets, and `last` compares the last batch of `other`. A cluster that `has_clones` preserves `other`
+    /// when in doubt.
     pub fn fork_start(
         &self,
         other: &Ledger,
@@ -95,7 +96,7 @@ impl Ledger {
         let objects = &other.manifest.objects;
         let newest = objects.last().filter(|object| !preserved.contains(&object.id))?;
 
-        // A writer that took committed records of this tier for a fork has others in their place.
+        // A writer that treated committed records of this tier as a fork has other records in their place.
         let is_committed = |object: &ObjectEntry| object.next <= tier.end && self.manifest.lists(object);
         let is_displaced = |dropped: &Dropped| {
             let object = &dropped.object;

@@ -14,7 +14,7 @@
 
 use super::{candidacy::is_announcement, Claim, Lease};
 
-/// The renewals of one broker in a generation. A listing skips at most twice as many delete markers per broker.
+/// The number of renewals per broker in a generation. A listing skips at most twice as many delete markers per broker.
 const RENEWALS_PER_GENERATION: u32 = 64;
 /// The bits of a claim below its generation: 32 random bits, and 10 that count ordinary raises.
 const GENERATION_SHIFT: u32 = 42;
@@ -40,7 +40,8 @@ fn name_before(folder: &str, claim: Claim) -> String {
     format!("{folder}/claim-{:016x}", claim.0)
 }
 
-/// The name of a probe's trial in a bucket. It sorts among the present leases, so that the owner removes one that is left behind.
+/// Returns the name of a probe's test object in a bucket. It sorts among the current leases, so that the owner removes one that
+/// is left behind.
 pub fn trial_name(folder: &str, committed: Claim, nonce: u64) -> String {
     if generation(committed) == 0 {
         return Claim::TRIAL.name(folder, nonce);
@@ -56,7 +57,7 @@ pub fn claim_of(name: &str) -> Option<Claim> {
     Claim::of_name(name).filter(|claim| *claim != Claim::TRIAL)
 }
 
-/// What one process knows of the generations in a bucket.
+/// One process's view of the lease generations in a bucket.
 #[derive(Debug, Default)]
 pub struct Generations {
     /// The lowest claim that the next listing must include. `None` before the first listing.
@@ -76,7 +77,7 @@ impl Generations {
         (start > Claim::TRIAL).then(|| name_before(folder, start))
     }
 
-    /// Notes the result of a listing. A lease stays within later listings until it is deleted.
+    /// Records the result of a listing. A lease stays within later listings until it is deleted.
     pub fn listed(&mut self, names: &[String]) {
         let claims = || names.iter().filter_map(|name| claim_of(name));
         let newest = claims().max().unwrap_or_default();
@@ -92,7 +93,7 @@ impl Generations {
         self.start = self.start.map(|start| start.min(claim));
     }
 
-    /// Notes that this process puts a lease with this claim.
+    /// Records that this process puts a lease with this claim.
     pub fn renewing(&mut self, claim: Claim) {
         self.include(claim);
         if self.generation != generation(claim) {

@@ -1,4 +1,4 @@
-//! The objects by which a store names its owner.
+//! The objects that record the owner of an object store.
 //!
 //! | name | meaning |
 //! | --- | --- |
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{cluster_folder, Claim};
 
-/// A longer interval in a lease counts as this one, so that a garbled name cannot block the store for ever.
+/// A longer interval in a lease counts as this one, so that a garbled name cannot block the store forever.
 const INTERVAL_MAX: Duration = Duration::from_secs(86_400);
 
 /// The name of the marker in a [`store_folder`](super::store_folder).
@@ -24,7 +24,7 @@ pub fn marker_name(folder: &str) -> String {
     format!("{folder}/marker")
 }
 
-/// The name of the object that a take-over leaves in the old cluster's [`store_folder`](super::store_folder).
+/// The name of the object that a takeover leaves in the old cluster's [`store_folder`](super::store_folder).
 pub fn closed_name(folder: &str) -> String {
     format!("{folder}/closed")
 }
@@ -39,17 +39,17 @@ pub fn taken_folder(cluster: &str) -> String {
     format!("{}/taken", cluster_folder(cluster))
 }
 
-/// The name of the object that says who has taken this topic over.
+/// The name of the object that records which topic has taken this one over.
 pub fn taken_name(cluster: &str, topic: TopicId) -> String {
     format!("{}/{topic}", taken_folder(cluster))
 }
 
-/// One cluster's time as the owner of a store. The default stands for the time before the first owner.
+/// One period in which a cluster owns a store. The default value stands for the time before the first owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct OwnerEpoch {
     pub number: u64,
-    /// Random. By it, a cluster recognises its own object after a crash or a lost response.
+    /// A random number by which a cluster recognises its own object after a crash or a lost response.
     pub nonce: u64,
 }
 
@@ -74,7 +74,8 @@ impl OwnerEpoch {
     }
 }
 
-/// A broker's sign of life. All of it is in the object's name, so one listing shows all leases.
+/// A broker's lease on the store, which shows that it is alive. All fields are in the object's name, so one listing shows all
+/// leases.
 ///
 /// The name begins like that of a [`Claim`], so clusters below feature level 7 respect it too.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,14 +86,15 @@ pub struct Lease {
     pub epoch: u64,
     /// A random number of the broker's process.
     pub holder: u64,
-    /// Rises only after a confirmed put. So the late puts of a dead process look like one renewal at most.
+    /// The renewal counter. It rises only after a confirmed put, so the late puts of a dead process look like at most one
+    /// renewal.
     pub renewal: u64,
     /// The time between renewals.
     pub interval: Duration,
     pub state: LeaseState,
 }
 
-/// What a broker knew of itself when it wrote its lease.
+/// A broker's state at the time that it wrote its lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum LeaseState {

@@ -1,4 +1,5 @@
-//! All that a manifest object has. Version 1 is a plain [`Manifest`]. Version 2, from feature level 7 on, adds an [`Annex`].
+//! The full content of a manifest object, called a *ledger*. Version 1 is a plain [`Manifest`]. Version 2, from feature level 7
+//! on, adds an extension, the [`Annex`].
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ use super::{
 
 const VERSION_WITH_ANNEX: u16 = 2;
 
-/// A manifest with what only writers and restores need. Readers of records decode the same bytes as a [`Manifest`].
+/// A manifest with the additional fields that only writers and restores need. Readers of records decode the same bytes as a
+/// [`Manifest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Ledger {
@@ -25,7 +27,7 @@ pub struct Ledger {
     pub annex: Annex,
 }
 
-/// The part of a manifest object that needs feature level 7. It is empty below that level.
+/// The manifest extension that needs feature level 7. It is empty below that level.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Annex {
@@ -43,7 +45,7 @@ pub struct Annex {
     pub divergences: Vec<Divergence>,
 }
 
-/// An object that has left the log, and is still in the store.
+/// An object that is no longer part of the log, but is still in the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Dropped {
@@ -53,11 +55,11 @@ pub struct Dropped {
     pub cause: DropCause,
 }
 
-/// Why an object has left the log.
+/// The reason why an object is no longer part of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DropCause {
-    /// Its records were deleted.
+    /// The object's records were deleted.
     Deleted,
     /// Another object has its records.
     Replaced,

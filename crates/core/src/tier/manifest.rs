@@ -19,7 +19,7 @@ pub(super) const MAGIC: &[u8; 4] = b"NRNM";
 /// The longest manifest that is read. It lists almost four million objects.
 pub const MANIFEST_BYTES_MAX: u64 = 256 << 20;
 
-/// No object has more bytes of batches, so sums of them cannot overflow.
+/// The maximum size of an object's batches, which keeps sums of sizes from overflowing.
 const OBJECT_BYTES_MAX: u64 = 1 << 32;
 
 /// An object with records.
@@ -110,7 +110,7 @@ impl Manifest {
     pub fn add(&mut self, entry: ObjectEntry, epochs: &[EpochStart]) {
         assert!(
             self.end <= entry.first && entry.first < entry.next,
-            "objects have offsets, and never overlap"
+            "objects must be non-empty and must not overlap"
         );
         self.end = entry.next;
         self.objects.push(entry);
@@ -121,7 +121,7 @@ impl Manifest {
         }
     }
 
-    /// Raises the start, and with it an end below it. Returns the objects that have no offset left.
+    /// Raises the start offset, and the end offset if it is lower. Returns the objects that have no offset left.
     pub fn trim(&mut self, start: Offset) -> Vec<ObjectEntry> {
         let start = start.max(self.start);
         self.start = start;

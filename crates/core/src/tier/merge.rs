@@ -1,7 +1,8 @@
-//! Makes one object of several, and finds the objects that have replaced a missing one.
+//! Merges several objects into one, and finds the objects that have replaced a missing one.
 //!
-//! Objects can disagree about a transaction, since a restore or an unclean election may have lost its marker between them. So each
-//! chunk keeps the aborted transactions of its source, and two chunks become one only if no reader can tell.
+//! Objects can disagree about a transaction, since a restore or an unclean election may have lost its marker between them. So
+//! each chunk keeps the aborted transactions of its source, and two chunks become one only if that makes no difference to
+//! readers.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -72,7 +73,8 @@ impl Manifest {
     /// The objects that now have the offsets of `missing`, which an older manifest lists. Empty if there are none, or if this
     /// manifest lists that object too.
     ///
-    /// They may have further offsets, with the records of another cluster. They lack the offsets that were deleted since.
+    /// The replacements may have further offsets, with the records of another cluster. They lack the offsets that were deleted
+    /// since.
     pub fn replacement_of(&self, missing: &ObjectEntry) -> &[ObjectEntry] {
         let found = overlapping(&self.objects, missing.first..missing.next);
         if found.iter().any(|object| object.id == missing.id) {
@@ -164,7 +166,7 @@ impl Merged {
         }
 
         // The piece lists the chunk's unfinished transactions again.
-        let aborted = self.aborted.last_mut().expect("each chunk has a list");
+        let aborted = self.aborted.last_mut().expect("each chunk has a list of aborted transactions");
         let ended = aborted.partition_point(|txn| txn.marker < first);
         aborted.truncate(ended);
         aborted.extend(piece.aborted);

@@ -1,8 +1,8 @@
-//! Which small objects of a partition are merged.
+//! Decides which small objects of a partition are merged.
 //!
-//! A *run* is a series of adjacent small objects that fit into one, and whose newest records lie in the same window of time. Windows
-//! are aligned, so a merged object never creeps into the next one. A run that has ended becomes one object. The last run still grows,
-//! so only objects of similar sizes are merged there: each rewrite of a record at least quadruples its object.
+//! A *run* is a series of adjacent small objects that fit into one, and whose newest records lie in the same window of time.
+//! Windows are aligned, so a merged object never extends into the next one. A run that has ended becomes one object. The last run
+//! still grows, so only objects of similar sizes are merged there: each rewrite of a record at least quadruples its object.
 
 mod invariants;
 
@@ -10,11 +10,12 @@ use super::{Manifest, ObjectEntry, ObjectId, Retention, Span};
 use crate::metadata::Tier;
 
 const WINDOW_MS_MAX: i64 = 86_400_000;
-/// Retention deletes whole objects, so it keeps at most this fraction too much.
+/// A merged object spans at most the retention divided by this number. Retention deletes whole objects, so it keeps at most that
+/// fraction too much.
 const RETENTION_PARTS: i64 = 10;
-/// Fewer objects are merged only when they are a window old.
+/// The minimum number of objects in a merge. Fewer are merged only once they are one time window old.
 const SOURCES_MIN: usize = 8;
-/// The most downloads of one merge.
+/// The maximum number of objects that one merge downloads.
 const SOURCES_MAX: usize = 128;
 /// An object is small if a merge can make it this many times as large.
 const GROWTH: u64 = 4;

@@ -86,7 +86,7 @@ pub enum ObjectKind {
     Unfinished,
 }
 
-/// What the name of an object says.
+/// The parsed name of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectName {
     pub prefix: Prefix,

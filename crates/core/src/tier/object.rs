@@ -95,7 +95,7 @@ impl ObjectBuilder {
         }
     }
 
-    /// Notes that no replica has the offsets up to `next`.
+    /// Records that no replica has the offsets up to `next`.
     pub fn skip_lost(&mut self, next: Offset) {
         self.next = self.next.max(next);
     }

@@ -44,16 +44,18 @@ use super::{
 };
 use crate::metadata::TierStore;
 
-/// The number of lease intervals for which one listing lets a broker change the store.
+/// The number of lease intervals for which one listing of the leases allows a broker to change the store.
 pub const CONFIRMED_INTERVALS: u32 = 2;
-/// The number of listings with a renewal that proves a holder alive. The first may show the last puts of a process that has ended.
+/// The number of listings with a renewal that proves that a lease holder is alive. The first may only show the last puts of a
+/// stopped process.
 const RENEWALS_OF_LIVING: u32 = 2;
-/// The same for a cluster below feature level 7, which repeats a put under another name.
+/// The number of listings with a new claim that proves that a cluster below feature level 7 is alive. Such a cluster retries a
+/// put under another name.
 const CLAIMS_OF_LIVING: u32 = 3;
-/// The number of intervals without a renewal after which the owner seems gone. A take-over waits for five.
+/// The number of intervals without a renewal after which the owner seems gone. A takeover waits for five.
 const QUIET_INTERVALS: u32 = 3;
 
-/// What one listing of a [`store_folder`](super::store_folder) shows.
+/// The result of one listing of a [`store_folder`](super::store_folder).
 #[derive(Debug, Default)]
 pub struct OwnerListing {
     has_marker: bool,
@@ -65,7 +67,7 @@ pub struct OwnerListing {
     endpoints: BTreeSet<String>,
     /// The claims of clusters below feature level 7.
     claims: BTreeMap<String, Claim>,
-    /// The trials of probes, and unfinished puts.
+    /// The test objects of probes, and unfinished puts.
     temporary: BTreeSet<String>,
 }
 
@@ -101,7 +103,8 @@ impl OwnerListing {
         self.epochs.keys().next_back().copied().unwrap_or_default()
     }
 
-    /// The traces of take-overs that no longer close the folder. When they change, further topics may have been taken.
+    /// Returns the markers of takeovers after which the folder was reopened. When they change, further topics may have been taken
+    /// over.
     pub fn reopenings(&self) -> &BTreeSet<String> {
         &self.reopenings
     }
@@ -147,7 +150,8 @@ impl OwnerListing {
     }
 }
 
-/// What a broker knows beside a listing. It must read the metadata after the listing, or its own cluster's objects could seem foreign.
+/// The facts that a broker uses besides a listing. It must read the metadata after the listing, or its own cluster's objects
+/// could seem foreign.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct OwnerFacts {
@@ -180,7 +184,7 @@ impl OwnerFacts {
     }
 }
 
-/// What a broker does after a listing.
+/// A broker's next action after a listing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum OwnerStep {
@@ -188,7 +192,7 @@ pub enum OwnerStep {
     Closed,
     /// Nothing shows that this is the cluster's store.
     Unknown,
-    /// Put the marker back.
+    /// Write the store's marker again.
     Mark,
     /// Commit that a clone has used the store.
     Resign,
@@ -198,19 +202,20 @@ pub enum OwnerStep {
     Acquire { number: u64, above: Claim },
     /// Create the object of the committed epoch.
     Create,
-    /// Renew the lease. The broker may change the store if it has tried that just before the listing, and a lease is not released.
+    /// Renew the lease. The broker may change the store if it attempted a renewal just before the listing, and some lease is not
+    /// released.
     Own,
 }
 
-/// The holder of a lease that is no broker of this cluster.
+/// An unknown peer: a lease holder that is not a broker of this cluster.
 #[derive(Debug)]
 struct Stranger {
     renewal: u64,
-    /// The listings that have shown a later renewal.
+    /// The number of listings that have shown a newer renewal.
     rises: u32,
 }
 
-/// What one process has seen of the leases in the store.
+/// One process's observations of the leases in the store.
 #[derive(Debug)]
 pub struct OwnerWatch {
     /// The time between this broker's listings.
@@ -228,7 +233,8 @@ pub struct OwnerWatch {
     has_seen_renewal: bool,
     strangers: BTreeMap<u64, Stranger>,
     new_claims: u32,
-    /// Whether a clone has run beside this process. Its silence then proves nothing, since it may only be restarting.
+    /// Whether a clone has run concurrently with this process. A lack of renewals then proves nothing, since the clone may only
+    /// be restarting.
     has_seen_clone: bool,
 }
 
@@ -250,7 +256,7 @@ impl OwnerWatch {
         }
     }
 
-    /// Lets silence count again, since the clone is gone for good.
+    /// Forgets a clone that is permanently gone, so that a lack of renewals permits a takeover again.
     pub fn forget_clone(&mut self) {
         self.has_seen_clone = false;
         self.strangers.clear();
@@ -273,7 +279,7 @@ impl OwnerWatch {
     pub fn step(&mut self, listing: &OwnerListing, facts: &OwnerFacts, now: Instant) -> OwnerStep {
         assert!(
             !facts.is_named || listing.epoch() == facts.epoch.number,
-            "only the highest epoch names the owner"
+            "only the highest owner epoch in the object store may name the owner"
         );
         if listing.is_closed {
             return OwnerStep::Closed;
@@ -300,7 +306,7 @@ impl OwnerWatch {
         if step == OwnerStep::Own {
             assert!(
                 facts.is_member && facts.is_named && !facts.store.is_superseded,
-                "the store names the owner"
+                "a cluster may act as owner only if the object store names it"
             );
             self.forget_clone();
         }
@@ -346,7 +352,8 @@ impl OwnerWatch {
         }
     }
 
-    /// Whether no listing from before the new epoch is valid any more. The owner of a full store is silent, and still acts.
+    /// Returns whether all listings from before the new epoch have expired. The owner of a full store cannot renew its lease, but
+    /// may still change the store.
     fn has_former_owner_noticed(&self, listing: &OwnerListing, now: Instant) -> bool {
         let valid_for = listing.interval().unwrap_or_default() * CONFIRMED_INTERVALS;
         listing.is_released() || self.named_at.is_some_and(|named_at| named_at + valid_for <= now)
@@ -407,7 +414,8 @@ impl OwnerWatch {
         }
     }
 
-    /// The names that a broker deletes after [`OwnerStep::Own`]. The highest claim always stays, since it shows a backup to be old.
+    /// The names that a broker deletes after [`OwnerStep::Own`]. The highest claim is always kept, since it tells a cluster from
+    /// a backup that its metadata is old.
     pub fn obsolete(&mut self, listing: &OwnerListing, facts: &OwnerFacts) -> Vec<String> {
         let Some(own) = facts.written.filter(|lease| lease.epoch == facts.epoch.number) else {
             return vec![];

@@ -1,4 +1,5 @@
-//! A local record goes only when its copy is proven. A leader remembers here which objects it has seen intact, and which not.
+//! A local record is deleted only once its copy in the object store is verified (*proven*). This module tracks which objects a
+//! leader has found intact, and which not.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,17 +11,19 @@ use norn_protocol::types::Offset;
 
 use super::{envelope::require, Footer, FormatError, Manifest, ObjectEntry, ObjectId};
 
-/// A smaller object is always read as a whole, which takes no more requests than its footer.
+/// The size from which an object counts as large. A smaller object is always read whole, which takes no more requests than
+/// reading its footer.
 const LARGE_BYTES: u64 = 8 << 20;
-/// How long the footer stands for a large object after its put. That covers the wait for its manifest.
+/// How long after its upload a valid footer is enough to verify a large object. That covers the wait for its manifest.
 const FRESH_FOR: Duration = Duration::from_secs(120);
-/// How long the footer stands for a large object after its download, while the disks drop it segment by segment.
+/// How long after a full download a valid footer is enough to verify a large object, while its local segments are deleted one by
+/// one.
 const PROVEN_FOR: Duration = Duration::from_secs(86_400);
-/// The limits of one proof. The disks then get their space before the next one begins.
+/// The limits of one round of verification. Local disk space is then freed before the next round starts.
 const OBJECTS_MAX: usize = 256;
 const DOWNLOADED_BYTES_MAX: u64 = 1 << 30;
 
-/// What the leader of one epoch knows of the state of its objects.
+/// The verification state of a partition's objects, in one leader epoch.
 #[derive(Debug, Default)]
 pub struct Proofs {
     fresh_until: BTreeMap<ObjectId, Instant>,
@@ -28,12 +31,12 @@ pub struct Proofs {
     proven_until: Option<(ObjectId, Instant)>,
     /// The objects that seem missing or corrupt, and await their repair.
     suspects: BTreeSet<ObjectId>,
-    /// The missing or corrupt objects of which the disks have no record.
+    /// The missing or corrupt objects whose records are not on the local disks either.
     lost: BTreeSet<ObjectId>,
 }
 
 impl Proofs {
-    /// Notes that the store has confirmed the put of an object.
+    /// Records that the store has confirmed the put of an object.
     pub fn put(&mut self, object: &ObjectEntry, now: Instant) {
         self.fresh_until.retain(|_, until| now < *until);
         if object.bytes >= LARGE_BYTES {
@@ -41,7 +44,7 @@ impl Proofs {
         }
     }
 
-    /// Notes that a download has shown the object to be intact.
+    /// Records that a download has shown the object to be intact.
     pub fn proven(&mut self, object: &ObjectEntry, now: Instant) {
         self.suspects.remove(&object.id);
         if object.bytes >= LARGE_BYTES {
@@ -49,7 +52,7 @@ impl Proofs {
         }
     }
 
-    /// Whether a valid footer at its place proves the object.
+    /// Returns whether a valid footer at the expected position is enough to verify the object.
     pub fn is_footer_enough(&self, id: ObjectId, now: Instant) -> bool {
         let is_fresh = self.fresh_until.get(&id).is_some_and(|until| now < *until);
         is_fresh || self.proven_until.is_some_and(|(proven, until)| proven == id && now < until)
@@ -59,7 +62,7 @@ impl Proofs {
         self.suspects.insert(id);
     }
 
-    /// Notes that a suspect cannot be repaired.
+    /// Records that a suspect cannot be repaired.
     pub fn mark_lost(&mut self, id: ObjectId) {
         self.suspects.remove(&id);
         self.lost.insert(id);
@@ -77,14 +80,15 @@ impl Proofs {
         self.is_suspect(id) || self.lost.contains(&id)
     }
 
-    /// Forgets the faults of all objects but these.
+    /// Forgets that objects are suspect or lost, except for these objects.
     pub fn retain(&mut self, objects: &[ObjectEntry]) {
         for ids in [&mut self.suspects, &mut self.lost] {
             *ids = objects.iter().map(|object| object.id).filter(|id| ids.contains(id)).collect();
         }
     }
 
-    /// The objects to prove next, before these tiered offsets leave the disks. Also returns the local start that they then allow.
+    /// Returns the objects to verify next, before these tiered offsets are deleted locally. Also returns the local log start
+    /// offset that they then allow.
     pub fn plan<'a>(
         &self,
         manifest: &'a Manifest,

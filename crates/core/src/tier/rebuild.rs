@@ -1,7 +1,7 @@
 //! Rebuilds a lost manifest from an older one and from the footers of the objects.
 //!
-//! Of the objects with one offset, the one with the highest id has the committed record. A leader puts an offset again only if its
-//! former object will never be committed, or to replace that by the same records.
+//! If several objects contain an offset, the one with the highest id has the committed record. A leader uploads an offset again
+//! only if the earlier object will never be committed, or to replace that object with the same records.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,7 @@ impl ObjectEntry {
 impl Ledger {
     /// The same as [`Self::rebuilt`] for the manifest `id`, which is later than the tier's, so that only the objects tell its offsets.
     ///
-    /// `None` if they have a gap, or end before the tier does.
+    /// Returns `None` if the objects have a gap, or end before the tiered records do.
     pub fn rebuilt_as(
         self,
         id: ObjectId,
@@ -56,7 +56,7 @@ impl Ledger {
         tier: &Tier,
         now_ms: i64,
     ) -> Option<Ledger> {
-        assert!(Some(id) > tier.manifest, "the metadata has the offsets of a committed manifest");
+        assert!(Some(id) > tier.manifest, "a rebuilt manifest must be newer than the committed one");
         let objects = found.iter().filter(|object| object.id < id).chain(&self.manifest.objects);
         let first = objects.clone().map(|object| object.first).min()?;
         let end = objects.map(|object| object.next).max().filter(|end| *end >= tier.end)?;
@@ -120,7 +120,8 @@ impl Ledger {
     }
 }
 
-/// Finds the leader epochs of objects, which only their batches have. Epochs never fall, so a bisection spares most downloads.
+/// Finds the leader epochs of objects, which only their batches have. Epochs never fall, so a binary search avoids most
+/// downloads.
 #[derive(Debug)]
 pub struct EpochSearch {
     count: usize,

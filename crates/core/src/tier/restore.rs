@@ -1,4 +1,4 @@
-//! What the store alone says of a topic, and what a topic that is restored from it begins with.
+//! Describes a topic from the object store alone, and defines the initial state of a topic that is restored from it.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,13 +11,13 @@ use crate::metadata::{
     TOPIC_CONFIGS,
 };
 
-/// The manifest that counts among the objects of one partition. Committed or not, it lists only stable records.
+/// Returns the newest manifest among the objects of one partition. Committed or not, it lists only stable records.
 pub fn newest_manifest(names: &[String]) -> Option<ObjectId> {
     let parsed = names.iter().filter_map(|name| ObjectName::parse(name));
     parsed.filter(|name| name.kind == ObjectKind::Manifest).map(|name| name.id).max()
 }
 
-/// The sum of the newest manifests of a topic's partitions.
+/// A summary of the newest manifests of a topic's partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredTopic {
     pub name: String,
@@ -31,7 +31,7 @@ pub struct StoredTopic {
     pub manifests: i32,
     pub offsets: u64,
     pub bytes: u64,
-    /// The clusters whose objects it reads since a restore without a take-over.
+    /// The clusters whose objects it reads since a restore without a takeover.
     #[serde(skip)]
     pub reads_from: BTreeSet<Arc<str>>,
 }
@@ -56,8 +56,8 @@ impl StoredTopic {
             .extend(origins.filter(|origin| !origin.is_owned).map(|origin| origin.prefix.cluster.clone()));
     }
 
-    /// Lifts the limits that the topic would inherit from its new cluster, and returns the changed settings. The old cluster's defaults
-    /// are unknown, and a shorter one on any broker would delete the records that were just restored.
+    /// Removes the retention limits that the topic would inherit from its new cluster, and returns the changed settings. The old
+    /// cluster's defaults are unknown, and a shorter one on any broker would delete the records that were just restored.
     pub fn lift_retention(&mut self, defaults: &ConfigLayers<'_>) -> Vec<&'static str> {
         let local_limits = |configs: &ConfigMap| {
             let config = TierConfig::resolve(&ConfigLayers { topic: configs, ..*defaults });
@@ -103,7 +103,7 @@ impl StoredTopic {
         changed
     }
 
-    /// The setting that must yield in the first conflict, and its value.
+    /// Returns the setting that has to change to resolve the first conflict, and its value.
     fn conflict(&self, defaults: &ConfigLayers<'_>) -> Option<(&'static str, String)> {
         let layers = ConfigLayers { topic: &self.configs, ..*defaults };
         let checked = TopicConfig::resolve(&layers)

@@ -1,4 +1,5 @@
-//! The next ledger of a partition: the committed one with its leader's uploads, amendments and retention.
+//! Builds the next ledger (extended manifest) of a partition, from the committed one and the leader's uploads, amendments and
+//! retention.
 
 mod invariants;
 
@@ -12,13 +13,14 @@ use super::{
 };
 use crate::metadata::Tier;
 
-/// What a leader has done to the objects of one committed ledger. It is void once another one is committed.
+/// A leader's changes to the objects of one committed ledger. They become invalid once another ledger is committed.
 #[derive(Debug, Default)]
 pub struct Amendments {
     replacements: Vec<Replacement>,
     forked: Vec<Dropped>,
     purged_forks: BTreeSet<TopicId>,
-    /// These cause no manifest, since the one that they describe is outranked in any case.
+    /// Divergences found since the commit. They trigger no new manifest, since the manifest that they describe is superseded
+    /// anyway.
     divergences: Vec<Divergence>,
     deleted: BTreeSet<ObjectId>,
 }
@@ -39,7 +41,7 @@ impl Amendments {
         !self.replacements.is_empty()
     }
 
-    /// Notes that `new` have all offsets that the tier needs of the adjacent objects `old`.
+    /// Records that the objects `new` replace the adjacent objects `old`, and contain all of their offsets that are still needed.
     pub fn replace(&mut self, old: &[ObjectEntry], new: Vec<ObjectEntry>, tier: &Tier) {
         let offsets = offsets_of(old);
         let needed = offsets.start.max(tier.start)..offsets.end.min(tier.end);
@@ -50,7 +52,7 @@ impl Amendments {
         self.replacements.push(Replacement { offsets, objects: new });
     }
 
-    /// Notes that forks need these objects, and adds them to `ledger`.
+    /// Records that forks need these objects, and adds them to `ledger`.
     pub fn preserve(&mut self, forked: Vec<Dropped>, ledger: &mut Ledger) {
         let known = forked_keys(ledger);
         for dropped in forked {
@@ -63,19 +65,19 @@ impl Amendments {
         self.apply(ledger);
     }
 
-    /// Notes that these manifests belong to other logs.
+    /// Records that these manifests belong to other logs.
     pub fn diverge(&mut self, found: &[Divergence]) {
         add_divergences(&mut self.divergences, found);
     }
 
-    /// Notes that the manifest of this fork is gone, so that its objects are garbage.
+    /// Records that the manifest of this fork is gone, so that its objects are garbage.
     pub fn release(&mut self, fork: TopicId, ledger: &mut Ledger) {
         self.forked.retain(|dropped| dropped.fork() != Some(fork));
         self.purged_forks.insert(fork);
         self.apply(ledger);
     }
 
-    /// Notes that these objects are deleted.
+    /// Records that these objects are deleted.
     pub fn forget(&mut self, objects: &[ObjectEntry], ledger: &mut Ledger) {
         self.deleted.extend(objects.iter().map(|object| object.id));
         self.apply(ledger);
@@ -119,8 +121,8 @@ pub struct Revision<'a> {
 }
 
 impl<'a> Revision<'a> {
-    /// `base` is the tier's ledger after [`Amendments::apply`], or the newest readable one if the tier has neither a ledger nor records.
-    /// `None` while an object that straddles the tier's end awaits its replacement.
+    /// Starts a revision. `base` is the tier's ledger after [`Amendments::apply`], or the newest readable one if the tier has
+    /// neither a ledger nor records. Returns `None` while an object that straddles the tier's end awaits its replacement.
     pub fn begin(
         base: &'a Ledger,
         uploads: &Uploads,
@@ -128,7 +130,10 @@ impl<'a> Revision<'a> {
         tier: &Tier,
         local_start: Offset,
     ) -> Option<Revision<'a>> {
-        assert!(!tier.has_records() || tier.manifest == Some(base.manifest.id), "the base is committed");
+        assert!(
+            !tier.has_records() || tier.manifest == Some(base.manifest.id),
+            "a revision must be based on the committed manifest"
+        );
         let mut amended = base.manifest.clone();
         let mut added = vec![];
         for Replacement { offsets, objects } in &amendments.replacements {

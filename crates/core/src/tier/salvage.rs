@@ -11,7 +11,7 @@ use norn_protocol::{
 use super::{BuiltObject, Footer, Manifest, ObjectBuilder, ObjectEntry, ObjectId, Span};
 use crate::producer::Aborted;
 
-/// The batches of an object that are beyond doubt.
+/// The batches of a corrupt object that are certainly valid.
 #[derive(Debug)]
 pub struct Salvage {
     sections: Vec<Section>,
@@ -26,7 +26,7 @@ struct Section {
 }
 
 impl Salvage {
-    /// `object` has any bytes that the store keeps under the name of this entry of `manifest`.
+    /// Salvages the valid batches. `object` has whatever bytes the store holds under the name of this entry of `manifest`.
     pub fn of(object: &Bytes, entry: &ObjectEntry, manifest: &Manifest) -> Salvage {
         let (records, footer) = object.split_at(object.len().min(entry.bytes as usize));
         let mut sections = vec![];
@@ -44,7 +44,7 @@ impl Salvage {
         } else {
             let mut batches = split(&object.slice(..records.len()));
             retain_valid(&mut batches, entry.first, manifest);
-            // Only the footer knew which of them are aborted.
+            // Drop transactional batches, since only the footer recorded which of them are aborted.
             batches.retain(|(header, _)| !header.is_transactional());
             sections.push(Section { batches, aborted: Aborted::default() });
         }

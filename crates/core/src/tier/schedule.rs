@@ -1,4 +1,4 @@
-//! When a leader uploads the records that wait, and how many bytes one put may have.
+//! Decides when a leader uploads waiting records, and how large one put may be.
 
 use std::time::{Duration, Instant};
 
@@ -7,14 +7,15 @@ use norn_protocol::types::Offset;
 /// A put of this size does not time out for lack of bandwidth.
 const PUT_BYTES_MIN: u64 = 64 << 10;
 
-/// The time at which records that fill no object are due.
+/// Tracks when records that do not fill an object are due for upload.
 ///
-/// Records that arrive under this leader wait from then on, whatever their timestamps say. Otherwise each record of a backfill would
-/// be late. Only the records that the leader has inherited wait from their timestamp on, so no restart postpones them.
+/// The wait of records that arrive under this leader starts at their arrival, regardless of their timestamps. Otherwise each
+/// record of a backfill would be late. The wait of inherited records starts at their timestamp, so that a restart does not
+/// postpone them.
 #[derive(Debug)]
 pub struct UploadTimer {
     interval: Duration,
-    /// The log end at the first look.
+    /// The log end offset at the first check.
     inherited_end: Option<Offset>,
     wait: Option<Wait>,
 }
@@ -31,7 +32,7 @@ impl UploadTimer {
         UploadTimer { interval, inherited_end: None, wait: None }
     }
 
-    /// Whether a former leader has appended the record at `first`. Must be asked at each look.
+    /// Whether a former leader has appended the record at `first`. Must be called at each check.
     pub fn is_inherited(&mut self, first: Offset, log_end: Offset) -> bool {
         first < *self.inherited_end.get_or_insert(log_end)
     }
@@ -42,7 +43,7 @@ impl UploadTimer {
 
     /// Begins the wait of new records.
     pub fn start(&mut self, now: Instant) {
-        assert!(self.wait.is_none(), "a wait never begins again");
+        assert!(self.wait.is_none(), "the upload timer must not be restarted while it is running");
         self.wait = Some(Wait { since: now, before: Duration::ZERO });
     }
 
@@ -56,7 +57,7 @@ impl UploadTimer {
         self.wait = Some(Wait { since: now, before });
     }
 
-    /// Notes that no record waits.
+    /// Records that no record waits.
     pub fn stop(&mut self) {
         self.wait = None;
     }
@@ -71,7 +72,7 @@ impl UploadTimer {
     }
 }
 
-/// The bytes that fill an object. Socket buffers hide the progress of a put, so only its timeout shows a slow link.
+/// The target size of an object. Socket buffers hide the progress of a put, so only its timeout reveals a slow link.
 #[derive(Debug)]
 pub struct PutSize {
     bytes: u64,
@@ -87,14 +88,14 @@ impl PutSize {
         self.bytes
     }
 
-    /// Notes that a put of this size has timed out.
+    /// Records that a put of this size has timed out.
     pub fn timed_out(&mut self, bytes: u64) {
         if bytes > PUT_BYTES_MIN {
             self.bytes = (bytes / 2).max(PUT_BYTES_MIN).min(self.bytes);
         }
     }
 
-    /// Notes a successful put. About a dozen of them undo one timeout.
+    /// Records a successful put. About a dozen of them undo one timeout.
     pub fn succeeded(&mut self) {
         self.bytes = (self.bytes + self.bytes / 16).min(self.bytes_max);
     }

@@ -1,7 +1,7 @@
-//! What a leader puts into the store, and what it may delete there.
+//! Tracks a leader's uploads to the store, and decides which objects it may delete there.
 //!
-//! Each put has its own sequence, whose upper half is the leader epoch. So the newest manifest has the highest sequence, whatever a
-//! deposed leader still writes. An object that a committed manifest has passed over is never named by a later one.
+//! Each put has its own sequence, whose upper half is the leader epoch. So the newest manifest has the highest sequence, whatever
+//! a deposed leader still writes. An older object that a committed manifest omits is never listed by a later one.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -25,7 +25,7 @@ impl Uploads {
         Uploads { epoch, puts: 0, base: (0, None), pending: vec![] }
     }
 
-    /// The id for the next put, also for one that is repeated. `nonce` is random.
+    /// The id for the next put, also for one that is retried. `nonce` is random.
     pub fn next_id(&mut self, nonce: u64) -> ObjectId {
         self.puts = self.puts.saturating_add(1);
         ObjectId {
@@ -35,7 +35,8 @@ impl Uploads {
         }
     }
 
-    /// The id for a manifest that must outrank another writer's. If it has a later epoch, its commit must begin a still later one.
+    /// The id for a manifest that must supersede another writer's. If it has a later epoch, its commit must begin a still later
+    /// one.
     pub fn id_above(&mut self, other: ObjectId, nonce: u64) -> ObjectId {
         if other.epoch == self.epoch {
             self.puts = self.puts.max(other.sequence as u32);
@@ -56,7 +57,7 @@ impl Uploads {
         id.epoch <= self.epoch && self.pending.iter().all(|(object, _)| object.id != id)
     }
 
-    /// Must be called with the newest tier before each decision. Returns whether objects have become void.
+    /// Must be called with the newest tier before each decision. Returns whether pending objects have become invalid.
     pub fn follow(&mut self, tier: &Tier, local_start: Offset) -> bool {
         let base = (tier.generation, tier.manifest);
         let is_void = std::mem::replace(&mut self.base, base) != base;
@@ -98,7 +99,7 @@ impl Uploads {
         next
     }
 
-    /// Notes that the manifest with the pending objects is committed.
+    /// Records that the manifest with the pending objects is committed.
     pub fn committed(&mut self) {
         self.pending.clear();
     }
@@ -136,7 +137,7 @@ impl Manifest {
         taken_over.chain([self.prefix.clone()]).collect()
     }
 
-    /// Selects the names that are garbage for ever, if this manifest has been committed. Manifests come first, so that none is
+    /// Selects the names that are garbage forever, if this manifest has been committed. Manifests come first, so that none is
     /// left without its objects.
     pub fn garbage_among(&self, names: impl IntoIterator<Item = String>) -> Vec<String> {
         let mut needed: BTreeSet<_> = self.objects.iter().map(|object| self.name_of(object)).collect();

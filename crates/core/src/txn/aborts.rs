@@ -1,4 +1,4 @@
-//! In which epoch a producer last aborted a transaction, and in which partitions.
+//! Tracks the last epoch in which a producer aborted a transaction, and in which partitions.
 //!
 //! Partitions are hashed to 64 bits, so an abort in one partition may also count for another. A leader that
 //! has lost a marker then aborts a transaction that it could have committed, but never the reverse.
@@ -28,7 +28,7 @@ impl Aborts {
         Aborts { epoch, partitions: u64::MAX }
     }
 
-    /// Notes the abort of a transaction whose batches have `epoch`.
+    /// Records the abort of a transaction whose batches have `epoch`.
     pub(super) fn note(&mut self, epoch: ProducerEpoch, partitions: &BTreeSet<TopicPartition>) {
         if epoch > self.epoch {
             *self = Aborts { epoch, partitions: 0 };

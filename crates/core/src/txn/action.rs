@@ -10,7 +10,7 @@ use super::records::Record;
 use super::state::{Producer, TopicPartition};
 use crate::group::{AppendToken, Slot};
 
-/// An order to the caller. Actions are performed in the order given. `id` is a transactional id.
+/// An action for the caller to perform. Actions must be performed in order. `id` is a transactional id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     Reply {
@@ -49,7 +49,7 @@ pub enum Answer {
     IsOpen(bool),
 }
 
-/// Something that has happened to a transactional id. Changes are noted once they are committed.
+/// An event of a transactional id that is reported. Changes are reported once they are committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Note {
     PartitionsAdded,

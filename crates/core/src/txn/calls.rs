@@ -1,10 +1,10 @@
-//! What coordinators and partitions tell each other.
+//! The messages between transaction coordinators and partitions.
 
 use std::sync::Arc;
 
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 
-/// The order to end a producer's transaction in a partition.
+/// The request to end a producer's transaction in a partition.
 ///
 /// The pair of `coordinator_epoch` and `prepare_offset` rises with each transaction of a producer id. So a partition can tell a
 /// delayed copy from the marker of the next transaction, also if both have the same producer epoch.
@@ -20,7 +20,7 @@ pub struct Marker {
     pub prepare_offset: Offset,
 }
 
-/// The question of a partition whether it is part of a producer's open transaction (KIP-890).
+/// A partition's request to verify that it is part of a producer's open transaction (KIP-890).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verification {
     pub transactional_id: Arc<str>,

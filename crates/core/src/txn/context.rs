@@ -1,4 +1,4 @@
-//! What one step of the coordinator gives to the id that it concerns: the time, the settings, and the way to order actions.
+//! The context that one step of the coordinator passes to a transactional id: the time, the settings, and the list of actions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub(super) enum Appender {
     Search(Slot),
 }
 
-/// The appends whose outcome somebody waits for.
+/// The pending appends whose result is awaited.
 #[derive(Debug, Default)]
 pub(super) struct Appends {
     pub pending: BTreeMap<AppendToken, Appender>,

@@ -23,7 +23,7 @@ use crate::group::{RecordError, Slot};
 use crate::reload::{replay, same, Logged, Reload};
 use crate::Millis;
 
-/// The most ids whose deadlines one step handles, since each may order an append.
+/// The maximum number of ids whose deadlines one step handles, since each may request an append.
 const DUE_AT_ONCE_MAX: usize = 256;
 
 /// Applies the partition's records from first to last, and becomes the coordinator.
@@ -81,7 +81,7 @@ impl Loader {
     }
 }
 
-/// The loaded ids of one partition. It never writes or calls itself, and the caller must perform its appends in order.
+/// The loaded ids of one partition. The coordinator does no I/O itself, and the caller must perform its appends in order.
 #[derive(Debug)]
 pub struct Coordinator {
     config: TxnConfig,
@@ -133,7 +133,7 @@ impl Coordinator {
         self.ids.deadlines.first().map(|(at, _)| *at)
     }
 
-    /// The number of appends whose outcome somebody waits for.
+    /// Returns the number of pending appends whose result is awaited.
     pub fn uncommitted(&self) -> usize {
         self.appends.pending.len()
     }
@@ -152,7 +152,8 @@ impl Coordinator {
         self.ids.entries.get(id)?.state()
     }
 
-    /// What the committed state says of a producer's transactions in a partition; `None` if no id has that producer.
+    /// Returns the coordinator's committed state for a producer's transactions in a partition, or `None` if no id has that
+    /// producer.
     pub fn testimony(&self, producer_id: ProducerId, partition: &TopicPartition) -> Option<Testimony> {
         let (found, id) = self.ids.producers.range((producer_id, Arc::<str>::from(""))..).next()?;
         if *found != producer_id {
@@ -170,7 +171,7 @@ impl Coordinator {
         is_ongoing.then(|| id.clone())
     }
 
-    /// The ids behind `after` with their committed states, in ascending order.
+    /// Returns the ids after `after` with their committed states, in ascending order.
     pub fn list(&self, after: Option<Arc<str>>) -> impl Iterator<Item = (&Arc<str>, &Transaction)> {
         let range: (Bound<Arc<str>>, Bound<Arc<str>>) =
             (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
@@ -239,12 +240,15 @@ impl Ids {
         reindex(&mut self.producers, &id, producer, entry.producer());
         debug_assert!(
             entry.deadline().is_none_or(|at| self.deadlines.contains(&(at, id.clone()))),
-            "the deadline of an id is in the index"
+            "a transactional id's deadline must be in the index"
         );
         if entry.is_vacant() {
             self.entries.remove(&id);
         }
-        debug_assert!(!self.entries.get(&id).is_some_and(Entry::is_vacant), "a vacant id is forgotten");
+        debug_assert!(
+            !self.entries.get(&id).is_some_and(Entry::is_vacant),
+            "a transactional id without state must be removed"
+        );
         debug_assert!(self.deadlines.len() <= self.entries.len(), "an id has at most one deadline");
     }
 

@@ -1,5 +1,5 @@
-//! One transactional id at its coordinator: its committed state, the one thing that is under way for it, and the requests that
-//! wait for that.
+//! One transactional id at its coordinator: its committed state, the single operation in progress, and the requests that wait for
+//! that operation.
 //!
 //! Kafka rejects such requests with CONCURRENT_TRANSACTIONS, and its clients back off. Here they wait, so that a producer's next
 //! transaction begins as soon as the markers of the last one are committed.
@@ -25,12 +25,12 @@ use crate::Millis;
 
 /// How long a request waits for its turn. Then its client gets CONCURRENT_TRANSACTIONS, and retries.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(1);
-/// Requests that wait for one id. Each partition of a transaction may send one.
+/// The maximum number of requests that wait for one id. Each partition of a transaction may send one.
 pub(super) const WAITING_MAX: usize = 4096;
 /// How long the record of a completion waits to share a batch with the id's next record. Nothing depends on it: without it, the
 /// next coordinator repeats the markers.
 pub(super) const COMPLETION_LINGER: Duration = Duration::from_millis(100);
-/// The pauses after the log has rejected the abort of a transaction that has timed out, or the tombstone of an id.
+/// The backoffs after the log has rejected the abort of a timed-out transaction, or the tombstone of an id.
 const ABORT_PAUSE: Duration = Duration::from_secs(1);
 const EXPIRY_PAUSE: Duration = Duration::from_secs(60);
 
@@ -46,7 +46,7 @@ pub(super) struct Entry {
     fresh_id: Option<ProducerId>,
     /// When the ongoing transaction times out, or the id without one expires.
     due: Instant,
-    /// Set while the completion has no record: when that is written at the latest.
+    /// The deadline for writing the completion record, while that is not written yet.
     completion_due: Option<Instant>,
 }
 
@@ -59,11 +59,11 @@ enum Work {
     Marking,
 }
 
-/// A new state that is not committed yet, and what follows once it is.
+/// A new state that is not committed yet, and the actions that follow its commit.
 #[derive(Debug)]
 struct Change {
     state: Option<Transaction>,
-    /// The records ahead of it in its batch.
+    /// The number of records before this change's record in its batch.
     position: i64,
     replies: Vec<(Slot, Response)>,
     note: Option<Note>,
@@ -91,7 +91,8 @@ impl Entry {
         }
     }
 
-    /// An id with its newest record. A clock that is behind that of the record's writer prolongs no limit beyond its full length.
+    /// Creates the entry of an id from its newest record. If this clock is behind the writer's, no timeout is extended beyond its
+    /// full length.
     pub fn loaded(
         id: Arc<str>,
         txn: Transaction,
@@ -117,7 +118,8 @@ impl Entry {
         self.state.as_ref()
     }
 
-    /// What a load has to restore: the state, and for the markers of an open transaction the offset of its record.
+    /// Returns the data that a load has to restore: the state, and for an open transaction the offset of its record, which its
+    /// markers need.
     pub fn stored(&self) -> Option<(&Transaction, Option<Offset>)> {
         let Entry { state, offset, id: _, work: _, waiting: _, fresh_id: _, due: _, completion_due: _ } =
             self;
@@ -160,7 +162,7 @@ impl Entry {
 
     pub fn appended(&mut self, result: Result<Offset, ErrorCode>, ctx: &mut StepContext) {
         let Work::Writing(change) = std::mem::replace(&mut self.work, Work::Idle) else {
-            unreachable!("an id waits for an append only while it writes");
+            unreachable!("a transactional id waits for an append only while it is writing a record");
         };
         match result {
             Ok(first) => self.commit(*change, first, ctx),
@@ -168,7 +170,7 @@ impl Entry {
                 for (slot, _) in &change.replies {
                     ctx.reply(*slot, Err(of_append(error)));
                 }
-                // The request that waits for this abort would order it again at once.
+                // Fail the InitProducerId request that waits for this abort, or it would trigger the abort again at once.
                 if let Some(init) = self.waiting.pop_front_if(|_| change.note == Some(Note::Fenced)) {
                     ctx.reply(init.slot, Err(of_append(error)));
                 }
@@ -193,7 +195,7 @@ impl Entry {
         self.advance(ctx);
     }
 
-    /// Does all that is possible or due now.
+    /// Performs all work that is possible or due now.
     pub fn advance(&mut self, ctx: &mut StepContext) {
         if self.is_idle() {
             self.end_transaction(ctx);
@@ -298,7 +300,7 @@ impl Entry {
         }
     }
 
-    /// Lets the additions that follow share the record of the first.
+    /// Merges the waiting requests that add partitions into the record of the first one.
     fn join_additions(
         &mut self,
         state: &mut Option<Transaction>,
@@ -324,7 +326,10 @@ impl Entry {
         note: Option<Note>,
         ctx: &mut StepContext,
     ) {
-        assert!(self.is_idle(), "an id has one change at a time, and none while it is prepared");
+        assert!(
+            self.is_idle(),
+            "a transactional id may have one change at a time, and none while its transaction is prepared"
+        );
         if cfg!(debug_assertions) {
             if let Some(next) = &state {
                 next.assert_follows(self.state());
@@ -361,7 +366,7 @@ impl Entry {
     }
 
     fn complete(&mut self, ctx: &mut StepContext) {
-        let txn = self.state.as_mut().expect("a prepared id has a state");
+        let txn = self.state.as_mut().expect("a prepared transaction has a state");
         txn.complete(ctx.wall);
         ctx.note(&self.id, Note::Completed { is_commit: txn.state == State::CompleteCommit });
         self.work = Work::Idle;

@@ -52,6 +52,7 @@ pub enum Request {
     Verify { producer: Producer, partition: TopicPartition },
     /// EndTxn. In the second protocol version each transaction has its own epoch.
     End { producer: Producer, is_commit: bool, is_version_2: bool },
-    /// A partition's leader cannot tell the producer's ongoing transaction from an aborted one. It ends as by its timeout.
+    /// A partition's leader cannot tell the producer's ongoing transaction from an aborted one. The transaction is aborted as if
+    /// it had timed out.
     Abort { producer: Producer },
 }

@@ -1,4 +1,4 @@
-//! What the answer to a request promises, and how the state of a transactional id may change. Only debug builds check this.
+//! Invariants of the responses to requests, and of how the state of a transactional id may change. Only debug builds check them.
 
 use norn_protocol::ErrorCode;
 
@@ -29,12 +29,15 @@ pub(super) fn check_decision(
     match request {
         Request::Init { timeout_ms, expected } => {
             let is_repeated = expected.is_some_and(|expected| expected != owner);
-            check(!is_repeated || *expected == former.previous, "a fenced producer gets no epoch");
-            check(next.previous == *expected, "only the client that has asked may repeat its request");
+            check(!is_repeated || *expected == former.previous, "a fenced producer must not get a new epoch");
+            check(next.previous == *expected, "only the client that sent InitProducerId may retry it");
             if verdict == Ok(Verdict::AbortsFirst) {
                 check(former.state == State::Ongoing, "only an ongoing transaction is aborted");
             } else {
-                check(next.state == State::Empty && next.timeout_ms == *timeout_ms, "a new epoch is unused");
+                check(
+                    next.state == State::Empty && next.timeout_ms == *timeout_ms,
+                    "a new producer epoch must start in the state Empty with the requested timeout",
+                );
                 check((next.owner() == owner) == is_repeated, "each request raises the epoch once");
             }
         }
@@ -45,23 +48,38 @@ pub(super) fn check_decision(
             check(!is_stored || next.is_version_2 == *is_version_2, "the protocol version is stored");
         }
         Request::Verify { producer, partition } => {
-            check(*producer == owner, "only the owner writes");
+            check(*producer == owner, "only the current producer id and epoch may write to the transaction");
             check(is_ongoing && next.partitions.contains(partition), "a verified write will get a marker");
         }
         Request::End { producer, is_commit, is_version_2 } => {
             check(next.state.is_commit() == Some(*is_commit), "only the decided outcome is confirmed");
-            check(!is_stored || *producer == owner, "only the owner ends a transaction");
+            check(
+                !is_stored || *producer == owner,
+                "only the current producer id and epoch may end the transaction",
+            );
             if *is_version_2 {
-                check(next.previous == Some(*producer), "a request that has ended an epoch may be repeated");
+                check(
+                    next.previous == Some(*producer),
+                    "an EndTxn that raises the epoch must keep the previous epoch for retries",
+                );
                 check(!is_stored || next.is_version_2, "the protocol version is stored");
             } else {
-                check(is_stored, "without an epoch of its own, only a write proves an outcome");
-                check(next.owner() == owner, "the first protocol version keeps its epoch");
+                check(
+                    is_stored,
+                    "this EndTxn cannot be recognized as a retry by its epoch, so it must write a record",
+                );
+                check(
+                    next.owner() == owner,
+                    "EndTxn must not raise the epoch in transaction protocol version 1",
+                );
             }
         }
         Request::Abort { producer } => {
             let is_meant = former.state == State::Ongoing && former.producer == *producer;
-            check(is_stored == is_meant, "a leader aborts exactly the transaction that it names");
+            check(
+                is_stored == is_meant,
+                "a partition leader's request must abort exactly the transaction that it names",
+            );
         }
     }
 }
@@ -74,41 +92,62 @@ pub(super) fn check_change(
     wall: Millis,
 ) {
     let check = |holds: bool, rule: &str| assert!(holds, "{rule}\n{former:?}\n{next:?}");
-    check(next.updated_at == wall, "the next coordinator counts the expiry from the last change");
+    check(
+        next.updated_at == wall,
+        "a change must store its time, from which the next coordinator counts the expiration",
+    );
     let Some(former) = former else { return };
     let was_ongoing = former.state == State::Ongoing;
     if next.state.is_open() {
         let began = if was_ongoing { former.started_at } else { wall };
-        check(next.started_at == began, "the next coordinator counts the timeout from the beginning");
+        check(
+            next.started_at == began,
+            "a transaction must store its start time, from which the next coordinator counts the timeout",
+        );
         check(next.timeout_ms == former.timeout_ms, "only InitProducerId sets the timeout");
     }
     if next.state == State::Ongoing {
-        check(was_ongoing || next.previous.is_none(), "the use of an epoch fences the one before");
-        check(!was_ongoing || next.partitions.len() > former.partitions.len(), "a repeat writes nothing");
+        check(
+            was_ongoing || next.previous.is_none(),
+            "starting a transaction in a new epoch must fence the previous epoch",
+        );
+        check(
+            !was_ongoing || next.partitions.len() > former.partitions.len(),
+            "a retried request must not write a record",
+        );
     }
     check(was_ongoing || next.state != State::PrepareCommit, "only an ongoing transaction commits");
 
     let is_forced = matches!(note, Some(Note::TimedOut | Note::Fenced));
-    check(!is_forced || next.state == State::PrepareAbort, "the coordinator itself only aborts");
+    check(
+        !is_forced || next.state == State::PrepareAbort,
+        "a timeout or fencing may only abort a transaction",
+    );
     if is_forced || (next.state.is_prepared() && next.is_version_2) {
         check(
             next.producer.epoch.0 == former.producer.epoch.0.saturating_add(1),
             "markers fence late writes",
         );
-        check(next.owner().epoch <= LAST_EPOCH, "an epoch remains for the next markers");
+        check(
+            next.owner().epoch <= LAST_EPOCH,
+            "the producer epoch must leave one higher epoch for the next markers",
+        );
     }
     check(
         next.owner().id == former.owner().id || former.producer.epoch >= LAST_EPOCH,
-        "a producer id is used up to its last epoch",
+        "a producer id may be replaced only when its epochs are exhausted",
     );
 
     if next.state == State::PrepareAbort {
         for partition in next.partitions.iter() {
-            check(next.aborts.last_in(partition) >= former.producer.epoch, "each abort is remembered");
+            check(
+                next.aborts.last_in(partition) >= former.producer.epoch,
+                "each abort must be recorded for its partitions",
+            );
         }
     } else {
         let kept = if next.producer.id == former.owner().id { former.aborts } else { Aborts::NONE };
-        check(next.aborts == kept, "the known aborts last as long as their producer id");
+        check(next.aborts == kept, "the recorded aborts must be kept exactly as long as the producer id");
     }
 }
 

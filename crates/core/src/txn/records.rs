@@ -19,9 +19,10 @@ const VALUE_VERSION: i16 = 1;
 const PREVIOUS_ID_TAG: u32 = 0;
 const NEXT_ID_TAG: u32 = 1;
 const CLIENT_VERSION_TAG: u32 = 2;
-/// Kafka keeps the previous epoch in memory only, and so fences a producer that repeats InitProducerId after a failover.
+/// The tag of the previous producer epoch. Kafka keeps that epoch only in memory, and so fences a producer that retries
+/// InitProducerId after a failover.
 const PREVIOUS_EPOCH_TAG: u32 = 10_000;
-/// The producer's [`Aborts`]. A record without them leaves all in doubt, up to its epoch.
+/// The producer's [`Aborts`]. Without this field, any transaction up to the record's epoch counts as possibly aborted.
 const ABORTS_TAG: u32 = 10_001;
 
 /// The state of a transactional id. A value of `None` is a tombstone.

@@ -1,4 +1,5 @@
-//! What a request or a timeout does to the state of its transactional id. A rule changes the state only if it says so.
+//! Decides how a request or a timeout changes the state of a transactional id. A rule changes the state only if its result says
+//! so.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::Millis;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Facts {
     pub wall: Millis,
-    /// A producer id that nobody has used.
+    /// An unused producer id.
     pub fresh_id: Option<ProducerId>,
     pub first_epoch: ProducerEpoch,
 }
@@ -226,8 +227,8 @@ fn end_version_2(
     Ok(Verdict::Changed)
 }
 
-/// Raises the epoch, so that the markers fence the transaction's own. After the last epoch the owner continues with a new id.
-/// Returns false, without a change, if there is none.
+/// Raises the epoch, so that the markers fence the transaction's own epoch. After the last epoch, the producer continues with a
+/// new id. Returns false, without a change, if no new id is available.
 fn raise_for_markers(txn: &mut Transaction, previous: Option<Producer>, facts: Facts) -> bool {
     if txn.producer.epoch >= LAST_EPOCH {
         let Some(id) = facts.fresh_id else { return false };

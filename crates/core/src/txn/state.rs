@@ -137,13 +137,19 @@ impl Transaction {
 
     /// Asserts the invariants of a state before it is written. `former` is the committed state.
     pub(super) fn assert_follows(&self, former: Option<&Transaction>) {
-        assert!(self.next_id.is_none() || self.state.is_prepared(), "only markers delay a new id: {self:?}");
+        assert!(
+            self.next_id.is_none() || self.state.is_prepared(),
+            "a next producer id may be pending only while markers are being written: {self:?}"
+        );
         assert!(
             self.partitions.is_empty() || self.state.is_open(),
-            "only an open one has partitions: {self:?}"
+            "only an open transaction may have partitions: {self:?}"
         );
         let Some(former) = former else { return };
-        assert!(!former.state.is_prepared(), "a decided outcome stays: {former:?} to {self:?}");
+        assert!(
+            !former.state.is_prepared(),
+            "the outcome of a prepared transaction must not change: {former:?} to {self:?}"
+        );
 
         let has_fallen =
             self.producer.id == former.producer.id && self.producer.epoch < former.producer.epoch;
@@ -151,7 +157,10 @@ impl Transaction {
         if former.state == State::Ongoing {
             let keeps_all = self.state.is_open() && self.partitions.is_superset(&former.partitions);
             assert!(keeps_all, "each partition of a transaction gets its marker: {former:?} to {self:?}");
-            assert_eq!(self.producer.id, former.producer.id, "markers name the producer of the records");
+            assert_eq!(
+                self.producer.id, former.producer.id,
+                "markers must carry the producer id of the transaction's records"
+            );
         }
     }
 

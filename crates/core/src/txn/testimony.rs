@@ -1,15 +1,16 @@
-//! What a coordinator tells a partition that may have lost a marker.
+//! The state that a transaction coordinator reports to a partition that may have lost a marker.
 
 use norn_protocol::types::ProducerEpoch;
 
 use super::state::{State, TopicPartition, Transaction};
 
-/// What the coordinators know of one producer id and one partition. The default says that none has the producer.
+/// The coordinators' state for one producer id and one partition. The default value means that no coordinator knows the producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Testimony {
     /// The coordinator will still send a marker to the partition.
     pub is_open: bool,
-    /// The epoch of the batches of that transaction. `None` if it is being aborted, and from a release that does not tell.
+    /// The epoch of the batches of that transaction. `None` if it is being aborted, or if the coordinator runs a release that
+    /// does not report it.
     pub epoch: Option<ProducerEpoch>,
     /// No other transaction has had that epoch (version 2 of the protocol).
     pub has_own_epoch: bool,

@@ -1,11 +1,11 @@
-//! What holds between the images before and after any decision.
+//! Invariants that relate the metadata images before and after any decision.
 
 use norn_protocol::types::{NodeId, PartitionId, TopicId};
 
 use super::{partition_of, ITEMS_CHECKED_MAX};
 use crate::metadata::{Broker, Image, ImageDelta, Partition, PartitionTotals, ReplicaCount};
 
-/// The most partitions of an image that a check reads.
+/// The maximum number of partitions of an image that a check reads.
 const PARTITIONS_CHECKED_MAX: usize = 256;
 
 /// The images before and after one decision.
@@ -61,7 +61,7 @@ impl<'a> Images<'a> {
         }
     }
 
-    /// Compares the delta with a look at each broker and topic.
+    /// Checks the delta against a direct comparison of each broker and topic.
     fn check_delta(self, delta: &ImageDelta) {
         let Images { before, after } = self;
         for Broker { node, .. } in after.registrations() {
@@ -107,7 +107,7 @@ impl<'a> Images<'a> {
         }
     }
 
-    /// Checks that the replicas that cannot serve have made way, and no others.
+    /// Checks that exactly the replicas that cannot serve have lost their leaderships and ISR memberships.
     fn check_failover(self, node: NodeId, keeps_logs: bool) {
         for (id, former, next) in self.partitions() {
             let Some(former_leader) = former.leader else { continue };
@@ -121,7 +121,8 @@ impl<'a> Images<'a> {
                     let may_stay = (next.isr.len() == 1 || was_joined) && self.after.serves(next, leader);
                     assert!(
                         next.isr.iter().all(is_eligible) || may_stay,
-                        "only a leader without a successor stays in sync while it is not eligible: {next:?}"
+                        "an ineligible replica may stay in the ISR only as a leader without a successor: \
+                         {next:?}"
                     );
                 }
                 None => assert!(
@@ -135,17 +136,19 @@ impl<'a> Images<'a> {
 
             assert!(
                 !former.isr.difference(&next.isr).any(is_eligible),
-                "an eligible replica stays in sync: {former:?} to {next:?}"
+                "an eligible replica must not be removed from the ISR: {former:?} to {next:?}"
             );
             let keeps_epoch = next.leader_epoch == former.leader_epoch || next.replicas != former.replicas;
             assert!(
                 keeps_epoch || (next.leader != former.leader && !is_eligible(&former_leader)),
-                "a failover begins an epoch only to replace an ineligible leader: {former:?} to {next:?}"
+                "a failover may raise the leader epoch only to replace an ineligible leader: {former:?} \
+                 to {next:?}"
             );
             if keeps_logs {
                 assert!(
                     next.isr != former.isr || next.leader != former.leader,
-                    "a failover leaves other partitions alone: {former:?} to {next:?}"
+                    "a failover must not change a partition whose leader and ISR are unaffected: \
+                     {former:?} to {next:?}"
                 );
                 self.check_stays_electable(id.0, former, next, node);
             }
@@ -164,7 +167,8 @@ impl<'a> Images<'a> {
             let factor = former.replication_factor().min(next.replication_factor());
             assert!(
                 next.isr.len() >= self.before.min_insync_replicas_of(topic).min(factor),
-                "a replica with all committed records stays electable: {former:?} to {next:?}"
+                "a replica with all committed records must stay in the ISR or the ELR: {former:?} to \
+                 {next:?}"
             );
         }
     }
@@ -191,27 +195,35 @@ fn check_counts(image: &Image) {
         count(&|partition| partition.leader.is_some_and(|leader| partition.replicas.starts_with(&[leader])));
     let totals =
         PartitionTotals { all: all.len(), leaderless, imbalanced: all.len() - leaderless - balanced };
-    assert_eq!(image.partition_totals(), totals, "the totals count the partitions");
+    assert_eq!(image.partition_totals(), totals, "the image's partition totals must match its partitions");
     let moving = count(&|partition| partition.reassignment.is_some());
-    assert_eq!(image.reassignments().count(), moving, "the index of moves has each move");
+    assert_eq!(
+        image.reassignments().count(),
+        moving,
+        "the reassignment index must contain each ongoing reassignment"
+    );
 
     for broker in image.brokers() {
         let replicas = ReplicaCount {
             all: count(&|partition| partition.replicas.contains(&broker.node)),
             preferred: count(&|partition| partition.replicas.starts_with(&[broker.node])),
         };
-        assert_eq!(image.replicas_on(broker.node), replicas, "the image counts a broker's replicas");
+        assert_eq!(
+            image.replicas_on(broker.node),
+            replicas,
+            "the image's replica count for a broker must match its partitions"
+        );
         for directory in &broker.directories {
             let held = all.iter().flat_map(|partition| &partition.directories).filter(|id| *id == directory);
             assert_eq!(
                 image.replicas_in(*directory),
                 held.count(),
-                "the image counts a directory's replicas"
+                "the image's replica count for a directory must match its partitions"
             );
             assert_eq!(
                 image.load_of_directory(*directory).preferred,
                 count(&|partition| partition.directories.first() == Some(directory)),
-                "the image counts a directory's preferred leaders"
+                "the image's count of preferred leaders for a directory must match its partitions"
             );
         }
     }
@@ -225,7 +237,7 @@ mod tests {
     use crate::metadata::{Batch, Record, State};
 
     #[test]
-    #[should_panic = "only a leader without a successor"]
+    #[should_panic = "only as a leader without a successor"]
     fn a_fenced_broker_that_keeps_its_leadership_is_noticed() {
         let node = NodeId(1);
         let epoch = BrokerEpoch(1);

@@ -1,4 +1,4 @@
-//! What the responses to changes of leaders and ISRs promise.
+//! Invariants of the responses to leader and ISR changes.
 
 use std::collections::BTreeSet;
 
@@ -38,34 +38,46 @@ pub(super) fn check_accepted(
             assert_eq!(
                 (former.leader, former.leader_epoch),
                 (Some(*node), *leader_epoch),
-                "only a leader resigns"
+                "only the current leader may resign"
             );
             let can_follow = |other: &NodeId| {
                 other != node && images.before.is_eligible(former, *other) && !sessions.is_offline(*other, id)
             };
             let is_noted = sessions.is_offline(*node, id);
             match next.leader {
-                Some(leader) => assert!(can_follow(&leader), "a successor is able to lead: {next:?}"),
+                Some(leader) => assert!(
+                    can_follow(&leader),
+                    "the successor of a resigning leader must be able to lead: {next:?}"
+                ),
                 None => assert!(
                     (*is_offline || is_noted) && !former.isr.union(&former.elr).any(can_follow),
                     "a resignation leaves no leader only if no replica can write: {former:?}"
                 ),
             }
-            assert!(is_noted || !*is_offline || !sessions.has(*node), "an offline replica is remembered");
+            assert!(
+                is_noted || !*is_offline || !sessions.has(*node),
+                "the broker's session must record an offline replica"
+            );
         }
         Request::ReplicaOnline { topic, partition, node, .. } => {
             let id = (*topic, *partition);
             let Some((former, next)) = images.partition(id) else { return };
-            assert!(!sessions.is_offline(*node, id), "a replica that is online again may be elected");
+            assert!(
+                !sessions.is_offline(*node, id),
+                "a replica that is online again must no longer be marked offline"
+            );
             check_returned(images.after, former, next, *node);
         }
         Request::ReplicaLost { topic, partition, node, .. } => {
             let Some((former, next)) = images.partition((*topic, *partition)) else { return };
             check_lost(next, *node);
-            assert!(former.leader == Some(*node) || next.leader == former.leader, "another leader stays");
+            assert!(
+                former.leader == Some(*node) || next.leader == former.leader,
+                "a follower's loss of records must not change the leader"
+            );
             assert!(
                 former.is_electable(*node) || next == former,
-                "the loss of an incomplete log changes nothing"
+                "the loss of a log outside the ISR and the ELR must not change the partition"
             );
         }
         _ => {}
@@ -85,7 +97,7 @@ fn check_isr(images: Images<'_>, request: &Request, is_accepted: bool) {
         let is_handover = is_current && !is_in_target(former.leader) && is_in_target(next.leader);
         return assert_eq!(
             is_accepted, is_handover,
-            "only a leader that is moved away leaves the ISR: {request:?}"
+            "a leader may leave the ISR only if a reassignment removes its replica: {request:?}"
         );
     }
 
@@ -97,11 +109,16 @@ fn check_isr(images: Images<'_>, request: &Request, is_accepted: bool) {
     assert_eq!(
         is_accepted,
         is_current && isr.iter().all(is_proven),
-        "an ISR is accepted if its leader knows the present partition and processes: {request:?} for {former:?}"
+        "an ISR change must be accepted exactly if its partition state and broker epochs are current: \
+         {request:?} for {former:?}"
     );
     if is_accepted {
         members.retain(|node| next.replicas.contains(node));
-        assert_eq!((next.leader, &next.isr), (former.leader, &members), "a leader gets the requested ISR");
+        assert_eq!(
+            (next.leader, &next.isr),
+            (former.leader, &members),
+            "an accepted ISR change must store the requested ISR and keep the leader"
+        );
         for node in &former.isr {
             images.check_stays_electable(*topic, former, next, *node);
         }
@@ -129,18 +146,20 @@ fn check_election(images: Images<'_>, sessions: &Sessions, election: Election, i
                 "the preferred replica leads if it is able to: {former:?}"
             );
         }
-        (Election::Unclean, Some(_)) => assert!(!is_ok, "an unclean election deposes no leader"),
+        (Election::Unclean, Some(_)) => {
+            assert!(!is_ok, "an unclean election must not replace an existing leader")
+        }
         (Election::Unclean, None) => {
             let has_able_leader = next.leader.as_ref().is_some_and(can_lead);
             assert_eq!(
                 has_able_leader,
                 former.replicas.iter().any(can_lead),
-                "any able replica may lead: {next:?}"
+                "an unclean election must find a leader exactly if some replica is able to lead: {next:?}"
             );
             assert!(
                 next.last_unclean_epoch == former.last_unclean_epoch
                     || !former.isr.union(&former.elr).any(can_lead),
-                "no records are discarded while a complete replica can lead: {former:?} to {next:?}"
+                "an election must not be unclean while an ISR or ELR member can lead: {former:?} to {next:?}"
             );
         }
     }
@@ -150,10 +169,13 @@ fn check_election(images: Images<'_>, sessions: &Sessions, election: Election, i
 pub(super) fn check_returned(image: &Image, former: &Partition, next: &Partition, node: NodeId) {
     let can_lead = former.leader.is_none() && former.is_electable(node) && image.serves(next, node);
     let expected = if can_lead { Some(node) } else { former.leader };
-    assert_eq!(next.leader, expected, "a complete replica that returns leads if no other does: {former:?}");
+    assert_eq!(
+        next.leader, expected,
+        "a returning ISR or ELR member must become leader of a leaderless partition: {former:?}"
+    );
     assert!(
         !can_lead || next.isr.iter().all(|other| *other == node || image.is_eligible(next, *other)),
-        "its ISR waits for no replica that is down: {next:?}"
+        "the new leader's ISR must not contain a replica that is down: {next:?}"
     );
 }
 
@@ -161,6 +183,7 @@ pub(super) fn check_returned(image: &Image, former: &Partition, next: &Partition
 pub(super) fn check_lost(next: &Partition, node: NodeId) {
     assert!(
         !next.is_electable(node) || next.isr.len() + next.elr.len() == 1,
-        "a replica that has lost records is elected only if no other is complete: node {node} of {next:?}"
+        "a replica that has lost records may stay electable only if no other replica is: node {node} of \
+         {next:?}"
     );
 }

@@ -1,4 +1,4 @@
-//! What the responses about mirrors promise.
+//! Invariants of the responses to mirror requests.
 
 use norn_protocol::types::{Offset, TopicId};
 
@@ -27,7 +27,7 @@ pub fn check_accepted(images: Images<'_>, request: &Request, response: &Response
             after.mirror(name).is_none()
                 && after.topics_of_mirror(name).is_empty()
                 && after.acls_of_mirror(name).next().is_none(),
-            "nothing belongs to a deleted mirror"
+            "a deleted mirror must not keep topics or ACLs"
         ),
         MirrorRequest::Halt { topic, .. } => {
             assert!(!is_copying(after, *topic), "a halted topic is not copied")
@@ -35,7 +35,7 @@ pub fn check_accepted(images: Images<'_>, request: &Request, response: &Response
         MirrorRequest::Force { topics } => check_promoted(images, topics, true),
         MirrorRequest::Supervised { mirror, epoch, step } => {
             let mirror = before.mirrors().find(|known| known.id == *mirror && known.epoch == *epoch);
-            assert!(mirror.is_some(), "a former supervisor is fenced");
+            assert!(mirror.is_some(), "a request from an earlier supervisor epoch must be rejected");
             if let Some(mirror) = mirror {
                 check_step(images, mirror, step, response);
             }
@@ -51,7 +51,8 @@ pub fn check_accepted(images: Images<'_>, request: &Request, response: &Response
                     assert_ne!(
                         next.configs.contains_key(name),
                         is_dropped,
-                        "a promoted topic inherits equal defaults: {name}"
+                        "a promoted topic must drop exactly the inherited settings that equal this \
+                         cluster's defaults: {name}"
                     );
                 }
             }
@@ -75,7 +76,11 @@ fn check_defined(images: Images<'_>, asked: &Mirror) {
     let (Some(former), Some(next)) = (before.mirror(name), after.mirror(name)) else { return };
     let is_changed =
         former.options != next.options || before.mirror_exclusions(name) != after.mirror_exclusions(name);
-    assert_eq!(next.epoch > former.epoch, is_changed, "another definition fences the supervisor");
+    assert_eq!(
+        next.epoch > former.epoch,
+        is_changed,
+        "the supervisor epoch must rise exactly if the mirror's definition changes"
+    );
 }
 
 fn check_step(images: Images<'_>, mirror: &Mirror, step: &MirrorStep, response: &Response) {
@@ -84,7 +89,7 @@ fn check_step(images: Images<'_>, mirror: &Mirror, step: &MirrorStep, response: 
         MirrorStep::Claim(node) => assert!(
             before.mirror_supervisor() == Some(*node)
                 && after.mirror(&mirror.name).is_some_and(|next| next.epoch > mirror.epoch),
-            "the designated broker supervises, in an epoch of its own"
+            "only the designated broker may become supervisor, and it must get a new epoch"
         ),
         MirrorStep::Topics(changes) => {
             for (change, is_ok) in outcomes(changes, response, topic_of) {
@@ -97,7 +102,7 @@ fn check_step(images: Images<'_>, mirror: &Mirror, step: &MirrorStep, response: 
             }
         }
         MirrorStep::Acls { .. } if mirror.was_promoted => {
-            assert!(before.acls() == after.acls(), "no ACL follows after the end of a move")
+            assert!(before.acls() == after.acls(), "ACLs must not be copied after the mirror's promotion")
         }
         MirrorStep::Acls { added, removed } => {
             let own = Some(mirror.name.as_str());
@@ -128,7 +133,11 @@ fn check_update(images: Images<'_>, update: &TopicUpdate, is_ok: bool) {
     let id = topic_of(&update.change);
     let may_change = is_copying(images.before, id) || matches!(update.change, TopicChange::Create { .. });
     if !is_ok || !may_change {
-        return assert_eq!(images.before.topic(id), images.after.topic(id), "a void update changes nothing");
+        return assert_eq!(
+            images.before.topic(id),
+            images.after.topic(id),
+            "a rejected or empty update must not change the topic"
+        );
     }
 
     let is_made = images.after.topic(id).is_some_and(|topic| {
@@ -158,14 +167,14 @@ fn check_promoted(images: Images<'_>, promotions: &[Promotion], is_forced: bool)
             is_copying(before, asked.topic) && Promotion::of(former, asked.ends.clone()) == *asked;
         assert!(
             is_forced || is_measured,
-            "a topic is promoted under the leaders that were measured: {asked:?}"
+            "a planned promotion requires the same leaders as when the end offsets were read: {asked:?}"
         );
-        assert!(next.mirrored().is_none(), "a promoted topic is an ordinary one");
+        assert!(next.mirrored().is_none(), "a promoted topic must no longer be mirrored");
         let was_halted = former.origin().is_some_and(|origin| origin.halt().is_some());
         if let Some(MirrorStage::Promoted { ends, .. }) = next.origin().map(|origin| &origin.stage) {
             assert!(
                 !was_halted || ends.iter().all(|end| *end == Offset::NONE),
-                "a halted topic's ends are unknown"
+                "the promotion of a halted topic must not record end offsets"
             );
         }
     }
@@ -175,11 +184,14 @@ fn check_promoted(images: Images<'_>, promotions: &[Promotion], is_forced: bool)
         });
         let is_copying = after.topics_of_mirror(&next.name).iter().any(|(_, origin)| origin.is_copying());
         let is_promoted = former.was_promoted || (left_after < left_before && !is_copying);
-        assert_eq!(next.was_promoted, is_promoted, "a mirror is promoted with its last copying topic");
+        assert_eq!(
+            next.was_promoted, is_promoted,
+            "a mirror must count as promoted once its last copying topic is promoted"
+        );
     }
 }
 
-/// Checks what a mirror remembers of a deleted topic.
+/// Checks the notes that a mirror keeps about a deleted topic.
 pub fn check_deleted(image: &Image, topic: &Topic) {
     let Some(mirror) = topic.origin().and_then(|origin| image.mirror(&origin.mirror)) else { return };
     if image.has_level(FeatureLevel::CHECKED_MIRRORS) {
@@ -188,6 +200,9 @@ pub fn check_deleted(image: &Image, topic: &Topic) {
             topic.mirrored().is_some() || has_note(NoteKind::Deleted),
             "a promoted topic is not copied again"
         );
-        assert!(!has_note(NoteKind::Skipped), "a new copy has lost nothing yet");
+        assert!(
+            !has_note(NoteKind::Skipped),
+            "a newly mirrored topic must not have a note about skipped offsets"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! What the responses to reassignments, removals of nodes and balances promise.
+//! Invariants of the responses to reassignments, node removals and balancing.
 
 use norn_protocol::types::{NodeId, PartitionId};
 
@@ -39,7 +39,7 @@ pub fn check_accepted(images: Images<'_>, request: &Request, response: &Response
             for id in images.after.node_changes().moves.keys() {
                 let is_live =
                     images.partition(*id).is_some_and(|(_, next)| is_planned(images.after, *id, next));
-                assert!(is_live, "only moves under way stay listed: {id:?}");
+                assert!(is_live, "the list of planned reassignments must contain only ongoing ones: {id:?}");
             }
         }
         _ => {}
@@ -50,14 +50,18 @@ pub fn check_accepted(images: Images<'_>, request: &Request, response: &Response
 fn check_target(former: &Partition, next: &Partition, target: Option<&[NodeId]>) {
     match target {
         Some(target) if target != former.target() => {
-            assert_eq!(next.target(), target, "a partition moves where it is sent: {former:?}");
-            assert_eq!(next.leader, former.leader, "a leader stays until it hands over");
+            assert_eq!(
+                next.target(),
+                target,
+                "a reassignment must have the requested target replicas: {former:?}"
+            );
+            assert_eq!(next.leader, former.leader, "starting a reassignment must not change the leader");
         }
         _ => assert_eq!(next, former, "a partition without a new target stays as it is"),
     }
 }
 
-/// Whether a removal or a balance has begun the partition's move.
+/// Returns whether the partition's reassignment was started by a node removal or by balancing.
 fn is_planned(image: &Image, id: PartitionId, partition: &Partition) -> bool {
     partition
         .reassignment
@@ -88,7 +92,7 @@ fn check_planned(images: Images<'_>, planned: &PlannedMove, is_ok: bool) {
     if begins && next.reassignment.is_some() {
         assert!(
             is_planned(images.after, id, next),
-            "a planned move can be told from the operator's: {planned:?}"
+            "a reassignment started by the planner must be recorded as planned: {planned:?}"
         );
     }
 }
@@ -108,7 +112,11 @@ fn check_stages(images: Images<'_>, request: &NodeRequest) {
         }
         _ => (former.balance, former.balances),
     };
-    assert_eq!((next.balance, next.balances), balance, "a balance follows its requests: {request:?}");
+    assert_eq!(
+        (next.balance, next.balances),
+        balance,
+        "the balancing state must match the request: {request:?}"
+    );
 
     let (NodeRequest::Remove { node }
     | NodeRequest::RemoveEmpty { node }
@@ -130,13 +138,17 @@ fn check_stages(images: Images<'_>, request: &NodeRequest) {
         (NodeRequest::Complete { .. }, Some(Stopping)) if !is_registered => Some(Removed),
         (_, same) => same,
     };
-    assert_eq!(next.departures.get(node).copied(), stage, "a removal takes its steps in order: {request:?}");
+    assert_eq!(
+        next.departures.get(node).copied(),
+        stage,
+        "the stages of a node removal must follow in order: {request:?}"
+    );
 
     let has_ended = stage == Some(Stopping) && is_empty && !before.is_alive(*node);
     let leaves = has_ended && matches!(request, NodeRequest::Unregister { .. });
     assert_eq!(
         after.broker(*node).is_some(),
         is_registered && !leaves,
-        "a node is unregistered once it has stopped"
+        "a node must be unregistered exactly when its removal finishes"
     );
 }

@@ -1,4 +1,4 @@
-//! What the image must be like before a record, and what it shows afterwards.
+//! The preconditions and postconditions of applying a record to the image.
 
 use std::collections::BTreeSet;
 
@@ -17,17 +17,23 @@ pub fn check_cause(image: &Image, record: &Record) {
     assert_ne!(shows_change(image, record), Some(true), "a record changes the image: {record:?}");
     match record {
         Record::RegisterBroker(broker) => {
-            assert!(broker.epoch > image.last_broker_epoch(), "no broker epoch is given twice: {broker:?}");
-            assert!(!image.is_stopping(broker.node), "a node that has stopped for good does not return");
+            assert!(
+                broker.epoch > image.last_broker_epoch(),
+                "broker epochs must never be reused: {broker:?}"
+            );
+            assert!(
+                !image.is_stopping(broker.node),
+                "a node that has stopped for its removal must not register again"
+            );
         }
         Record::UnregisterBroker { node } => assert!(
             image.broker_configs(*node).is_none() && image.reach_report(*node).is_none(),
-            "nothing is kept about a node that has left"
+            "an unregistered node must not keep settings or a remote storage report"
         ),
         Record::TierReach { node, report: Some(report) } => assert!(
             image.broker_in(*node, report.broker_epoch).is_ok()
                 && image.tier_store().is_some_and(|store| store.id == report.store),
-            "a report concerns the present process and the present store: {record:?}"
+            "a remote storage report must name the current broker epoch and object store: {record:?}"
         ),
         Record::Credential { id, .. } => assert!(
             image.users().id(&id.user, id.mechanism).is_some() || id.serial == image.users().created() + 1,
@@ -39,9 +45,12 @@ pub fn check_cause(image: &Image, record: &Record) {
             let is_promotion = matches!(next.stage, MirrorStage::Promoted { .. });
             assert!(
                 former.is_copying() || (former.halt().is_some() && is_promotion),
-                "a mirrored topic never returns to an earlier stage: {former:?} to {next:?}"
+                "a mirrored topic must not return to an earlier stage: {former:?} to {next:?}"
             );
-            assert!(next.may_lack_tombstones || !former.may_lack_tombstones, "a loss is remembered");
+            assert!(
+                next.may_lack_tombstones || !former.may_lack_tombstones,
+                "the may_lack_tombstones flag must never be cleared"
+            );
         }
         _ => {}
     }
@@ -51,7 +60,11 @@ fn check_new_partition(image: &Image, topic: TopicId, partition: &Partition) {
     let is_active = |node: &NodeId| image.broker(*node).is_some_and(Broker::is_active);
     let active: Vec<NodeId> = partition.replicas.iter().copied().filter(is_active).collect();
     assert_eq!(partition.leader, active.first().copied(), "the first active replica leads a new partition");
-    assert_eq!(partition.isr, active.into_iter().collect::<BTreeSet<_>>(), "each active one is in sync");
+    assert_eq!(
+        partition.isr,
+        active.into_iter().collect::<BTreeSet<_>>(),
+        "the ISR of a new partition must consist of its active replicas"
+    );
 
     for (node, directory) in partition.replicas.iter().zip(&partition.directories) {
         check_new_replica(image, partition, *node);
@@ -74,7 +87,7 @@ fn check_spread(image: &Image, topic: TopicId, node: NodeId, directory: Uuid, is
     let mut others = image.broker(node).into_iter().flat_map(|broker| &broker.directories);
     assert!(
         others.all(|other| count_in(*other) >= chosen),
-        "a new replica goes to the data directory of node {node} with the least of its topic: {}",
+        "a new replica goes to the data directory of node {node} with the fewest replicas of its topic: {}",
         topic.name
     );
 }
@@ -87,13 +100,17 @@ fn are_directories_distinct(image: &Image) -> bool {
 fn check_new_replica(image: &Image, partition: &Partition, node: NodeId) {
     assert!(
         image.is_broker(node) && !image.is_leaving(node) && image.has_directory(partition, node),
-        "a new replica is in a working directory of a broker that stays: node {node} of {partition:?}"
+        "a new replica must be in a working directory of a broker that is not being removed: node {node} \
+         of {partition:?}"
     );
 }
 
 /// Checks the replicas and the move of a partition that one record changes.
 pub fn check_replicas(image: &Image, topic: TopicId, former: &Partition, next: &Partition) {
-    assert!(next.replicas.starts_with(next.target()), "elections prefer a move's target: {next:?}");
+    assert!(
+        next.replicas.starts_with(next.target()),
+        "the replica list must begin with the reassignment's target replicas: {next:?}"
+    );
     for node in &next.replicas {
         match former.directory_on(*node) {
             None => check_new_replica(image, next, *node),
@@ -101,11 +118,12 @@ pub fn check_replicas(image: &Image, topic: TopicId, former: &Partition, next: &
         }
     }
     if next.reassignment.is_some() {
-        assert_eq!(next.original(), former.original(), "a move remembers where it began");
+        assert_eq!(next.original(), former.original(), "a reassignment must keep its original replica list");
         let mut needed = former.original().iter().chain(&former.isr).chain(&former.elr);
         assert!(
             needed.all(|node| next.replicas.contains(node)),
-            "only the end of a move removes an original or a complete replica: {former:?} to {next:?}"
+            "an original, ISR or ELR replica may be removed only when the reassignment ends: {former:?} \
+             to {next:?}"
         );
     }
 
@@ -113,11 +131,11 @@ pub fn check_replicas(image: &Image, topic: TopicId, former: &Partition, next: &
         let min_isr = image.min_insync_replicas_of(topic);
         assert!(
             next.elr.is_empty() || next.isr.len() < min_isr.min(next.replication_factor()),
-            "an ISR that can commit records leaves no other replica eligible: {next:?}"
+            "the ELR must be empty while the ISR has at least min.insync.replicas members: {next:?}"
         );
         assert!(
             next.reassignment.is_none() || next.move_wait(min_isr).is_some(),
-            "the change that makes a move ready completes the move: {next:?}"
+            "a reassignment must complete in the same change that makes it ready: {next:?}"
         );
     }
 }

@@ -1,4 +1,5 @@
-//! What a response promises about the metadata. This file has the requests about brokers and topics, and passes on the others.
+//! Invariants that relate a response to the metadata. This file checks requests about brokers and topics, and delegates the
+//! others.
 
 use norn_protocol::types::{BrokerEpoch, NodeId};
 
@@ -23,7 +24,10 @@ pub(in crate::controller) fn check_response(
     match response {
         Response::Throttled { response, .. } => check_response(images, sessions, request, response),
         Response::Failed(_) => {
-            assert!(images.before == images.after, "a refused request changes nothing: {request:?}");
+            assert!(
+                images.before == images.after,
+                "a rejected request must not change the metadata: {request:?}"
+            );
             leaders::check_refused(images, request);
         }
         _ => {
@@ -82,7 +86,7 @@ fn check_brokers(images: Images<'_>, request: &Request, response: &Response) {
     assert_eq!(
         before.broker(node).map(|broker| broker.epoch),
         Some(epoch),
-        "a former process is fenced: {request:?}"
+        "a request with a stale broker epoch must be rejected: {request:?}"
     );
     let (Some(former), Some(next)) = (before.broker(node), after.broker(node)) else { return };
 
@@ -108,7 +112,11 @@ fn check_brokers(images: Images<'_>, request: &Request, response: &Response) {
             {
                 let Some((old, new)) = images.partition((*topic, *index)) else { continue };
                 let is_valid = next.directories.contains(directory) && old.replicas.contains(&node);
-                assert_eq!(is_ok, is_valid, "a replica may be in any working directory of its broker");
+                assert_eq!(
+                    is_ok, is_valid,
+                    "a directory assignment must be accepted exactly for a replica in a working \
+                     directory of its broker"
+                );
                 if is_ok && old.directory_on(node) != Some(*directory) {
                     assert_eq!(new.directory_on(node), Some(*directory), "a replica's directory is stored");
                     leaders::check_returned(after, old, new, node);
@@ -117,7 +125,7 @@ fn check_brokers(images: Images<'_>, request: &Request, response: &Response) {
         }
         (_, Response::ProducerIds { first, count }) => assert!(
             *first >= before.next_producer_id() && first.0 + i64::from(*count) <= after.next_producer_id().0,
-            "no producer id is given out twice: {response:?}"
+            "producer ids must never be allocated twice: {response:?}"
         ),
         _ => {}
     }
@@ -127,7 +135,11 @@ fn check_registration(images: Images<'_>, asked: &Registration, epoch: BrokerEpo
     let Images { before, after } = images;
     let node = asked.node;
     let registered = after.broker(node).map(|broker| (broker.incarnation, broker.epoch));
-    assert_eq!(registered, Some((asked.incarnation, epoch)), "a process learns its own epoch");
+    assert_eq!(
+        registered,
+        Some((asked.incarnation, epoch)),
+        "the response to a registration must contain the registered broker epoch"
+    );
     let predecessor = before.broker(node);
     if predecessor.is_some_and(|broker| broker.incarnation == asked.incarnation) {
         return assert!(before == after, "a repeated registration changes nothing");
@@ -135,14 +147,18 @@ fn check_registration(images: Images<'_>, asked: &Registration, epoch: BrokerEpo
     assert_eq!(
         predecessor.map(|broker| broker.epoch),
         asked.previous_epoch,
-        "a late registration is refused"
+        "a registration that names a stale previous epoch must be rejected"
     );
     assert!(asked.features.supports(before.feature_level().0), "each node supports the feature level");
 
     let Some(predecessor) = predecessor else { return };
     let has_former_disk = predecessor.directories.iter().any(|id| asked.directories.contains(id));
     let report = if has_former_disk { before.reach_report(node) } else { None };
-    assert_eq!(after.reach_report(node), report, "a report about the store lasts as long as the disks");
+    assert_eq!(
+        after.reach_report(node),
+        report,
+        "a registration must keep the node's remote storage report exactly if it keeps a data directory"
+    );
     for (id, former, next) in images.partitions() {
         let (Some(directory), Some(topic)) = (former.directory_on(node), before.topic(id.0)) else {
             continue;
@@ -197,7 +213,7 @@ fn check_topics(images: Images<'_>, request: &Request, response: &Response) {
                     let is_void = next.tiers().all(|(_, tier)| !tier.has_records());
                     assert!(
                         is_void && next.uses_store(),
-                        "the end of tiering orders the deletion of all objects"
+                        "disabling tiering must schedule the deletion of all remote objects"
                     );
                 }
             }
@@ -207,10 +223,10 @@ fn check_topics(images: Images<'_>, request: &Request, response: &Response) {
 }
 
 fn check_other_durability(partition: &Partition, min_isr: usize) {
-    assert!(partition.elr.is_empty(), "replicas are eligible only under the former settings: {partition:?}");
+    assert!(partition.elr.is_empty(), "a change of durability settings must clear the ELR: {partition:?}");
     assert!(
         partition.reassignment.is_none() || partition.move_wait(min_isr).is_some(),
-        "a move that the new settings make ready is complete: {partition:?}"
+        "a reassignment must complete if the new settings make it ready: {partition:?}"
     );
 }
 
@@ -243,7 +259,7 @@ fn check_grown(images: Images<'_>, asked: &PartitionsToCreate, is_ok: bool) {
     let topics = [images.before, images.after].map(|image| image.topic_by_name(&asked.name));
     let [Some(former), Some(next)] = topics else { return };
     if !is_ok {
-        return assert_eq!(former, next, "a refused growth changes nothing");
+        return assert_eq!(former, next, "a rejected CreatePartitions request must not change the topic");
     }
     assert!(former.mirrored().is_none(), "only its mirror adds partitions to a mirrored topic");
     assert_eq!(next.partition_count(), asked.total, "a topic grows to the requested size");
@@ -258,7 +274,7 @@ fn check_grown(images: Images<'_>, asked: &PartitionsToCreate, is_ok: bool) {
         assert_eq!(
             next.tier(index).map(|tier| tier.is_outdated),
             next.is_tiered().then_some(is_copy),
-            "only a clone of a cluster looks for a new partition in the store"
+            "a new tiered partition must be marked outdated only in a clone of a cluster"
         );
     }
 }

@@ -1,12 +1,13 @@
-//! What holds for each event: a request is executed at most once, and answered once, after the batches that it has seen.
+//! Invariants of each controller step: a request is executed at most once, and answered once, after the batches that it depends
+//! on are committed.
 
 use crate::controller::sessions::invariants::SessionsBefore;
 use crate::controller::{Action, Controller, Event, Request, RequestHeader};
 
-/// What the checks need of an event, and of the controller before it.
+/// The facts about an event, and about the controller before it, that the checks need.
 pub struct StepBefore {
     actions: usize,
-    /// The requests without an answer, including that of the event.
+    /// The number of unanswered requests, including the request in this event.
     unanswered: usize,
     in_flight: usize,
     is_commit: bool,
@@ -48,7 +49,10 @@ impl StepBefore {
             match action {
                 Action::Answer { confirm, .. } => {
                     let is_safe = self.is_commit || (*confirm && self.in_flight == 0 && !has_proposed);
-                    assert!(is_safe, "an answer rests on committed records and a confirmed term: {action:?}");
+                    assert!(
+                        is_safe,
+                        "a response requires committed records and confirmed Raft leadership: {action:?}"
+                    );
                     answered += 1;
                 }
                 Action::NotController { .. } => answered += 1,
@@ -59,13 +63,19 @@ impl StepBefore {
         assert_eq!(
             answered + unanswered(controller),
             self.unanswered,
-            "each request is kept or answered once"
+            "each request must be pending or answered exactly once"
         );
-        assert!(self.may_propose || !has_proposed, "a validation or a repeated request writes nothing");
+        assert!(
+            self.may_propose || !has_proposed,
+            "a validate-only or duplicate request must not propose records"
+        );
 
         let Some(leadership) = &controller.leadership else { return };
         if self.header.is_some_and(|header| has_proposed || header.is_retry) {
-            assert!(is_known(controller, self.header), "no further copy of a request is executed");
+            assert!(
+                is_known(controller, self.header),
+                "a request must be recorded so that its duplicates are not executed"
+            );
         }
         if let Some(sessions) = self.sessions {
             sessions.check_invariants(leadership, &controller.config, actions);

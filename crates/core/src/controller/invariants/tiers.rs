@@ -1,4 +1,4 @@
-//! What the responses about tiered storage promise.
+//! Invariants of the responses to tiered storage requests.
 
 use super::requests::outcomes;
 use super::{Images, ITEMS_CHECKED_MAX};
@@ -25,7 +25,7 @@ pub fn check_accepted(images: Images<'_>, request: &Request, response: &Response
             }
             if let TierRequest::Purged(topic) = request {
                 let is_kept = after.is_deleted_tier(*topic) || after.tier_purged_ms(*topic).is_some();
-                assert!(!is_kept, "nothing is kept about a purged topic");
+                assert!(!is_kept, "a purged topic must leave no metadata behind");
             }
         }
         Request::RestoreDeleted { former, .. } if after.topic_count() > before.topic_count() => assert!(
@@ -42,13 +42,16 @@ fn check_commit(images: Images<'_>, commit: &TierCommit, is_ok: bool) {
         .map(|image| image.topic(commit.topic).and_then(|topic| topic.tier(commit.partition)));
     let is_leader = former.leader.is_some() && former.leader_epoch == commit.leader_epoch;
     let committed = if is_leader { present.and_then(|tier| tier.committed(commit)) } else { None };
-    assert!(!is_ok || committed.is_some(), "only the present leader changes a tier: {commit:?}");
-    // The end of a move may mark the tier too.
+    assert!(
+        !is_ok || committed.is_some(),
+        "only the current leader may commit a partition's tiered state: {commit:?}"
+    );
+    // Completing a reassignment may also change the partition's tiered state.
     if former.reassignment == next.reassignment {
         assert_eq!(
             stored,
             if is_ok { committed } else { present },
-            "the result says whether a tier has changed"
+            "the tiered state must change exactly if the commit succeeds"
         );
     }
 
@@ -56,17 +59,20 @@ fn check_commit(images: Images<'_>, commit: &TierCommit, is_ok: bool) {
         (TierChange::Found { is_continued, .. }, Some(tier)) if stored != present => {
             let has_later_epoch =
                 tier.manifest.is_some_and(|id| id.epoch.max(tier.end_epoch) >= next.leader_epoch);
-            assert!(!has_later_epoch, "a leader's epoch exceeds those in the store: {next:?} with {tier:?}");
+            assert!(
+                !has_later_epoch,
+                "the leader epoch must exceed all epochs in the object store: {next:?} with {tier:?}"
+            );
             assert!(
                 is_continued || next.last_unclean_epoch > former.leader_epoch,
-                "another history begins an unclean epoch"
+                "adopting a divergent remote log must start an unclean leader epoch"
             );
         }
         _ => assert_eq!(next, former, "an ordinary commit leaves the partition as it is"),
     }
 }
 
-/// Whether the sender of a request about the store may have seen the present metadata.
+/// Whether the sender of a request about the store may have seen the current metadata.
 fn is_current(image: &Image, store: TierStore, request: &TierRequest) -> bool {
     let owner = image.tier_owner().epoch;
     match request {
@@ -92,21 +98,32 @@ fn is_current(image: &Image, store: TierStore, request: &TierRequest) -> bool {
 fn check_ownership(images: Images<'_>, former: TierStore, next: TierStore) {
     let Images { before, after } = images;
     if !before.uses_store() {
-        // A store that nothing uses may be registered anew.
+        // A store that nothing uses may be registered again.
         return;
     }
-    assert!(next.claim >= former.claim, "claims never fall: {former:?} to {next:?}");
+    assert!(
+        next.claim >= former.claim,
+        "the fencing token (claim) must never decrease: {former:?} to {next:?}"
+    );
     let takes_over = former.is_superseded && !next.is_superseded;
-    assert_eq!(next.is_inherited, former.is_inherited || takes_over, "a take-over is remembered");
+    assert_eq!(
+        next.is_inherited,
+        former.is_inherited || takes_over,
+        "the is_inherited flag must record a takeover of the object store"
+    );
 
     let acquires = takes_over && before.tier_owner().epoch != after.tier_owner().epoch;
-    assert!(!acquires || after.deleted_tiers().next().is_none(), "a new owner forgets its pending deletions");
+    assert!(
+        !acquires || after.deleted_tiers().next().is_none(),
+        "a new owner of the object store must drop its pending topic deletions"
+    );
     let resigns = next.is_superseded && !former.is_superseded;
     if acquires || resigns {
         for topic in after.topics().take(ITEMS_CHECKED_MAX).filter(|topic| topic.is_tiered()) {
             assert!(
                 topic.tiers().all(|(_, tier)| tier.is_outdated),
-                "leaders look for another owner's commits"
+                "all tiered partitions must be marked outdated, so that leaders look for the previous \
+                 owner's manifests"
             );
         }
     }
@@ -118,7 +135,11 @@ pub fn check_deleted(images: Images<'_>, topic: &Topic) {
     assert_eq!(
         images.after.is_deleted_tier(topic.id),
         has_objects,
-        "a topic's id stays until its objects are gone"
+        "a deleted topic's id must be kept until its remote objects are deleted"
     );
-    assert_eq!(images.after.tier_purged_ms(topic.id), None, "an earlier purge does not cover a deletion");
+    assert_eq!(
+        images.after.tier_purged_ms(topic.id),
+        None,
+        "a topic deletion must reset the time of an earlier purge"
+    );
 }

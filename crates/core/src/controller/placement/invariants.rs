@@ -1,4 +1,4 @@
-//! What holds for the replicas of new partitions. Production does not check this.
+//! Invariants of the replica placement of new partitions. Production builds do not check them.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ impl Placement {
             assert_eq!(
                 used.len(),
                 replicas.len().min(active.len()),
-                "active brokers come first: {replicas:?}"
+                "active brokers must come first in the replica list: {replicas:?}"
             );
             assert_eq!(
                 self.racks(&used),
@@ -38,16 +38,19 @@ impl Placement {
                 all: all.iter().filter(|replicas| replicas.contains(node)).count(),
                 preferred: all.iter().filter(|replicas| replicas.first() == Some(node)).count(),
             };
-            assert_eq!(load.of_topic, of_topic, "the load counts the topic's replicas on node {node}");
+            assert_eq!(
+                load.of_topic, of_topic,
+                "the computed load must match the topic's replicas on node {node}"
+            );
             let led = assigned.iter().filter(|replicas| replicas.first() == Some(node)).count();
             assert_eq!(
                 load.replicas.preferred,
                 former.replicas.preferred + led,
-                "the load counts new leaders"
+                "the computed load must include the new preferred leaders"
             );
             assert!(
                 led == 0 || of_topic.preferred <= fewest + 1,
-                "a topic's leaders are spread: {assigned:?}"
+                "a topic's preferred leaders must be spread evenly: {assigned:?}"
             );
         }
 
@@ -56,7 +59,7 @@ impl Placement {
         assert_eq!(
             total(next),
             total(self) + assigned.iter().flatten().count(),
-            "the load counts new replicas"
+            "the computed load must include the new replicas"
         );
         assert_eq!(
             next.placed,

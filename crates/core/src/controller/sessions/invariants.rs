@@ -1,11 +1,12 @@
-//! What each event may do to the sessions: one ends for a cause and only then, and its broker is fenced. Production does not check this.
+//! Invariants of broker sessions: a session ends exactly when it has a reason to, and its broker is then fenced. Production
+//! builds do not check them.
 
 use norn_protocol::types::{BrokerEpoch, NodeId};
 
 use super::{ticks, Session, Sessions};
 use crate::controller::{Action, ControllerConfig, Event, Leadership, SessionEvent};
 
-/// What the checks remember of a session.
+/// The facts about a session that the checks compare.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Summary {
     epoch: BrokerEpoch,
@@ -108,7 +109,7 @@ impl SessionsBefore {
                         sessions.summary(broker.node, broker.epoch).is_some_and(|next| next.is_suspected);
                     assert!(
                         is_suspected && dials(actions, broker.node),
-                        "a new controller checks each broker's process"
+                        "a new controller must check each broker by dialing it"
                     );
                 }
             }
@@ -122,7 +123,7 @@ impl SessionsBefore {
                 check_report(leadership, node, event, former, actions)
             }
             SessionsBefore::StaleReport => {
-                assert!(actions.is_empty(), "news of a former process are ignored")
+                assert!(actions.is_empty(), "events from an earlier broker epoch must be ignored")
             }
         }
     }
@@ -135,7 +136,7 @@ fn dials(actions: &[Action], broker: NodeId) -> bool {
 fn check_renewed(next: Option<Summary>) {
     assert!(
         next.is_some_and(|next| next.unheard_ticks == 0 && next.silent_ticks == 0 && !next.is_refused),
-        "a sign of life renews a session: {next:?}"
+        "contact with a broker must renew its session: {next:?}"
     );
 }
 
@@ -154,7 +155,7 @@ fn check_tick(leadership: &Leadership, config: &ControllerConfig, sessions: &[(N
         );
         if lasts {
             let is_present = image.broker(node).is_none_or(|broker| broker.epoch == former.epoch);
-            assert!(is_present, "a session belongs to the present process of node {node}");
+            assert!(is_present, "the session of node {node} must have the node's current broker epoch");
         } else {
             assert!(!image.is_alive(node), "node {node} is fenced at the end of its session");
         }
@@ -173,7 +174,7 @@ fn check_report(
             event,
             SessionEvent::Heard | SessionEvent::Runs | SessionEvent::Probed { answered: true }
         );
-        return assert!(!lives, "a process that lives is not replaced");
+        return assert!(!lives, "the session of a broker that responds must not be replaced");
     };
     let has_ended = match event {
         SessionEvent::Hello { incarnation } => incarnation != broker.incarnation,
@@ -185,7 +186,8 @@ fn check_report(
     assert_eq!(
         next.is_none(),
         has_ended,
-        "a session ends with the proof of its process's end: {event:?} for {former:?}"
+        "a session must end exactly if the event proves that the broker process has exited: {event:?} \
+         for {former:?}"
     );
     let Some(next) = next else {
         return assert!(broker.fenced, "node {node} is fenced at the end of its session");
@@ -195,21 +197,28 @@ fn check_report(
     match event {
         SessionEvent::Heard => check_renewed(Some(next)),
         SessionEvent::Runs => {
-            assert_eq!(next, Summary { silent_ticks: 0, ..former }, "a ping only ends a silence")
+            assert_eq!(
+                next,
+                Summary { silent_ticks: 0, ..former },
+                "a ping must reset only the session's silent_ticks"
+            )
         }
         SessionEvent::Hello { .. } => {
-            assert_eq!(next.silent_ticks, 0, "an answer ends a silence");
-            assert_eq!(next.unheard_ticks, former.unheard_ticks, "an answer does not renew a session");
-            assert!(!next.is_suspected, "an answer ends a suspicion");
+            assert_eq!(next.silent_ticks, 0, "a Hello must reset the session's silent_ticks");
+            assert_eq!(next.unheard_ticks, former.unheard_ticks, "a Hello must not renew the session");
+            assert!(!next.is_suspected, "a Hello from a broker must clear its suspected state");
         }
         SessionEvent::StreamEnded => {
-            assert!(next.is_suspected && is_dialed, "a broker without a stream is dialed")
+            assert!(
+                next.is_suspected && is_dialed,
+                "a broker whose stream has ended must be suspected and dialed"
+            )
         }
         SessionEvent::DialRefused => {
             assert_eq!(is_dialed, next.is_suspected, "a suspected broker is dialed again")
         }
         SessionEvent::Probed { .. } => {
-            assert!(!next.has_successor, "a registration waits only for its probe")
+            assert!(!next.has_successor, "a pending registration must be decided once its probe has finished")
         }
     }
 }

@@ -48,7 +48,7 @@ fn any_response() -> impl Strategy<Value = Response> {
 /// What a node says that cannot read an outcome.
 fn unreadable(response: &Response) -> bool {
     matches!(response, Response::Failed(Failure { code: ErrorCode::UnknownServerError, message })
-        if message.contains("upgrade it"))
+        if message.contains("upgrade this node"))
 }
 
 #[test]

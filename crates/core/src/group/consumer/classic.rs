@@ -74,7 +74,7 @@ impl ConsumerGroup {
         self.advance(ctx);
     }
 
-    /// An empty group becomes a classic one, which gets the request. Its offsets stay.
+    /// Converts an empty group to a classic group, which then handles the request. The group keeps its offsets.
     fn yield_to_classic(&mut self, slot: Slot, request: JoinRequest, ctx: &mut StepContext) {
         if !request.member_id.is_empty() {
             return ctx.reject_join(slot, request.member_id, ErrorCode::UnknownMemberId);
@@ -137,7 +137,7 @@ impl ConsumerGroup {
         };
         self.keep_session(id, member, ctx);
 
-        // A member that must give up partitions needs its assignment for that.
+        // A member that must revoke partitions needs to get its new assignment first.
         if member.current.epoch < self.state.head().target.epoch
             && member.current.state != MemberState::Unrevoked
         {

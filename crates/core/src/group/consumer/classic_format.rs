@@ -14,7 +14,8 @@ use crate::record_format::{Reader, RecordError, Writer};
 
 const VERSION_MAX: i16 = 3;
 const NULL_LEN: i32 = -1;
-/// This assignor reads no user data from assignments, but librdkafka copies those of the subscriptions there.
+/// The name of an assignor that ignores the user data in assignments. librdkafka nevertheless copies the subscription's user data
+/// there.
 const COOPERATIVE_STICKY: &str = "cooperative-sticky";
 
 /// The subscription that a consumer sends with JoinGroup.

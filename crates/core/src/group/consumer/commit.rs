@@ -1,4 +1,4 @@
-//! Who may commit and fetch the offsets of a consumer group, and when they expire.
+//! Decides which senders may commit and fetch the offsets of a consumer group, and when the offsets expire.
 
 use std::sync::Arc;
 
@@ -10,15 +10,14 @@ use crate::group::records::OffsetValue;
 use crate::Millis;
 
 impl ConsumerGroup {
-    /// Checks that the sender may commit offsets (Kafka's `ConsumerGroup.validateOffsetCommit`). A member may
-    /// commit a partition with any epoch since it got it (KIP-1251), so that an unrelated rebalance aborts no
-    /// transaction.
+    /// Checks that the sender may commit offsets (Kafka's `ConsumerGroup.validateOffsetCommit`). A member may commit a partition
+    /// with any epoch since the partition was assigned to it (KIP-1251), so that an unrelated rebalance aborts no transaction.
     pub(in crate::group) fn validate_commit(&self, request: &CommitRequest) -> Result<(), ErrorCode> {
         if self.is_dead {
             return Err(ErrorCode::CoordinatorNotAvailable);
         }
 
-        // The head of a closing group has only tombstones.
+        // The staged state of a closing group has only tombstones, so use the committed state.
         let state = if self.closing.is_some() { self.state.committed() } else { self.state.head() };
         let epoch = request.generation;
         let in_transaction = request.transaction.is_some();

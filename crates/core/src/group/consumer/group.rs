@@ -33,14 +33,14 @@ pub(in crate::group) struct ConsumerGroup {
     pub(super) state: Staged<State>,
     pub(super) planner: Planner,
     pub(super) held: HeldRequests,
-    /// The time since which each member has lacked its target.
+    /// For each member without its full target assignment, the time since which it has been waiting.
     pub(super) waiting_since: BTreeMap<Arc<str>, Instant>,
-    /// The members whose assignment may have changed within their epoch, and that have not claimed it since. Only that claim shows
-    /// that the response has arrived: librdkafka sends no full heartbeat after one that has timed out.
+    /// The members whose assignment may have changed within their epoch, and that have not reported it as owned since. Only that
+    /// report proves that the response arrived, since librdkafka sends no full heartbeat after a timeout.
     pub(super) unconfirmed: BTreeSet<Arc<str>>,
     pub(super) origin: Origin,
     pub(super) closing: Option<Closing>,
-    /// The records of a downgrade did not fit into a batch. It is tried again once a member is gone.
+    /// Whether the records of a downgrade did not fit into a batch. The downgrade is retried once a member leaves.
     pub(super) is_too_large_to_downgrade: bool,
     /// The group is being deleted.
     pub(in crate::group) is_dead: bool,
@@ -50,7 +50,7 @@ pub(in crate::group) struct ConsumerGroup {
 pub(super) enum Origin {
     /// No record of the group is committed. If the first ones are rejected, this classic group takes its place again.
     New(Option<Group>),
-    /// The state is still the one that was loaded, and no note has shown it.
+    /// The state is unchanged since it was loaded, and has not been reported in a note yet.
     Loaded,
     Stored,
 }
@@ -87,8 +87,8 @@ impl ConsumerGroup {
         group
     }
 
-    /// Falls back on the committed state, after a load or a rollback. That state does not tell which responses have arrived, so each
-    /// member gets its assignment until it claims it.
+    /// Reverts to the committed state, after a load or a rollback. That state does not show which responses arrived, so each
+    /// member is sent its assignment until it confirms it.
     pub(super) fn pause(&mut self) {
         let head = self.state.head();
         self.waiting_since.clear();
@@ -115,7 +115,7 @@ impl ConsumerGroup {
         self.advance(ctx);
     }
 
-    /// Does what follows from the changes so far, and appends them.
+    /// Performs the work that the changes so far require, and appends the staged changes.
     pub(super) fn advance(&mut self, ctx: &mut StepContext) {
         if self.closing.is_none() && !self.is_dead && !self.downgrade(ctx) {
             self.planner.plan(&mut self.state, ctx);
@@ -255,7 +255,7 @@ impl ConsumerGroup {
                 == (&metadata.topic_names, &metadata.pattern, &metadata.assignor)
         };
 
-        // A job that is running knows only the replaced id.
+        // A running assignor job knows only the replaced member's id.
         let needs_target =
             !old.is_some_and(|old| is_alike(&old.metadata)) || (replaced.is_some() && head.needs_target());
         let mut records = Vec::new();
@@ -315,14 +315,14 @@ impl ConsumerGroup {
         may_wait: bool,
         ctx: &mut StepContext,
     ) {
-        // The member's earlier request claims outdated partitions, and nobody reads its response.
+        // The member's earlier request reports outdated partitions, and the client no longer waits for its response.
         self.held.reject(id, ErrorCode::CoordinatorNotAvailable, ctx.actions);
         let head = self.state.head();
         if let Some(member) = head.members.get(id) {
             self.keep_session(id, member, ctx);
         }
 
-        // After a rollback no target is under way, so the request would wait in vain.
+        // After a rollback, no target assignment is being computed, so there is nothing to wait for.
         if !may_wait || !head.needs_target() || self.planner.is_paused() {
             return self.answer(id, asked, ctx);
         }
@@ -384,7 +384,7 @@ impl ConsumerGroup {
                             &member.current,
                             asked.claimed.as_ref()
                         ),
-                    "an assignment is repeated until its member has it"
+                    "an assignment must be resent until the member confirms it"
                 );
                 let sends = needs_assignment || is_reassigned || self.unconfirmed.contains(id);
                 Response::ConsumerHeartbeat(Ok(HeartbeatAnswer {
@@ -395,7 +395,7 @@ impl ConsumerGroup {
                 }))
             }
             Api::ClassicJoin => {
-                // The member must sync in this time.
+                // The member must send SyncGroup within its rebalance timeout.
                 ctx.set(self.rebalance_timer(id), millis(member.metadata.rebalance_timeout_ms));
                 Response::Join(join_response(id, &member))
             }

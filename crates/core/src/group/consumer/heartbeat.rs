@@ -84,7 +84,7 @@ impl ConsumerGroup {
         let members_max = ctx.config.consumer.members_max;
         match request.instance_id.as_ref().and_then(|instance| Some((instance, head.instance(instance)?))) {
             Some((instance, (holder, member))) if holder != id => {
-                // A classic member does not tell when it stops.
+                // A classic static member sends no leave request when it stops, so it may be replaced at any time.
                 if !is_member && (member.current.epoch == AWAY_EPOCH || member.is_classic()) {
                     return Ok(Some(holder.clone()));
                 }
@@ -167,7 +167,10 @@ impl ConsumerGroup {
             None => self.remove_member(id, RemovalCause::Left, ctx),
         }
 
-        debug_assert!(self.held.members().all(|held| held != id), "no earlier request undoes a leave");
+        debug_assert!(
+            self.held.members().all(|held| held != id),
+            "a member that has left must not have a held request"
+        );
         let answer = HeartbeatAnswer {
             member_id: id.clone(),
             member_epoch: request.member_epoch,
@@ -198,8 +201,8 @@ pub(super) fn updated(old: &MemberMetadata, request: &mut ConsumerHeartbeat) -> 
     }
 }
 
-/// Checks a heartbeat's member epoch. The previous epoch is accepted from a member that claims only assigned
-/// partitions, since a response may have been lost.
+/// Checks a heartbeat's member epoch. The previous epoch is accepted from a member that reports only assigned partitions as
+/// owned, since a response may have been lost.
 fn validate_epoch(current: &CurrentAssignment, request: &ConsumerHeartbeat) -> Result<(), Refusal> {
     let received = request.member_epoch;
     let known = current.epoch;

@@ -1,4 +1,5 @@
-//! Requests that wait for the target assignment that they have caused, so that their responses have partitions.
+//! Requests that are held until the target assignment that they triggered is computed, so that their responses contain
+//! partitions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +11,10 @@ use crate::assignor::Assignment;
 use crate::group::action::{Action, JoinResponse, Response};
 use crate::group::event::Slot;
 
-/// The longest wait. The member then gets its partitions with a later heartbeat.
+/// The maximum time for which a request is held. After that, the member gets its partitions with a later heartbeat.
 const HOLD_MAX: Duration = Duration::from_millis(500);
 
-/// The requests that one step answers, since each reconciles a member.
+/// The maximum number of held requests that one step answers, since each answer reconciles a member.
 const RELEASED_AT_ONCE_MAX: usize = 32;
 
 /// A request whose response depends on the member's next assignment.
@@ -21,7 +22,7 @@ const RELEASED_AT_ONCE_MAX: usize = 32;
 pub(super) struct Asked {
     pub(super) slot: Slot,
     pub(super) api: Api,
-    /// The partitions that the member owns, if it says so.
+    /// The partitions that the member reports as owned, if the request has them.
     pub(super) claimed: Option<Assignment>,
 }
 

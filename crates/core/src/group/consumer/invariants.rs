@@ -1,4 +1,4 @@
-//! What holds for a consumer group after each step of its coordinator.
+//! Invariants of a consumer group after each step of its coordinator.
 
 use std::sync::Arc;
 
@@ -29,43 +29,61 @@ impl ConsumerGroup {
         check(!self.is_dead || self.is_empty(), "only an empty group is deleted");
         for id in self.held.members() {
             let release = Timer::Consumer { group: self.id.clone(), timer: ConsumerTimer::Release };
-            check(head.members.contains_key(id), "a held request has a member");
+            check(head.members.contains_key(id), "a held request must belong to a member");
             check(timers.is_set(&release), "a held request has a deadline");
         }
         if self.closing.is_some() {
-            return check(!self.state.is_idle(), "a group closes with the commit of its tombstones");
+            return check(!self.state.is_idle(), "a closing group must have uncommitted tombstones");
         }
         for id in self.waiting_since.keys().chain(&self.unconfirmed) {
-            check(head.members.contains_key(id), "a removed member is forgotten");
+            check(head.members.contains_key(id), "a removed member must leave no state behind");
         }
-        check(head.needs_target() || !self.planner.is_target_incomplete(), "a current target is complete");
+        check(
+            head.needs_target() || !self.planner.is_target_incomplete(),
+            "an up-to-date target assignment must be complete",
+        );
         if self.planner.is_paused() {
-            return check(timers.is_set(&Timer::Resume { group: self.id.clone() }), "a paused group resumes");
+            return check(
+                timers.is_set(&Timer::Resume { group: self.id.clone() }),
+                "a paused group must have a resume timer",
+            );
         }
 
         subscribers.assert_follows(&self.id, &head.subscribed);
         let patterns = &self.planner.patterns;
         check(
             patterns.is_any_used() == subscribers.with_patterns.contains(&self.id),
-            "a group with patterns follows all topics",
+            "a group must watch all topics exactly if it has regex subscriptions",
         );
         if !head.members.is_empty() {
             let is_outdated = head.needs_target() || patterns.is_any_due();
-            check(!is_outdated || self.planner.has_job(), "an outdated target is being replaced");
+            check(
+                !is_outdated || self.planner.has_job(),
+                "an outdated target assignment must have an assignor job",
+            );
             check(
                 head.resolved.keys().all(|pattern| head.patterns.contains(pattern)),
-                "an unused pattern is deleted",
+                "an unused subscription regex must be deleted",
             );
-            check(!self.can_downgrade(config), "a group of classic members becomes a classic group");
+            check(
+                !self.can_downgrade(config),
+                "a group with only classic members must be downgraded to a classic group",
+            );
             patterns.assert_valid(&head.patterns);
         }
         for (id, member) in &head.members {
             let current = &member.current;
-            check(timers.has_session(&self.id, id), "a silent member expires");
-            check(current.epoch <= head.target.epoch, "a member's epoch comes from a target");
+            check(timers.has_session(&self.id, id), "a member must have a session timer");
+            check(
+                current.epoch <= head.target.epoch,
+                "a member epoch must not exceed the target assignment's epoch",
+            );
             if current.state == MemberState::Unrevoked && current.epoch > JOIN_EPOCH && !member.is_classic() {
                 let is_held = self.held.members().any(|held| held == id);
-                check(is_held || timers.is_set(&self.rebalance_timer(id)), "a revocation has a deadline");
+                check(
+                    is_held || timers.is_set(&self.rebalance_timer(id)),
+                    "a member that revokes partitions must have a rebalance timer",
+                );
             }
         }
     }
@@ -92,19 +110,19 @@ impl ConsumerGroup {
         let head = self.state.head();
         check(
             self.is_stored() && self.is_idle() && self.unanswered() == 0,
-            "a rollback ends all changes and requests",
+            "a rollback must discard all staged changes and answer all requests",
         );
         check(
             self.planner.is_paused() && !self.planner.has_job(),
-            "no target comes from a state that is rolled back",
+            "a rollback must pause the assignor and discard its job",
         );
         check(
             self.planner.is_target_incomplete() == head.needs_target(),
-            "a rollback may leave a part of a target",
+            "after a rollback, an outdated target assignment must be marked incomplete",
         );
         check(
             self.unconfirmed.len() == head.members.len(),
-            "all members get their assignments after a rollback",
+            "after a rollback, all members must be sent their assignments again",
         );
     }
 
@@ -156,11 +174,11 @@ impl ConsumerGroup {
         }
         for (partition, since) in new.assigned.iter().take(ENTRIES_MAX) {
             let expected = old.assigned.get(partition).unwrap_or(&head.target.epoch);
-            check(since == expected, "a partition keeps the epoch of its assignment");
+            check(since == expected, "a partition must keep the epoch in which it was assigned");
             if old.assignment_epoch(partition).is_none() {
                 check(
                     is_complete && !is_taken(partition),
-                    "a member gets only free partitions of a complete target",
+                    "a member may get only unowned partitions of a complete target assignment",
                 );
             }
         }
@@ -168,31 +186,40 @@ impl ConsumerGroup {
             let revokes = new.state == MemberState::Unrevoked;
             let previous = if new.epoch == old.epoch { old.previous_epoch } else { old.epoch };
             check(new != old, "only a changed assignment is written");
-            check(new.previous_epoch == previous, "a member that misses a response has its previous epoch");
+            check(
+                new.previous_epoch == previous,
+                "a member's previous epoch must be kept, in case the response is lost",
+            );
             check(
                 revokes != new.revoking.is_empty() && (!revokes || new.epoch == old.epoch),
-                "a member revokes in its old epoch",
+                "a member must stay in its old epoch while it revokes partitions",
             );
         }
 
         if is_complete && new.revoking.is_empty() {
             let lacks =
                 || partitions(&member.target).filter(|partition| !new.assigned.contains_key(partition));
-            check(new.epoch == head.target.epoch, "a member with nothing to revoke gets the target's epoch");
+            check(
+                new.epoch == head.target.epoch,
+                "a member with nothing to revoke must advance to the target assignment's epoch",
+            );
             check(
                 new.assigned.keys().all(|partition| contains(&member.target, partition)),
-                "a member keeps only its target",
+                "a member may keep only partitions of its target assignment",
             );
             check(
                 lacks().take(ENTRIES_MAX).all(|partition| is_taken(&partition)),
-                "a member waits only for owners",
+                "a member may wait only for partitions that another member still owns",
             );
             check(
                 (new.state == MemberState::Stable) == lacks().next().is_none(),
-                "a member is stable with its whole target",
+                "a member must be stable exactly if it has its whole target assignment",
             );
         } else if is_complete {
-            check(new.revoking.keys().any(is_used), "a revocation ends with the release of its partitions");
+            check(
+                new.revoking.keys().any(is_used),
+                "a revocation must end once the member has released the partitions",
+            );
         }
     }
 

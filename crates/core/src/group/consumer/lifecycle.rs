@@ -23,7 +23,7 @@ use crate::group::size::check_fits;
 use crate::group::staged::RETRY;
 use crate::group::timers::Timer;
 
-/// The most requests that wait for a downgrade.
+/// The maximum number of requests that wait for a downgrade.
 const DEFERRED_MAX: usize = 10_000;
 
 /// Handles ConsumerGroupHeartbeat.
@@ -52,7 +52,8 @@ fn ensure_group(
         Some(group) if group.is_dead() => return Err(ErrorCode::CoordinatorNotAvailable.into()),
         Some(Group::Classic(classic)) if joins => Some(&**classic),
         None if joins => None,
-        // The member may come from a mirror's source. This error makes it join again, while GROUP_ID_NOT_FOUND would end it.
+        // The member may come from a mirror's source. This error makes it join again, while GROUP_ID_NOT_FOUND would be fatal for
+        // it.
         Some(Group::Classic(_)) | None if ctx.topics.has_had_mirror() || ctx.offsets.has_copies(id) => {
             return Err(ErrorCode::UnknownMemberId.into())
         }
@@ -148,7 +149,7 @@ pub(in crate::group) fn written(
     Vec::new()
 }
 
-/// The group continues from its committed state. If it has none, its predecessor does.
+/// Rolls the group back to its committed state. If it has none, the classic group that it replaced is restored.
 fn roll_back(groups: &mut Groups, id: &Arc<str>, cause: ErrorCode, ctx: &mut StepContext) {
     let Some(group) = groups.consumer_mut(id) else { return };
     ctx.note(id, Note::RolledBack { cause });
@@ -166,7 +167,7 @@ fn roll_back(groups: &mut Groups, id: &Arc<str>, cause: ErrorCode, ctx: &mut Ste
     }
 }
 
-/// Replaces a consumer group by a classic one. Its offsets need a group in any case.
+/// Replaces a consumer group by a classic one. Even without a successor, an empty group remains to own the offsets.
 fn replace(groups: &mut Groups, id: &Arc<str>, successor: Option<Group>, ctx: &mut StepContext) {
     ctx.subscribers.forget(id);
     groups.remove(id);

@@ -101,7 +101,7 @@ fn member_records(classic: &ClassicGroup, ctx: &StepContext) -> Result<Vec<Consu
 
 /// The classic group that continues a consumer group, and its record; `None` unless all members are classic.
 ///
-/// It has no leader. That makes it rebalance, also under a coordinator that loads it.
+/// The classic group has no leader, which forces a rebalance, even under a coordinator that loads it later.
 pub(super) fn downgraded(id: &Arc<str>, state: &State, ctx: &StepContext) -> Option<(ClassicGroup, Record)> {
     let count = state.members.len();
     if state.classic_members < count || count > ctx.config.members_max {

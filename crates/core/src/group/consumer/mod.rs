@@ -1,7 +1,7 @@
 //! Consumer groups (KIP-848): the coordinator computes a target assignment, and moves each member towards it with its
 //! heartbeats. No rebalance stops the whole group.
 //!
-//! `state` is what the records say, and `group` owns it with all that is not stored. `heartbeat` and `classic` handle the
+//! `state` has the persistent state, and `group` owns it together with the in-memory state. `heartbeat` and `classic` handle the
 //! requests of the two protocols. `planner` runs the assignor. `lifecycle` creates a group and replaces it by a classic one.
 //!
 //! Invariant: a partition has at most one owner. A member owns its assigned partitions, and those that it has

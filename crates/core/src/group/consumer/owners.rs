@@ -1,4 +1,4 @@
-//! Which partitions of a group have an owner.
+//! Tracks which partitions of a group have an owner.
 //!
 //! One member may get or release all partitions of a large group in one step. So neighbouring partitions share an entry of
 //! the persistent map.

@@ -1,7 +1,8 @@
 //! Decides when the patterns of a group are matched against the topics, and with whose permissions.
 //!
-//! As in Kafka, a pattern stands for the same topics for all its members: those that the member with the latest heartbeat may
-//! describe. Permissions are not stored, so after a load a pattern keeps its topics until a member's heartbeat.
+//! As in Kafka, a pattern resolves to the same topics for all its subscribers: the matching topics that the member with the
+//! latest heartbeat may describe. Permissions are not stored, so after a load a pattern keeps its topics until a member's
+//! heartbeat.
 //!
 //! A large pattern may take minutes for many long names. So each job matches one slice of the names, and the group keeps the
 //! progress between its jobs.
@@ -16,13 +17,13 @@ use crate::group::job::{IsOver, JobKind};
 use crate::group::subscribed::Counted;
 use crate::group::topics::Topics;
 
-/// A pattern is matched this often without a cause, since the member whose permissions counted may have left (Kafka's
-/// `group.consumer.regex.refresh.interval.ms`).
+/// The interval at which a pattern is matched again even without changes, since the member whose permissions were used may have
+/// left (Kafka's `group.consumer.regex.refresh.interval.ms`).
 const REFRESH: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Debug, Default)]
 pub(super) struct Patterns {
-    /// The describer of each pattern, and when it was last found stale.
+    /// For each pattern, the permissions to match it with, and the time at which it was last found stale.
     used: BTreeMap<Arc<str>, (Describer, Instant)>,
     /// A pattern that becomes stale during a pass finishes it first, so that constant changes of topics cannot starve it.
     stale: BTreeSet<Arc<str>>,
@@ -35,7 +36,7 @@ struct Pass {
     names: Arc<[Arc<str>]>,
     /// The index of the next name.
     next: usize,
-    /// The slices that have advanced it.
+    /// The number of slices that this pass has run.
     slices: u32,
     topics: BTreeSet<Arc<str>>,
 }
@@ -49,7 +50,7 @@ pub(super) struct Due {
 }
 
 impl Patterns {
-    /// Notes the heartbeat of a member with this pattern. Returns whether the pattern must be matched.
+    /// Records the heartbeat of a member with this pattern. Returns whether the pattern must be matched.
     pub(super) fn seen(
         &mut self,
         pattern: &Arc<str>,
@@ -66,7 +67,7 @@ impl Patterns {
         fresh_since.is_none()
     }
 
-    /// Topics or permissions have changed.
+    /// Marks the patterns as stale, since topics or permissions have changed.
     pub(super) fn invalidate(&mut self) {
         self.stale = self.used.keys().cloned().collect();
     }
@@ -80,7 +81,10 @@ impl Patterns {
 
     pub(super) fn assert_valid(&self, in_use: &Counted) {
         for pattern in self.used.keys().chain(&self.stale).chain(self.unfinished.keys()) {
-            assert!(in_use.contains(pattern), "a pattern ends with its last member\n{pattern}");
+            assert!(
+                in_use.contains(pattern),
+                "a regex must be dropped when its last subscriber leaves\n{pattern}"
+            );
         }
     }
 
@@ -154,7 +158,7 @@ pub(super) fn match_slice(due: &[Due], topics: &dyn Topics, is_over: IsOver) -> 
             if has_begun && is_over() {
                 break;
             }
-            // The permission is first, since it costs far less than a match may.
+            // Check the permission first, since that is far cheaper than a match can be.
             if describer.permits(name) {
                 let matcher = compiled.get_or_insert_with(|| Pattern::compile(pattern).ok());
                 if matcher.as_ref().is_some_and(|matcher| matcher.matches(name)) {

@@ -1,6 +1,7 @@
 //! Keeps the target assignment of a group up to date. It runs one job at a time, and stages the results.
 //!
-//! A target is stored under the group epoch of its input, even if that has risen since. So constant joins cannot starve it.
+//! A target assignment is stored with the group epoch that it was computed from, even if the epoch has risen since. So constant
+//! joins cannot starve the assignor.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ pub(super) struct Planner {
     last_matched_patterns: bool,
     /// Whether the planner stages nothing until it is resumed, as after a load or a rollback.
     is_paused: bool,
-    /// Only some batches of a target may have been committed.
+    /// Whether only some of the batches of the target assignment may have been committed.
     is_target_incomplete: bool,
 }
 
@@ -130,7 +131,7 @@ impl Planner {
 
     pub(super) fn apply(&mut self, result: Computed, state: &mut Staged<State>, ctx: &mut StepContext) {
         match result {
-            // The group has been empty meanwhile.
+            // The group became empty while the job ran, and already has a newer target.
             Computed::Target { epoch, .. } if epoch <= state.head().target.epoch => {}
             Computed::Target { epoch, metadata_hash, changed } => {
                 for (member, target) in changed {

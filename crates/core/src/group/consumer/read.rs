@@ -43,7 +43,7 @@ pub struct DescribedConsumer {
     pub is_classic: bool,
 }
 
-/// All that is stored of a consumer group, with its index of owners. A clone is cheap.
+/// The persistent state of a consumer group, with its index of partition owners. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GroupSnapshot(Box<State>);
 

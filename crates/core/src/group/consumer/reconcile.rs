@@ -10,7 +10,8 @@ use super::state::{Member, State};
 use crate::assignor::Assignment;
 use crate::group::records::{CurrentAssignment, MemberState, Owned};
 
-/// The member's next assignment; `None` if nothing changes. `claimed` is what the member says it owns, if it says so.
+/// The member's next assignment; `None` if nothing changes. `claimed` has the partitions that the member reports as owned, if
+/// any.
 pub(super) fn next(
     state: &State,
     member: &Member,

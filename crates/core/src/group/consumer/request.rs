@@ -10,7 +10,7 @@ use crate::assignor::{Assignment, Assignor};
 
 /// The member epoch with which a member joins.
 pub(super) const JOIN_EPOCH: i32 = 0;
-/// The member epoch with which a static member leaves for a while. It keeps its partitions until its session expires.
+/// The member epoch with which a static member leaves temporarily. It keeps its partitions until its session expires.
 pub(super) const AWAY_EPOCH: i32 = -2;
 
 /// ConsumerGroupHeartbeat, whose fields the caller has validated. `None` stands for no change since the last heartbeat.
@@ -89,7 +89,7 @@ impl PartialEq for Describer {
 pub enum Computed {
     /// The target assignment of a group epoch: the members whose target changes.
     Target { epoch: i32, metadata_hash: i64, changed: Vec<(Arc<str>, Arc<Assignment>)> },
-    /// How far each pattern has got.
+    /// The progress of matching each pattern.
     Patterns(Vec<Slice>),
 }
 
@@ -104,12 +104,12 @@ pub struct Slice {
     pub(super) topics: BTreeSet<Arc<str>>,
 }
 
-/// Why a member is removed.
+/// The reason why a member is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RemovalCause {
     Left,
     SessionTimeout,
-    /// The member has not revoked partitions in time; or, with the classic protocol, not joined or synced.
+    /// The member did not revoke its partitions in time, or a classic member did not send JoinGroup or SyncGroup in time.
     RebalanceTimeout,
     /// Another member has joined with its instance id.
     Replaced,

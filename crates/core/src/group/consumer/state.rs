@@ -1,4 +1,4 @@
-//! What the records of a consumer group say, with the indexes that follow from it.
+//! The persistent state of a consumer group, with the indexes derived from it.
 //!
 //! The state depends only on the last value of each key, not on their order, since compaction leaves any subset of the older
 //! ones. All maps are persistent, so a clone is cheap.
@@ -98,7 +98,7 @@ impl State {
         for record in records {
             state.set(record);
         }
-        // Only a log that has lost records has an epoch above the one that it derives from.
+        // A member epoch can exceed the target epoch, or the target epoch the group epoch, only if the log has lost records.
         let epochs = state.members.values().map(|member| member.current.epoch);
         let highest = epochs.max().unwrap_or(0).max(FIRST_EPOCH);
         if highest > state.target.epoch || state.target.epoch > state.group.epoch {

@@ -1,4 +1,4 @@
-//! How one step may change a consumer group, and what it must answer.
+//! Invariants of how one step may change a consumer group, and of the responses that it sends.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(in crate::group) struct FormerConsumer {
 }
 
 impl FormerConsumer {
-    /// `None` if the group's change is not checked.
+    /// Captures the group before a step. Returns `None` if the group's change is not checked.
     pub(in crate::group) fn of(group: &ConsumerGroup) -> Option<FormerConsumer> {
         let head = group.state.head();
         let is_checked = !group.is_closing() && head.members.len() <= ENTRIES_MAX;
@@ -82,7 +82,10 @@ impl Change<'_> {
         if self.has_other_subscriptions()
             || new.resolved.iter().any(|(pattern, resolved)| old.resolved.get(pattern) != Some(resolved))
         {
-            self.check(has_risen || old.group.epoch == i32::MAX, "other subscriptions begin a group epoch");
+            self.check(
+                has_risen || old.group.epoch == i32::MAX,
+                "a change of subscriptions must raise the group epoch",
+            );
             self.check(
                 !is_planned || !new.members.is_empty() || !new.needs_target(),
                 "an empty group needs no assignor",
@@ -93,7 +96,10 @@ impl Change<'_> {
         }
         if reads_topics && is_planned && !new.members.is_empty() && old.resolved.len() == new.resolved.len() {
             let is_current = new.group.metadata_hash == new.subscribed.hash(step.topics);
-            self.check(is_current || new.needs_target(), "the target follows the topics");
+            self.check(
+                is_current || new.needs_target(),
+                "a change of topic metadata must trigger a new target assignment",
+            );
         }
         if let Event::Computed { result: Computed::Target { epoch, metadata_hash, changed }, .. } = event {
             if new.target.epoch != old.target.epoch && !new.members.is_empty() {
@@ -103,11 +109,12 @@ impl Change<'_> {
                 let has_input = new.target.epoch == *epoch && new.group.metadata_hash == *metadata_hash;
                 self.check(
                     has_targets && has_input,
-                    "a target is stored with the epoch and the hash of its input",
+                    "a target assignment must be stored with the group epoch and metadata hash it was \
+                     computed from",
                 );
                 self.check(
                     step.has_note(|note| matches!(note, Note::Assigned { .. })),
-                    "a target is reported",
+                    "a new target assignment must be reported in a note",
                 );
             }
         }
@@ -120,7 +127,7 @@ impl Change<'_> {
             let wait_max = due.saturating_duration_since(step.now);
             self.check(
                 step.wait(&release).is_some_and(|wait| wait <= wait_max),
-                "a request is held only until its target",
+                "a held request must have a release timer within the maximum wait",
             );
         }
         if step.due.is_empty() && old.members.ptr_eq(&new.members) {
@@ -139,24 +146,27 @@ impl Change<'_> {
                 self.check(has_cause, "a member is removed only for a cause");
                 self.check(
                     step.wait(&session).is_none() && step.wait(&rebalance).is_none(),
-                    "timers end with their member",
+                    "a removed member must have no timers",
                 );
                 let is_reported =
                     step.has_note(|note| matches!(note, Note::Removed { member, .. } if member == id));
-                self.check(is_reported, "a removal is reported");
+                self.check(is_reported, "a member's removal must be reported in a note");
                 continue;
             };
 
-            self.check(!has_expired, "a member ends with its session");
+            self.check(!has_expired, "a member must be removed when its session expires");
             let must_act = member.is_classic() || member.current.state == MemberState::Unrevoked;
             if Arc::ptr_eq(&member.current, &former.current) {
-                self.check(!is_late || !must_act || step.due.contains(&release), "a late member is removed");
+                self.check(
+                    !is_late || !must_act || step.due.contains(&release),
+                    "a member must be removed when its rebalance timeout expires",
+                );
             } else {
                 let has_deadline = must_act && member.current.epoch != AWAY_EPOCH;
                 let timeout = has_deadline.then_some(millis(member.metadata.rebalance_timeout_ms));
                 self.check(
                     step.wait(&rebalance) == timeout,
-                    "a member has its rebalance timeout to revoke or to sync",
+                    "a member must get its full rebalance timeout to revoke partitions or send SyncGroup",
                 );
             }
         }
@@ -176,21 +186,26 @@ impl Change<'_> {
                 );
                 return self.check(
                     epoch <= JOIN_EPOCH || !is_current || !is_fenced,
-                    "a member in its epoch is not fenced",
+                    "a member with the current epoch must not be fenced",
                 );
             }
             Some(Response::ConsumerHeartbeat(Ok(answer))) => Some(answer),
             _ => None,
         };
 
-        self.check(epoch == JOIN_EPOCH || is_current, "a heartbeat of another epoch is fenced");
+        self.check(epoch == JOIN_EPOCH || is_current, "a heartbeat with a wrong member epoch must be fenced");
         let stays = epoch >= JOIN_EPOCH || (epoch == AWAY_EPOCH && request.instance_id.is_some());
-        self.check(new.members.contains_key(id) == stays, "a member stays until it leaves for good");
+        self.check(
+            new.members.contains_key(id) == stays,
+            "a member must stay in the group unless it leaves permanently",
+        );
         let Some(member) = new.members.get(id) else { return };
         if epoch == AWAY_EPOCH {
             let keeps = former.is_some_and(|former| former.current.assigned == member.current.assigned);
-            return self
-                .check(keeps && member.current.epoch == AWAY_EPOCH, "an absent member keeps its partitions");
+            return self.check(
+                keeps && member.current.epoch == AWAY_EPOCH,
+                "a static member that leaves temporarily must keep its partitions",
+            );
         }
         if let Some((holder, held)) = request.instance_id.as_ref().and_then(|named| old.instance(named)) {
             let is_released = held.current.epoch == AWAY_EPOCH || held.is_classic();
@@ -198,14 +213,14 @@ impl Change<'_> {
                 is_released && !new.members.contains_key(holder) && member.target == held.target;
             self.check(
                 holder == id || is_replaced,
-                "an instance id passes on with its target, once it is released",
+                "a new static member must replace the released one and inherit its target assignment",
             );
         }
 
         let known = if epoch == JOIN_EPOCH { None } else { former.map(|former| &*former.metadata) };
         self.check(
             has_fields(&member.metadata, known, request),
-            "a member has the fields that it has last sent",
+            "a member's metadata must match the fields that it last sent",
         );
         let timeout = step.settings(&group.id).consumer_session_timeout;
         self.check(step.wait(&session(&group.id, id)) == Some(timeout), "a heartbeat renews the session");
@@ -214,7 +229,7 @@ impl Change<'_> {
         }
     }
 
-    /// Checks an answer that has waited for nothing.
+    /// Checks a response that was sent without waiting.
     fn assert_answer(&self, member: &Member, request: &ConsumerHeartbeat, answer: &HeartbeatAnswer) {
         let Change { new, group, step, .. } = *self;
         let id = &request.member_id;
@@ -223,34 +238,40 @@ impl Change<'_> {
             group.state.committed().members.get(id).is_some_and(|stored| stored.current == *current);
         self.check(
             is_committed && answer.member_epoch == current.epoch,
-            "a member learns only committed epochs",
+            "a response must contain only a committed member epoch",
         );
 
         let is_unconfirmed = group.unconfirmed.contains(id);
         let may_lack = is_unconfirmed || request.is_full() || request.member_epoch != current.epoch;
         self.check(
             answer.assignment.is_some() == may_lack,
-            "an assignment is sent exactly if it may be missing",
+            "a response must contain the assignment exactly if the member may not have it",
         );
         if let Some(assignment) = &answer.assignment {
             self.check(
                 partitions(assignment).eq(current.assigned.keys().copied()),
-                "a member gets its own partitions",
+                "a response must contain the member's current assignment",
             );
             self.check(
                 !is_unconfirmed
                     || request.member_epoch == JOIN_EPOCH
                     || request.owned.as_ref() != Some(&**assignment),
-                "a claim confirms an assignment",
+                "a heartbeat that reports the assigned partitions as owned must confirm the assignment",
             );
         }
 
         let usual = step.settings(&group.id).consumer_heartbeat_interval;
         let waits = group.waiting_since.contains_key(id);
         if new.needs_target() || !new.has_its_target(member) {
-            self.check(waits && answer.interval <= usual, "a member that waits for partitions returns early");
+            self.check(
+                waits && answer.interval <= usual,
+                "a member that waits for partitions must not get a longer heartbeat interval than usual",
+            );
         } else if member.metadata.pattern.is_none() {
-            self.check(!waits && answer.interval == usual, "a member with its target has the usual interval");
+            self.check(
+                !waits && answer.interval == usual,
+                "a member with its target assignment must get the usual heartbeat interval",
+            );
         }
     }
 
@@ -281,20 +302,26 @@ impl Change<'_> {
         let member = self.classic_sender(id, &request.instance_id, request.generation);
         self.check(
             member.is_some() == (must_join || result.is_ok()),
-            "a classic member is fenced by its epoch",
+            "a classic member must be accepted exactly if its generation is current",
         );
         let Some(member) = member else { return };
 
         self.assert_classic_session(id, member);
         if must_join {
-            self.check(!new.has_its_target(member), "a member with its target need not join");
-            self.check(step.wait(&group.rebalance_timer(id)).is_some(), "a missing join has a deadline");
+            self.check(
+                !new.has_its_target(member),
+                "a member with its target assignment must not be told to rejoin",
+            );
+            self.check(
+                step.wait(&group.rebalance_timer(id)).is_some(),
+                "a member that has to rejoin must have a rebalance timer",
+            );
         } else {
             let is_behind =
                 member.current.epoch < new.target.epoch && !new.needs_target() && group.is_stored();
             self.check(
                 !is_behind && member.current.state != MemberState::Unrevoked,
-                "members learn of a rebalance",
+                "a heartbeat must tell the member about a rebalance",
             );
         }
     }
@@ -305,12 +332,15 @@ impl Change<'_> {
             return;
         }
         let Some(member) = self.classic_sender(id, &request.instance_id, request.generation) else {
-            return self.check(false, "a classic member syncs only in its epoch");
+            return self.check(
+                false,
+                "SyncGroup from a classic member must succeed only with its current generation",
+            );
         };
         self.assert_classic_session(id, member);
         self.check(
             self.step.wait(&self.group.rebalance_timer(id)).is_none(),
-            "a sync ends the rebalance timeout",
+            "SyncGroup must cancel the rebalance timer",
         );
     }
 }
@@ -370,5 +400,5 @@ fn assert_counts(state: &State) {
     state.subscribed.assert_counts(named.chain(matched));
     state.patterns.assert_counts(members().filter_map(|member| member.metadata.pattern.as_ref()));
     let classic = members().filter(|member| member.is_classic()).count();
-    assert_eq!(state.classic_members, classic, "a group counts its classic members");
+    assert_eq!(state.classic_members, classic, "the count of classic members must match the members");
 }

@@ -53,7 +53,7 @@ fn topic_ids(state: &State, metadata: &MemberMetadata, topics: &dyn Topics) -> B
     names.filter_map(|name| topics.id_of(name)).collect()
 }
 
-/// The enabled assignor that most members name; of several, the first of `assignors`.
+/// Returns the enabled assignor that most members request. A tie goes to the first in `assignors`.
 pub(super) fn preferred_assignor(state: &State, assignors: &[Assignor]) -> Assignor {
     let votes = |assignor: &Assignor| {
         let named = state.members.values().filter_map(|member| member.metadata.assignor.as_deref());

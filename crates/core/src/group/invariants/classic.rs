@@ -1,4 +1,4 @@
-//! What holds for a classic group after each step, and how a step may change it.
+//! Invariants of a classic group after each step, and of how a step may change it.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -24,21 +24,33 @@ pub(super) fn assert_valid(group: &ClassicGroup, coordinator: &Coordinator) {
     match &group.state {
         State::Empty | State::Dead => check(members.is_empty(), "an empty group has no members"),
         State::PreparingRebalance(Joining { initial }) => {
-            check(initial.is_some() || !group.has_all_joined(), "a join phase ends with the last join");
+            check(
+                initial.is_some() || !group.has_all_joined(),
+                "the join phase must end once all members have joined",
+            );
             check(timers.is_set(&Timer::Join { group: id.clone() }), "a join phase has a deadline");
         }
         State::CompletingRebalance { assignment: None } => {
             let is_awaited = group.leader.as_ref().is_some_and(|leader| group.pending_sync.contains(leader));
-            check(is_awaited, "the leader's assignment is awaited or being written");
+            check(
+                is_awaited,
+                "the group must be waiting for the leader's SyncGroup, or be writing its assignment",
+            );
         }
         State::CompletingRebalance { assignment: Some(append) } => {
-            check(appends.get(append.token).is_some(), "a rebalance ends with the append of its assignment");
+            check(
+                appends.get(append.token).is_some(),
+                "the append of a completing rebalance's assignment must be pending",
+            );
             check(
                 append.timed_out != timers.is_set(&Timer::Append(append.token)),
-                "an assignment times out with its append",
+                "the append of an assignment must have a timer until it times out",
             );
             let is_awaited = members.iter().any(|member| member.awaiting_sync.is_some());
-            check(is_awaited != append.timed_out, "syncs wait for an assignment until it times out");
+            check(
+                is_awaited != append.timed_out,
+                "SyncGroup requests must wait exactly until the assignment's append times out",
+            );
         }
         State::Stable => check(group.leader.is_some(), "a generation has a leader"),
     }
@@ -47,36 +59,45 @@ pub(super) fn assert_valid(group: &ClassicGroup, coordinator: &Coordinator) {
     check(group.leader.as_ref().is_none_or(|leader| members.contains(leader)), "the leader is a member");
     for (instance_id, holder) in &group.static_members {
         let held = members.get(holder).and_then(|member| member.instance_id.as_ref());
-        check(held == Some(instance_id), "an instance id names its member");
+        check(held == Some(instance_id), "a static instance id must map to the member that has this id");
     }
     for member in &group.pending_sync {
         let is_awaited = members.get(member).is_some_and(|member| member.awaiting_sync.is_none());
-        check(is_awaited && has_generation(group), "only the members of a generation have to sync, once");
-        check(timers.is_set(&Timer::Sync { group: id.clone() }), "a missing sync has a deadline");
+        check(
+            is_awaited && has_generation(group),
+            "a pending sync must belong to a member of the generation that has not sent SyncGroup",
+        );
+        check(timers.is_set(&Timer::Sync { group: id.clone() }), "pending syncs must have a timer");
     }
     for member in &group.pending_join {
         check(timers.has_session(id, member), "an assigned id expires");
         check(
             !members.contains(member) && !group.is_dead(),
-            "an assigned id ends with its join or its group",
+            "a pending member id must be dropped when the member joins or the group is deleted",
         );
     }
     for member in members.iter() {
         check(
             !member.is_expired_by_silence() || timers.has_session(id, &member.id),
-            "a silent member expires",
+            "a member must have a session timer",
         );
         check(
             member.awaiting_sync.is_none() || group.is_completing(),
-            "a sync waits only for the assignment",
+            "SyncGroup may wait only in the state CompletingRebalance",
         );
-        check(!member.is_new || group.is_preparing(), "a member is new until its first generation");
+        check(
+            !member.is_new || group.is_preparing(),
+            "a member may be marked new only in the state PreparingRebalance",
+        );
         if member.awaiting_join.is_some() && !group.is_preparing() {
             let is_written = appends.iter().any(|(token, append)| {
                 matches!(&append.follow_up, FollowUp::StaticMember { replaced, .. } if replaced.new_id == member.id)
                     && timers.is_set(&Timer::Append(*token))
             });
-            check(group.is_stable() && is_written, "a join waits only for a rebalance or for its record");
+            check(
+                group.is_stable() && is_written,
+                "JoinGroup may wait only for a rebalance or for the append of its record",
+            );
         }
     }
 }
@@ -114,9 +135,18 @@ pub(super) fn assert_heartbeat(group: &ClassicGroup, slot: Slot, request: &Heart
     let is_current =
         is_member(group, &request.member_id, &request.instance_id) && request.generation == group.generation;
     let must_join = is_current && group.is_preparing();
-    check(result.is_ok() == (is_current && !must_join), "heartbeats succeed only in the present generation");
-    check((*result == Err(ErrorCode::RebalanceInProgress)) == must_join, "members learn of a rebalance");
-    check(!must_join || has_full_session(group, &request.member_id, step), "a member has time to join again");
+    check(
+        result.is_ok() == (is_current && !must_join),
+        "a heartbeat must succeed exactly in the current generation, outside the join phase",
+    );
+    check(
+        (*result == Err(ErrorCode::RebalanceInProgress)) == must_join,
+        "a heartbeat must tell the member about a rebalance",
+    );
+    check(
+        !must_join || has_full_session(group, &request.member_id, step),
+        "a member that is told to rejoin must get a full session timeout",
+    );
 }
 
 /// A classic group at the beginning of a step.
@@ -178,7 +208,7 @@ impl Change<'_> {
         let sync_ends = step.due.contains(&Timer::Sync { group: old.id.clone() });
         self.check(
             !sync_ends || new.members.len() < old.members.len(),
-            "a member that never syncs is removed",
+            "a member that does not send SyncGroup in time must be removed",
         );
         for member in old.members.iter() {
             let timer = session(&old.id, &member.id);
@@ -186,7 +216,7 @@ impl Change<'_> {
             if new.members.contains(&member.id) {
                 self.check(
                     !has_expired || new.generation != old.generation,
-                    "a member ends with its session",
+                    "a member must be removed when its session expires",
                 );
                 continue;
             }
@@ -204,7 +234,7 @@ impl Change<'_> {
                 _ => displaces(event, &member.id, &member.instance_id),
             };
             self.check(has_cause, "a member is removed only for a cause");
-            self.check(step.wait(&timer).is_none(), "a session ends with its member");
+            self.check(step.wait(&timer).is_none(), "a removed member must have no session timer");
         }
         if let Event::Leave { request, .. } = event {
             for leaving in &request.members {
@@ -253,18 +283,21 @@ impl Change<'_> {
             let continues = !is_due || (initial.member_added && !initial.remaining.is_zero());
             self.check(
                 initial_delay(new).is_some() == continues,
-                "the initial delay lasts while members arrive",
+                "the initial rebalance delay must continue exactly while new members arrive",
             );
         }
         if let (Some(_), Some(initial)) = (initial_delay(old), initial_delay(new)) {
-            self.check(!is_due || !initial.member_added, "a new member extends the initial delay only once");
+            self.check(
+                !is_due || !initial.member_added,
+                "a new member may extend the initial rebalance delay only once",
+            );
             self.check(
                 new.members.len() <= old.members.len() || initial.member_added,
-                "a new member extends the initial delay",
+                "a new member must extend the initial rebalance delay",
             );
         }
         if new.generation != old.generation || new.state_name() != old.state_name() {
-            self.check(new.state_since == Some(step.wall), "a state has the time of its beginning");
+            self.check(new.state_since == Some(step.wall), "a state change must record its timestamp");
         }
 
         if new.generation != old.generation {
@@ -274,38 +307,48 @@ impl Change<'_> {
             self.check(is_due || deadline == join_deadline, "nothing postpones the end of a join phase");
         } else if new.is_preparing() && old.is_empty() {
             let delay = step.coordinator.config.initial_rebalance_delay;
-            self.check(step.wait(&timer) == Some(delay), "the first member waits for others");
+            self.check(
+                step.wait(&timer) == Some(delay),
+                "the first member's join must wait for the initial rebalance delay",
+            );
         } else if new.is_preparing() {
             let timeouts = new.rebalance_timeout()..=new.rebalance_timeout().max(old.rebalance_timeout());
             let is_timely = step.wait(&timer).is_some_and(|wait| timeouts.contains(&wait));
-            self.check(is_timely, "members have their rebalance timeout to join");
+            self.check(is_timely, "the join phase must last for the members' rebalance timeout");
         }
     }
 
     fn assert_generation(&self) {
         let Change { old, new, event, step } = *self;
         self.check(new.generation > old.generation || old.generation == i32::MAX, "generations rise");
-        self.check(new.subscribed_topics == new.compute_subscribed_topics(), "a generation knows its topics");
+        self.check(
+            new.subscribed_topics == new.compute_subscribed_topics(),
+            "a generation's subscribed topics must match those of its members",
+        );
         self.check(new.protocol == new.select_protocol(), "a generation has the protocol of its members");
         if new.members.is_empty() {
             let is_stored = step
                 .records()
                 .any(|record| matches!(record, Record::Group { group, .. } if *group == new.id));
-            return self.check(new.is_empty() && is_stored, "a group stores that it is empty");
+            return self
+                .check(new.is_empty() && is_stored, "a group that becomes empty must write its record");
         }
 
         let sync_wait = step.wait(&Timer::Sync { group: new.id.clone() });
         self.check(
             sync_wait == Some(new.rebalance_timeout()),
-            "members have their rebalance timeout to sync",
+            "the sync phase must last for the members' rebalance timeout",
         );
         self.check(new.pending_sync.len() == new.members.len(), "each member of a generation has to sync");
         for member in new.members.iter() {
             let has_joined = old.members.get(&member.id).is_none_or(|former| former.awaiting_join.is_some())
                 || matches!(event, Event::Join { request, .. } if request.member_id == member.id);
             let may_be_away = member.is_static() && !new.is_leader(&member.id) && !step.due.is_empty();
-            self.check(has_joined || may_be_away, "only static followers may miss a join phase");
-            self.check(has_full_session(new, &member.id, step), "a generation renews all sessions");
+            self.check(
+                has_joined || may_be_away,
+                "only static members other than the group leader may miss a join phase",
+            );
+            self.check(has_full_session(new, &member.id, step), "a new generation must renew all sessions");
         }
     }
 
@@ -330,11 +373,14 @@ impl Change<'_> {
                 }
                 _ => true,
             };
-            return self.check(has_cause, "a join is refused only for a cause");
+            return self.check(has_cause, "JoinGroup must not be rejected without a reason");
         }
 
         self.check(is_known && !needs_id, "a member joins only with an id that the group has assigned");
-        self.check(is_member(new, &id, &request.instance_id), "a join makes its sender a member");
+        self.check(
+            is_member(new, &id, &request.instance_id),
+            "an accepted JoinGroup must add its sender to the group",
+        );
         self.check(
             new.protocol_type.as_ref() == Some(&request.protocol_type),
             "all members have one protocol type",
@@ -370,9 +416,12 @@ impl Change<'_> {
         };
         match error {
             None => {
-                self.check(is_current, "only the members of the generation sync");
-                self.check(!new.pending_sync.contains(id), "a member has to sync only once");
-                self.check(new.state == old.state || old.is_leader(id), "only the leader assigns");
+                self.check(is_current, "SyncGroup may succeed only for members of the current generation");
+                self.check(!new.pending_sync.contains(id), "SyncGroup must clear the member's pending sync");
+                self.check(
+                    new.state == old.state || old.is_leader(id),
+                    "only the group leader's SyncGroup may change the group's state",
+                );
             }
             Some(ErrorCode::CoordinatorNotAvailable | ErrorCode::InconsistentGroupProtocol) => {}
             Some(_) => self.check(!is_current, "a member of the generation is not fenced"),
@@ -402,7 +451,7 @@ impl Change<'_> {
             }
             _ => return,
         };
-        self.check(describes, "a response describes the present generation");
+        self.check(describes, "a response must describe the current generation");
         self.check(has_full_session(new, id, step), "a response renews the session");
     }
 }

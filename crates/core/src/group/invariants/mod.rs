@@ -1,6 +1,7 @@
-//! What holds after each step of a group coordinator, in builds with debug assertions.
+//! Invariants that are checked after each step of a group coordinator, in builds with debug assertions.
 //!
-//! Clients hide a lost timer or reply by their retries, and never see a leaked entry. The state shows each at once.
+//! Client retries mask a lost timer or reply, and clients never see a leaked entry. Checking the state detects these bugs at
+//! once.
 
 mod classic;
 mod offsets;
@@ -32,7 +33,7 @@ use crate::Millis;
 /// A coordinator with more groups or timers is not checked, since each check reads all of them.
 const GROUPS_MAX: usize = 32;
 const TIMERS_MAX: usize = 256;
-/// The most members, names or offsets that one check reads.
+/// The maximum number of members, names or offsets that one check reads.
 pub(super) const ENTRIES_MAX: usize = 64;
 
 /// The facts from the beginning of a step that its end is compared with.
@@ -45,7 +46,7 @@ pub(super) struct Before {
     /// The event, unless it writes offsets.
     event: Option<Event>,
     due: Vec<Timer>,
-    /// The slot of a commit, and whether its sender has the right to it.
+    /// The slot of an offset commit, and whether its sender is allowed to commit.
     commit: Option<(Slot, bool)>,
     /// Set if the step only begins a cleanup pass, without pending appends: whether the pass expires offsets.
     pass_expires: Option<bool>,
@@ -55,7 +56,7 @@ pub(super) struct Before {
 }
 
 impl Before {
-    /// `None` if this step is not checked.
+    /// Captures the coordinator before a step. Returns `None` if this step is not checked.
     pub(super) fn of(
         coordinator: &Coordinator,
         event: &Event,
@@ -169,7 +170,11 @@ impl Before {
             replies.count() + unanswered(coordinator),
             "a request is kept until its only reply"
         );
-        assert_eq!(self.expires_offsets, timers.is_set(&Timer::Retention), "offsets keep expiring");
+        assert_eq!(
+            self.expires_offsets,
+            timers.is_set(&Timer::Retention),
+            "the offset retention timer must stay set"
+        );
 
         timers.assert_valid();
         offsets.assert_valid(|token| coordinator.appends.get(token).is_some());
@@ -193,7 +198,10 @@ fn assert_actions(step: &Step) {
     for action in step.actions {
         match action {
             Action::Append { token, records, transaction } => {
-                assert!(!records.is_empty() || transaction.is_some(), "an append writes something");
+                assert!(
+                    !records.is_empty() || transaction.is_some(),
+                    "an append must contain records or a transaction marker"
+                );
                 assert_eq!(
                     step.wait(&Timer::Append(*token)),
                     Some(config.append_timeout),
@@ -223,14 +231,14 @@ fn assert_handled(event: &Event, step: &Step) {
             for group in changes.names.iter().take(ENTRIES_MAX).flat_map(|name| subscribers.of(name)) {
                 assert!(
                     timers.is_set(&Timer::Topics { group: group.clone() }),
-                    "subscribers learn of a change\n{group}"
+                    "a topic change must schedule an update of each subscribed group\n{group}"
                 );
             }
             for group in &subscribers.with_patterns {
                 let timer = Timer::Consumer { group: group.clone(), timer: ConsumerTimer::Patterns };
                 assert!(
                     !changes.affects_patterns || timers.is_set(&timer),
-                    "patterns are matched again\n{group}"
+                    "a topic change must schedule a new match of the subscription regexes\n{group}"
                 );
             }
         }
@@ -266,10 +274,13 @@ fn is_needed(coordinator: &Coordinator, timer: &Timer) -> bool {
     }
 }
 
-/// A deadline that is too late often lies beyond the end of a test.
+/// Asserts that no timer is set too late. A test would often end before such a timer expires.
 fn assert_timely(coordinator: &Coordinator, now: Instant) {
     for (at, timer) in coordinator.timers.iter() {
-        assert!(is_needed(coordinator, timer), "a timer ends with its reason\n{timer:?}");
+        assert!(
+            is_needed(coordinator, timer),
+            "a timer must be cancelled once it is no longer needed\n{timer:?}"
+        );
         let wait = at.saturating_duration_since(now);
         assert!(
             wait_max(coordinator, timer).is_none_or(|limit| wait <= limit),
@@ -278,7 +289,8 @@ fn assert_timely(coordinator: &Coordinator, now: Instant) {
     }
 }
 
-/// `None` if the timer's length comes from a setting or a member that may have changed since.
+/// Returns the longest valid wait of a timer, or `None` if its length comes from a setting or a member that may have changed
+/// since.
 fn wait_max(coordinator: &Coordinator, timer: &Timer) -> Option<Duration> {
     let Coordinator { config, groups, .. } = coordinator;
     match timer {
@@ -334,7 +346,7 @@ fn assert_appends(coordinator: &Coordinator) {
     for (token, append) in appends.iter() {
         assert!(
             append.reply.is_none() || timers.is_set(&Timer::Append(*token)),
-            "a reply has a deadline\n{append:?}"
+            "an append with a waiting reply must have a timer\n{append:?}"
         );
         offsets.assert_in_flight(*token, &append.records, append.follow_up.transaction().is_some());
         match &append.follow_up {
@@ -350,13 +362,19 @@ fn assert_appends(coordinator: &Coordinator) {
         assert_eq!(
             group.is_dead(),
             deleted.contains(&id),
-            "a group is dead while its tombstones are pending\n{id}"
+            "a group must be dead exactly while its tombstones are pending\n{id}"
         );
     }
 
-    assert!(cleaning <= cleanup.limits.appends, "a cleanup limits its appends");
-    assert_eq!(cleanup.appends, cleaning, "the cleanup counts its appends");
+    assert!(
+        cleaning <= cleanup.limits.appends,
+        "the offset cleanup must not exceed its limit of pending appends"
+    );
+    assert_eq!(cleanup.appends, cleaning, "the offset cleanup's count must match its pending appends");
     if cleanup.pass.is_some() || cleanup.again.is_some() {
-        assert!(cleaning > 0 || timers.is_set(&Timer::Cleanup), "a cleanup continues\n{cleanup:?}");
+        assert!(
+            cleaning > 0 || timers.is_set(&Timer::Cleanup),
+            "an unfinished offset cleanup must have a pending append or a timer\n{cleanup:?}"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Who may commit offsets, and which offsets a cleanup may and must remove.
+//! Invariants about which senders may commit offsets, and which offsets a cleanup may and must remove.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const FENCES: [ErrorCode; 5] = [
     ErrorCode::RebalanceInProgress,
 ];
 
-/// Whether the sender of a commit has the right to it; `None` if no rule here decides that.
+/// Returns whether the sender is allowed to commit, or `None` if these checks cannot decide that.
 pub(super) fn may_commit(coordinator: &Coordinator, request: &CommitRequest) -> Option<bool> {
     let is_outsider = request.generation < 0;
     let in_transaction = request.transaction.is_some();
@@ -52,7 +52,7 @@ pub(super) fn assert_commit(slot: Slot, may_commit: bool, step: &Step) {
             response.topics.iter().flat_map(|(_, outcomes)| outcomes).filter_map(|outcome| outcome.error);
         assert!(
             !errors.any(|error| FENCES.contains(&error)),
-            "an owner's commit is not fenced\n{response:?}"
+            "an offset commit of a current member must not be fenced\n{response:?}"
         );
     }
 }
@@ -63,7 +63,10 @@ pub(super) fn assert_cleanup(event: &Event, step: &Step) {
     if matches!(event, Event::TopicsDeleted) {
         let begins = matches!(cleanup.pass, Some(Pass { progress: Progress::Start, .. }))
             && step.wait(&Timer::Cleanup) == Some(Duration::ZERO);
-        assert!(begins || cleanup.again.is_some(), "a whole pass follows a topic's deletion\n{cleanup:?}");
+        assert!(
+            begins || cleanup.again.is_some(),
+            "a topic deletion must trigger a full cleanup pass\n{cleanup:?}"
+        );
     }
     if step.due.contains(&Timer::Cleanup) {
         for record in step.records().take(ENTRIES_MAX) {
@@ -77,7 +80,7 @@ pub(super) fn assert_cleanup(event: &Event, step: &Step) {
         }
     } else if step.due.contains(&Timer::Retention) {
         let expires = cleanup.again == Some(true) || cleanup.pass.as_ref().is_some_and(|pass| pass.expires);
-        assert!(expires, "each retention check expires offsets\n{cleanup:?}");
+        assert!(expires, "each retention check must schedule a pass that expires offsets\n{cleanup:?}");
     }
 }
 
@@ -125,8 +128,11 @@ pub(super) fn assert_clean(expires: bool, step: &Step) {
                 continue;
             }
             let (topic, _) = key;
-            assert!(!group.is_dead(), "a group expires only with all its offsets\n{id} {key:?}");
-            assert!(value.is_of(step.topics.id_of(topic)), "an offset ends with its topic\n{id} {key:?}");
+            assert!(!group.is_dead(), "a group must not expire while it has offsets\n{id} {key:?}");
+            assert!(
+                value.is_of(step.topics.id_of(topic)),
+                "the offsets of a deleted topic must be removed\n{id} {key:?}"
+            );
             if expires && group.unused_since(value).is_some_and(|since| is_old(value, since, step)) {
                 let is_needed = group.is_subscribed_to(topic) || offsets.mark(id, key).is_some();
                 assert!(is_needed, "an unused offset expires\n{id} {key:?}");

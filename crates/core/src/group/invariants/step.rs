@@ -60,7 +60,7 @@ pub(in crate::group) fn session(group: &Arc<str>, member: &Arc<str>) -> Timer {
     Timer::Session { group: group.clone(), member: member.clone() }
 }
 
-/// Whether a request asks for the removal of this member, or for its place.
+/// Returns whether a request asks to remove or replace this member.
 pub(in crate::group) fn displaces(event: &Event, id: &Arc<str>, instance_id: &Option<Arc<str>>) -> bool {
     let is_instance = |named: &Option<Arc<str>>| named.is_some() && named == instance_id;
     match event {

@@ -77,7 +77,7 @@ impl ConsumerRecord {
         }
     }
 
-    /// About the encoded size, without the group's id.
+    /// Returns the approximate encoded size, without the group id.
     pub(super) fn bytes(&self) -> usize {
         let value = match self {
             Self::Member(_, Some(metadata)) => metadata.bytes(),

@@ -33,10 +33,10 @@ pub struct ClassicMetadata {
     pub protocols: Vec<Protocol>,
 }
 
-/// How far a member is on its way to its target.
+/// A member's progress towards its target assignment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MemberState {
-    /// The member has its target of its epoch.
+    /// The member has its whole target assignment for its epoch.
     #[default]
     Stable = 0,
     /// The member must give up partitions before it gets the next epoch.
@@ -56,7 +56,7 @@ pub struct CurrentAssignment {
     pub revoking: Owned,
 }
 
-/// The topics that a pattern stands for.
+/// The topics that a pattern resolves to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvedPattern {
     pub topics: BTreeSet<Arc<str>>,
@@ -64,7 +64,7 @@ pub struct ResolvedPattern {
 }
 
 impl MemberMetadata {
-    /// About the encoded size.
+    /// Returns the approximate encoded size.
     pub(in crate::group) fn bytes(&self) -> usize {
         let optional =
             [&self.instance_id, &self.rack_id, &self.pattern, &self.assignor].into_iter().flatten();

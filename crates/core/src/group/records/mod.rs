@@ -91,7 +91,7 @@ pub enum Record {
         partition: PartitionIndex,
         value: Option<OffsetValue>,
     },
-    /// An offset that a mirror has copied. Kafka reads it as any other.
+    /// An offset that a mirror has copied. Kafka reads it like any other committed offset.
     CopiedOffset {
         group: Arc<str>,
         topic: Arc<str>,
@@ -121,7 +121,7 @@ impl Record {
         records.into_iter().map(|record| Record::Consumer { group: group.clone(), record }).collect()
     }
 
-    /// About the bytes that the record takes in a batch.
+    /// Returns the approximate size of the record in a batch.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Record::Consumer { group, record } => group.len() + record.bytes(),

@@ -16,7 +16,7 @@ const TOPIC_ID_TAG: u32 = 0;
 /// The tag of a copied offset's mark. It lies far above Kafka's tags.
 const MARK_TAG: u32 = 30_000;
 
-/// When a mirror has read an offset at its source: in which of its epochs, and in which round of that epoch's supervisor.
+/// Identifies when a mirror read an offset at its source: the supervisor epoch, and the polling round within that epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CopyMark {
     pub epoch: u64,

@@ -13,7 +13,7 @@ use crate::group::topics::Topics;
 
 pub const ASSIGNOR_NAME: &str = "simple";
 
-/// The subscriptions and partitions that are assigned in about a millisecond.
+/// The number of subscriptions and partitions that can be assigned in about a millisecond.
 const QUICK_MAX: usize = 2000;
 
 /// The assignment that the members get with their next heartbeats.
@@ -35,7 +35,8 @@ impl Target {
         subscriptions.chain(partitions).try_fold(QUICK_MAX, usize::checked_sub).is_some()
     }
 
-    /// Assigns the initialized partitions. A member keeps those of the `former` target where it can, or else its own.
+    /// Assigns the initialized partitions. Where possible, a member keeps its partitions of the `former` target, or otherwise its
+    /// current ones.
     pub(super) fn of(state: &ShareState, former: &Target, topics: &dyn Topics) -> Target {
         let mut subscribers: Vec<Subscriber> = Vec::with_capacity(state.members.len());
         for (id, member) in &state.members {

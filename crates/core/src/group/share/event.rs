@@ -13,10 +13,10 @@ use crate::group::{HeartbeatAnswer, JobId, Refusal, Slot, NAME_LEN_MAX};
 pub(super) const JOIN: i32 = 0;
 pub(super) const LEAVE: i32 = -1;
 
-/// Stands for the start offset in [`ShareEvent::add_partitions`]. No client can ask for it, and it is never stored.
+/// A placeholder for the start offset in [`ShareEvent::add_partitions`]. No client can request it, and it is never stored.
 pub(super) const KEEP_START: Offset = Offset(i64::MIN);
 
-/// The most bytes of the topic names of one member, whose record must fit into `max.message.bytes`.
+/// The maximum total size of one member's topic names, since the member's record must fit into `max.message.bytes`.
 const SUBSCRIPTION_BYTES_MAX: usize = 512 << 10;
 
 /// Settings of all share groups. Those that a group may override are in `GroupSettings`.
@@ -182,7 +182,7 @@ impl ShareResponse {
     }
 }
 
-/// What a share coordinator does to the state of one share-partition.
+/// A change that a share coordinator makes to the state of one share-partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StateChange {
     /// Creates the state with this start offset, if it is missing.
@@ -195,7 +195,7 @@ pub enum StateChange {
 #[derive(Clone, Debug, PartialEq)]
 pub enum ShareAction {
     /// Ask the share coordinators for these changes, and report with [`ShareEvent::StatesChanged`]. Each such action directly
-    /// follows the commit of a record of its group, whose position fences the earlier ones.
+    /// follows the commit of a record of its group, whose log position fences earlier calls.
     ChangeStates { group: Arc<str>, job: JobId, changes: Vec<(PartitionKey, StateChange)> },
     /// Tell the operator that the group subscribes to more partitions than its record can list.
     ReportOverflow { group: Arc<str> },
@@ -203,6 +203,6 @@ pub enum ShareAction {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::group) enum ShareTimer {
-    /// The failed changes of states are repeated.
+    /// Retry the state changes that have failed.
     Retry,
 }

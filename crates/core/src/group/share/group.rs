@@ -53,7 +53,7 @@ impl ShareGroup {
         ShareGroup::new(id, ShareState::of(&records))
     }
 
-    /// Describes the first difference from the group that the log gives. See [`crate::reload`].
+    /// Describes the first difference from the group that is loaded from the log. See [`crate::reload`].
     pub(in crate::group) fn compare(&self, loaded: &ShareGroup) -> Result<(), String> {
         let ShareGroup { id, staged, storage: _, target: _, assigning: _, changed_at: _, is_dead: _ } = self;
         crate::reload::same("a share group", id, staged.head(), loaded.committed())
@@ -106,7 +106,7 @@ impl ShareGroup {
             }
         }
         if !state.members.is_empty() {
-            // Some members may have a part of a target that is lost.
+            // The target assignment is not stored, and some members may have a part of it. So compute a new one in a new epoch.
             self.raise_epoch(None, vec![], ctx);
             self.storage.check_all(&state.stored);
         }
@@ -150,7 +150,7 @@ impl ShareGroup {
         }
         debug_assert!(
             self.is_empty() || self.staged.head().hash == self.staged.head().subscribed.hash(ctx.topics),
-            "the group epoch covers the present topics"
+            "the group's metadata hash must match the current topics"
         );
         self.storage.wake();
         self.advance(ctx);
@@ -349,8 +349,8 @@ impl ShareGroup {
         HeartbeatAnswer { member_id: id, member_epoch: current.epoch, interval, assignment }
     }
 
-    /// Makes the target for the epoch that a join with these records begins, so that its answer has the member's partitions. `None`
-    /// if that would hold up other groups, or if the partitions do not fit into the join's batch.
+    /// Computes the target assignment for the epoch that this join starts, so that the response contains the member's partitions.
+    /// Returns `None` if that would delay other groups, or if the partitions do not fit into the join's batch.
     fn assign_at_once(
         &mut self,
         id: &Arc<str>,
@@ -378,7 +378,7 @@ impl ShareGroup {
         self.changed_at = Some(ctx.now);
     }
 
-    /// Does what the changes so far allow: the next step of the storage, the assignor's run, and the append.
+    /// Performs the work that the changes so far allow: the next share state operation, a run of the assignor, and the append.
     fn advance(&mut self, ctx: &mut StepContext) {
         if self.is_dead {
             return;

@@ -1,4 +1,4 @@
-//! What holds for a share group after each step of its coordinator, and how a step may change it.
+//! Invariants of a share group after each step of its coordinator, and of how a step may change it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ impl ShareGroup {
         self.staged.assert_valid(timers);
         self.storage.assert_valid(&self.staged);
         check(!self.is_dead || self.is_empty(), "only an empty group is deleted");
-        check(self.exists(), "a rejected request leaves no group behind");
+        check(self.exists(), "a rejected request must not create a group");
         check(self.is_empty() || self.storage.unanswered() == 0, "offsets change only in an empty group");
         if timers.is_set(&Timer::Resume { group: self.id.clone() }) {
             return;
@@ -39,27 +39,30 @@ impl ShareGroup {
         if self.is_empty() {
             check(
                 self.target.members.is_empty() && self.assigning.is_none(),
-                "a target ends with the last member",
+                "an empty group must have no target assignment",
             );
         } else {
             check(
                 self.target.epoch < state.epoch || self.assigning.is_none(),
-                "a current target is not replaced",
+                "an up-to-date target assignment must not have an assignor job",
             );
             self.storage.assert_continues(&self.staged, timers);
         }
         for (id, Member { current, .. }) in &state.members {
-            check(timers.has_session(&self.id, id), "a silent member expires");
+            check(timers.has_session(&self.id, id), "a member must have a session timer");
             if self.target.epoch < state.epoch {
-                check(self.assigning.is_some(), "an outdated target is being replaced");
-                check(current.epoch < state.epoch, "the next target has an epoch that is new to all members");
+                check(self.assigning.is_some(), "an outdated target assignment must have an assignor job");
+                check(
+                    current.epoch < state.epoch,
+                    "the epoch of the next target assignment must exceed all member epochs",
+                );
             } else {
                 let target = self.target.members.get(id);
-                check(target.is_some(), "a current target has all members");
+                check(target.is_some(), "an up-to-date target assignment must include all members");
                 let has_target = target == Some(&current.partitions);
                 check(
                     current.epoch < state.epoch || has_target,
-                    "a member in the target's epoch has its target",
+                    "a member in the target assignment's epoch must have its target partitions",
                 );
             }
         }
@@ -73,7 +76,7 @@ pub(in crate::group) struct FormerShare {
 }
 
 impl FormerShare {
-    /// `None` if the group's change is not checked.
+    /// Captures the group before a step. Returns `None` if the group's change is not checked.
     pub(in crate::group) fn of(group: &ShareGroup) -> Option<FormerShare> {
         let head = group.staged.head();
         let is_small = head.members.len().max(head.stored.names.len()) <= ENTRIES_MAX;
@@ -113,7 +116,7 @@ impl Change<'_> {
             let timer = session(&group.id, id);
             let has_expired = step.due.contains(&timer);
             if let Some(member) = new.members.get(id) {
-                self.check(!has_expired, "a member ends with its session");
+                self.check(!has_expired, "a member must be removed when its session expires");
                 let has_risen = member.current.epoch > former.current.epoch;
                 self.check(
                     has_risen || member.current == former.current,
@@ -123,10 +126,10 @@ impl Change<'_> {
             }
             let leaves = matches!(event, Event::Share(ShareEvent::Heartbeat { request, .. }) if request.member_id == *id);
             self.check(has_expired || leaves, "a member is removed only for a cause");
-            self.check(step.wait(&timer).is_none(), "a session ends with its member");
+            self.check(step.wait(&timer).is_none(), "a removed member must have no session timer");
             self.check(
                 leaves || step.has_note(|note| matches!(note, Note::ShareMemberExpired { .. })),
-                "an expiry is reported",
+                "a member's expiry must be reported in a note",
             );
         }
     }
@@ -156,7 +159,7 @@ impl Change<'_> {
         {
             self.check(
                 new.epoch > old.epoch || old.epoch == i32::MAX,
-                "each change of the assignor's input begins an epoch",
+                "each change of the assignor's input must raise the group epoch",
             );
             new.subscribed
                 .assert_counts(new.members.values().flat_map(|member| member.metadata.topic_names.iter()));
@@ -176,21 +179,21 @@ impl Change<'_> {
             let used: BTreeSet<_> = lists().map(|(topic, _)| *topic).collect();
             self.check(
                 lists().all(|(_, partitions)| !partitions.is_empty()),
-                "a topic's entry ends with its last partition",
+                "a topic without partitions must have no entry",
             );
             self.check(used.is_disjoint(&stored.deleting), "state that is being deleted is not in use");
             self.check(
                 used.union(&stored.deleting).eq(stored.names.keys()),
-                "exactly the listed topics have names",
+                "topic names must be stored for exactly the topics in use or being deleted",
             );
             self.check(
                 stored.original_counts.keys().all(|topic| used.contains(topic)),
-                "a topic's count ends with its state",
+                "a topic's original partition count must be removed with its state",
             );
             for topic in used.iter().filter(|topic| !old.stored.names.contains_key(*topic)) {
                 self.check(
                     stored.original_counts.contains_key(topic),
-                    "a new topic is listed with its count",
+                    "a new topic must be stored with its original partition count",
                 );
             }
         }
@@ -204,7 +207,7 @@ impl Change<'_> {
                 let is_listed = count == 0 || stored.contains(topic, PartitionIndex(count as i32 - 1));
                 self.check(
                     is_listed || stored.deleting.contains(&topic),
-                    "each subscribed partition gets a state",
+                    "the share state of each subscribed partition must be initialized",
                 );
             }
         }
@@ -224,8 +227,8 @@ impl Change<'_> {
             Some(Response::Share(ShareResponse::Heartbeat(Err(refusal)))) => {
                 let is_fenced =
                     matches!(refusal.code, ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMemberId);
-                self.check(!is_current || !is_fenced, "a member in its epoch is not fenced");
-                return self.check(member == former, "a refused heartbeat changes nothing");
+                self.check(!is_current || !is_fenced, "a member with the current epoch must not be fenced");
+                return self.check(member == former, "a rejected heartbeat must not change the member");
             }
             Some(Response::Share(ShareResponse::Heartbeat(Ok(answer)))) => Some(answer),
             // The reply waits for an earlier change, and may be a refusal.
@@ -233,7 +236,7 @@ impl Change<'_> {
             _ => None,
         };
 
-        self.check(is_current, "a heartbeat of another epoch is fenced");
+        self.check(is_current, "a heartbeat with a wrong member epoch must be fenced");
         self.check(member.is_none() == (epoch == LEAVE), "a member stays until it leaves");
         let Some(Member { metadata, current }) = member else { return };
         let settings = step.settings(&group.id);
@@ -244,36 +247,36 @@ impl Change<'_> {
         let has_topics = request.topic_names.as_ref().is_none_or(|names| *names == *metadata.topic_names);
         self.check(
             has_topics && metadata.client_id == request.client_id,
-            "a member has the fields that it has last sent",
+            "a member's metadata must match the fields that it last sent",
         );
         self.check(
             epoch == JOIN || [current.epoch, current.previous_epoch].contains(&epoch),
-            "a lost response fences no member",
+            "a member must keep its previous epoch, in case the response is lost",
         );
         let has_target = current.epoch >= group.target.epoch || !group.target.members.contains_key(id);
-        self.check(has_target, "a member gets its target with its next heartbeat");
+        self.check(has_target, "a heartbeat must move the member to its target assignment");
 
         let Some(answer) = answer else { return };
         let is_committed = group.committed().members.get(id) == member;
         self.check(
             is_committed && answer.member_epoch == current.epoch,
-            "a member learns only committed epochs",
+            "a response must contain only a committed member epoch",
         );
         let may_lack = epoch != current.epoch || request.topic_names.is_some();
         self.check(
             answer.assignment.as_ref() == may_lack.then_some(&current.partitions),
-            "an assignment is sent exactly if it may be missing",
+            "a response must contain the assignment exactly if the member may not have it",
         );
         if current.epoch == old.epoch && old.stored.initializing.is_empty() {
             self.check(
                 answer.interval == settings.share_heartbeat_interval,
-                "a member with its target has the usual interval",
+                "a member with its target assignment must get the usual heartbeat interval",
             );
         }
     }
 }
 
-/// Asserts what the assignor promises, for a small group.
+/// Asserts the invariants of the assignor's result, for a small group.
 pub(super) fn assert_assigned(members: &[Subscriber], assignable: &Assignment, assigned: &[Assignment]) {
     let count = |assignment: &Assignment| assignment.values().map(BTreeSet::len).sum::<usize>();
     if members.len().max(count(assignable)) > ENTRIES_MAX {
@@ -287,7 +290,7 @@ pub(super) fn assert_assigned(members: &[Subscriber], assignable: &Assignment, a
         let has_topic = topics.iter().any(|topic| wanted.contains_key(topic));
         check(assignment.is_empty() != has_topic, "each subscriber has a partition");
         for (topic, partitions) in assignment {
-            check(topics.contains(topic), "a member gets only its own topics");
+            check(topics.contains(topic), "a member may be assigned only topics that it subscribes to");
             given.entry(*topic).or_default().extend(partitions);
         }
     }
@@ -299,7 +302,7 @@ pub(super) fn assert_assigned(members: &[Subscriber], assignable: &Assignment, a
         let even = partitions / members.len()..=partitions.div_ceil(members.len());
         check(
             assigned.iter().all(|own| even.contains(&count(own))),
-            "the loads of equal subscribers differ by at most one",
+            "members with equal subscriptions must have partition counts that differ by at most one",
         );
     }
 }

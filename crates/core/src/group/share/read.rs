@@ -1,4 +1,4 @@
-//! What readers see of share groups: their committed state.
+//! Reads the committed state of share groups.
 
 use std::sync::Arc;
 

@@ -67,7 +67,7 @@ impl ShareRecord {
         )
     }
 
-    /// About the encoded size, without the group's id.
+    /// Returns the approximate encoded size, without the group id.
     pub fn bytes(&self) -> usize {
         match self {
             ShareRecord::Member { id, value } => {

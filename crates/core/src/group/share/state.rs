@@ -1,4 +1,4 @@
-//! The state of a share group, as its records have it. A clone is cheap.
+//! The persistent state of a share group. Cloning is cheap.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(super) struct Member {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ShareState {
-    /// Rises with each change that needs a new assignment. 0 until the group has a record.
+    /// The group epoch, which rises with each change that needs a new assignment. It is 0 until the group has a record.
     pub epoch: i32,
     /// The metadata hash of the subscribed topics, when the epoch rose.
     pub hash: i64,

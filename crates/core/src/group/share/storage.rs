@@ -1,4 +1,4 @@
-//! Has the share coordinators create, reset and delete the state of one group's partitions.
+//! Asks the share coordinators to create, reset and delete the state of one group's partitions.
 //!
 //! One operation runs at a time, in three steps: the group commits its intent, calls the share coordinators, and commits the
 //! result. So a new coordinator knows all partitions that may have a state, and completes what its predecessor has begun.
@@ -27,7 +27,7 @@ use crate::group::timers::{Timer, Timers};
 use crate::group::topics::Topics;
 use crate::group::{Action, JobId, Refusal, Response, Slot};
 
-/// The most requests that wait for the running operation.
+/// The maximum number of requests that wait for the running operation.
 const WAITING_MAX: usize = 16;
 
 /// A request that needs an empty group.
@@ -62,7 +62,7 @@ impl Client {
 struct Plan {
     intent: StoredPartitions,
     changes: Vec<(PartitionKey, StateChange)>,
-    /// The parts of a request that need no call.
+    /// The partitions of a request that have already failed, and need no call to a share coordinator.
     failures: Failures,
 }
 
@@ -115,13 +115,16 @@ impl Storage {
         if self.running.is_some() {
             return;
         }
-        assert!(!self.is_due || !staged.accepts(), "a due operation begins\n{self:?}");
+        assert!(
+            !self.is_due || !staged.accepts(),
+            "a share state operation must start once it is due\n{self:?}"
+        );
         let stored = &staged.head().stored;
         if !(self.unchecked.is_empty() && stored.initializing.is_empty() && stored.deleting.is_empty()) {
             let retry = Timer::Share { group: self.group.clone(), timer: ShareTimer::Retry };
             assert!(
                 self.is_due || timers.is_set(&retry),
-                "a failed change is repeated\n{self:?}\n{stored:?}"
+                "a failed share state change must be retried\n{self:?}\n{stored:?}"
             );
         }
     }
@@ -132,23 +135,26 @@ impl Storage {
             assert_eq!(
                 running.call.is_some(),
                 is_committed,
-                "a call follows the commit of its intent\n{self:?}"
+                "the share coordinator must be called exactly once the intent record is committed\n{self:?}"
             );
-            assert!(is_committed || !staged.is_idle(), "an operation ends with a rejected intent\n{self:?}");
+            assert!(
+                is_committed || !staged.is_idle(),
+                "an operation must end if its intent record is rejected\n{self:?}"
+            );
         }
         assert!(
             self.waiting.is_empty() || self.running.is_some(),
-            "a request waits only for an operation\n{self:?}"
+            "a request may wait only while an operation is running\n{self:?}"
         );
     }
 
-    /// The subscriptions or the topics have changed.
+    /// Schedules an operation, since the subscriptions or the topics have changed.
     pub fn wake(&mut self) {
         self.is_due = true;
     }
 
     /// Checks that the partitions still have their state, which a corrupt `__share_group_state` may have lost. It also fences the
-    /// calls that are still under way, before members use the state.
+    /// calls that are still in progress, before members use the state.
     pub fn check_all(&mut self, stored: &StoredPartitions) {
         self.unchecked = keys(&stored.initialized).collect();
         self.is_due = true;
@@ -162,7 +168,7 @@ impl Storage {
         }
     }
 
-    /// Fails all requests. A call that is under way still ends its operation.
+    /// Fails all requests. A call that is in progress still ends its operation.
     pub fn reject_all(&mut self, error: ErrorCode, actions: &mut Vec<Action>) {
         let running = self.running.as_mut().and_then(|running| running.client.take());
         for client in running.into_iter().chain(self.waiting.drain(..).map(|(client, _)| client)) {
@@ -211,7 +217,7 @@ impl Storage {
         self.running = Some(Operation { client, intent, changes, failures, call: None });
     }
 
-    /// Creates the state of new subscribed partitions, and repeats what has failed.
+    /// Plans to create the state of newly subscribed partitions, and to retry failed changes.
     fn plan_upkeep(&mut self, state: &ShareState, ctx: &mut StepContext) -> Plan {
         let mut intent = without_deleted_topics(&state.stored, ctx.topics);
         let mut space = STORED_BYTES_MAX.saturating_sub(intent.bytes());
@@ -292,12 +298,15 @@ impl Storage {
             deleted.remove(topic_id);
         }
         if has_more || !deleted.is_empty() {
-            // Members may have subscribed to a topic whose deletion was left.
+            // Members may have subscribed to a topic while its state was still being deleted.
             self.is_due |= !deleted.is_empty();
             for topic_id in deleted {
                 stored.forget(topic_id);
             }
-            debug_assert_ne!(stored, *state.stored, "only an intent is written without a change");
+            debug_assert_ne!(
+                stored, *state.stored,
+                "the result of an operation must change the stored state"
+            );
             let needs_epoch = has_more && !state.members.is_empty();
             let epoch = needs_epoch.then(|| state.next_epoch(&[], ctx.topics));
             let records = [ShareRecord::Stored(Some(Arc::new(stored)))].into_iter().chain(epoch);
@@ -363,7 +372,7 @@ fn plan_resets(
     Ok(plan)
 }
 
-/// The share coordinators remove the state of deleted topics themselves.
+/// Returns the stored partitions without deleted topics, whose state the share coordinators remove themselves.
 fn without_deleted_topics(stored: &StoredPartitions, topics: &dyn Topics) -> StoredPartitions {
     let mut rest = stored.clone();
     for (topic_id, _) in stored.names.iter().filter(|(topic_id, name)| topics.id_of(name) != Some(**topic_id))
@@ -373,7 +382,7 @@ fn without_deleted_topics(stored: &StoredPartitions, topics: &dyn Topics) -> Sto
     rest
 }
 
-/// The record does not say which partitions of a deleting topic had a state.
+/// Lists the state deletions for the topics being deleted. The record does not say which of their partitions had a state.
 fn deletions(
     topic_ids: impl Iterator<Item = TopicId>,
     stored: &StoredPartitions,

@@ -7,7 +7,7 @@ use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
 
 use crate::assignor::Assignment;
 
-/// The most bytes of the record, which must fit into the default `max.message.bytes` together with the group's epoch.
+/// The maximum size of the record, which must fit into the default `max.message.bytes` together with the group's epoch.
 pub(super) const STORED_BYTES_MAX: usize = 768 << 10;
 const PARTITION_BYTES: usize = 4;
 
@@ -84,7 +84,7 @@ impl StoredPartitions {
         true
     }
 
-    /// Notes that a partition has its state. Returns whether that is news.
+    /// Records that a partition's state is initialized. Returns whether this was not known before.
     pub(super) fn confirm(&mut self, topic_id: TopicId, partition: PartitionIndex) -> bool {
         let Some(partitions) = self.initializing.get_mut(&topic_id) else { return false };
         let was_initializing = partitions.remove(&partition);

@@ -1,4 +1,4 @@
-//! What holds between the facts of a node, its troubles and its log.
+//! Invariants that relate a node's facts, its health issues and its log lines.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -19,18 +19,18 @@ pub(super) fn check_step(
             Change::Began(trouble) => logged.insert(trouble.subject),
             Change::Ended(subject) => logged.remove(subject),
         };
-        assert!(is_news, "the beginning and the end of a trouble are each logged once");
+        assert!(is_news, "the start and the end of a health issue must each be logged once");
     }
     let reported: BTreeSet<Subject> = troubles.reported.iter().map(|trouble| trouble.subject).collect();
-    assert_eq!(logged, reported, "the log tells of each change of the report");
+    assert_eq!(logged, reported, "each change of the reported health issues must be logged");
 
     for (subject, since) in &troubles.since {
-        assert!(has_cause(*subject, facts, now), "each trouble has a cause: {subject:?}");
+        assert!(has_cause(*subject, facts, now), "each health issue must have a cause: {subject:?}");
         let has_lasted = *since + subject.reported_after() <= now;
         assert_eq!(
             reported.contains(subject),
             has_lasted,
-            "exactly the lasting troubles are reported: {subject:?}"
+            "a health issue must be reported exactly if it has lasted for its grace period: {subject:?}"
         );
     }
 
@@ -41,7 +41,7 @@ pub(super) fn check_step(
         .chain(facts.stuck.keys().copied().map(Subject::Stuck))
         .chain(facts.blocked_removals.keys().copied().map(Subject::BlockedRemoval));
     for subject in candidates.filter(|subject| has_cause(*subject, facts, now)) {
-        assert!(troubles.since.contains_key(&subject), "no trouble is overlooked: {subject:?}");
+        assert!(troubles.since.contains_key(&subject), "each health issue must be tracked: {subject:?}");
     }
 
     for trouble in &troubles.reported {
@@ -50,12 +50,12 @@ pub(super) fn check_step(
             assert_ne!(
                 trouble.text.starts_with("controller"),
                 is_broker,
-                "a fenced node is named by its role"
+                "the message about a fenced node must name the node's role"
             );
             assert_eq!(
                 trouble.text.starts_with("this"),
                 is_broker && node == facts.node,
-                "a broker tells itself from others"
+                "the message about a fenced broker must say whether it is this broker"
             );
         }
     }

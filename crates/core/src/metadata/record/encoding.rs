@@ -10,7 +10,7 @@ use prost::Message;
 use super::fields::{self, Invalid};
 use super::Record;
 
-/// The format of entries of the metadata log. Format 1 held commands, which decided when they were applied.
+/// The format of entries of the metadata log. Format 1 held commands, which were validated when they were applied.
 const FORMAT: u16 = 2;
 
 /// Records that take effect together: one entry of the metadata log.
@@ -19,12 +19,13 @@ pub struct Batch {
     pub records: Vec<Record>,
 }
 
-/// Why bytes cannot be decoded as records. If they are committed, the node halts with this message.
+/// The reason why bytes cannot be decoded as records. If they are committed, the node halts with this message.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecordError {
     #[error(
-        "metadata of format {found}: this build reads format {FORMAT} only. Norn 0.1 wrote format 1: start `norn serve` once as a \
-         single node, which migrates such a data directory, or go on with the build that wrote it"
+        "metadata of format {found}: this build reads format {FORMAT} only. Norn 0.1 wrote format 1: \
+         start `norn serve` once as a single node, which migrates such a data directory, or keep using \
+         the build that wrote it"
     )]
     EarlierFormat { found: u16 },
     #[error("metadata of format {found}, this node reads formats up to {FORMAT}: upgrade it")]
@@ -63,7 +64,7 @@ impl Batch {
 /// The records behind a format number.
 pub(in crate::metadata) fn records(bytes: &[u8]) -> Result<Vec<Record>, RecordError> {
     let Some((format, mut input)) = bytes.split_first_chunk() else {
-        return Err(RecordError::Malformed { kind: "a batch", reason: "it has no format".to_owned() });
+        return Err(RecordError::Malformed { kind: "a batch", reason: "it has no format number".to_owned() });
     };
     match u16::from_be_bytes(*format) {
         FORMAT => {}
@@ -96,7 +97,7 @@ fn take_record(input: &mut &[u8]) -> Result<Record, RecordError> {
         let before = input.len();
         let number = decode_varint(input).map_err(|error| malformed(error.to_string()))?;
         if before - input.len() != encoded_len_varint(number) {
-            return Err(malformed(format!("{number} is longer than it need be")));
+            return Err(malformed(format!("{number} is not encoded in its shortest form")));
         }
         u32::try_from(number).map_err(|_| malformed(format!("{number} is out of bounds")))
     };

@@ -1,5 +1,5 @@
-//! The fields of each kind of record and their tags. Kinds and tags are never reused. An addition gets a new tag or kind, and a
-//! new feature level from which on it may be written.
+//! The fields of each kind of record and their tags. Kinds and tags are never reused. An addition gets a new tag or kind, and may
+//! be written only from a new feature level on.
 
 use bytes::Bytes;
 use norn_protocol::topic::TopicName;
@@ -94,7 +94,7 @@ kinds! {
     101, 1, "SnapshotFooterRecord" => SnapshotFooterFields for Record::SnapshotFooter { .. },
 }
 
-/// One message: its fields with their tags, how they are made from a record, and a record from them.
+/// Defines one message: its fields with their tags, and the conversions from and to a record.
 macro_rules! fields {
     ($($name:ident { $($(#[$tag:meta])* $field:ident: $type:ty,)* }
        $pattern:pat => $from:expr, |$fields:ident| $into:expr;)*) => {$(
@@ -347,7 +347,7 @@ fields! {
             (Some(id), None) => ConfigResource::Topic(topic(id)?),
             (None, Some(node)) => ConfigResource::Broker(NodeId(node)),
             (None, None) => ConfigResource::ClusterDefault,
-            (Some(_), Some(_)) => return Err(Invalid("it names a topic and a broker".to_owned())),
+            (Some(_), Some(_)) => return Err(Invalid("it names both a topic and a broker".to_owned())),
         };
         Record::Config { resource, name: fields.name, value: fields.value }
     };

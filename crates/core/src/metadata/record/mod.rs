@@ -50,11 +50,11 @@ pub enum Record {
     BrokerRegistrationChange { node: NodeId, epoch: BrokerEpoch, fenced: bool },
     /// A registration shuts down: it is not elected and joins no ISR any more.
     BrokerShutdown { node: NodeId, epoch: BrokerEpoch },
-    /// These data directories of a registration work, and no others.
+    /// Sets the complete list of a broker's working data directories.
     BrokerDirectories { node: NodeId, epoch: BrokerEpoch, directories: Vec<Uuid> },
     /// The registration of a broker without replicas has ended.
     UnregisterBroker { node: NodeId },
-    /// These removals and this balance are under way, and no others.
+    /// Replaces the state of all node removals and of replica balancing.
     NodeChanges(NodeChanges),
     /// An ACL exists from here on, or no longer.
     Acl { acl: Acl, is_removed: bool },
@@ -64,14 +64,14 @@ pub enum Record {
     Partition { topic: TopicId, index: PartitionIndex, partition: Partition },
     /// A partition has another leader, epoch or ISR.
     PartitionChange { topic: TopicId, index: PartitionIndex, change: PartitionChange },
-    /// A partition has other replicas, or another move in progress, and with that this state.
+    /// A partition has different replicas or a different reassignment. The record contains the partition's whole state.
     PartitionReplicas { topic: TopicId, index: PartitionIndex, partition: Partition },
     /// A replica is in this data directory of its broker.
     ReplicaDirectory { topic: TopicId, index: PartitionIndex, node: NodeId, directory: Uuid },
     /// A topic and its partitions and settings are gone.
     RemoveTopic { id: TopicId },
-    /// The object store has this part of a partition. For a deleted topic, from feature level 8 on, it lacks the offsets from the
-    /// tier's start to its end.
+    /// The offset range of a partition that is in the object store. For a deleted topic, from feature level 8 on, the range
+    /// instead names the offsets that were not uploaded.
     Tier { topic: TopicId, index: PartitionIndex, tier: Tier },
     /// Tiered topics use this store.
     TierStore(TierStore),
@@ -91,22 +91,23 @@ pub enum Record {
     ClientQuota { entity: Entity, rates: Rates },
     /// A mirror, or what it has copied, has changed.
     Mirror(MirrorRecord),
-    /// Producer ids below `next` belong to brokers; the newest block to this one.
+    /// Producer ids below `next` are allocated to brokers. The newest block belongs to this broker.
     ProducerIds { node: NodeId, broker_epoch: BrokerEpoch, next: ProducerId },
     /// A request was executed by the batch that ends with this record, and has this encoded
     /// [`Response`](crate::controller::Response). Outcomes of the sender's requests below `lowest_unanswered` are dropped.
     RequestOutcome { request: RequestId, lowest_unanswered: u64, response: Bytes },
     /// Nothing changed: a batch of its own tells a new controller that all earlier batches are applied.
     NoOp,
-    /// The first record of a snapshot: the index of the last entry in it, and the newest broker epoch that was given out.
+    /// The first record of a snapshot: the index of the last entry in it, and the newest broker epoch that was assigned.
     SnapshotHeader { applied: u64, last_broker_epoch: BrokerEpoch },
     /// The last record of a snapshot, with the number of those before it.
     SnapshotFooter { records: u64 },
     /// The cluster's ownership of its object store has changed.
     TierOwner(TierOwner),
-    /// What a topic has deleted up to this time (Unix ms) leaves the store without further delay. `None` withdraws that.
+    /// Objects that a topic deleted up to this time (Unix ms) are removed from the store without further delay. `None` cancels
+    /// that.
     TierPurge { topic: TopicId, before_ms: Option<i64> },
-    /// A broker has found the object store, or lacks it. `None`: nothing is known any more.
+    /// A report that a broker can or cannot access the object store. `None` removes the report.
     TierReach { node: NodeId, report: Option<ReachReport> },
 }
 
@@ -115,7 +116,7 @@ pub enum Record {
 pub enum ConfigResource {
     Topic(TopicId),
     Broker(NodeId),
-    /// All brokers, where they have none of their own.
+    /// The default for all brokers that have no value of their own.
     ClusterDefault,
 }
 

@@ -7,7 +7,7 @@ use super::fields::Invalid;
 use super::values::{bytes, topic};
 use super::Record;
 
-/// The number of each value is its place here.
+/// Each value is encoded as its index in this array.
 const DEPARTURES: [Departure; 3] = [Departure::Draining, Departure::Stopping, Departure::Removed];
 const BALANCES: [Balance; 3] = [Balance::Idle, Balance::Running, Balance::Cancelled];
 

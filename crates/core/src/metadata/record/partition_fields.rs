@@ -95,7 +95,7 @@ impl TryFrom<PartitionReplicasFields> for Record {
 impl PartitionFields {
     fn read(self) -> Result<(TopicId, PartitionIndex, Partition), Invalid> {
         if self.directories.len() != self.replicas.len() {
-            return Err(Invalid("it has not as many directories as replicas".to_owned()));
+            return Err(Invalid("its numbers of directories and replicas differ".to_owned()));
         }
 
         let are_replicas = self.original.iter().chain(&self.target).all(|node| self.replicas.contains(node));

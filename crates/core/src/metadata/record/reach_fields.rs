@@ -1,4 +1,4 @@
-//! The fields of the record that says whether a broker has found the object store.
+//! The fields of the record that says whether a broker can access the object store.
 
 use norn_protocol::types::{BrokerEpoch, NodeId};
 

@@ -146,27 +146,27 @@ fn an_outcome_is_kept_whatever_its_sender_says_of_it_and_through_a_snapshot() {
 fn a_record_that_the_image_contradicts_is_named_with_its_index() {
     let fence = Record::BrokerRegistrationChange { node: NodeId(1), epoch: BrokerEpoch(9), fenced: true };
     let contradictions = [
-        (broker(1, 1), "the broker's epoch does not rise"),
+        (broker(1, 1), "the broker epoch does not increase"),
         (fence, "the broker is not registered in this epoch"),
         (shutdown(1, 9), "the broker is not registered in this epoch"),
         (directories(2, 1, &[]), "the broker is not registered in this epoch"),
         (in_directory(1, 1, 1, 5), "there is no such partition"),
         (in_directory(1, 0, 2, 5), "there is no such replica"),
-        (topic(1, "other"), "two topics of one name"),
-        (topic(2, "a.b"), "two topics of one name"),
-        (topic(2, "a_b"), "two topics of one name"),
+        (topic(1, "other"), "two topics have the same name"),
+        (topic(2, "a.b"), "two topics have the same name"),
+        (topic(2, "a_b"), "two topics have the same name"),
         (partition(2, 0, &[1]), "there is no such topic"),
         (partition(1, 0, &[1]), "it is not the topic's next partition"),
         (partition(1, 2, &[1]), "it is not the topic's next partition"),
         (change(1, 1, None, (1, 1), &[]), "there is no such partition"),
         (change(2, 0, None, (1, 1), &[]), "there is no such partition"),
-        (change(1, 0, None, (1, 0), &[]), "the partition epoch does not rise"),
+        (change(1, 0, None, (1, 0), &[]), "the partition epoch does not increase"),
         (Record::RemoveTopic { id: id(2) }, "there is no such topic"),
         (config(ConfigResource::Topic(id(2)), "x", None), "a setting of a topic that does not exist"),
-        (producer_ids(9), "producer ids are given out twice"),
+        (producer_ids(9), "producer ids are allocated twice"),
         (outcome(1, 2, 0, 0), "its sender is not registered"),
         (outcome(2, 1, 0, 0), "its sender is not registered"),
-        (outcome(1, 1, 4, 0), "the outcomes of its time are dropped"),
+        (outcome(1, 1, 4, 0), "the result of this request was already dropped"),
     ];
     for (record, reason) in contradictions {
         let mut log = Log::of(1);
@@ -174,10 +174,10 @@ fn a_record_that_the_image_contradicts_is_named_with_its_index() {
         let error = ApplyError { record: record.name(), index: 3, reason };
         assert_eq!(log.apply([record]), Err(error));
     }
-    let error = ApplyError { record: "TopicRecord", index: 7, reason: "two topics of one name" };
+    let error = ApplyError { record: "TopicRecord", index: 7, reason: "two topics have the same name" };
     assert_eq!(
         error.to_string(),
-        "TopicRecord at metadata index 7 contradicts the image: two topics of one name"
+        "TopicRecord at metadata index 7 contradicts the image: two topics have the same name"
     );
 }
 

@@ -1,4 +1,4 @@
-//! What holds for a follower after each step. Production does not check it.
+//! Invariants of a follower after each step. Production builds do not check them.
 
 use super::{acknowledged_offset, answer_open, AckedOffsets, Follower, Stage};
 use crate::replica::shared::Shared;
@@ -8,26 +8,45 @@ impl Follower {
         let partition = shared.partition.as_deref();
         let is_writing = shared.log.write.is_some();
         let is_elected = partition.is_some_and(|partition| partition.leader == Some(shared.node));
-        assert!(is_writing || !is_elected, "only a write delays a leader epoch");
-        assert!(is_writing || self.copies_from.is_none(), "only a write delays another copy of records");
+        assert!(
+            is_writing || !is_elected,
+            "an elected replica may delay becoming leader only for a write in progress"
+        );
+        assert!(
+            is_writing || self.copies_from.is_none(),
+            "only a write in progress may delay copying records again"
+        );
         if let Some(open) = &shared.pending_open {
-            assert!(answer_open(open, partition, shared.node).is_some(), "no acceptable Open waits");
+            assert!(
+                answer_open(open, partition, shared.node).is_some(),
+                "an Open that can be accepted must not stay pending"
+            );
         }
 
         let Some(exchange) = &self.exchange else { return };
         let epoch = partition.map(|partition| partition.leader_epoch);
-        assert_eq!(Some(exchange.id.leader_epoch), epoch, "an exchange ends with its leader epoch");
-        assert!(!exchange.is_stalled || shared.stalls_at().is_some(), "an idle disk is not stalled");
+        assert_eq!(
+            Some(exchange.id.leader_epoch),
+            epoch,
+            "a replication session must have the current leader epoch"
+        );
+        assert!(
+            !exchange.is_stalled || shared.stalls_at().is_some(),
+            "a replication session must not be stalled while the disk is idle"
+        );
         match exchange.stage {
             Stage::Writing | Stage::Replicating { appending: Some(_), .. } => {
-                assert!(is_writing, "an exchange waits only for a write in progress: {exchange:?}");
+                assert!(
+                    is_writing,
+                    "a replication session may wait only for a write in progress: {exchange:?}"
+                );
             }
             Stage::Ready => {}
             Stage::Replicating { appending: None, acknowledged } => self.check_in_step(shared, acknowledged),
         }
     }
 
-    /// Checks that neither side lacks news of the other between two Appends.
+    /// Checks that the follower and its leader have each other's latest offsets between two Appends.
     fn check_in_step(&self, shared: &Shared, acknowledged: Option<AckedOffsets>) {
         let log = &shared.log;
         let flushed = acknowledged_offset(shared);
@@ -39,10 +58,13 @@ impl Follower {
         };
         assert_eq!(acknowledged, Some(offsets), "a follower reports each change of its offsets");
 
-        assert!(self.leader_sparse_end.is_some(), "a follower knows how far its leader cleans");
+        assert!(
+            self.leader_sparse_end.is_some(),
+            "a replicating follower must know how far its leader's log is compacted"
+        );
         assert!(
             self.followed.is_some_and(|leader| log.high_watermark >= leader.high_watermark.min(log.end)),
-            "a follower has its leader's high watermark: {self:?}"
+            "a follower must adopt its leader's high watermark, up to its own log end: {self:?}"
         );
     }
 }

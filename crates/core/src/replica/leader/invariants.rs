@@ -1,4 +1,4 @@
-//! What holds for a leader and its orders after each step. Production does not check it.
+//! Invariants of a leader and its actions after each step. Production builds do not check them.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,10 @@ use crate::replica::shared::Shared;
 impl Leader {
     pub fn check_invariants(&self, shared: &Shared, now: Instant, actions: &[Action]) {
         let Some(partition) = shared.partition.as_deref() else { return };
-        assert_eq!(self.lead.partition_epoch, partition.partition_epoch, "a leader follows each image");
+        assert_eq!(
+            self.lead.partition_epoch, partition.partition_epoch,
+            "a leader must have the partition epoch of the latest metadata image"
+        );
         self.check_followers(shared, partition, now);
         self.check_requests(shared);
         self.check_isr(shared, partition, now);
@@ -22,7 +25,9 @@ impl Leader {
             match action {
                 Action::Send { to, message } => self.check_message(shared, *to, &message.body),
                 Action::AlterPartition { isr, .. } => self.check_proposal(shared, partition, isr),
-                Action::Resign { .. } => assert!(self.has_resigned, "a leader that resigns hands over"),
+                Action::Resign { .. } => {
+                    assert!(self.has_resigned, "a leader that sends Resign must be marked as resigned")
+                }
                 _ => {}
             }
         }
@@ -41,7 +46,7 @@ impl Leader {
         }
         assert!(
             least_cleaned <= Some(shared.log.cleaned.everywhere),
-            "tombstones do not wait for replicas that have cleaned past them"
+            "the offset cleaned on all replicas must advance once every replica has cleaned further"
         );
     }
 
@@ -50,12 +55,21 @@ impl Leader {
             pending.assert_deadlines();
         }
         if let Some(last) = self.until_committed.lowest() {
-            assert!(last >= shared.log.high_watermark, "no request waits for committed records");
-            assert!(shared.has_min_isr(), "no request waits for a high watermark that cannot advance");
+            assert!(
+                last >= shared.log.high_watermark,
+                "a request must not keep waiting once its records are committed"
+            );
+            assert!(
+                shared.has_min_isr(),
+                "acks=all requests must not wait while the ISR is below min.insync.replicas"
+            );
         }
         if let Some(last) = self.until_durable.lowest() {
             let answerable = self.successors(shared).acknowledgeable();
-            assert!(last >= answerable, "acks=1 waits only for the disk or for successors");
+            assert!(
+                last >= answerable,
+                "an acks=1 request may wait only for the leader's disk or for its possible successors"
+            );
         }
     }
 
@@ -67,7 +81,10 @@ impl Leader {
             return;
         }
 
-        assert!(!requests.is_unknown(), "another request voids one without an answer");
+        assert!(
+            !requests.is_unknown(),
+            "an ISR request with an unknown result must be superseded by a new one"
+        );
         for member in self.followers.values().filter(|follower| partition.isr.contains(&follower.node)) {
             let lags_at = member.lags_at(shared.log.end, shared.settings.lag_time_max);
             assert!(!member.is_offline, "an offline follower leaves the ISR");
@@ -80,18 +97,31 @@ impl Leader {
         let requests = &self.isr_requests;
         let joiners: Vec<_> = isr.iter().filter(|(node, _)| !partition.isr.contains(node)).collect();
         let is_change = !joiners.is_empty() || isr.len() != partition.isr.len();
-        assert!(is_change || requests.is_unknown(), "a request changes the ISR, or voids another");
-        assert!(requests.is_pending(), "a leader awaits the answer to its request");
+        assert!(
+            is_change || requests.is_unknown(),
+            "an ISR request must change the ISR, or supersede a request with an unknown result"
+        );
+        assert!(requests.is_pending(), "an ISR request that was sent must be pending");
 
         for (node, epoch) in joiners {
             let Some(joiner) = self.followers.get(node) else { continue };
             let committed = log.high_watermark.max(self.epoch_start);
-            assert!(joiner.flushed >= Some(committed), "a joiner has all records that may be committed");
-            assert!(joiner.log_start >= log.start, "a joiner has no deleted records");
-            assert!(!joiner.is_offline, "a joiner is not offline");
-            assert_eq!(shared.connections.get(node), Some(epoch), "the connected process joins");
+            assert!(
+                joiner.flushed >= Some(committed),
+                "a replica that joins the ISR must have all records that may be committed"
+            );
+            assert!(
+                joiner.log_start >= log.start,
+                "a replica that joins the ISR must have reached the leader's log start offset"
+            );
+            assert!(!joiner.is_offline, "a replica that joins the ISR must not be offline");
+            assert_eq!(
+                shared.connections.get(node),
+                Some(epoch),
+                "a replica must join the ISR with the broker epoch of its connection"
+            );
             let is_counted = requests.maximal_isr(shared).any(|member| member == *node);
-            assert!(is_counted, "the high watermark waits for a replica that may have joined");
+            assert!(is_counted, "the high watermark must wait for a replica that may have joined the ISR");
         }
     }
 
@@ -99,10 +129,13 @@ impl Leader {
         match body {
             Body::Open { .. } => {
                 let cleaned = self.followers.get(&to).and_then(|follower| follower.cleaned);
-                assert_eq!(cleaned, None, "a cleaned offset counts only in its own exchange");
+                assert_eq!(
+                    cleaned, None,
+                    "a follower's cleaned offset must be reset for a new replication session"
+                );
             }
             Body::Append(append) => {
-                let promise = "each disk is compared with the slowest of the others in sync";
+                let promise = "an Append must carry the disk latency of the slowest other ISR member";
                 assert_eq!(append.others_disk_time, self.slowest_beside(to, shared), "{promise}");
                 assert_eq!(shared.disk.others, self.slowest_beside(shared.node, shared), "{promise}");
             }

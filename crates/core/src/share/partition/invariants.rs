@@ -1,4 +1,4 @@
-//! What holds for the records of a share-partition, and for each acquisition. Only debug builds check this.
+//! Invariants of a share-partition's records, and of each acquisition. Only debug builds check them.
 
 use std::time::Instant;
 
@@ -13,14 +13,20 @@ impl SharePartition {
     /// Asserts that locks belong only to the holders for which `is_member` is true.
     pub fn assert_holders(&self, is_member: impl Fn(Holder) -> bool) {
         for (offsets, lock) in self.locked.iter().take(RUNS_MAX) {
-            assert!(is_member(lock.holder), "a lock ends with its session: {offsets:?} has {lock:?}");
+            assert!(
+                is_member(lock.holder),
+                "a record lock must be released when its share session ends: {offsets:?} has {lock:?}"
+            );
         }
     }
 
     pub(super) fn check_invariants(&self) {
         let firsts = [self.available.first(), self.locked.first(), Some(self.end)];
         assert_eq!(firsts.into_iter().flatten().min(), Some(self.start), "the start passes finished offsets");
-        assert!(self.log_start <= self.start.max(Offset::ZERO), "deleted records are finished: {self:?}");
+        assert!(
+            self.log_start <= self.start.max(Offset::ZERO),
+            "the share-partition's start offset must not be below the log start offset: {self:?}"
+        );
         check_runs(&self.available);
         check_runs(&self.locked);
     }
@@ -44,19 +50,31 @@ impl SharePartition {
             for (part, lock) in self.locked.within(offsets.clone()) {
                 check(
                     lock.holder == claim.holder && lock.deliveries == *deliveries,
-                    "a response names its locks",
+                    "the acquired ranges must match the record locks",
                 );
-                check(lock.until == now + settings.share_record_lock_duration, "a lock gets its whole time");
-                check(lock.is_last == (*deliveries >= limit), "deliveries end at their limit");
+                check(
+                    lock.until == now + settings.share_record_lock_duration,
+                    "a record lock must last for the full lock duration",
+                );
+                check(
+                    lock.is_last == (*deliveries >= limit),
+                    "a delivery must be marked as the last exactly at the delivery count limit",
+                );
                 locked += count(&part);
             }
             check(locked > 0 && locked == count(offsets), "each delivered record is locked");
 
             let Some(most) = together_max(deliveries - 1, limit) else { continue };
-            check(claim.is_first && acquired <= most, "records near the delivery limit travel apart");
+            check(
+                claim.is_first && acquired <= most,
+                "records near the delivery count limit must be delivered in smaller sets",
+            );
             if *deliveries >= limit {
                 let held = self.locked.iter().filter(|(_, lock)| lock.holder == claim.holder).count();
-                check(held == 1, "a last delivery shares the fate of no other record");
+                check(
+                    held == 1,
+                    "a record on its last delivery attempt must be the only one that its member has locked",
+                );
             }
         }
         for ((one, its), (next, others)) in acquisition.ranges.iter().zip(acquisition.ranges.iter().skip(1)) {
@@ -71,7 +89,7 @@ impl SharePartition {
         let is_within = self.in_flight().saturating_sub(longest) < settings.share_record_locks_max;
         assert!(
             self.in_flight() <= before || is_within,
-            "only the rest of a batch exceeds the limit on locks"
+            "the limit on record locks may be exceeded only to complete a batch"
         );
     }
 }
@@ -83,8 +101,11 @@ fn check_runs<T: Copy + PartialEq>(runs: &Runs<T>) {
         if index == RUNS_MAX {
             return;
         }
-        assert!(!offsets.is_empty(), "a run has offsets");
-        assert!(last != Some((offsets.start, value)), "adjacent offsets with one state share a run");
+        assert!(!offsets.is_empty(), "a run of offsets must not be empty");
+        assert!(
+            last != Some((offsets.start, value)),
+            "adjacent offsets with the same state must be merged into one run"
+        );
         total += count(&offsets);
         last = Some((offsets.end, value));
     }

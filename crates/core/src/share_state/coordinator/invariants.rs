@@ -1,4 +1,4 @@
-//! What holds for a share coordinator after each step, and how a record may change a state. Only debug builds check this.
+//! Invariants of a share coordinator after each step, and of how a record may change a state. Only debug builds check them.
 
 use norn_protocol::types::TopicId;
 
@@ -8,7 +8,7 @@ use crate::share_state::Stored;
 /// A coordinator with more appends in flight is not checked.
 const APPENDS_MAX: usize = 64;
 
-/// A coordinator as a step begins, together with the demands of the step's event.
+/// The state of a coordinator at the start of a step, and the work that the step's event requires.
 pub(super) struct Before {
     unanswered: usize,
     must_sweep: bool,
@@ -41,7 +41,10 @@ impl Coordinator {
             match action {
                 Action::Reply { .. } => replies += 1,
                 Action::CheckTopics { topics } => {
-                    assert!(!topics.is_empty() && self.sweep.is_waiting, "the sweep awaits each check");
+                    assert!(
+                        !topics.is_empty() && self.sweep.is_waiting,
+                        "the sweep for deleted topics must wait for each topic check that it requests"
+                    );
                 }
                 Action::Append { records, .. } => {
                     assert!(!records.is_empty(), "an append has records");
@@ -57,11 +60,24 @@ impl Coordinator {
         assert_eq!(self.unanswered() + replies, before.unanswered, "each call is answered exactly once");
 
         let in_flight: usize = self.appends.values().map(|append| append.records.len()).sum();
-        assert_eq!(self.busy.len(), in_flight, "a share-partition is busy with exactly one record");
-        assert!(!self.sweep.is_waiting || self.sweep.at.is_none(), "the sweep takes one step at a time");
+        assert_eq!(
+            self.busy.len(),
+            in_flight,
+            "each busy share-partition must have exactly one record in flight"
+        );
+        assert!(
+            !self.sweep.is_waiting || self.sweep.at.is_none(),
+            "the sweep for deleted topics must not be scheduled while it waits for a step"
+        );
         if before.must_sweep && !self.is_sweeping() {
-            assert!(self.table.topics().all(exists), "the sweep ends once no deleted topic has a state");
-            assert!(self.sweep.deleted.is_empty(), "the sweep forgets the topics that it has removed");
+            assert!(
+                self.table.topics().all(exists),
+                "the sweep may end only when no deleted topic has share state"
+            );
+            assert!(
+                self.sweep.deleted.is_empty(),
+                "a finished sweep must have cleared its list of deleted topics"
+            );
         }
     }
 
@@ -79,10 +95,19 @@ fn check_change(former: &Stored, next: &Stored) {
     let old = &former.snapshot;
     let new = &next.snapshot;
     if next.fence == former.fence {
-        check(new.version == old.version.next(), "a leader replaces only the snapshot that it knows");
-        check(new.leader_epoch >= old.leader_epoch, "a deposed leader writes nothing");
+        check(
+            new.version == old.version.next(),
+            "a leader's write must raise the snapshot version by exactly one",
+        );
+        check(new.leader_epoch >= old.leader_epoch, "a write with an older leader epoch must be rejected");
     } else {
-        check(!next.fence.is_before(former.fence), "a late call of a group coordinator changes nothing");
-        check(new.version.state_epoch != old.version.state_epoch || new == old, "a reset fences the leader");
+        check(
+            !next.fence.is_before(former.fence),
+            "a stale call from a group coordinator must not change the state",
+        );
+        check(
+            new.version.state_epoch != old.version.state_epoch || new == old,
+            "a reset of the state must change the state epoch, to fence the leader",
+        );
     }
 }

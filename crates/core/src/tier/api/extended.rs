@@ -1,5 +1,5 @@
-//! The commands that a broker of Norn 0.4 does not understand. Where a [`Command`](super::Command) does a part of the same, the
-//! client falls back to that.
+//! The commands that a broker of Norn 0.4 does not understand. If a [`Command`](super::Command) offers part of the same function,
+//! the client falls back to it.
 
 use norn_protocol::types::{NodeId, Offset, TopicId};
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::{Restore, Source};
 use crate::tier::StoredTopic;
 
-/// The most partitions in one [`ExtendedCommand::Verify`].
+/// The maximum number of partitions in one [`ExtendedCommand::Verify`].
 pub const VERIFIED_AT_ONCE: usize = 16;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -30,13 +30,14 @@ pub enum ExtendedCommand {
     /// Sets the groups' offsets in all restored topics that still await them. Answered with [`RestoredGroups`].
     #[serde(rename = "tier_restore_groups")]
     RestoreGroups {},
-    /// Ends the delay of all that the topic has deleted so far. The answer says whether the topic has left the store.
+    /// Ends the deletion delay of everything that the topic has deleted so far. The answer says whether the topic is gone from
+    /// the store.
     #[serde(rename = "tier_purge")]
     Purge { source: Source },
-    /// Opens this cluster's folder again. The answer says whether the cluster is the owner already.
+    /// Reopens this cluster's folder after a takeover. The answer says whether the cluster is already the owner.
     #[serde(rename = "tier_reclaim")]
     Reclaim {},
-    /// Fails as a purge would, and removes nothing. Norn 0.5 does not understand it.
+    /// A dry run of a purge, which fails as the purge would but removes nothing. Norn 0.5 does not support it.
     #[doc(hidden)]
     #[serde(rename = "tier_check_purge")]
     CheckPurge { source: Source },
@@ -48,7 +49,7 @@ pub enum ExtendedCommand {
 pub struct TopicRestore {
     pub restore: Restore,
     pub new_name: Option<String>,
-    /// Whether the records come back that retention or a trim has deleted, and that the store still has.
+    /// Whether to also restore records that retention or a trim has deleted, if the store still has them.
     pub with_deleted: bool,
     /// Whether [`ExtendedCommand::RestoreGroups`] follows.
     pub with_groups: bool,
@@ -71,7 +72,7 @@ impl TopicRestore {
     }
 }
 
-/// What has become of the topic in a folder.
+/// The state of the topic in a folder of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -82,7 +83,7 @@ pub enum TopicState {
     Deleted,
     /// The topic is deleted, and the delay has ended.
     Purged,
-    /// A restored topic owns its objects.
+    /// The topic was taken over: a restored topic owns its objects.
     Taken,
     /// Records that a clone of the cluster has acknowledged, and that are not part of the topic.
     Fork,
@@ -106,7 +107,7 @@ pub struct Entry {
     pub store: Option<Uuid>,
     /// The topic that has taken it over.
     pub successor: Option<Source>,
-    /// Whether the answering cluster has begun that take-over.
+    /// Whether the answering cluster has begun that takeover.
     pub is_taken_here: bool,
 }
 
@@ -116,7 +117,7 @@ impl Entry {
     }
 }
 
-/// What awaits its deletion in one partition, or in a whole deleted topic.
+/// The data that awaits deletion in one partition, or in a whole deleted topic.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Waiting {

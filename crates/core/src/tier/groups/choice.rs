@@ -1,7 +1,7 @@
 //! Chooses the offsets that the groups of one coordinator get in restored topics.
 //!
-//! A group may write its results to another topic. It gets its offsets from the newest snapshot that all restored topics had reached,
-//! and so processes again the records whose results are lost. Only the groups of a topic's newest snapshot come back.
+//! A group may write its results to another topic. It gets its offsets from the newest snapshot that all restored topics had
+//! reached, and so reprocesses the records whose results are lost. Only the groups in a topic's newest snapshot are restored.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +26,7 @@ struct Chosen {
     is_reached: bool,
 }
 
-/// Takes snapshots from the newest to the oldest.
+/// Chooses the offsets from snapshots, which are added from the newest to the oldest.
 #[derive(Debug)]
 pub struct Choice<'a> {
     restored: &'a Ends,
@@ -80,7 +80,8 @@ impl<'a> Choice<'a> {
         }
     }
 
-    /// The groups with an offset that is in no reached snapshot. They get the oldest one that there is.
+    /// Returns the groups with an offset that occurs only in snapshots ahead of the restored records. They get the offset from
+    /// the oldest such snapshot.
     pub fn groups_ahead(&self) -> BTreeSet<Arc<str>> {
         let ahead = self.chosen.values().filter(|chosen| !chosen.is_reached);
         ahead.map(|chosen| chosen.stored.group.clone()).collect()

@@ -1,6 +1,7 @@
-//! Decides when a coordinator puts a snapshot, and which of its snapshots no restore needs any more.
+//! Decides when a group coordinator uploads a snapshot of its offsets, and which of its snapshots no restore needs any more.
 //!
-//! A topic needs the snapshots from its newest back to one that the tiers have reached. The two at the ends are its *anchors*.
+//! A topic needs the snapshots from its newest back to one that the tiered records have reached. The two snapshots at the ends
+//! are its *anchors*.
 
 mod invariants;
 
@@ -13,9 +14,10 @@ use norn_protocol::types::TopicId;
 
 use super::snapshot::{has_reached, Ends, OffsetSnapshot, SnapshotName};
 
-/// The most snapshots that are no anchors. While uploads lag further, the history gets coarser.
+/// The maximum number of snapshots between the anchors. If uploads lag further, the history gets coarser.
 pub(super) const BETWEEN_MAX: usize = 24;
-/// The most snapshots of a coordinator. Only hundreds of deletions of topics, at different times within the delay, need more.
+/// The maximum number of snapshots per coordinator. Only hundreds of deletions of topics, at different times within the delay,
+/// need more.
 const SNAPSHOTS_MAX: usize = 512;
 
 #[derive(Debug)]
@@ -29,7 +31,7 @@ struct Summary {
     awaited: BTreeSet<TopicId>,
 }
 
-/// What a coordinator knows of its snapshots in the store.
+/// A coordinator's record of its snapshots in the store.
 #[derive(Debug, Default)]
 pub struct History {
     snapshots: BTreeMap<SnapshotName, Summary>,
@@ -46,7 +48,7 @@ impl History {
         self.snapshots.contains_key(&name)
     }
 
-    /// Notes a snapshot that was put or found.
+    /// Records a snapshot that was put or found.
     pub fn add(&mut self, name: SnapshotName, snapshot: &OffsetSnapshot) {
         let summary = Summary {
             digest: snapshot.digest(),
@@ -75,7 +77,7 @@ impl History {
         self.snapshots.values().flat_map(|summary| summary.used.iter().copied()).collect()
     }
 
-    /// Whether these offsets need a put. `tiers` has the tiered ends of all tiered topics.
+    /// Returns whether these offsets need to be uploaded. `tiers` has the remote log end offsets of all tiered topics.
     pub fn lacks(&self, snapshot: &OffsetSnapshot, tiers: &Ends) -> bool {
         if !snapshot.offsets.is_empty() {
             return self
@@ -132,7 +134,7 @@ impl History {
         self.snapshots.keys().copied().filter(|name| kept.binary_search(name).is_err()).collect()
     }
 
-    /// Notes how far the tiers have come, and returns the snapshots that one of them has not reached.
+    /// Records the remote log end offsets, and returns the snapshots that are still ahead of one of them.
     fn follow(&mut self, tiers: &Ends) -> BTreeSet<SnapshotName> {
         let mut ahead = BTreeSet::new();
         for (name, Summary { ends, awaited, .. }) in &mut self.snapshots {

@@ -1,4 +1,4 @@
-//! The offsets that groups have in tiered topics, as the store keeps them for a restore.
+//! Stores the offsets of groups in tiered topics in the object store, for a restore.
 //!
 //! Each group coordinator puts a `snapshot` of its offsets when they have changed. Uploads lag behind, so the newest snapshot may
 //! count records as processed whose results the store lacks. A restore therefore makes its `choice` from a `history`.

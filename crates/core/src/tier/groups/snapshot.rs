@@ -77,7 +77,7 @@ impl StoredOffset {
         StoredOffset { is_share: true, ..StoredOffset::committed(start, Arc::default()) }
     }
 
-    /// Its length in a snapshot.
+    /// Returns the encoded length of the offset in a snapshot.
     pub fn bytes(&self) -> u64 {
         (OFFSET_BYTES + self.group.len() + self.metadata.len()) as u64
     }
@@ -154,7 +154,7 @@ fn get_topic(fields: &mut &[u8]) -> Result<TopicId, FormatError> {
     Ok(TopicId(Uuid::from_u128(fields.try_get_u128()?)))
 }
 
-/// A client may commit any number, and that must not make the snapshot invalid.
+/// Reads a committed offset without a range check. A client may commit any number, and that must not make the snapshot invalid.
 fn get_position(fields: &mut &[u8]) -> Result<Offset, FormatError> {
     Ok(Offset(fields.try_get_i64()?))
 }

@@ -1,4 +1,4 @@
-//! A plan has each merge that is plainly due, and no needless one. Only debug builds ask.
+//! Invariants of a merge plan: it has each merge that is clearly due, and no needless one. Only debug builds check them.
 
 use super::{bytes_of, MergeLimits, GROWTH, SOURCES_MAX, SOURCES_MIN};
 use crate::metadata::Tier;
@@ -30,12 +30,18 @@ pub(super) fn check_plan(
     };
 
     for sources in merges.iter().copied() {
-        assert!(sources.is_sorted_by(may_join), "a merge joins small neighbours of one window: {sources:?}");
-        assert!(is_worthwhile(sources), "a growing run is not rewritten for each object: {sources:?}");
+        assert!(
+            sources.is_sorted_by(may_join),
+            "a merge may join only small adjacent objects of the same time window: {sources:?}"
+        );
+        assert!(
+            is_worthwhile(sources),
+            "a merge must be large enough to be worth rewriting its objects: {sources:?}"
+        );
     }
     for run in manifest.objects.chunk_by(may_join) {
         if run.len() >= SOURCES_MIN && bytes_of(run) <= limits.bytes_max && is_worthwhile(run) {
-            assert!(merges.contains(&run), "a long run becomes one object: {run:?}");
+            assert!(merges.contains(&run), "a long run of small objects must be merged: {run:?}");
         }
     }
 }

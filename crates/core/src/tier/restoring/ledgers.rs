@@ -1,4 +1,5 @@
-//! The ledger with which a restored partition begins, and the one with which it takes its source over later.
+//! Builds the first ledger (extended manifest) of a restored partition, and the ledger with which it later takes over its
+//! source's objects.
 
 use std::{cmp::Reverse, collections::BTreeSet, ops::Range};
 
@@ -6,10 +7,10 @@ use norn_protocol::types::Offset;
 
 use crate::tier::{DropCause, Dropped, Ledger, Manifest, ObjectEntry, Origin, Prefix};
 
-/// One batch without records spans no more offsets.
+/// The maximum number of offsets that one empty batch spans.
 const GAP_MAX: u64 = 1 << 31;
 
-/// A range of deleted offsets that can come back.
+/// A range of deleted offsets that can be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Revival {
@@ -19,15 +20,15 @@ pub struct Revival {
     pub object: Option<ObjectEntry>,
 }
 
-/// What a later take-over does to a partition that was restored without one.
+/// The effect of a later takeover on a partition that was restored without one.
 #[derive(Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LateTakeOver {
     /// The partition goes on with this ledger.
     Owns(Box<Ledger>),
-    /// The partition reads no object of the source any more. Nothing shows whether it ever had all of them, so they stay.
+    /// The partition no longer reads any object of the source. It is unknown whether it ever had all of them, so they are kept.
     Leaves,
-    /// The source has records that the partition lacks, and a take-over would delete them.
+    /// The source has records that the partition lacks, and a takeover would delete them.
     Diverged,
 }
 
@@ -43,7 +44,7 @@ impl Ledger {
     pub fn restored(&self, prefix: Prefix, takes_over: bool) -> Ledger {
         let mut annex = self.annex.clone();
         annex.deleted_ms = None;
-        // They name the ids of the former folder.
+        // The divergences refer to manifest ids of the old folder.
         annex.divergences.clear();
         for dropped in &mut annex.dropped {
             dropped.object.origin += 1;
@@ -79,7 +80,7 @@ impl Ledger {
     pub fn revive(&mut self, mut objects: Vec<ObjectEntry>) {
         let mut first = self.first_listed();
         for object in &objects {
-            assert_eq!(object.next, first, "revived objects are adjacent");
+            assert_eq!(object.next, first, "restored objects must be adjacent");
             first = object.first;
         }
 

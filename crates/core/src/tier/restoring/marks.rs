@@ -1,4 +1,4 @@
-//! The objects by which a restore can be continued after an interruption.
+//! The marker objects that let an interrupted restore continue.
 //!
 //! | name | meaning |
 //! | --- | --- |
@@ -19,7 +19,7 @@ use crate::tier::{
 const TAKEN_MAGIC: &[u8; 4] = b"NRNT";
 const RECEIPT_MAGIC: &[u8; 4] = b"NRNR";
 
-/// How long a repeated restore still sets the offsets that the first one could not.
+/// How long a retried restore still sets the group offsets that the first attempt could not.
 pub const RECEIPT_LIFETIME_MS: i64 = 86_400_000;
 
 /// The name of the object that exists from before the first manifest of a restore until its topic is created.
@@ -32,7 +32,7 @@ pub fn receipts_folder(cluster: &str, store: Uuid) -> String {
     format!("{}/restored-{}", cluster_folder(cluster), store.simple())
 }
 
-/// Names the one topic that owns the objects of another.
+/// A marker that names the one topic that has taken over the objects of another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Taken {
@@ -56,7 +56,11 @@ impl Taken {
             out.put_u128(self.store.as_u128());
             out.put_i64(self.at_ms);
         });
-        debug_assert_eq!(Taken::decode(&bytes).as_ref(), Ok(self), "an object decodes as it was");
+        debug_assert_eq!(
+            Taken::decode(&bytes).as_ref(),
+            Ok(self),
+            "an object must be unchanged by encoding and decoding"
+        );
         bytes
     }
 
@@ -72,7 +76,7 @@ impl Taken {
     }
 }
 
-/// Says that a restored topic awaits its groups' offsets.
+/// A marker that a restored topic still awaits its groups' offsets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Receipt {
@@ -96,7 +100,11 @@ impl Receipt {
             out.put_i64(self.at_ms);
             put_list(out, self.ends.iter(), |out, end| out.put_i64(end.0));
         });
-        debug_assert_eq!(Receipt::decode(&bytes).as_ref(), Ok(self), "an object decodes as it was");
+        debug_assert_eq!(
+            Receipt::decode(&bytes).as_ref(),
+            Ok(self),
+            "an object must be unchanged by encoding and decoding"
+        );
         bytes
     }
 

@@ -1,4 +1,4 @@
-//! Sums up the ledgers of a topic, and fits its settings to the cluster that restores it.
+//! Summarizes the ledgers of a topic, and adapts its settings to the cluster that restores it.
 //!
 //! The old cluster's defaults become settings of the topic. Norn's own default applies where a default of the
 //! new cluster conflicts with tiering, rejects more records, or allows unclean elections. With too few
@@ -26,11 +26,11 @@ const ADMISSION_LIMITS: [&str; 3] =
     ["max.message.bytes", "message.timestamp.after.max.ms", "message.timestamp.before.max.ms"];
 const UNCLEAN_ELECTIONS: &str = "unclean.leader.election.enable";
 const MIN_IN_SYNC: &str = "min.insync.replicas";
-/// What one command can copy in its time, at 5 MB/s and with five objects a second in each partition.
+/// The amount that one command can copy within its timeout, assuming 5 MB/s and five objects per second in each partition.
 const COPIED_BYTES_MAX: u64 = 4 << 30;
 const COPIED_OBJECTS_MAX: usize = 4096;
 
-/// All that the newest ledgers of a topic's partitions say of the topic.
+/// The description of a topic according to the newest ledgers of its partitions.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct TopicSurvey {
@@ -50,7 +50,7 @@ pub struct TopicSurvey {
     oldest_ms: Option<i64>,
     revivable_offsets: u64,
     revivable_bytes: u64,
-    /// The most objects of one partition, with those that can come back.
+    /// The highest object count of any partition, including deleted objects that can be restored.
     objects_max: usize,
 }
 
@@ -88,7 +88,7 @@ impl TopicSurvey {
         }
     }
 
-    /// Gives the topic its name and its settings in a cluster with the defaults `here`. Returns what the operator may not expect.
+    /// Gives the topic its name and its settings in a cluster with the defaults `here`. Returns warnings for the operator.
     ///
     /// In its own cluster (`is_home`), a topic goes on inheriting the defaults that have not changed.
     pub fn fit(
@@ -163,7 +163,8 @@ impl TopicSurvey {
         self.retention_ms(here).is_some_and(|keep_ms| age_ms > Some(keep_ms))
     }
 
-    /// Keeps the records that have aged while nobody could read them. The disks keep their limit. Returns the warning.
+    /// Disables time-based retention, to keep records that expired while nobody could read them. The local retention is
+    /// unchanged. Returns the warning.
     fn keep_expired(&mut self, here: &ConfigLayers<'_>) -> String {
         let former = self.retention_ms(here).unwrap_or(-1);
         let local = self.local_limits(here);
@@ -176,7 +177,8 @@ impl TopicSurvey {
         )
     }
 
-    /// Counts the deleted records that can come back. If there are any, lifts the retention and returns its settings.
+    /// Counts the deleted records that can be restored. If there are any, removes the retention limits and returns the names of
+    /// those settings.
     fn include_deleted(&mut self, chosen: &ConfigMap) -> Vec<&'static str> {
         if self.revivable_offsets == 0 {
             return vec![];
@@ -190,7 +192,7 @@ impl TopicSurvey {
         lifted
     }
 
-    /// Makes the former defaults settings of the topic. Returns those that differ from the defaults here.
+    /// Turns the old cluster's defaults into explicit settings of the topic. Returns those that differ from the defaults here.
     fn inherit(&mut self, here: &ConfigLayers<'_>, is_home: bool) -> Vec<&'static str> {
         let mut differing = vec![];
         if self.store.is_none() {
@@ -222,7 +224,7 @@ impl TopicSurvey {
         differing
     }
 
-    /// Keeps the local limits that have only risen with the total ones, and returns their settings.
+    /// Restores the local retention limits that rose only because the total limits did, and returns the names of those settings.
     fn limit_disks(&mut self, before: Retention, here: &ConfigLayers<'_>) -> Vec<&'static str> {
         let after = self.local_limits(here);
         let mut limited = vec![];
@@ -256,7 +258,7 @@ impl TopicSurvey {
         let values: Vec<_> =
             names.iter().map(|name| format!("{name}={}", self.topic.configs[*name])).collect();
         Some(format!(
-            "it gets {}, {reason}. `norn topic config {} --unset {}` applies this cluster's",
+            "it gets {}, {reason}. `norn topic config {} --unset {}` applies this cluster's defaults",
             values.join(", "),
             self.topic.name,
             names.join(" --unset ")

@@ -29,7 +29,8 @@ impl Ledger {
     /// Whether an object that the ledger does not name may have later records of its log. Any earlier upload is garbage.
     #[doc(hidden)]
     pub fn may_be_continued_by(&self, id: ObjectId) -> bool {
-        // A tombstone outranks the last leader's uploads without knowing them. One with forks may be what a purge has left.
+        // A tombstone supersedes the last leader's uploads without listing them. A tombstone with forks may be the remainder of a
+        // purge.
         if self.annex.deleted_ms.is_some() {
             return self.forks().is_empty() && id.epoch >= self.manifest.id.epoch;
         }
@@ -56,7 +57,7 @@ impl Ledger {
             manifest.trim(chosen.keys().next().copied().unwrap_or(Offset::ZERO));
         }
         if !chosen.is_empty() {
-            // These states are those at the former end.
+            // The stored producer state belongs to the old end offset.
             self.annex.producers.clear();
         }
         let mut holes = vec![];

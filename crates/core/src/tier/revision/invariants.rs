@@ -1,4 +1,4 @@
-//! What holds between a ledger and its successor. Only debug builds ask.
+//! Invariants that relate a ledger to its successor. Only debug builds check them.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +11,20 @@ const CHECKED_OBJECTS_MAX: usize = 64;
 pub(super) fn check_succession(base: &Ledger, tier: &Tier, next: &Ledger, garbage: &[String]) {
     let manifest = &next.manifest;
     let start = manifest.start;
-    assert!(start >= tier.start, "deleted records never come back");
-    assert!(manifest.objects.first().is_none_or(|first| first.next > start), "no listed object is deleted");
-    assert!(manifest.epochs.get(1).is_none_or(|second| second.start > start), "no listed epoch is deleted");
+    assert!(start >= tier.start, "a manifest must not start below the log start offset");
+    assert!(
+        manifest.objects.first().is_none_or(|first| first.next > start),
+        "a manifest must not list an object below its start offset"
+    );
+    assert!(
+        manifest.epochs.get(1).is_none_or(|second| second.start > start),
+        "a manifest must not list a leader epoch that ends below its start offset"
+    );
     if next.annex.store.is_some() {
-        assert_eq!(next.annex.divergences, base.annex.divergences, "no divergence is forgotten");
+        assert_eq!(
+            next.annex.divergences, base.annex.divergences,
+            "a revision must keep all recorded divergences"
+        );
     }
     if base.manifest.objects.len() + base.annex.dropped.len() > CHECKED_OBJECTS_MAX {
         return;
@@ -26,7 +35,7 @@ pub(super) fn check_succession(base: &Ledger, tier: &Tier, next: &Ledger, garbag
         let id = object.id.to_string();
         assert!(
             garbage.iter().any(|name| name.contains(&id)),
-            "an object is listed, waits or is garbage: {id}"
+            "an object must be listed, await deletion, or be garbage: {id}"
         );
     }
 
@@ -34,7 +43,7 @@ pub(super) fn check_succession(base: &Ledger, tier: &Tier, next: &Ledger, garbag
     let mut waiting = BTreeSet::new();
     for dropped in next.annex.dropped.iter().filter(|dropped| dropped.fork().is_none()) {
         let object = &dropped.object;
-        assert!(waiting.insert(object.id), "an object waits once: {dropped:?}");
+        assert!(waiting.insert(object.id), "an object must not await deletion twice: {dropped:?}");
         assert!(manifest.owns(object), "only an owned object awaits its deletion: {dropped:?}");
         assert!(!manifest.lists(object), "no listed object awaits its deletion: {dropped:?}");
         if base.annex.dropped.iter().all(|earlier| earlier.object.id != object.id) {

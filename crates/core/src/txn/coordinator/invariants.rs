@@ -1,4 +1,4 @@
-//! What holds for a transaction coordinator after each step. Only debug builds check this.
+//! Invariants of a transaction coordinator after each step. Only debug builds check them.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -6,10 +6,10 @@ use std::time::Instant;
 use super::{Action, Appender, Coordinator, Event, Ids, TxnConfig};
 use crate::txn::entry::invariants::Summary;
 
-/// The most ids that are checked after each step.
+/// The maximum number of ids that are checked after each step.
 const CHECKED_IDS_MAX: usize = 32;
 
-/// A coordinator as a step begins.
+/// The state of a coordinator at the start of a step.
 pub(super) struct Before {
     entries: Vec<(Arc<str>, Summary)>,
     /// The requests without a reply, including that of the step's event.
@@ -64,13 +64,17 @@ impl Coordinator {
 }
 
 impl Ids {
-    /// A late deadline shows only if the producer stays away, since its next request also advances the id.
+    /// Asserts that no deadline is too late. Otherwise that would show only if the producer sent no further request, since a
+    /// request also advances the id.
     pub(super) fn assert_timely(&self, config: &TxnConfig, now: Instant) {
         if !cfg!(debug_assertions) {
             return;
         }
         for entry in self.entries.values().take(CHECKED_IDS_MAX) {
-            assert!(entry.is_timely(config, now), "an id waits no longer than its state permits\n{entry:?}");
+            assert!(
+                entry.is_timely(config, now),
+                "a transactional id's deadline must not be later than its state permits\n{entry:?}"
+            );
         }
     }
 }

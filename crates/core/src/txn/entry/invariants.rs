@@ -1,4 +1,4 @@
-//! What holds for one transactional id after each step, and how a step may change its timers. Only debug builds check this.
+//! Invariants of one transactional id after each step, and of how a step may change its timers. Only debug builds check them.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use norn_protocol::types::Offset;
 use super::{Entry, Work, ABORT_PAUSE, EXPIRY_PAUSE, WAITING_MAX};
 use crate::txn::{Action, Note, State, TxnConfig};
 
-/// What the checks remember of an entry across a step.
+/// The facts about an entry before a step that the checks compare.
 pub(in crate::txn) struct Summary {
     state: Option<State>,
     offset: Offset,
@@ -20,7 +20,7 @@ pub(in crate::txn) struct Summary {
 }
 
 impl Entry {
-    /// Whether the id's next step is under way, or comes no later than its state permits.
+    /// Whether the id's next step is in progress, or comes no later than its state permits.
     pub fn is_timely(&self, config: &TxnConfig, now: Instant) -> bool {
         let Some(txn) = self.state() else { return true };
         let wait_max = if txn.state.is_prepared() {
@@ -44,13 +44,13 @@ impl Entry {
         let is_prepared = self.state().is_some_and(|txn| txn.state.is_prepared());
         check(
             is_prepared == matches!(self.work, Work::Marking),
-            "markers are written while an id is prepared",
+            "markers must be in progress exactly while the transaction is prepared",
         );
         check(self.waiting.is_empty() || !self.is_idle(), "a request waits only for work that is under way");
-        check(self.deadline().is_none_or(|at| at > now), "all that is due has been done");
+        check(self.deadline().is_none_or(|at| at > now), "no deadline may remain in the past");
         check(
             self.completion_due.is_none() || self.open_producer().is_none(),
-            "a completion precedes the next record",
+            "the completion record must be written before the next transaction begins",
         );
     }
 
@@ -70,14 +70,14 @@ impl Entry {
         }
     }
 
-    /// Checks a step that has ordered `actions`, for this id and for others.
+    /// Checks a step that has produced `actions`, for this id and for others.
     pub fn check_step(&self, before: &Summary, actions: &[Action], config: &TxnConfig, now: Instant) {
         let check = |holds: bool, rule: &str| assert!(holds, "{rule}\n{self:?}");
         if let Work::Writing(change) = &self.work {
             let is_by_timer = matches!(change.note, Some(Note::TimedOut | Note::Expired));
             check(!is_by_timer || self.due <= now, "nothing times out or expires early");
             let is_reused = change.state.as_ref().is_some_and(|txn| self.fresh_id == Some(txn.owner().id));
-            check(!is_reused, "a producer id is given out once");
+            check(!is_reused, "a producer id must not be allocated twice");
         }
 
         let Some(txn) = self.state() else { return };
@@ -86,26 +86,38 @@ impl Entry {
         if txn.state == State::Ongoing && has_new_state {
             check(self.due == now + txn.timeout(), "a transaction gets its whole timeout");
         } else if !txn.state.is_open() && (has_committed || has_new_state) {
-            check(self.due == now + config.id_expiration, "an id expires counting from its last change");
+            check(
+                self.due == now + config.id_expiration,
+                "a transactional id's expiration must count from its last change",
+            );
         } else if !txn.state.is_prepared() {
-            check(self.due == before.due || before.due <= now, "nothing else moves a running timer");
+            check(
+                self.due == before.due || before.due <= now,
+                "a running timer must not be moved without a state change",
+            );
         }
 
         let notes = |wanted: Note| {
             actions.iter().any(|action| matches!(action, Action::Note { note, .. } if *note == wanted))
         };
-        check(!has_committed || before.note.is_none_or(notes), "a committed change is noted");
+        check(
+            !has_committed || before.note.is_none_or(notes),
+            "a committed change must be reported in a note",
+        );
         let has_completed = before.state.is_some_and(State::is_prepared) && has_new_state;
         if has_completed {
             let is_commit = before.state == Some(State::PrepareCommit);
-            check(notes(Note::Completed { is_commit }), "a completion is noted with its outcome");
+            check(
+                notes(Note::Completed { is_commit }),
+                "a completed transaction must be reported in a note with its outcome",
+            );
         }
         if (has_completed || before.owes_completion) && self.completion_due.is_none() {
             let is_appended = actions.iter().any(|action| {
                 let Action::Append { records, .. } = action else { return false };
                 records.first().is_some_and(|record| record.value == self.state)
             });
-            check(is_appended, "a completion gets its record");
+            check(is_appended, "the completion of a transaction must be appended to the log");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! A coordinator keeps each snapshot that a restore needs, and none that no restore would read. Only debug builds ask.
+//! Invariants of the snapshot history: a coordinator keeps each snapshot that a restore needs, and no others. Only debug builds
+//! check them.
 
 use std::collections::BTreeSet;
 
@@ -19,12 +20,15 @@ pub(super) fn check_kept(
         return;
     }
     for (name, summary) in &history.snapshots {
-        assert!(name.sequence <= history.sequence, "the next snapshot will be the newest: {name:?}");
+        assert!(
+            name.sequence <= history.sequence,
+            "no snapshot may have a sequence number above the history's: {name:?}"
+        );
         for topic in &summary.awaited {
             let ends = tiers.get(topic).zip(summary.ends.get(topic));
             assert!(
                 ends.is_none_or(|(tiered, ends)| !has_reached(tiered, ends)),
-                "only a tier that lags is awaited: {name:?}"
+                "a snapshot may wait only for a topic whose remote log is behind it: {name:?}"
             );
         }
     }
@@ -38,7 +42,7 @@ pub(super) fn check_kept(
     for name in kept {
         assert!(
             readable.contains(name) || name.owner_epoch < spares_below,
-            "no useless snapshot stays: {name:?}"
+            "a snapshot that cannot be used must be deleted: {name:?}"
         );
     }
 }
@@ -51,13 +55,16 @@ fn check_topic(history: &History, kept: &[SnapshotName], topic: TopicId) -> Vec<
         history.snapshots.iter().rev().filter(|(_, summary)| summary.ends.contains_key(&topic))
     {
         if readable.is_empty() {
-            assert!(kept.contains(name), "a topic's newest snapshot stays: {name:?}");
+            assert!(kept.contains(name), "a topic's newest snapshot must be kept: {name:?}");
             can_restore = !summary.used.contains(&topic);
         }
         readable.push(*name);
         can_restore |= kept.contains(name) && !summary.is_partial && !summary.awaited.contains(&topic);
         if !summary.is_partial && summary.awaited.is_empty() {
-            assert!(can_restore, "a topic keeps a snapshot that its tier has reached: {name:?}");
+            assert!(
+                can_restore,
+                "a topic must keep a snapshot whose offsets its remote log has reached: {name:?}"
+            );
             break;
         }
     }
