@@ -249,7 +249,7 @@ fn an_exported_history_passes_as_its_run_did() {
     assert_eq!(norn_sim(&["export-history", "--tape", &tape, "--out", &history]).0, 0);
     let (code, output) = norn_sim(&["check-history", &history]);
     assert!(code == 0 && output.contains("verdict=pass"), "{output}");
-    assert!(norn_sim(&["check-history", &tape]).1.contains("line 1 is no part of a history"));
+    assert!(norn_sim(&["check-history", &tape]).1.contains("line 1 is not a valid history entry"));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The phases of a run against real brokers. The caller injects the faults, and reports each on standard input.
 //!
-//! No recovery is observed in such a run, so a fault excuses all requests for fixed times, and `undisturbed`
-//! is not checked.
+//! Such a run cannot observe when the cluster has recovered. The checks therefore tolerate a fault's effects on all requests for
+//! fixed times, and `undisturbed` is skipped.
 //!
 //! `--kafka` relaxes the checks for Apache Kafka in these points:
 //!
@@ -37,15 +37,15 @@ use tokio::sync::watch;
 
 /// The time limit of each phase without faults.
 const PHASE_MAX: Duration = Duration::from_secs(120);
-/// How long a response may take after the faults. A real machine has other work too.
+/// How long a response may take after the faults. It is generous because a real machine also runs other work.
 const LATENCY_MAX: Duration = Duration::from_secs(4);
-/// More than the largest batch of a producer.
+/// The smallest segment size for Kafka. It exceeds the largest batch of any producer.
 const KAFKA_SEGMENT_BYTES_MIN: u32 = 16_000;
 
 /// Runs the clients of a seed against a new Kafka cluster, and writes their history for `norn-sim check-history`.
 ///
-/// Once the topics exist, the program prints when its history began, in Unix ms. The clients then work until standard input ends.
-/// Each line there describes a fault that has ended, with times in Unix ms:
+/// Once the topics exist, the program prints the start time of its history, in Unix ms. The clients then run until standard input
+/// is closed. Each input line describes a fault that has ended, with times in Unix ms:
 /// {"what": "pause", "broker": 0, "from": 1700000000000, "to": 1700000002000, "isolated": [0]}
 #[derive(Parser)]
 struct Args {
@@ -55,15 +55,15 @@ struct Args {
     /// The seed that chooses topics and clients.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Expect only what Apache Kafka promises: a Fetch may have records above the high watermark that it names, a description
-    /// may lack an acknowledged change, and a new topic may be reported to exist already.
+    /// Check only what Apache Kafka guarantees: a Fetch may return records above the high watermark that it reports, a describe
+    /// request may miss an acknowledged change, and a new topic may be reported as already existing.
     #[arg(long)]
     kafka: bool,
-    /// Add groups with the consumer protocol. The brokers must have this `group.consumer.session.timeout.ms`, and permit it for
-    /// classic members.
+    /// Add groups that use the consumer protocol. The value must equal the brokers' `group.consumer.session.timeout.ms`, and the
+    /// brokers must also permit it as the session timeout of classic members.
     #[arg(long, value_name = "MS")]
     group_session_ms: Option<u16>,
-    /// The history.
+    /// The file to write the history to.
     #[arg(long, value_name = "FILE", default_value = "history.jsonl")]
     out: PathBuf,
 }
@@ -75,7 +75,7 @@ struct Fault {
     broker: usize,
     from: i64,
     to: i64,
-    /// The brokers that may not have heard meanwhile that others took their place.
+    /// The brokers that may not have learned during the fault that they were replaced as leaders.
     isolated: Vec<usize>,
 }
 
@@ -86,7 +86,7 @@ pub fn main() -> ExitCode {
         runtime.block_on(drive(&args))?.write(out)
     });
     if let Err(error) = written {
-        eprintln!("norn-drive: no history in {}: {error}", args.out.display());
+        eprintln!("norn-drive: could not produce the history file {}: {error}", args.out.display());
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
@@ -100,7 +100,9 @@ async fn drive(args: &Args) -> io::Result<HistoryFile> {
     let workload = Workload { plan, bootstrap: args.brokers.clone(), history: history.clone(), phase };
     let created = clock::timeout_at(clock::now() + PHASE_MAX, workload.clone().set_up()).await;
     created.map_err(|_| {
-        io::Error::other(format!("the topics were not created within {PHASE_MAX:?}: do all brokers run?"))
+        io::Error::other(format!(
+            "the topics were not created within {PHASE_MAX:?}: check that all brokers are running"
+        ))
     })?;
     let mut clients = Tasks::new();
     for client in &workload.plan.clients {
@@ -131,7 +133,7 @@ async fn drive(args: &Args) -> io::Result<HistoryFile> {
     let mut isolations: Vec<_> = faults.iter().flat_map(isolated).collect();
     isolations.sort_by_key(|(_, span)| *span.start());
     let context = CheckContext {
-        // TCP backs off, and processes start, for times that nobody knows: delays count only after all faults.
+        // TCP backoff and process startup take unknown times, so latency is checked only after all faults.
         fault_spans: vec![FaultSpan { client: None, span: Duration::ZERO..=healed }],
         latencies_max: [LATENCY_MAX; 2],
         healed,
@@ -157,17 +159,17 @@ async fn drive(args: &Args) -> io::Result<HistoryFile> {
     })
 }
 
-/// The seed's topics and clients. No fault excuses a lost record, and no topic has `flush.mode`, which only Norn knows.
+/// Returns the seed's topics and clients. No record loss is tolerated, and no topic sets `flush.mode`, which only Norn supports.
 fn plan(args: &Args) -> Plan {
     let mut rng = Stream::detached(args.seed, "tape/workload");
     let mut plan = Plan::draw(&mut rng, &WorldShape::default());
-    // In Kafka, a replica that was away can keep a deleted key.
+    // In Kafka, a replica that was offline can keep a deleted key.
     if !args.kafka {
         plan.add_compacted_topic(&Stream::detached(args.seed, "tape/compaction"));
     }
     plan.add_transactions(&Stream::detached(args.seed, "tape/transactions"));
     if !args.kafka {
-        // The brokers may be those of a release without share groups.
+        // The brokers may run a release without share groups.
         plan.add_share_groups(&Stream::detached(args.seed, "tape/share-groups"), true);
     }
     for topic in &mut plan.topics {
@@ -192,7 +194,7 @@ fn plan(args: &Args) -> Plan {
         plan.clients.retain(|client| client.role != Role::Contender);
     }
 
-    // Real seconds are expensive, so clients pause less, and leave a silent broker sooner.
+    // Real time is expensive, so clients pause less and time out sooner.
     for client in &mut plan.clients {
         client.think_ms /= 5;
         client.style.request_timeout_ms = LATENCY_MAX.as_millis() as u64;

@@ -1,4 +1,4 @@
-//! Kafka clients that record what they observe, and the checkers that judge their history.
+//! Kafka clients that record what they observe, and the checkers that validate the recorded history.
 //!
 //! The same clients run in simulated worlds and, over real sockets, against real processes of any Kafka broker. They share no
 //! encoder, decoder or checksum code with the broker, so that a mistake is never on both sides.
@@ -13,7 +13,8 @@ pub mod check;
 pub mod client;
 pub mod workload;
 
-/// The name by which logs, faults, findings and pages call the broker with this index. It contains the node id, which begins with 1.
+/// Returns the name of the broker with this index, as used in logs, faults, findings and pages. It contains the node id, which
+/// counts from 1.
 pub fn broker_name(index: usize) -> String {
     format!("broker-{}", index + 1)
 }

@@ -1,7 +1,8 @@
-//! `acked-durable`: the final read finds each acknowledged record, as far as its topic promised. A record may be
-//! missing if DeleteRecords, retention or the deletion of its topic removed it. It may also be missing if unsynced
-//! bytes were lost and its topic promised only to survive the death of processes, or if an operator has given it up. Or a bit of its batch was flipped,
-//! and the broker reports the batch as corrupt. In a compacted topic, `compaction` judges the gaps.
+//! `acked-durable`: the final read finds every acknowledged record, within its topic's durability guarantee.
+//!
+//! A record may be missing if DeleteRecords, retention or a topic deletion removed it, or if an operator accepted its loss. It
+//! may be missing if unsynced bytes were lost and its topic only guarantees to survive process crashes. It may also be missing if
+//! a bit flip hit its batch and the broker reports the batch as corrupt. In a compacted topic, `compaction` checks the gaps.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,18 +31,18 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             }
             let span = span.done.as_secs_f64();
             found.push(format!(
-                "{tp}: acked {first} at {span:.3} s, but the partition is not there to be read back"
+                "{tp}: acked {first} at {span:.3} s, but the final read could not read the partition"
             ));
             continue;
         };
 
-        // Decided once for the whole batch.
+        // Whether DeleteRecords or retention may have removed the record at an offset.
         let let_go = |offset: i64| match facts.trim {
             Trim::Never => false,
             Trim::Records => offset < log.trimmed_below(tp).min(read.start),
             Trim::Retention => offset < read.start,
         };
-        // In a cluster another replica has the records.
+        // Corruption is tolerated only without replication. In a cluster, another replica has the records.
         let is_corrupt = |offset: i64| {
             !ctx.is_replicated && read.corrupt.contains(&offset) && ctx.flipped(tp, offset, Duration::MAX)
         };
@@ -61,7 +62,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 None if facts.trim != Trim::Never || read.corrupt.iter().any(|at| is_corrupt(*at)) => {
                     continue
                 }
-                None => "acked as a duplicate, is missing (unseen)".to_owned(),
+                None => "acked as a duplicate, but missing from the log (unseen)".to_owned(),
             };
             found.push(format!("{tp}: {content}, acked at {:.3} s: {problem}", span.done.as_secs_f64()));
             break;
@@ -76,14 +77,14 @@ fn is_in_gap(log: &Log<'_>, tp: &TopicPartition, read: &ReadBack, offset: i64) -
         && !read.records.contains_key(&offset)
 }
 
-/// Describes a record that is not at its offset, and may be `elsewhere`.
+/// Describes a record that is not at its acknowledged offset. `elsewhere` has the offsets at which it was found instead.
 fn misplaced(read: &ReadBack, offset: i64, elsewhere: Option<&BTreeSet<i64>>) -> String {
     match (read.records.get(&offset), elsewhere) {
-        (_, Some(other)) => format!("is at {other:?} (inconsistent-offsets)"),
-        (Some(other), None) => format!("where there is {other} (lost-write)"),
+        (_, Some(other)) => format!("but found at {other:?} (inconsistent-offsets)"),
+        (Some(other), None) => format!("but that offset contains {other} (lost-write)"),
         (None, None) => {
             let anomaly = if offset < read.end { "lost-write" } else { "unseen" };
-            format!("is missing in {}..{} ({anomaly})", read.start, read.end)
+            format!("but missing from the log {}..{} ({anomaly})", read.start, read.end)
         }
     }
 }

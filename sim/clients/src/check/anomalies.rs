@@ -1,5 +1,5 @@
-//! One history for each anomaly of Jepsen's analysis of Kafka histories (`jepsen.tests.kafka`), beside one that differs only in the
-//! anomaly. All checkers run.
+//! One history for each anomaly in Jepsen's Kafka analysis (`jepsen.tests.kafka`), each paired with a valid history that differs
+//! only in that anomaly. The tests run all checkers.
 
 use super::testing::*;
 use super::{violations, Content, Event};

@@ -1,5 +1,5 @@
-//! `committed-prefix`: readers get only committed records. So none is of a batch that the broker has rejected, and none is beyond the
-//! end of the final log.
+//! `committed-prefix`: readers get only committed records. No record that was read belongs to a rejected batch, or lies beyond
+//! the end of the final log.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         }
 
         let may_lose = log.may_lose(ctx, tp, span.sent);
-        // The final reader itself may get late records, of requests whose producers had given up.
+        // The final reader itself may see late records from requests whose producers had already timed out.
         let Some(read) =
             log.read_back.get(tp).filter(|read| read.is_whole && !may_lose && client != FINAL_READER)
         else {

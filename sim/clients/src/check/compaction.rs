@@ -1,5 +1,5 @@
-//! `compaction`: a reader misses a committed record only if it is a tombstone, or a later one of its key was sent. A deleted key does
-//! not return: once its tombstone is gone, so are its older records, and they have been for `delete.retention.ms`.
+//! `compaction`: a reader may miss a committed record only if it is a tombstone, or if a later record with its key was sent. A
+//! deleted key never reappears: a tombstone is removed no earlier than `delete.retention.ms` after the older records of its key.
 //!
 //! # Not covered
 //!
@@ -16,17 +16,17 @@ use std::time::Duration;
 use super::keys::{Committed, Keys};
 use super::{CheckContext, Event, Log, Seen, Span, TopicPartition, FINAL_READER};
 
-/// The share of `delete.retention.ms` that passes at least: the clocks of brokers drift.
+/// The fraction of `delete.retention.ms` that must pass. It is below 1 because the brokers' clocks drift.
 const RETAINED_AT_LEAST: f64 = 0.9;
 /// Kafka's default of `delete.retention.ms`.
 const DELETE_RETENTION: Duration = Duration::from_secs(86_400);
 
-/// A client's present pass over the partition.
+/// A client's current pass over the partition.
 #[derive(Default)]
 struct Pass {
     number: u32,
     next: i64,
-    /// The keys whose last record so far has a value, and when that was asked for.
+    /// The keys whose last record so far is not a tombstone, with that record's offset and the time of the request that read it.
     values: BTreeMap<u32, (i64, Duration)>,
 }
 
@@ -38,7 +38,7 @@ struct Readers<'a> {
     committed: &'a BTreeMap<i64, Committed>,
     delete_retention: Duration,
     passes: BTreeMap<u32, Pass>,
-    /// The last tombstone of each key that has expired, and when a reader first found it missing.
+    /// For each key, the offset of its last expired tombstone, and when a reader first found that tombstone missing.
     expired: BTreeMap<u32, (i64, Duration)>,
     found: Vec<String>,
 }
@@ -107,7 +107,7 @@ impl Readers<'_> {
                 continue;
             }
 
-            // A message has no header that would identify its tombstone.
+            // The old message formats have no header to identify a tombstone, so old clients skip tombstones.
             if !self.log.has_epochs(client) {
                 continue;
             }
@@ -115,7 +115,7 @@ impl Readers<'_> {
                 self.expired.insert(key, (offset, at));
             }
 
-            // Before the end of the faults, clocks jump.
+            // Clocks may jump until the faults end, so only later reads count.
             let is_recent = |asked: Duration| {
                 asked >= self.ctx.healed && at - asked < self.delete_retention.mul_f64(RETAINED_AT_LEAST)
             };
@@ -139,14 +139,14 @@ impl Readers<'_> {
 
         let expired =
             self.expired.get(&key).filter(|(tombstone, gone)| offset < *tombstone && *gone <= span.sent);
-        // Tombstones do not wait for a replica that has moved away, and its broker may not have heard of that.
+        // Tombstone removal does not wait for a replica that was reassigned, and its broker may not know of the reassignment yet.
         let mut lags = self.ctx.metadata_lags.iter().chain(&self.ctx.isolations).map(|(_, lag)| lag);
         if let Some((tombstone, gone)) = expired {
             if !lags.any(|lag| lag.contains(&span.sent)) {
                 let at = span.sent.as_secs_f64();
                 let gone = gone.as_secs_f64();
                 self.found.push(format!(
-                    "client {client} got key {key} at offset {offset} at {at:.3} s, whose tombstone at offset {tombstone} was gone at {gone:.3} s"
+                    "client {client} got key {key} at offset {offset} at {at:.3} s, but its tombstone at offset {tombstone} was already removed at {gone:.3} s"
                 ));
             }
         }

@@ -10,9 +10,9 @@ use super::event::{Span, TopicPartition};
 use super::store::StoreFacts;
 use super::troubles::Troubles;
 
-/// The limit on how long a broker takes after a fault to learn of a change of the metadata.
+/// The longest time that a broker may take after a fault to learn of a metadata change.
 const METADATA_LAG: Duration = Duration::from_secs(5);
-/// The limit on how long a deposed leader answers.
+/// The longest time for which a deposed leader may still answer requests.
 const ISOLATION_MAX: Duration = Duration::from_secs(40);
 /// The shortest lag that [`CheckContext::metadata_lags`] records.
 pub const NOTED_LAG_MIN: Duration = Duration::from_millis(20);
@@ -20,24 +20,25 @@ pub const NOTED_LAG_MIN: Duration = Duration::from_millis(20);
 /// The faults and restarts of a run. Times are virtual, from the start of the history ([`super::History::now`]).
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct CheckContext {
-    /// When unsynced bytes may have been lost: power losses, and periods with failing writes or syncs. They excuse
-    /// lost records only of topics with `flush.mode=async`. In a cluster each lasts until the broker is back, since other replicas
-    /// serve the records until then.
+    /// When unsynced bytes may have been lost: power losses, and periods with failing writes or fsyncs. Lost records are then
+    /// tolerated, but only in topics with `flush.mode=async`. In a cluster, each period lasts until the broker is back, since
+    /// other replicas serve the records until then.
     pub losses: Vec<RangeInclusive<Duration>>,
     /// The losses that an operator has accepted.
     #[serde(default)]
     pub declared_losses: Vec<DeclaredLoss>,
-    /// Batches with flipped bits. They excuse only errors at their own offsets.
+    /// The batches with injected bit flips. Errors are tolerated only at the offsets of these batches.
     pub flips: Vec<Flip>,
-    /// When broker processes ended, for any reason, and when the next ones began, with the broker's index. A new process trusts no
-    /// bytes that it has not verified.
+    /// When broker processes ended, for any reason, and when their successors started, with the broker's index. A new process
+    /// verifies stored bytes before it serves them.
     pub restarts: Vec<(usize, Duration)>,
     /// When faults were active that may delay responses.
     pub fault_spans: Vec<FaultSpan>,
-    /// For how long each fault had effects. Only the simulator knows. Otherwise a fault excuses as much as the limits on recovery permit.
+    /// How long each fault had effects. This is known only in simulated runs. With `None`, checks allow the maximum recovery time
+    /// after each fault.
     #[serde(default)]
     pub causes: Option<Causes>,
-    /// The brokers, links and partitions that the causes affected. With `None`, each cause excuses all requests.
+    /// The brokers, links and partitions that the faults affected. With `None`, each fault is assumed to affect all requests.
     #[serde(default)]
     pub troubles: Option<Troubles>,
     /// The facts about the object store. `None` without tiered storage.
@@ -45,36 +46,37 @@ pub struct CheckContext {
     pub store: Option<StoreFacts>,
     /// How long a response may take without faults, beyond what its request allows: before and after the end of all faults.
     pub latencies_max: [Duration; 2],
-    /// How long the network may need in addition for each MiB of a response.
+    /// The additional transfer time allowed per MiB of a response.
     #[serde(default)]
     pub transfer_of_mib_max: Duration,
-    /// No broker's wall clock has ever been ahead of this time (Unix ms) plus the time of the history; `None` if that is unknown.
+    /// An upper bound for the brokers' wall clocks at the start of the history, in Unix ms. No clock ever exceeds this value plus
+    /// the history's elapsed time. `None` if no bound is known.
     pub clock_max_ms: Option<i64>,
     /// When all faults ended.
     pub healed: Duration,
-    /// When each broker was suspended, or had no good link to another one.
+    /// When each broker was suspended, or lacked a working link to another broker.
     pub isolations: Vec<(usize, RangeInclusive<Duration>)>,
-    /// When each broker lacked metadata that another one had applied. Only the simulator knows.
+    /// When each broker lacked metadata that another broker had applied. This is known only in simulated runs.
     #[serde(default)]
     pub metadata_lags: Vec<(usize, RangeInclusive<Duration>)>,
     /// Whether there is a single broker. Then high watermarks are compared across clients too, not only within each.
     pub single_broker: bool,
-    /// Whether a Fetch may name the high watermark from before its records were read, as Apache Kafka's does. Norn's names the one
-    /// that limited the read.
+    /// Whether a Fetch response may report a high watermark from before its records were read, as Apache Kafka does. Norn reports
+    /// the high watermark that limited the read.
     #[serde(default)]
     pub has_early_high_watermark: bool,
-    /// Whether partitions have several replicas, which repair corrupt records of one another.
+    /// Whether partitions have several replicas, so that a corrupt replica can be repaired from another.
     pub is_replicated: bool,
 }
 
-/// Records that an unclean election, a recovery or the deletion of their topic has given up.
+/// An expected loss: records that were deliberately dropped by an unclean election, a disaster recovery or a topic deletion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeclaredLoss {
     pub topic: String,
     pub partition: i32,
     /// All records below this offset remain. With `i64::MAX`, only an open transaction may be aborted.
     pub first: i64,
-    /// From the election until the former leader cannot answer any more.
+    /// The period from the election until the former leader can no longer answer.
     pub span: RangeInclusive<Duration>,
 }
 
@@ -89,7 +91,7 @@ pub struct FaultSpan {
 /// The faults and other events that may explain a client's errors and delays.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Causes {
-    /// From the start of each fault, election or creation of a topic until the cluster was seen to have recovered from it.
+    /// For each fault, election or topic creation, the period from its start until the cluster was seen to have recovered.
     pub spans: Vec<FaultSpan>,
     /// The start of the first fault or election.
     pub first_fault: Option<Duration>,
@@ -100,7 +102,7 @@ pub struct Causes {
 }
 
 impl Causes {
-    /// Whether a cause was felt within the span, by this client or, with `None`, by any.
+    /// Whether a fault or another cause affected this client during the span. With `None`, any client counts.
     pub fn explain(&self, client: Option<u32>, span: Span) -> bool {
         let is_felt =
             |cause: &&FaultSpan| client.is_none() || cause.client.is_none() || cause.client == client;
@@ -123,7 +125,7 @@ impl FaultSpan {
 /// A batch with a flipped bit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flip {
-    /// The index of the broker on whose disk it is.
+    /// The index of the broker whose disk has the corrupt batch.
     pub broker: usize,
     pub topic: String,
     /// The topic's id as Kafka prints it: the flip does not affect another topic of the same name.
@@ -143,7 +145,7 @@ impl Flip {
 }
 
 impl CheckContext {
-    /// How long a response to a request of this time may take without faults, beyond what it allows.
+    /// Returns how long a request sent at `sent` may take without faults, in addition to its own wait time.
     pub fn latency_max(&self, sent: Duration) -> Duration {
         self.latencies_max[usize::from(sent >= self.healed)]
     }
@@ -153,7 +155,7 @@ impl CheckContext {
         self.losses.iter().any(|loss| *loss.start() <= to && *loss.end() >= from)
     }
 
-    /// Whether an operator has given up records of the topic at this time or later.
+    /// Whether the topic has an expected loss at this time or later.
     pub(super) fn has_given_up(&self, topic: &str, since: Duration) -> bool {
         self.declared_losses.iter().any(|loss| loss.topic == topic && since <= *loss.span.end())
     }
@@ -188,14 +190,16 @@ impl CheckContext {
         }
     }
 
-    /// Whether this offset's batch was flipped during the life of the process that responded. A process serves bytes
-    /// that it has written or verified from the page cache, without another check.
+    /// Whether this offset's batch got its bit flip while the responding broker process was running. A process does not verify
+    /// bytes again that it has already written or verified.
     pub fn flipped_under(&self, tp: &TopicPartition, offset: i64, span: Span) -> bool {
         self.flips(tp, offset, span.done).any(|flip| !self.restarted_between(flip.broker, flip.at, span.sent))
     }
 
-    /// When clients must have seen the acknowledged metadata, for a request that was sent at this time: at once with a single
-    /// broker. Others learn of changes a little later, and while faults keep them apart they may not learn of them at all.
+    /// Returns the time up to which acknowledged metadata changes must be visible to a request sent at `sent`.
+    ///
+    /// With a single broker, changes are visible at once. In a cluster, brokers learn of changes with a short delay. Returns
+    /// `None` while faults may prevent them from learning of changes at all.
     pub fn known_by(&self, sent: Duration) -> Option<Duration> {
         if self.single_broker {
             return Some(sent);
@@ -216,20 +220,22 @@ impl CheckContext {
         Some(lags.map(|(_, lag)| *lag.start()).fold(at.saturating_sub(NOTED_LAG_MIN), Duration::min))
     }
 
-    /// Whether a fault that ended at `end` may be felt at `at`: the cluster was not seen to have recovered, and `limit` has not passed.
+    /// Whether a fault that ended at `end` may still have effects at `at`. It may until the cluster is seen to have recovered, or
+    /// until `limit` has passed.
     pub fn is_felt(&self, end: Duration, at: Duration, limit: Duration) -> bool {
         let at_that_time = Span { sent: at, done: at };
         at <= end || (at <= end + limit && !self.is_calm(None, at_that_time))
     }
 
-    /// Until when a broker that gave this answer had certainly heard who leads: until the request, or until it was isolated or fell behind.
+    /// Returns the time up to which the responding broker certainly knew the current leaders. This is the time of the request, or
+    /// the earlier time at which the broker became isolated or began to lag.
     pub fn informed_until(&self, broker: usize, span: Span) -> Duration {
         if self.single_broker {
             return span.sent;
         }
         let lags = self.metadata_lags.iter().filter(|(of, lag)| *of == broker && lag.contains(&span.sent));
         let current_until = lags.map(|(_, lag)| *lag.start()).min().unwrap_or(span.sent);
-        // Backwards, since the next isolation may begin before the broker has heard what it missed in the last.
+        // Goes backwards in time, since an isolation may begin before the broker has caught up after the previous one.
         let isolations = self.isolations.iter().rev().filter(|(of, _)| *of == broker);
         isolations.fold(current_until, |until, (_, isolation)| {
             let is_felt =
@@ -242,8 +248,8 @@ impl CheckContext {
         })
     }
 
-    /// The time up to which any broker that answers this request knows of all acknowledged deletions of records. A leader that a fault keeps
-    /// from hearing of its successor does not know the later ones.
+    /// Returns the time up to which any broker that answers this request knows all acknowledged record deletions. A deposed
+    /// leader that a fault has isolated does not know the later deletions.
     pub fn deletions_known_by(&self, span: Span) -> Duration {
         if self.single_broker {
             return span.sent;
@@ -252,7 +258,7 @@ impl CheckContext {
         let limit = span.sent.saturating_sub(ISOLATION_MAX);
         let Some(causes) = &self.causes else { return limit };
         let mut at = span.sent;
-        // Backwards, since the next fault may begin before the cluster has recovered from the last.
+        // Goes backwards in time, since a fault may begin before the cluster has recovered from the previous one.
         while let Some(cause) =
             causes.spans.iter().find(|span| *span.span.start() < at && at <= *span.span.end())
         {

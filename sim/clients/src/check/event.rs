@@ -1,4 +1,4 @@
-//! The events that clients record: requests and responses, without conclusions.
+//! The events that clients record. They describe requests and responses, and leave all validation to the checkers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -48,8 +48,8 @@ impl fmt::Display for TopicPartition {
     }
 }
 
-/// A record's identity within the world: the client that wrote it, the client's stream, and the index in that stream.
-/// A client starts a new stream when it can no longer guarantee an order.
+/// A record's unique identity in a run: the client that wrote it, the client's stream, and the index in that stream. A client
+/// starts a new stream when it can no longer guarantee an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Content {
     pub client: u32,
@@ -70,13 +70,13 @@ pub struct Seen {
     /// The leader epoch of its batch; -1 for an old client.
     pub epoch: i32,
     pub content: Content,
-    /// Unix ms.
+    /// The record's timestamp, in Unix ms.
     pub timestamp: i64,
     /// Whether the timestamp is the broker's append time.
     pub appended: bool,
     /// The producer's timestamp, which the record's value contains.
     pub created: i64,
-    /// An unexpected key or header.
+    /// The description of an unexpected key or header, if the record has one.
     pub odd: Option<Box<str>>,
 }
 
@@ -84,7 +84,7 @@ pub struct Seen {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ListedTopic {
     pub name: Arc<str>,
-    /// Nil in versions without topic ids.
+    /// The topic id. It is nil in versions without topic ids.
     pub id: Uuid,
     pub partitions: Vec<i32>,
 }
@@ -113,7 +113,7 @@ pub enum AskedTime {
     Largest,
 }
 
-/// What a topic promises about its records, from its configuration.
+/// The guarantees that a topic's configuration gives for its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicFacts {
     /// `flush.mode=sync`: records that were acknowledged or read survive a power loss.
@@ -136,7 +136,7 @@ pub enum Trim {
     Retention,
 }
 
-/// What a member of a group has done or heard.
+/// An action or an observation of a group member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MemberStep {
@@ -144,11 +144,11 @@ pub enum MemberStep {
     ChangeBegan,
     /// The client's join or leave has ended, with any outcome.
     ChangeEnded,
-    /// The client leads a generation with this number of members.
+    /// The client is the group leader of a generation with this number of members.
     Leads { members: usize },
     /// The coordinator has accepted a SyncGroup or a Heartbeat of a member with these timeouts.
     Renewed { session: Duration, rebalance: Duration },
-    /// A Heartbeat has told of a rebalance.
+    /// A Heartbeat response reported a rebalance.
     Rebalancing,
     /// The coordinator does not count the client as a member of the current generation.
     Evicted { error: i16 },
@@ -164,8 +164,8 @@ pub enum Event {
     OldClient { client: u32, has_timestamps: bool },
     /// The faults have stopped.
     Healed { at: Duration },
-    /// A produce request was sent, with `count` records from `first` on. `idempotent`: the stream's sequences have no
-    /// gap.
+    /// A produce request was sent, with `count` records starting at `first`. If `idempotent` is set, the stream's sequence
+    /// numbers have no gaps.
     Produced { tp: TopicPartition, first: Content, count: u32, idempotent: bool, at: Duration },
     /// A produce request was acknowledged. `base` is missing if the broker reported a duplicate. `append_time` is the
     /// timestamp that the broker reported.
@@ -177,9 +177,9 @@ pub enum Event {
         append_time: Option<i64>,
         span: Span,
     },
-    /// A batch that was sent once got an error which says that it was not written.
+    /// A batch that was sent only once got an error which guarantees that it was not written.
     Rejected { tp: TopicPartition, first: Content, count: u32, error: i16, at: Duration },
-    /// A Fetch from these positions brought neither records nor errors.
+    /// A Fetch from these positions returned neither records nor errors.
     ReadNothing { client: u32, positions: Vec<(TopicPartition, i64)>, span: Span },
     /// The broker rejected the sequence of an idempotent producer's oldest unacknowledged batch. `by` has the broker's index, and the request.
     SequenceRejected {
@@ -198,11 +198,12 @@ pub enum Event {
     ReadBackEnded,
     /// The final read did not find the topic.
     TopicMissing { topic: Arc<str>, at: Duration },
-    /// A reader received bytes that are no client's record.
+    /// A reader received bytes that are not a record of any client.
     BadBytes { reader: Reader, tp: TopicPartition, offset: i64, detail: String, span: Span },
     /// The broker reported this offset as corrupt.
     Corrupt { reader: Reader, tp: TopicPartition, offset: i64, span: Span },
-    /// The broker reported this offset as out of range. `without_epoch_at` is its index, if the Fetch named no leader epoch.
+    /// The broker reported this offset as out of range. If the Fetch had no leader epoch, `without_epoch_at` is the broker's
+    /// index.
     OutOfRange {
         reader: Reader,
         tp: TopicPartition,
@@ -212,15 +213,15 @@ pub enum Event {
     },
     /// A client received a partition's high watermark or latest offset, and possibly its log start offset.
     Bounds { client: u32, tp: TopicPartition, start: Option<i64>, hw: i64, span: Span },
-    /// A client received a partition's log start offset: as earliest offset, or from DeleteRecords (`deleted`), which is
-    /// answered once all replicas in sync have this log start.
+    /// A client received a partition's log start offset, either as the earliest offset or from DeleteRecords (`deleted`).
+    /// DeleteRecords responds once all in-sync replicas have this log start offset.
     Start { tp: TopicPartition, start: i64, deleted: bool, span: Span },
     /// ListOffsets found a record (offset, timestamp) by its timestamp, or none.
     TimeFound { tp: TopicPartition, asked: AskedTime, found: Option<(i64, i64)>, span: Span },
     /// ListOffsets reported the log as corrupt.
     TimeCorrupt { tp: TopicPartition, span: Span },
-    /// OffsetForLeaderEpoch returned the largest epoch up to the requested one, with its end offset. `current` is the leader epoch that
-    /// the request named, and that the broker was therefore in; -1 if the client knew none.
+    /// OffsetForLeaderEpoch returned the largest epoch up to the requested one, with its end offset. `current` is the current
+    /// leader epoch in the request, which the broker has verified. It is -1 if the client knew no epoch.
     EpochEnd { tp: TopicPartition, current: i32, asked: i32, found: Option<(i32, i64)>, span: Span },
     /// A client requested to delete all records before this offset.
     DeleteRecordsAsked { tp: TopicPartition, before: i64 },
@@ -234,8 +235,8 @@ pub enum Event {
     PartitionsAcked { topic: Arc<str>, id: Uuid, count: i32, at: Duration },
     /// A client listed all topics.
     Listed { topics: Vec<ListedTopic>, span: Span },
-    /// The logs on the disks: their directories, with their topics' ids as Kafka prints them. Deleted logs are
-    /// removed after `removed_after`.
+    /// The logs on the disks: their directories, with their topics' ids as Kafka prints them. The files of a deleted log are
+    /// removed after the delay `removed_after`.
     OnDisk { logs: Vec<(String, String)>, removed_after: Duration, at: Duration },
     /// A change of a topic's configuration was sent: to a value, or back to the default.
     SettingSent { change: u64, topic: Arc<str>, name: String, value: Option<String>, at: Duration },
@@ -255,8 +256,8 @@ pub enum Event {
         partitions: Vec<(String, i32)>,
         at: Duration,
     },
-    /// After the faults, a group member determined the ends of its partitions. `session` is the longest time after
-    /// which a dead member is noticed.
+    /// After the faults, a group member looked up the end offsets of its partitions. `session` is the longest time that the
+    /// coordinator takes to detect a dead member.
     GroupGoal { group: Arc<str>, ends: Vec<(TopicPartition, i64)>, session: Duration, at: Duration },
     /// A commit was sent. The generation is -1 outside a membership.
     CommitSent {
@@ -271,15 +272,15 @@ pub enum Event {
     CommitDone { commit: u64, acked: bool, at: Duration },
     /// A client fetched a group's committed offset from the broker with this index; -1 if there is none.
     Committed { group: Arc<str>, tp: TopicPartition, offset: i64, broker: usize, span: Span },
-    /// An observation of a member of a group that may use the consumer protocol.
+    /// An observation by a member of a group that may use the consumer protocol.
     Group(GroupEvent),
-    /// An observation of a client of transactions.
+    /// An observation by a transactional client.
     Txn(TxnEvent),
     /// An observation of a share group.
     Share(SharePartition, ShareEvent),
     /// An observation of logins, ACLs or quotas.
     Access(AccessEvent),
-    /// An operation started that must end.
+    /// An operation started that must finish before the liveness deadline.
     OpBegan { op: u64, client: u32, what: String, at: Duration },
     /// The operation ended, successfully or because its client died.
     OpEnded { op: u64 },
@@ -301,7 +302,7 @@ pub enum Event {
         #[serde(default)]
         route: Route,
     },
-    /// A response came later than its request allowed. `span` begins when the broker had answered the requests before it on the
+    /// A response came later than its request allowed. `span` begins once the broker had answered the earlier requests on the
     /// connection. `bytes` is the size of the response.
     Late {
         client: u32,
@@ -324,12 +325,12 @@ pub enum Event {
         #[serde(default)]
         route: Route,
     },
-    /// The broker with this index, or the network, has ended a connection. `span` begins with its last answered request.
-    /// `sent_unanswered`: it has carried a Produce with acks=0.
+    /// The broker with this index, or the network, closed a connection. `span` begins with the connection's last answered
+    /// request. `sent_unanswered` is set if the connection carried a Produce with acks=0.
     Disconnected { client: u32, broker: usize, sent_unanswered: bool, span: Span },
     /// A step of a group's member, which was in this generation.
     Member { client: u32, group: Arc<str>, generation: i32, step: MemberStep, span: Span },
-    /// A client received bytes that are no valid response to its request.
+    /// A client received bytes that are not a valid response to its request.
     Malformed { client: u32, detail: String, at: Duration },
     /// The memory still reserved in a broker's budgets when it is idle.
     Permits { broker: usize, used: Vec<(String, i64)>, at: Duration },

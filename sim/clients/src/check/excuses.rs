@@ -1,20 +1,20 @@
-//! What faults excuse. The checkers ask only these functions, and none reads the fields of a history file for itself.
+//! Decides which errors, delays and losses the checkers tolerate because of faults. Checkers call these functions instead of
+//! interpreting the fault data of a history file themselves.
 //!
-//! A file has one model at three levels of detail: when faults were active, until when they were felt, and what they affected. A level
-//! that is missing, as with real processes, stands for the widest excuse that the levels before it permit.
+//! A history file describes faults at three levels of detail: when they were active, how long their effects lasted, and what they
+//! affected. If a level is missing, as with real processes, the checkers assume the worst case that the coarser levels allow.
 //!
 //! # Lost records
 //!
-//! - A flipped bit or a lost segment excuses the offsets of the affected batches.
-//! - A power loss excuses the loss of earlier records whose topic does not promise to survive it. With
-//!   `flush.mode=async`, a leader may also abort a hanging transaction. A share group's offsets may then name
-//!   other records, and a deletion of its offsets may be incomplete or repeated.
+//! - After a bit flip or a lost segment, the offsets of the affected batches may be missing.
+//! - After a power loss, earlier records may be missing if their topic does not guarantee to survive it. With `flush.mode=async`,
+//!   a leader may also abort a hanging transaction. A share group's offsets may then refer to other records, and a deletion of
+//!   its offsets may be incomplete or repeated.
 //! - An isolated or suspended broker may give responses that lack what other brokers have acknowledged since.
-//! - `unclean-election`, `lost-majority` and `recreate` give up records on purpose. Such a *declared loss*
-//!   names a partition, a time and a first offset, and excuses only earlier records from that offset on. The
-//!   invariants declare it when the first new leader begins, since only then is the offset known. An unclean
-//!   leader must keep the committed records that it had on an intact disk. No loss excuses the read of an
-//!   aborted record.
+//! - `unclean-election`, `lost-majority` and `recreate` drop records on purpose. Such an expected loss (`DeclaredLoss`) has a
+//!   partition, a time and a first offset. It covers only earlier records from that offset on. The invariants record it when the
+//!   first new leader starts, since only then is the offset known. An unclean leader must keep the committed records that it had
+//!   on an intact disk. Reading an aborted record is never tolerated.
 //!
 //! A leader may lack a producer's sequence number before its first acknowledgement, in a topic that deletes
 //! records, and after a loss or a flipped bit. It may then reject the batches in flight behind a rejected
@@ -26,10 +26,10 @@
 //! - A client learns of a new leader only with its next request. After the first fault it may therefore get
 //!   FENCED_LEADER_EPOCH at any time. It may also get NOT_LEADER_OR_FOLLOWER or NOT_COORDINATOR from a broker
 //!   that did not lead throughout the request.
-//! - A group keeps lost members for a session. GROUP_MAX_SIZE_REACHED and INCONSISTENT_GROUP_PROTOCOL are
+//! - A group keeps dead members until their sessions time out. GROUP_MAX_SIZE_REACHED and INCONSISTENT_GROUP_PROTOCOL are
 //!   therefore accepted after the first fault.
-//! - In transaction version 1, a delayed EndTxn can end the next transaction. Only `txn-progress` checks a
-//!   transaction that may meet such a request.
+//! - In transaction version 1, a delayed EndTxn can end the next transaction. Only `txn-progress` checks a transaction that such
+//!   a request may have hit.
 //! - A late heartbeat can end a revocation. After a lost request, `group-exclusive` therefore checks only the
 //!   member's assigned partitions.
 //! - A Fetch without a leader epoch may get OFFSET_OUT_OF_RANGE from a broker with stale metadata, as before
@@ -39,8 +39,8 @@
 //!
 //! # Not covered
 //!
-//! - After a declared loss in `__transaction_state`, earlier transactions are not checked. After one in
-//!   `__consumer_offsets`, their offsets are not checked.
+//! - After an expected loss in `__transaction_state`, earlier transactions are not checked. After one in `__consumer_offsets`,
+//!   their offsets are not checked.
 //! - After a loss in `__share_group_state`, the outcome of each record is not checked until the next
 //!   acknowledged reset.
 //! - Any loss in a topic disables parts of the checks of compaction, tiered storage and mirrors for it.
@@ -53,7 +53,7 @@ use super::context::{CheckContext, FaultSpan};
 use super::event::{Span, TopicPartition};
 use super::troubles::{Route, Subject, OUTAGE};
 
-/// A fault has effects after its end: a process starts, a peer retransmits. A recovery that takes longer than this excuses no delay.
+/// How long delays are tolerated after a fault has ended, while processes restart and peers retransmit.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(6);
 
 impl CheckContext {
@@ -67,7 +67,7 @@ impl CheckContext {
         !self.is_calm(client, span) && self.delay(client, route, span) == OUTAGE
     }
 
-    /// Whether it is known that nothing disturbed this client or, with `None`, any client.
+    /// Whether it is known that no fault affected this client during the span. With `None`, this must hold for all clients.
     pub(super) fn is_calm(&self, client: Option<u32>, span: Span) -> bool {
         self.causes.as_ref().is_some_and(|causes| !causes.explain(client, span))
     }
@@ -89,7 +89,7 @@ impl CheckContext {
 
     /// The time that faults, `buggify!` and the object store may have added to a request.
     pub(super) fn excused_delay(&self, client: u32, route: &Route, span: Span) -> Duration {
-        // A planned election or a move may cost errors, but no time.
+        // A planned election or a reassignment may cause errors, but no delay.
         let has_outages = self.may_be_late(client, span);
         let of_cluster = match &self.troubles {
             Some(troubles) => troubles.longest(Some(client), route, span, has_outages),
@@ -100,7 +100,7 @@ impl CheckContext {
             .saturating_add(self.store.as_ref().map_or(Duration::ZERO, |store| store.delay(route, span)))
     }
 
-    /// Whether the request needed the object store while that failed.
+    /// Whether the request needed the object store while the store was failing.
     pub(super) fn store_may_fail(&self, route: &Route, span: Span) -> bool {
         self.store.as_ref().is_some_and(|store| store.may_fail(route, span))
     }

@@ -18,12 +18,12 @@ use super::{CheckContext, Event};
 pub struct HistoryFile {
     pub run: Run,
     pub events: Vec<Event>,
-    /// The faults that the page of the run shows. Checkers use [`Run::context`] instead.
+    /// The faults that the run's timeline page shows. Checkers use [`Run::context`] instead.
     pub faults: Vec<FaultLine>,
     pub log: Vec<LogLine>,
 }
 
-/// What holds for the whole run.
+/// The data that applies to the whole run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Run {
     pub seed: u64,
@@ -32,7 +32,7 @@ pub struct Run {
     pub context: CheckContext,
 }
 
-/// A fault, with the name of the node that it struck.
+/// An injected fault, with the name of the affected node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FaultLine {
     pub node: String,
@@ -57,18 +57,18 @@ enum Line {
     Event(Event),
     Fault(FaultLine),
     Log(LogLine),
-    /// Follows the last event, so that a file which was cut short is not judged.
+    /// This line follows the last event, so that a truncated file is detected and not checked.
     Run(Box<Run>),
 }
 
-/// Why a file is no history.
+/// An error in reading a history file.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("line {line} is no part of a history: {source}")]
+    #[error("line {line} is not a valid history entry: {source}")]
     Line { line: usize, source: serde_json::Error },
-    #[error("a history has one line {{\"run\":…}} after its events, and this file has {0}: it is cut short, or has several")]
+    #[error("expected one line {{\"run\":…}} after the events, found {0}: the file is truncated or has several histories")]
     Runs(usize),
 }
 

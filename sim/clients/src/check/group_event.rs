@@ -16,7 +16,8 @@ pub enum GroupEvent {
         client: u32,
         group: Arc<str>,
     },
-    /// The broker with this index has accepted a heartbeat or a commit of the member, and may have named its whole assignment.
+    /// The broker with this index accepted a heartbeat or a commit of the member. `assigned` is the full assignment, if the
+    /// response had one.
     Accepted {
         membership: u64,
         assigned: Option<Vec<TopicPartition>>,
@@ -33,7 +34,8 @@ pub enum GroupEvent {
     Unanswered {
         membership: u64,
     },
-    /// After the faults, a client has described the group. `lack` says why it is not stable with an owner for each partition.
+    /// After the faults, a client described the group. `lack` says why the group is not yet stable with an owner for each
+    /// partition.
     Described {
         group: Arc<str>,
         lack: Option<String>,

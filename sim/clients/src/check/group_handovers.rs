@@ -1,5 +1,5 @@
-//! The part of `group-exclusive` about members that differ in their epochs (KIP-848): between two owners of a partition, the first has
-//! released it or was fenced.
+//! The part of `group-exclusive` for groups with per-member epochs (KIP-848). A partition gets a new owner only after the
+//! previous owner has released it or was fenced.
 //!
 //! A member is not fenced as long as its coordinator accepts its requests. So it certainly owns a partition from the response that
 //! assigns it, until it releases it or sends its last accepted request. Two such periods must not overlap.
@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use super::{CheckContext, Event, GroupEvent, Log, Span, TopicPartition};
 
-/// One period in which a member owns a partition. For the coordinator it begins by `gained.done`, and ends no earlier than `until`.
+/// One period in which a member owns a partition. In the coordinator's view, it begins no later than `gained.done` and ends no
+/// earlier than `until`.
 struct Ownership<'a> {
     client: u32,
     group: &'a str,
@@ -17,7 +18,7 @@ struct Ownership<'a> {
     gained: Span,
     until: Duration,
     released: Option<Duration>,
-    /// When the last response arrived that `until` rests on.
+    /// The arrival time of the last response that confirmed `until`.
     confirmed: Duration,
 }
 
@@ -27,7 +28,8 @@ struct Membership<'a> {
     group: &'a str,
     /// The indexes of the ownerships that the next accepted request extends.
     open: Vec<usize>,
-    /// A late heartbeat that lacks a partition ends its revocation, in Kafka too. Then only assigned partitions are certain.
+    /// Whether an unanswered heartbeat may still arrive. A late heartbeat that omits a partition completes its revocation, as in
+    /// Kafka. Ownership is then certain only for the partitions that a response assigns.
     has_strays: bool,
 }
 
@@ -62,7 +64,7 @@ pub fn check(
     found
 }
 
-/// All ownerships of partitions, in the order of their beginnings.
+/// Returns all ownerships of partitions, ordered by start time.
 fn ownerships<'a>(log: &Log<'a>, ctx: &CheckContext) -> Vec<Ownership<'a>> {
     let mut all = Vec::<Ownership<'a>>::new();
     let mut memberships = BTreeMap::<u64, Membership<'a>>::new();

@@ -1,8 +1,8 @@
 //! `group-exclusive`: within a generation of a group, each partition has one owner. No member commits in a generation
 //! after a later one has been assigned. `group_handovers` has the rule for groups without generations.
 //!
-//! Generations count from a group's first commit on. A coordinator deletes a group that has neither members nor offsets, as Kafka's does,
-//! and the next member then begins with generation 1 again.
+//! Generations are checked only from a group's first commit on. As in Kafka, a coordinator deletes a group that has neither
+//! members nor offsets, and the next member then starts at generation 1 again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,7 +54,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     let since = since.as_secs_f64();
                     found.push(format!(
                         "group {group}: a commit of generation {generation}, sent at {at:.3} s, was accepted, but \
-                         generation {later} was given out by {since:.3} s"
+                         generation {later} had been assigned by {since:.3} s"
                     ));
                 }
             }
@@ -64,7 +64,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     found
 }
 
-/// When each group sent the first commit that was acknowledged, and that the coordinator must remember.
+/// Returns when each group sent its first acknowledged commit that cannot have been lost.
 fn first_commits<'a>(log: &Log<'a>, forgets: impl Fn(Duration) -> bool) -> BTreeMap<&'a str, Duration> {
     let mut sent = BTreeMap::new();
     let mut first = BTreeMap::new();

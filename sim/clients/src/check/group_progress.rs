@@ -1,13 +1,13 @@
-//! `group-progress`: after the faults, the commits of each group reach the end that its partitions had then. The time
-//! limit covers a session, after which a dead member is noticed, the rebalances, and some slack. A consumer group also becomes
-//! stable in that time, with an owner for each partition that a member subscribes to.
+//! `group-progress`: after the faults, each group's committed offsets reach the end offsets that its partitions had at that time.
+//! The time limit covers a session timeout, the rebalances, and some slack. A consumer group must also become stable in that
+//! time, with an owner for each subscribed partition.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{CheckContext, Event, GroupEvent, Log, TopicPartition};
 
-/// The time limit beyond a session: for members that leave one after another, and for the remaining records.
+/// The time allowed in addition to a session timeout, for members that leave one after another and for the remaining records.
 const SLACK: Duration = Duration::from_secs(45);
 
 /// The observed commits of each group and partition, with their times.
@@ -64,15 +64,16 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
                 format!("{offset} at {:.3} s", when.as_secs_f64())
             });
             found.push(format!(
-                "group {group}: {tp} ended at {end} at {at:.3} s, but the commits had not come there by {bound:.3} s \
-                 (seen: {had}); {owner}"
+                "group {group}: {tp} had end offset {end} at {at:.3} s, but no commit had reached it by {bound:.3} s \
+                 (last committed: {had}); {owner}"
             ));
         }
     }
     found
 }
 
-/// What the group lacked in its last description between the two times, unless another found it stable.
+/// Returns why the group was not stable in its last description between the two times. Returns `None` if any description found it
+/// stable.
 fn unstable(log: &Log<'_>, group: &str, from: Duration, to: Duration) -> Option<String> {
     let mut last = None;
     for event in log.events {

@@ -1,6 +1,7 @@
-//! `hw-monotonic`: no client observes that a partition's high watermark falls. With a single broker, and in a cluster some time
-//! after all faults, this also holds between clients, if the second one asked after the first had its response. The high watermark
-//! covers each record acknowledged before, and no record above it is served. Nor does the last stable offset of ListOffsets fall.
+//! `hw-monotonic`: no client sees a partition's high watermark decrease. This also holds across clients, if the second request
+//! follows the first response: always with a single broker, and in a cluster some time after the faults. The high watermark
+//! covers every record acknowledged earlier, and no record above it is served. The last stable offset from ListOffsets never
+//! decreases either.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,7 +47,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let hw = base + i64::from(*count);
                 observations.entry(tp).or_default().push(Observation { client: None, hw, span: *span });
             }
-            // A lost marker opens its transaction again, however far back that began.
+            // A lost marker reopens its transaction, so the last stable offset may fall back by any amount.
             Event::Txn(TxnEvent::LastStable { client, tp, offset, span })
                 if !log.may_lose(ctx, tp, span.sent) =>
             {
@@ -72,7 +73,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     found
 }
 
-/// Reports each observation below one that was complete before its request.
+/// Reports each observation that is lower than one which completed before its request was sent.
 fn decreases(
     tp: &TopicPartition,
     mut observations: Vec<Observation>,
@@ -112,7 +113,7 @@ fn decreases(
             let asked = observation.span.sent.as_secs_f64();
             let known = done.as_secs_f64();
             found.push(format!(
-                "{tp}: client {client} asked at {asked:.3} s and got {}, but {hw} was known at {known:.3} s",
+                "{tp}: client {client} sent a request at {asked:.3} s and got offset {}, but offset {hw} was already known at {known:.3} s",
                 observation.hw
             ));
         }

@@ -11,7 +11,7 @@ use norn_env::sync::{Mutex, MutexGuard};
 use super::event::{Event, Span};
 use crate::client::LatestResponses;
 
-/// The events of one world. Clones share them. No simulated node owns them, so that no crash removes any.
+/// The events of one run. Clones share them. No simulated node owns them, so they survive crashes.
 #[derive(Clone)]
 pub struct History {
     began: Instant,
@@ -21,7 +21,7 @@ pub struct History {
 #[derive(Default)]
 struct Inner {
     events: Vec<Event>,
-    /// Numbers operations and commits.
+    /// The counter for the ids of operations and commits.
     next_id: u64,
     responses: LatestResponses,
 }
@@ -47,7 +47,7 @@ impl History {
         self.lock().events.push(event);
     }
 
-    /// Keeps a response of this API and version until the client's next one, to name its error if an operation becomes overdue.
+    /// Stores the client's latest response for this API, so that the report of an overdue operation can show its error.
     pub(crate) fn note_response(&self, client: u32, key: i16, version: i16, frame: Bytes) {
         self.lock().responses.note(client, key, version, frame, self.now());
     }
@@ -59,14 +59,14 @@ impl History {
         inner.next_id
     }
 
-    /// Starts an operation that must end. It ends when the guard is dropped, also by its client's crash.
+    /// Starts an operation that must finish. It finishes when the guard is dropped, which includes a crash of its client.
     pub fn begin(&self, client: u32, what: impl Into<String>) -> OpGuard {
         let op = self.next_id();
         self.record(Event::OpBegan { op, client, what: what.into(), at: self.now() });
         OpGuard { history: self.clone(), op }
     }
 
-    /// Records that all operations which have not ended are overdue. The first gets the wait-for report, which is the same for all.
+    /// Records all unfinished operations as overdue. The wait-for report is the same for all, so only the first event carries it.
     pub fn record_overdue(&self, mut waits: Vec<String>) {
         let mut open = BTreeMap::new();
         for event in &self.lock().events {
@@ -107,7 +107,7 @@ impl Default for History {
     }
 }
 
-/// An operation that must end.
+/// The guard of an operation that must finish. Dropping it records the end of the operation.
 #[must_use = "the operation ends with its guard"]
 pub struct OpGuard {
     history: History,

@@ -7,12 +7,12 @@ use super::{CheckContext, Content, Event, Log, TopicPartition, Trim};
 
 /// The number of bits in the largest key.
 const KEY_BITS_MAX: u64 = 9;
-/// The number of consecutive records that draw their keys from one range, so that whole batches have frequent keys only.
+/// The number of consecutive records that draw their keys from one range, so that some batches contain only frequent keys.
 const RUN: u64 = 8;
 const TOMBSTONE_ONE_IN: u64 = 4;
 
 impl Content {
-    /// The record's key in a compacted topic. Small keys are replaced all the time, and large ones hardly ever.
+    /// Returns the record's key in a compacted topic. Small keys are overwritten often, and large keys rarely.
     pub fn key(self) -> u32 {
         let bits = Self { counter: self.counter / RUN, ..self }.hash(0) % (KEY_BITS_MAX + 3);
         (self.hash(1) % (1 << bits.saturating_sub(2).max(1))) as u32
@@ -36,7 +36,7 @@ impl Content {
 #[derive(Clone, Copy)]
 pub struct Committed {
     pub content: Content,
-    /// When the first record was sent that may have replaced it.
+    /// The earliest send time of a record that may have overwritten this one.
     replaced_at: Option<Duration>,
 }
 
@@ -50,14 +50,14 @@ impl Committed {
     }
 }
 
-/// The records of one key that were sent, and whose offsets nobody has learned.
+/// The records of one key that were sent, but whose offsets no client has learned.
 #[derive(Clone, Copy)]
 struct Unplaced {
     first_sent: Duration,
     has_tombstone: bool,
 }
 
-/// The committed records of compacted partitions by offset. Partitions that may have lost records are missing.
+/// The committed records of compacted partitions, by offset. Partitions that may have lost records are omitted.
 pub struct Keys<'a>(pub BTreeMap<&'a TopicPartition, BTreeMap<i64, Committed>>);
 
 impl<'a> Keys<'a> {
@@ -99,7 +99,7 @@ impl<'a> Keys<'a> {
         Self(partitions.collect())
     }
 
-    /// Whether the record at this offset of a compacted partition is certain to have been there all the time.
+    /// Whether compaction certainly never removed the record at this offset.
     pub fn is_kept(&self, tp: &TopicPartition, offset: i64) -> bool {
         let record = self.0.get(tp).and_then(|records| records.get(&offset));
         record.is_some_and(|record| !record.may_be_removed(Duration::MAX))
@@ -108,8 +108,8 @@ impl<'a> Keys<'a> {
 
 /// Finds for each record when the first record was sent that may have replaced it.
 ///
-/// `shows_all`: the final read has found the last value of each key. A record that nobody has seen can then have replaced another only
-/// if a later one of its key was seen, or a tombstone may have followed.
+/// `shows_all` means that the final read found the last value of each key. An unseen record can then have overwritten another
+/// only if a later record with its key was seen, or if a tombstone may have followed.
 fn with_replacements(
     placed: BTreeMap<i64, Content>,
     mut sent: BTreeMap<Content, Duration>,

@@ -1,5 +1,5 @@
-//! `latency`: a response takes no longer than its request allows, and the world's disks, network and faults explain. And a
-//! Fetch that finds nothing takes as long as its client wants to wait: otherwise idle consumers would ask without a pause.
+//! `latency`: a response takes no longer than the request's own wait time plus the delays of disks, network and faults. A Fetch
+//! that finds no records waits for its full `max_wait_ms`, since idle consumers would otherwise poll in a busy loop.
 
 use super::context::CheckContext;
 use super::event::Event;
@@ -12,7 +12,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             if !ctx.may_be_late(*client, *span) {
                 let sent = span.sent.as_secs_f64();
                 let took = span.done - span.sent;
-                found.push(format!("client {client}: a Fetch, sent at {sent:.3} s, brought nothing after {took:?}, and was to wait {wait:?}"));
+                found.push(format!("client {client}: a Fetch, sent at {sent:.3} s, returned empty after {took:?}, but should have waited {wait:?}"));
             }
         }
         let Event::Late { client, what, allowed, span, bytes, route } = event else { continue };
@@ -21,7 +21,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         if took > limit && took > limit.saturating_add(ctx.excused_delay(*client, route, *span)) {
             let [sent, middle] = [span.sent, span.sent + took / 2].map(|at| at.as_secs_f64());
             found.push(format!(
-                "client {client}: {what}, first in line at {sent:.3} s, took {took:?}, and may take {allowed:?}\n\
+                "client {client}: {what}, first in its connection's queue at {sent:.3} s, took {took:?}, but may take {allowed:?}\n\
                  `replay --until {middle:.3}` shows who waits for whom"
             ));
         }

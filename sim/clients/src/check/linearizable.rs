@@ -1,5 +1,6 @@
-//! `metadata-linearizable`: the operations of several clients on one topic name, through any brokers and during any faults, have one
-//! order that explains all their answers. An operation that ended before another began comes first in it.
+//! `metadata-linearizable`: the operations of several clients on one topic name are linearizable, through any brokers and under
+//! any faults. That is, one sequential order explains all responses, and an operation that ended before another began comes first
+//! in it.
 //!
 //! The search is that of Wing and Gong, with Lowe's cache of visited states ("Testing for linearizability", 2017). Names are
 //! independent of each other, and clients use each for a few seconds only, which keeps a search small.
@@ -23,7 +24,7 @@ pub enum TopicOp {
     Grow(usize),
     Append(u64),
     Subtract(u64),
-    /// Replaces all settings: by a list with this entry, or by none.
+    /// Replaces all settings. The list then has only this entry, or with `None` is empty.
     Replace(Option<u64>),
     DescribeList,
     DescribePartitions,
@@ -89,7 +90,7 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
         let (Call { op, broker, sent, answer }, state) = first_unexplained(calls)?;
         Some(format!(
             "{topic}: no order of operations explains that {} answered {op:?}, sent at {:.3} s, with {:?}; \
-             one order gives the partitions and the list {state:?}",
+             one possible state before it (partition count, list) is {state:?}",
             broker_name(*broker),
             sent.as_secs_f64(),
             answer.as_ref()?.0
@@ -98,7 +99,8 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     topics.iter().filter_map(finding).collect()
 }
 
-/// The call whose answer no order gets past, and a state before it. `None` if the calls are linearizable.
+/// Returns the first call whose response no order can explain, and one possible state before it. Returns `None` if the calls are
+/// linearizable.
 fn first_unexplained<'a>(calls: &'a [Call<'a>]) -> Option<(&'a Call<'a>, State)> {
     let mut stack: Vec<(Vec<usize>, State)> = vec![((0..calls.len()).collect(), None)];
     let mut visited = BTreeSet::new();
@@ -108,7 +110,7 @@ fn first_unexplained<'a>(calls: &'a [Call<'a>]) -> Option<(&'a Call<'a>, State)>
         for at in left.iter().filter(|at| calls[**at].sent <= done) {
             let mut next = state.clone();
             let expected = apply(&mut next, calls[*at].op);
-            // An unanswered call without an effect explains nothing.
+            // An unanswered call is worth applying only if it changes the state.
             if calls[*at].answer.map_or(next != state, |(answer, _)| *answer == expected) {
                 let step = (left.iter().copied().filter(|other| other != at).collect::<Vec<_>>(), next);
                 if visited.insert(step.clone()) {

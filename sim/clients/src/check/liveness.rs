@@ -13,14 +13,14 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
             Event::OpBegan { op, client, what, at } => {
                 began.insert(*op, (client, what, at));
             }
-            // The report contains the waits only once, beside all findings.
+            // The report prints the wait-for graph once for all findings, so it is omitted here.
             Event::OpOverdue { op, at, errors, .. } => {
                 let Some((client, what, since)) = began.get(op) else { continue };
                 let since = since.as_secs_f64();
                 let at = at.as_secs_f64();
                 let errors: String = errors.iter().map(|error| format!("\n    its latest {error}")).collect();
                 found.push(format!(
-                    "client {client}: {what}: under way since {since:.3} s, not ended at {at:.3} s{errors}"
+                    "client {client}: {what}: running since {since:.3} s, still unfinished at {at:.3} s{errors}"
                 ));
             }
             Event::TimedOut { client, what, opened, span, .. }
@@ -29,11 +29,11 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
                 let sent = span.sent.as_secs_f64();
                 let done = span.done.as_secs_f64();
                 found.push(format!(
-                    "client {client}: {what}, sent at {sent:.3} s on a new connection, had no answer at {done:.3} s"
+                    "client {client}: {what}, sent at {sent:.3} s on a new connection, still had no response at {done:.3} s"
                 ));
             }
             Event::TopicMissing { topic, at } => {
-                found.push(format!("topic {topic} is not there at {:.3} s", at.as_secs_f64()));
+                found.push(format!("topic {topic} is missing at {:.3} s", at.as_secs_f64()));
             }
             _ => {}
         }

@@ -14,7 +14,7 @@ pub struct Log<'a> {
     topics: BTreeMap<&'a str, TopicFacts>,
     /// The topics whose `cleanup.policy` has `compact`.
     compacted: BTreeSet<&'a str>,
-    /// Whether each old client has timestamps.
+    /// The clients that use old message formats, and whether each one's format has timestamps.
     old_clients: BTreeMap<u32, bool>,
     /// The largest offset of DeleteRecords requests, by partition.
     trimmed: BTreeMap<&'a TopicPartition, i64>,
@@ -40,9 +40,9 @@ pub struct ReadBack {
     pub corrupt: Vec<i64>,
 }
 
-/// Stands for each partition of a topic.
+/// The partition index that matches all partitions of a topic.
 const ANY: i32 = -1;
-/// Topics outside the plan, such as internal ones, promise nothing.
+/// The guarantees of topics outside the plan, such as internal topics: none.
 const NO_PROMISE: TopicFacts = TopicFacts { sync: false, trim: Trim::Retention, append_time: false };
 
 impl<'a> Log<'a> {
@@ -90,12 +90,13 @@ impl<'a> Log<'a> {
         log
     }
 
-    /// What a topic promises about its records.
+    /// Returns the guarantees that a topic gives for its records.
     pub fn facts(&self, topic: &str) -> TopicFacts {
         self.topics.get(topic).copied().unwrap_or(NO_PROMISE)
     }
 
-    /// The offset from which the partition may have lost records between the two times, and may have given their offsets to others.
+    /// Returns the offset from which the partition may have lost records between the two times. Other records may have reused
+    /// those offsets.
     pub fn lost_from(
         &self,
         ctx: &CheckContext,
@@ -130,7 +131,7 @@ impl<'a> Log<'a> {
         self.topics.contains_key(topic)
     }
 
-    /// Whether the topic is compacted. The check `compaction` then judges which offsets may be without a record.
+    /// Whether the topic is compacted. The check `compaction` then decides which offsets may lack a record.
     pub fn is_compacted(&self, topic: &str) -> bool {
         self.compacted.contains(topic)
     }

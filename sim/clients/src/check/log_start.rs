@@ -1,6 +1,6 @@
-//! `log-start`: the log start offset never falls, also not by a restart. After a client has received it, or
-//! DeleteRecords has advanced it, no later request returns a smaller one, or a record below it. In a cluster only an answer to
-//! DeleteRecords counts, since another replica may lead before it has heard of the rest.
+//! `log-start`: the log start offset never decreases, even across a restart. Once a client has seen it, or DeleteRecords has
+//! advanced it, no later request returns a lower one or a record below it. In a cluster, only a DeleteRecords response sets such
+//! a bound, since a new leader may not know of other advances yet.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::{CheckContext, Event, Log, Span, TopicPartition};
 /// An observation about the log start offset.
 struct Observation {
     span: Span,
-    /// The broker knew all log starts up to this time.
+    /// The broker knew of all advances of the log start offset up to this time.
     informed: Duration,
     offset: i64,
     what: &'static str,
@@ -62,7 +62,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     found
 }
 
-/// The end of the partition's declared losses that had begun by this time.
+/// Returns when the last of the partition's expected losses ends, among those that began by `by`.
 fn lost_until(ctx: &CheckContext, tp: &TopicPartition, by: Duration) -> Option<Duration> {
     let own =
         ctx.declared_losses.iter().filter(|loss| *loss.topic == *tp.topic && loss.partition == tp.partition);

@@ -1,12 +1,14 @@
-//! A member may commit a partition with the epoch in which it got it (KIP-1251). A coordinator that has lost the record of that
-//! assignment makes it again, perhaps in a later epoch, and then refuses such a commit. The member cannot know that, and the refusal
-//! can come long after the loss, so `undisturbed` finds no fault for it.
+//! Tolerates STALE_MEMBER_EPOCH after a coordinator has lost an assignment.
+//!
+//! A member may commit a partition with the epoch in which it was assigned (KIP-1251). A coordinator that has lost the
+//! assignment's record repeats the assignment, perhaps in a later epoch, and then rejects such a commit. The member cannot know
+//! this. The rejection can come long after the loss, so `undisturbed` would find no fault to explain it.
 
 use kafka_protocol::ResponseError;
 
 use super::{CheckContext, Event, GroupEvent, Log, MemberStep, Span, TopicPartition, OFFSETS_TOPIC};
 
-/// Whether the event with this index is such a refusal.
+/// Whether the event with this index is such a rejection.
 pub(super) fn excuse(log: &Log<'_>, ctx: &CheckContext, index: usize) -> bool {
     let Event::Member { client, group, step, span, .. } = &log.events[index] else { return false };
     let stale = MemberStep::Evicted { error: ResponseError::StaleMemberEpoch.code() };

@@ -52,8 +52,9 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let problems =
                     topics.iter().filter_map(|((name, id), of)| problem(name, *id, of, listed, judged));
                 let sent = span.sent.as_secs_f64();
-                found
-                    .extend(problems.map(|problem| format!("listed as asked for at {sent:.3} s: {problem}")));
+                found.extend(
+                    problems.map(|problem| format!("in the listing requested at {sent:.3} s: {problem}")),
+                );
             }
             Event::OnDisk { logs, removed_after, at } => {
                 for ((name, id), of) in &topics {
@@ -69,7 +70,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                         let since = since.as_secs_f64();
                         let at = at.as_secs_f64();
                         found.push(format!(
-                            "{name}[{id}] was deleted at {since:.3} s, but {path} is there at {at:.3} s"
+                            "{name}[{id}] was deleted at {since:.3} s, but {path} still exists at {at:.3} s"
                         ));
                     }
                 }
@@ -80,20 +81,23 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     found
 }
 
-/// The error in how a topic is listed, if any.
+/// Describes the error in a topic's listing, if there is one.
 fn problem(name: &str, id: Uuid, of: &Topic, listed: &[ListedTopic], span: Span) -> Option<String> {
-    // Old versions have no ids.
+    // Old Metadata versions have no topic ids.
     let same =
         |other: &&ListedTopic| *other.name == *name && (id.is_nil() || other.id.is_nil() || other.id == id);
     let here = listed.iter().find(same);
     if let Some(at) = of.deleted.filter(|at| *at <= span.sent) {
         here.filter(|here| here.id == id && !id.is_nil())?;
-        return Some(format!("{name}[{id}], which was deleted at {:.3} s, is there", at.as_secs_f64()));
+        return Some(format!(
+            "{name}[{id}], which was deleted at {:.3} s, is still listed",
+            at.as_secs_f64()
+        ));
     }
 
     let at = of.created.filter(|at| *at <= span.sent && !of.deletion_asked)?;
     let Some(here) = here else {
-        return Some(format!("{name}[{id}], which was created at {:.3} s, is not there", at.as_secs_f64()));
+        return Some(format!("{name}[{id}], which was created at {:.3} s, is not listed", at.as_secs_f64()));
     };
     let least = of.counts.iter().filter(|(at, _)| *at <= span.sent).map(|(_, count)| *count).max()?;
     let mut partitions = here.partitions.clone();
@@ -107,7 +111,7 @@ fn problem(name: &str, id: Uuid, of: &Topic, listed: &[ListedTopic], span: Span)
     if fits {
         return None;
     }
-    Some(format!("{name}[{id}] has the partitions {listed:?}, but was given {least} to {most}"))
+    Some(format!("{name}[{id}] has the partitions {listed:?}, but should have {least} to {most} partitions"))
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! The promises of the broker: the history that clients record, and the checkers that verify it.
+//! The history that clients record, and the checkers that verify the broker's guarantees against it.
 //!
-//! Each checker is a pure function over the events, with a stable name for reports and mutants. None needs the
-//! simulator, so that their tests run in the production build too. A finding about records ends with the name that Jepsen's analysis of
-//! Kafka histories has for the anomaly; `anomalies.rs` has an example of each.
+//! Each checker is a pure function over the events, with a stable name for reports and mutants. No checker needs the simulator,
+//! so their tests also run in the production build. A finding about records ends with the anomaly's name from Jepsen's Kafka
+//! analysis. `anomalies.rs` has an example of each.
 
 mod access;
 mod acked_records;
@@ -72,7 +72,7 @@ pub(crate) use troubles::ALL_PARTITIONS;
 pub use troubles::{Course, Route, Subject, Troubles, OUTAGE};
 pub use txn::event::{Lookup, TxnEvent, TxnRecord};
 
-/// A broken promise.
+/// A violation of a guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The stable name of the checker.

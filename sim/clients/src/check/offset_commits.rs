@@ -1,12 +1,13 @@
-//! `offset-commit-durable`: an acknowledged commit is neither lost nor replaced by an earlier one. A commit without a
-//! response may take effect at any time, or never. Once a fetch has found it, the offset that it has replaced does not come back.
+//! `offset-commit-durable`: an acknowledged commit is neither lost nor replaced by an earlier one. A commit without a response
+//! may take effect at any time, or never. Once an OffsetFetch has returned that commit, the offset that it replaced must not
+//! reappear.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{CheckContext, Event, Log, TopicPartition, OFFSETS_TOPIC};
 
-/// The offset of a deletion, and what a fetch finds without a commit.
+/// The offset that represents a deletion. OffsetFetch also returns it if nothing is committed.
 const DELETED: i64 = -1;
 
 /// The commits of one group for one partition. Each writer commits rising offsets, and none after a deletion.
@@ -30,13 +31,13 @@ struct Acked {
     at: Duration,
     sent: Duration,
     offset: i64,
-    /// Index of the commit with the largest offset, up to this one.
+    /// The index of the commit with the largest offset, among the commits up to this one.
     most: usize,
 }
 
-/// What a fetch has found.
+/// The result of an OffsetFetch.
 struct Fetched {
-    /// The fetch knows all commits until this time.
+    /// The responding coordinator knew all commits up to this time.
     informed: Duration,
     done: Duration,
     offset: i64,
@@ -50,7 +51,7 @@ impl Slot {
         self.acked.push(Acked { at, sent, offset, most });
     }
 
-    /// Why a fetch that knows all commits until `informed` cannot find this offset.
+    /// Returns why a coordinator that knows all commits up to `informed` must not return this offset, or `None` if it may.
     fn contradiction(
         &self,
         offset: i64,
@@ -58,7 +59,7 @@ impl Slot {
         kept: Option<impl Fn(&Acked) -> bool>,
     ) -> Option<String> {
         if offset != DELETED && !self.sent.contains_key(&offset) {
-            return Some("nobody committed it".to_owned());
+            return Some("no client committed the offset".to_owned());
         }
         if (offset == DELETED && self.sent.contains_key(&DELETED))
             || self.open.values().any(|open| *open == offset)
@@ -68,14 +69,14 @@ impl Slot {
 
         let deletion = self.acked.last().filter(|last| last.offset == DELETED && last.at <= informed);
         if let Some(Acked { at, .. }) = deletion.filter(|last| kept.as_ref().is_none_or(|kept| kept(last))) {
-            return Some(format!("its deletion was acked at {:.3} s", at.as_secs_f64()));
+            return Some(format!("the offset's deletion was acked at {:.3} s", at.as_secs_f64()));
         }
         let most = self.most_by(informed, kept).filter(|most| offset < most.offset)?;
         Some(format!("commit of {} was acked at {:.3} s", most.offset, most.at.as_secs_f64()))
     }
 
-    /// Reports an offset that comes back: after all commits of this fetch's offset had ended, an earlier fetch found another offset.
-    /// `is_lost` says whether a commit that was sent at some time may have been lost since.
+    /// Reports an offset that reappears: all commits of this offset had completed, and an earlier fetch had then found another
+    /// offset. `is_lost` says whether a commit that was sent at a given time may have been lost since.
     fn comeback(&self, fetch: &Fetched, is_lost: impl Fn(Duration) -> bool) -> Option<String> {
         let before =
             self.fetched[..self.fetched.partition_point(|other| other.done <= fetch.informed)].last()?;

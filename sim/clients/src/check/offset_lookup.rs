@@ -1,11 +1,12 @@
-//! `offset-for-time`: the results of ListOffsets (by timestamp, or for the largest one) and of OffsetForLeaderEpoch
-//! agree with the records of the final read. Records that were removed since, or appended after the request, are not
-//! considered. Neither are those that a DeleteRecords has asked to remove before the answer: the leader of that time may have removed
-//! them, and the next one may have them again if the request was not acknowledged.
+//! `offset-for-time`: the results of ListOffsets (by timestamp, or for the largest timestamp) and of OffsetForLeaderEpoch agree
+//! with the records of the final read. Records that were removed since, or appended after the request, are ignored. So are
+//! records that an earlier DeleteRecords request covered. The leader at that time may have removed them, while its successor
+//! still has them if the request was not acknowledged.
 //!
-//! The same holds for retention in a cluster, as in Kafka: a leader deletes by its own clock and its own segments, and its successor may
-//! still have those records. No client needs to have seen that log start, so only the records from the answer on are compared.
-//! Each replica cleans its own log, so in a compacted topic only the last values of keys are compared.
+//! Retention in a cluster behaves in the same way, as in Kafka. A leader deletes by its own clock and its own segments, and its
+//! successor may still have those records. No client may have seen that log start offset, so only the records from the returned
+//! offset on are compared. Each replica compacts its own log, so in a compacted topic only the last value of each key is
+//! compared.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,8 +26,8 @@ struct Known<'a> {
 }
 
 impl Known<'_> {
-    /// The offset from which the leader had all records, when it gave this offset or none as its `answer`. DeleteRecords may have
-    /// removed those below `deleted`.
+    /// Returns the offset from which the leader certainly had all records. `answer` is the offset that the leader returned, if
+    /// any. DeleteRecords may have removed the records below `deleted`.
     fn start(&self, deleted: i64, answer: Option<i64>, span: Span) -> i64 {
         if span.sent < self.later_start_until {
             deleted.max(answer.unwrap_or(i64::MAX))
@@ -42,8 +43,8 @@ impl Known<'_> {
         self.between(start, end)
     }
 
-    /// The known records that a leader of the epoch `current` had. During faults it may have a successor that it does not know of, and
-    /// then lacks the records of later epochs.
+    /// Returns the known records that a leader in epoch `current` had. During faults, the leader may be deposed without knowing
+    /// it, and then lacks the records of later epochs.
     fn held_by_leader(&self, ctx: &CheckContext, span: Span, start: i64, current: i32) -> &[&Seen] {
         let here = self.by(span.sent, start);
         let newest = if ctx.known_by(span.sent).is_some() { i32::MAX } else { current };
@@ -78,7 +79,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let judged =
                     found.is_some() || *asked != AskedTime::Largest || finds_largest(log, ctx, tp, *span);
                 let start = known.start(start_of(&starts, tp), found.map(|(offset, _)| offset), *span);
-                // The answer does not name the leader's epoch, which is at least that of the record.
+                // The response does not contain the leader's epoch, which is at least the epoch of the returned record.
                 let current = found.and_then(|(offset, _)| known.at(offset)).map_or(-1, |seen| seen.epoch);
                 let here = known.held_by_leader(ctx, *span, start, current);
                 let problem = if judged { time_problem(known, here, *asked, *found, start) } else { None };
@@ -96,8 +97,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 continue;
             }
             Event::TimeCorrupt { tp, span } if !log.was_deleted(tp) => {
-                let problem = "the answer was that the log is corrupt, but no bit of it was flipped";
-                (tp, span, "a record by its time".to_owned(), Some(problem.to_owned()))
+                let problem = "the broker reported corruption, but no bit flip was injected into the log";
+                (tp, span, "a record by timestamp".to_owned(), Some(problem.to_owned()))
             }
             _ => continue,
         };
@@ -107,18 +108,18 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         }
 
         let sent = span.sent.as_secs_f64();
-        found.push(format!("{tp}: asked at {sent:.3} s for {asked}: {problem}"));
+        found.push(format!("{tp}: lookup at {sent:.3} s of {asked}: {problem}"));
     }
     found
 }
 
-/// Whether the largest timestamp must be found. It may belong to a record that was lost before it was durable, or that has been
-/// replaced since.
+/// Whether a search for the largest timestamp must return a record. It need not if that record may have been lost before its
+/// fsync, or compacted away.
 fn finds_largest(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, span: Span) -> bool {
     !ctx.lost_between(span.sent, Duration::MAX) && !log.is_compacted(&tp.topic)
 }
 
-/// Whether a flip may have hidden a batch, or the records at that time may have been lost since.
+/// Whether a wrong result is tolerated, because a bit flip may have hidden a batch or records may have been lost since.
 fn excused(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, span: Span) -> bool {
     ctx.has_flip(tp, span.done) || log.may_lose(ctx, tp, span.sent)
 }
@@ -186,7 +187,9 @@ fn time_problem(
         return Some(format!("offset {offset} with timestamp {timestamp} was found, but {}", shown(seen)));
     }
     let better = match asked {
-        AskedTime::Since(time) if timestamp < time => return Some(format!("{timestamp} is older")),
+        AskedTime::Since(time) if timestamp < time => {
+            return Some(format!("the returned timestamp {timestamp} is older than the requested one"))
+        }
         AskedTime::Since(time) => known.between(start, offset).iter().find(|seen| seen.timestamp >= time),
         AskedTime::Largest => here.iter().find(|seen| seen.timestamp > timestamp),
     };
@@ -198,7 +201,7 @@ fn time_problem(
 fn epoch_problem(here: &[&Seen], asked: i32, found: Option<(i32, i64)>) -> Option<String> {
     let Some((epoch, end)) = found else {
         let missed = here.iter().find(|seen| seen.epoch == asked)?;
-        return Some(format!("it is not known, but {}", shown(missed)));
+        return Some(format!("the broker does not know the epoch, but {}", shown(missed)));
     };
     let said = format!("epoch {epoch} ends at {end}");
     if epoch > asked {

@@ -1,7 +1,7 @@
-//! `order`: within a partition, a producer's records are in the order of sending and without duplicates; for an
-//! idempotent producer also without gaps. The broker does not reject its next sequence without a cause. A reader's
-//! offsets rise without gaps, and the broker does not reject a valid position, which would make a consumer start
-//! over. In a compacted topic, `compaction` judges the gaps.
+//! `order`: within a partition, a producer's records appear in the order of sending and without duplicates. An idempotent
+//! producer's records also have no gaps, and the broker does not reject its next sequence number without a cause. A reader's
+//! offsets increase without gaps, and the broker does not reject a valid position, which would make a consumer reset its offset.
+//! In a compacted topic, `compaction` checks the gaps.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -23,7 +23,7 @@ fn streams(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     for (tp, read) in &log.read_back {
         let mut last: BTreeMap<(u32, u32), (i64, Content)> = BTreeMap::new();
         let facts = log.facts(&tp.topic);
-        // A loss of bytes may include the state of a producer's sequence.
+        // A loss of unsynced bytes may include the producer's sequence state.
         let forgets = |since: Duration| log.may_lose(ctx, tp, since);
         // Retention may have removed records during the read, so that the first ones are missing.
         let kept = read.records.iter().filter(|record| *record.0 >= read.start);
@@ -36,9 +36,9 @@ fn streams(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             // Records in corrupt batches are missing.
             let unread = |from: i64| ctx.count_flipped(tp, from..*offset);
             let problem = match (previous, first) {
-                (Some((_, before)), _) if before.counter == content.counter => "stands twice (duplicate)",
+                (Some((_, before)), _) if before.counter == content.counter => "appears twice (duplicate)",
                 (Some((_, before)), _) if before.counter > content.counter => {
-                    "stands behind a later one (nonmonotonic-send)"
+                    "appears after a record that was sent later (nonmonotonic-send)"
                 }
                 (Some((at, before)), Some(_)) if content.counter - before.counter > unread(at + 1) + 1 => {
                     "follows a gap in an idempotent stream (send-skip)"
@@ -46,7 +46,7 @@ fn streams(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 (None, Some(first))
                     if facts.trim == Trim::Never && content.counter.abs_diff(first) > unread(read.start) =>
                 {
-                    "is not the first of its idempotent stream, but the first that is left (send-skip)"
+                    "is the first in the log, but earlier records of its idempotent stream are missing (send-skip)"
                 }
                 _ => continue,
             };
@@ -97,7 +97,7 @@ fn readers(log: &Log<'_>) -> Vec<String> {
             if offset < next || (offset > next && !log.is_compacted(&tp.topic)) {
                 let anomaly = if offset > next { "poll-skip" } else { "nonmonotonic-poll" };
                 found.push(format!(
-                    "{tp}: {who} stood at {next} and got offset {offset} at {at:.3} s ({anomaly})"
+                    "{tp}: {who} was at position {next} and got offset {offset} at {at:.3} s ({anomaly})"
                 ));
                 break;
             }
@@ -127,8 +127,9 @@ impl<'a> Starts<'a> {
         Self(starts)
     }
 
-    /// The highest log start offset that a request in this span can have met; `None` if that is unknown. The offset only rises, so
-    /// a later request returns the same or more. But retention waits for no follower, so a new leader may lack the last deletions.
+    /// Returns the highest log start offset that a request in this span can have seen, or `None` if that is unknown. The offset
+    /// only increases, so a later request gives an upper bound. This fails across a leader change: retention does not wait for
+    /// followers, so a new leader may lack the last deletions.
     fn at_most(&self, tp: &TopicPartition, span: Span, ctx: &CheckContext) -> Option<i64> {
         let starts = self.0.get(tp)?;
         let (later, start) = starts.get(starts.partition_point(|(other, _)| other.sent < span.done))?;
@@ -162,7 +163,8 @@ fn refusals(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let since = got.get(&(*reader, tp)).copied().unwrap_or_default();
                 let lost = log.lost_from(ctx, tp, since, span.done).is_some();
 
-                // Only the epoch tells a deposed leader that the reader has records of its successor (KIP-320).
+                // Without a leader epoch in the Fetch, a deposed leader cannot tell that the reader has its successor's records
+                // (KIP-320).
                 let deposed =
                     without_epoch_at.is_some_and(|broker| ctx.informed_until(broker, *span) < span.sent);
                 if !let_go && !lost && !deposed && !log.was_deleted(tp) {
@@ -195,8 +197,8 @@ fn refusals(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     found
 }
 
-/// Whether the broker may have lost a stream's sequence: it restarted after a flip in a batch of that stream, or of
-/// an unknown writer.
+/// Whether the broker may have lost a stream's sequence state. It may if it restarted after a bit flip in a batch of that
+/// producer, or of an unknown producer.
 fn forgotten(
     log: &Log<'_>,
     ctx: &CheckContext,
@@ -222,7 +224,8 @@ fn writer(log: &Log<'_>, tp: &TopicPartition, offsets: &RangeInclusive<i64>) -> 
     })
 }
 
-/// Whether a batch of the stream was acknowledged after this broker had last heard who leads. A deposed leader lacks that batch.
+/// Whether a batch of the stream was acknowledged while this broker's view of the leaders was stale. A deposed leader lacks that
+/// batch.
 fn lacks_acked_batch(
     log: &Log<'_>,
     ctx: &CheckContext,

@@ -1,5 +1,5 @@
 //! `permits-whole`: when a broker is idle, requests and responses hold none of its memory budgets.
-//! Only stored histories have these events. The simulator judges budgets with its rule `idle-zero`.
+//! Only stored histories have these events. The simulator checks budgets with its invariant `idle-zero`.
 
 use super::{CheckContext, Event, Log};
 use crate::broker_name;
@@ -10,12 +10,14 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
         let Event::Permits { broker, used, at } = event else { continue };
         let broker = broker_name(*broker);
         if used.is_empty() {
-            found.push(format!("{broker} tells nothing of its budgets"));
+            found.push(format!("{broker} reports no budget metrics"));
         }
         let left = used.iter().filter(|(_, bytes)| *bytes != 0);
         found.extend(left.map(|(budget, bytes)| {
             let at = at.as_secs_f64();
-            format!("{broker}: {bytes} bytes of {budget} are used at {at:.3} s, when all is idle")
+            format!(
+                "{broker}: {bytes} bytes of {budget} are in use at {at:.3} s, although the broker is idle"
+            )
         }));
     }
     found

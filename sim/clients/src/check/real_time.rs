@@ -1,12 +1,13 @@
-//! `real-time`: a request sees the records that were acknowledged before it was sent, whoever wrote them. A new batch gets offsets
-//! after theirs, and a Fetch from before them brings records.
+//! `real-time`: a request sees all records that were acknowledged before it was sent, from any producer. A new batch gets higher
+//! offsets than those records, and a Fetch from a position before them returns records.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{CheckContext, Event, Log, Route, Subject, TopicPartition};
 
-/// The acknowledged end of each partition over time: both numbers rise. Partitions that may have lost records are missing.
+/// The acknowledged end offset of each partition over time. Both time and offset increase. Partitions that may have lost records
+/// are omitted.
 struct AckedEnds<'a>(BTreeMap<&'a TopicPartition, Vec<(Duration, i64)>>);
 
 impl<'a> AckedEnds<'a> {
@@ -25,7 +26,7 @@ impl<'a> AckedEnds<'a> {
         Self(ends)
     }
 
-    /// Says what was acknowledged before `at`, if that includes `offset`.
+    /// Describes the offsets that were acknowledged before `at`, if they include `offset`.
     fn beyond(&self, tp: &TopicPartition, offset: i64, at: Duration) -> Option<String> {
         let ends = self.0.get(tp)?;
         let (acked, end) = ends[..ends.partition_point(|(acked, _)| *acked < at)].last()?;

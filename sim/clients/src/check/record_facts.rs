@@ -2,7 +2,7 @@
 //! `message.timestamp.type=LogAppendTime` it has the broker's timestamp, the same for each client. Values are not
 //! checked here, since they identify the records.
 //!
-//! A record of message format v0 gets some time from the broker, and a reader of that format sees none.
+//! The broker assigns an arbitrary timestamp to a record of message format v0. A reader of that format sees no timestamp.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 if first == time {
                     return None;
                 }
-                Some(format!("{tp}: offset {offset} has time {first}, and {time} for {}", at()))
+                Some(format!(
+                    "{tp}: offset {offset} first had timestamp {first}, but has {time} for {}",
+                    at()
+                ))
             }));
         }
     }
@@ -59,20 +62,20 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     found
 }
 
-/// The error in the timestamp of a single record, if any. `was_sent`: its producer's format has timestamps.
+/// Describes the error in a record's timestamp, if there is one. `was_sent` is set if the producer's format has timestamps.
 fn time_problem(seen: &Seen, append_time: bool, was_sent: bool) -> Option<String> {
     let Seen { timestamp, appended, created, .. } = seen;
-    let kind = |appended| if appended { "when it was appended" } else { "its producer's" };
+    let kind = |appended| if appended { "LogAppendTime" } else { "CreateTime" };
     if *appended != append_time {
-        return Some(format!("its time is called {}, not {}", kind(*appended), kind(append_time)));
+        return Some(format!("its timestamp type is {}, not {}", kind(*appended), kind(append_time)));
     }
     if !was_sent {
-        return (*timestamp < 0).then(|| "it has no time".to_owned());
+        return (*timestamp < 0).then(|| "it has no timestamp".to_owned());
     }
     if append_time || timestamp == created {
         return None;
     }
-    Some(format!("its time is {timestamp}, not {created}"))
+    Some(format!("its timestamp is {timestamp}, not {created}"))
 }
 
 /// Checks the append time in an acknowledgement against the records.
@@ -93,11 +96,11 @@ fn append_time_problem(
     let Some(time) = append_time else {
         return facts
             .append_time
-            .then(|| format!("{tp}: the answer at {done:.3} s tells no time for offset {base}"));
+            .then(|| format!("{tp}: the ack at {done:.3} s has no append time for offset {base}"));
     };
     if !facts.append_time {
         return Some(format!(
-            "{tp}: the answer at {done:.3} s tells the time {time} for offset {base}, whose producer's counts"
+            "{tp}: the ack at {done:.3} s has append time {time} for offset {base}, but the topic uses CreateTime"
         ));
     }
 
@@ -106,7 +109,9 @@ fn append_time_problem(
     if has == time {
         return None;
     }
-    Some(format!("{tp}: the answer at {done:.3} s tells the time {time} for offset {base}, which has {has}"))
+    Some(format!(
+        "{tp}: the ack at {done:.3} s has append time {time} for offset {base}, but the record has {has}"
+    ))
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! `retention`: no record is deleted before it is `retention.ms` old by the clock of some broker. The other direction shows only on
-//! the disks, which the simulator inspects.
+//! `retention`: no record is deleted before it is `retention.ms` old by some broker's clock. A deletion that is overdue shows
+//! only on the disks, which the simulator inspects.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
     for event in log.events {
         match event {
-            // After a loss, an offset may name another record.
+            // After a loss, another record may have reused an offset.
             Event::SettingSent { topic, name, value: Some(value), .. }
                 if name == "retention.ms"
                     && !log.topic_may_lose(ctx, topic, Duration::ZERO, Duration::MAX) =>
@@ -29,7 +29,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     && retention_ms.contains_key(&tp.topic)
                     && !ctx.flips.iter().any(|flip| flip.covers(tp)) =>
             {
-                // A segment's age is that of the records which the cleaner has left.
+                // A segment's age depends only on the records that compaction has kept.
                 let staying = records
                     .iter()
                     .filter(|seen| !log.is_compacted(&tp.topic) || keys.is_kept(tp, seen.offset));

@@ -1,5 +1,5 @@
-//! The errors with which a leader makes an idempotent producer resume with its oldest batch, since an earlier one may be missing.
-//! They can come long after their cause, so `undisturbed` finds no fault for them.
+//! Tolerates the errors with which a leader makes an idempotent producer retry from its oldest batch, because an earlier batch
+//! may be missing. These errors can come long after their cause, so `undisturbed` would find no fault to explain them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub(super) struct Rewinds<'a>(BTreeMap<u32, Producer<'a>>);
 struct Producer<'a> {
     streams: BTreeMap<&'a TopicPartition, Stream>,
     last_rejections: BTreeMap<&'a Subject, Rejection>,
-    /// When each partition asked for a retry without a fault, since the producer last made progress.
+    /// When each partition demanded a retry without a fault, since the producer last made progress.
     retries: BTreeMap<&'a Subject, Duration>,
 }
 
@@ -34,7 +34,7 @@ struct Rejection {
 }
 
 impl<'a> Rewinds<'a> {
-    /// Takes each event of the history, after it was judged.
+    /// Updates the state with an event. Call it for each event of the history, after checking that event.
     pub(super) fn note(&mut self, event: &'a Event) {
         match event {
             Event::Produced { tp, first, idempotent: true, at, .. } => {
@@ -92,7 +92,7 @@ impl<'a> Rewinds<'a> {
 }
 
 impl Stream {
-    /// Whether a leader may lack the stream's last sequence at this time.
+    /// Whether a leader may lack the stream's last sequence number at this time.
     fn may_be_unknown(&self, log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, at: Duration) -> bool {
         !self.has_ack
             || log.facts(&tp.topic).trim != Trim::Never
@@ -102,7 +102,7 @@ impl Stream {
     }
 }
 
-/// Whether the subject may be this partition. The history lacks the ids of the plan's topics, so an id may stand for any of them.
+/// Whether the subject may be this partition. The history lacks the ids of the plan's topics, so an id may refer to any of them.
 fn may_name(log: &Log<'_>, subject: &Subject, tp: &TopicPartition) -> bool {
     let Subject::Partition(topic, index) = subject else { return false };
     *index == tp.partition && (**topic == *tp.topic || !log.knows(topic))

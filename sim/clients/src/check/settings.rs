@@ -44,14 +44,14 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         let Some(known_by) = ctx.known_by(span.sent) else { continue };
         let span = &Span { sent: known_by, ..*span };
         let unset = settings.keys().find(|name| !changes.contains_key(&(&**topic, name.as_str())));
-        found.extend(unset.map(|name| format!("{topic}: {name} is described, but nobody set it")));
+        found.extend(unset.map(|name| format!("{topic}: {name} is described, but no client set it")));
         for ((of, name), changes) in &changes {
             let described = settings.get(*name).map(String::as_str);
             if **of == **topic && !may_be(changes, described, *span) {
                 let sent = span.sent.as_secs_f64();
                 let last = in_force(changes, *span).map(|change| change.value);
                 found.push(format!(
-                    "{topic}: asked for at {sent:.3} s, {name} is described as {described:?}, but was set to {last:?}"
+                    "{topic}: DescribeConfigs at {sent:.3} s returned {name} as {described:?}, but it was set to {last:?}"
                 ));
             }
         }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Event, FINAL_READER};
 
-/// How much the clients of a world did.
+/// The amount of work that the clients of a run did.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Stats {
     pub acked_records: u64,

@@ -1,7 +1,7 @@
-//! What an object store excuses: the reads of records that a broker's disks lack, and nothing else.
+//! Tolerates object store failures, but only for reads of records that are no longer on the broker's disks.
 //!
-//! `tier-isolated`: while the store fails, all other requests are in time, and those reads end with an error or empty. They keep the
-//! size limits of a Fetch, and the memory of the cache.
+//! `tier-isolated`: while the store fails, remote reads return an error or no records, and all other requests finish in time.
+//! Remote reads respect the size limits of a Fetch and the memory limit of the cache.
 //!
 //! Such a read may get KAFKA_STORAGE_ERROR or no records. A Fetch may take 0.5 s longer, and an offset search
 //! 5 s longer.
@@ -16,10 +16,10 @@ use super::{latency, timeouts, CheckContext, Event, Log, Route, Span, Subject};
 /// How long a Fetch waits for the store beyond its `max_wait_ms`, and how long a search does.
 const FETCH_WAITS: Duration = Duration::from_millis(500);
 const SEARCH_WAITS: Duration = Duration::from_secs(5);
-/// The requests to a healthy store that one read may wait for, one after the other.
+/// The number of sequential requests to a healthy store that one read may need.
 const ROUND_TRIPS: u32 = 8;
 
-/// The store of a run. Only the simulator knows.
+/// The behaviour of the object store in a run. This is known only in simulated runs.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct StoreFacts {
     pub latency_max: Duration,
@@ -28,7 +28,7 @@ pub struct StoreFacts {
     pub local_starts: Vec<LocalStart>,
 }
 
-/// From `at` on, a replica of a tiered partition has no records below `start`.
+/// A local log start offset. From `at` on, a replica of a tiered partition has no local records below `start`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LocalStart {
     pub broker: usize,
@@ -51,7 +51,7 @@ impl StoreFacts {
         }
     }
 
-    /// Whether the request needed the store while that failed.
+    /// Whether the request needed the store while the store was failing.
     pub(super) fn may_fail(&self, route: &Route, span: Span) -> bool {
         self.has_fault(route.broker, span) && self.waits_max(route, span).is_some()
     }
@@ -95,7 +95,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 delayed.push(event.clone())
             }
             Event::TooLarge { what, bytes, limit, at } => found.push(format!(
-                "{what} has {bytes} bytes at {:.3} s, and its limit is {limit}",
+                "{what} has {bytes} bytes at {:.3} s, but its limit is {limit}",
                 at.as_secs_f64()
             )),
             _ => {}
@@ -104,7 +104,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
 
     let delayed = Log::of(&delayed);
     let delays = [latency::check(&delayed, ctx), timeouts::check(&delayed, ctx)].concat();
-    found.extend(delays.into_iter().map(|detail| format!("while the store failed, {detail}")));
+    found.extend(delays.into_iter().map(|detail| format!("while the object store was failing, {detail}")));
     found
 }
 

@@ -1,5 +1,5 @@
-//! `quiet-timeouts`: a request gets its response in time unless the cluster has not recovered from a fault. A fault of one
-//! client's links excuses only that client. `liveness` checks connections opened after all faults.
+//! `quiet-timeouts`: a request gets its response in time, unless the cluster is still recovering from a fault. A fault on one
+//! client's links explains only that client's timeouts. `liveness` checks the connections that were opened after all faults.
 
 use super::context::CheckContext;
 use super::event::Event;
@@ -15,7 +15,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             let sent = span.sent.as_secs_f64();
             let done = span.done.as_secs_f64();
             found.push(format!(
-                "client {client}: {what}, sent at {sent:.3} s, had no answer at {done:.3} s, and no fault was under way"
+                "client {client}: {what}, sent at {sent:.3} s, still had no response at {done:.3} s, although no fault was active"
             ));
         }
     }

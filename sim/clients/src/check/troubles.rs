@@ -1,4 +1,5 @@
-//! The brokers, links and partitions that faults affected, and when. A fault excuses only the requests that depend on them.
+//! The brokers, links and partitions that faults degraded, and when. Errors and delays are tolerated only for requests that
+//! depend on them.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -9,9 +10,9 @@ use super::event::Span;
 use super::group_owners::OFFSETS_TOPIC;
 use super::TopicPartition;
 
-/// The delay that stands for an outage: it has no limit, and requests may fail.
+/// The delay value that represents an outage: the delay is unlimited, and requests may fail.
 pub const OUTAGE: Duration = Duration::MAX;
-/// In a request's need of a [`Subject::Partition`], this index stands for all partitions of the topic.
+/// The partition index with which a request depends on all partitions of a topic, in a [`Subject::Partition`].
 pub(crate) const ALL_PARTITIONS: i32 = -1;
 
 /// Something that a request may depend on. Brokers are counted from 0.
@@ -23,10 +24,10 @@ pub enum Subject {
     Link(Option<usize>, Option<u32>),
     /// A partition, by the name of its topic, or by the id as Kafka prints it.
     Partition(String, i32),
-    /// The partition of the offsets topic that has this group.
+    /// The partition of the offsets topic that stores this group.
     Group(String),
     Metadata,
-    /// The metadata, and each partition.
+    /// The metadata and all partitions.
     Cluster,
     /// The record at this offset of a partition, which only the object store may have.
     Record(String, i32, i64),
@@ -34,7 +35,7 @@ pub enum Subject {
     Search(String, i32),
 }
 
-/// The broker that got a request, and what else the answer depends on.
+/// The dependencies of a request: the broker that received it, and the other subjects that its response needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
     pub broker: Option<usize>,
@@ -47,7 +48,7 @@ impl Route {
     }
 }
 
-/// The periods in which one subject was slow or unavailable. Only the simulator knows.
+/// The timeline of one subject: the periods in which it was slow or unavailable. This is known only in simulated runs.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Course {
     /// The slow periods, each with the time that it adds to a request.
@@ -56,7 +57,7 @@ pub struct Course {
     pub leaders: Vec<(Duration, Option<usize>)>,
 }
 
-/// The courses of all subjects in a run.
+/// The degradations in a run: one timeline per subject.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Troubles {
     pub courses: Vec<(Subject, Course)>,
@@ -69,7 +70,7 @@ impl Troubles {
         self.longest(client, route, span, true)
     }
 
-    /// The longest delay of the links plus that of the cluster. Outages count only with `has_outages`.
+    /// Returns the longest delay on the links plus the longest delay in the cluster. Outages count only if `has_outages` is set.
     pub(super) fn longest(
         &self,
         client: Option<u32>,
@@ -142,7 +143,7 @@ impl Troubles {
     fn is_needed(&self, subject: &Subject, need: &Subject) -> bool {
         match (need, subject) {
             (Subject::Cluster, _) => true,
-            // The course of the cluster has the delays of proposals and markers, which coordinators wait for.
+            // The cluster's timeline has the delays of metadata proposals and transaction markers, which coordinators wait for.
             (Subject::Metadata | Subject::Partition(_, ALL_PARTITIONS), Subject::Cluster) => true,
             (Subject::Partition(needed, ALL_PARTITIONS), Subject::Partition(topic, _)) => needed == topic,
             (Subject::Group(group), Subject::Partition(topic, index)) => {

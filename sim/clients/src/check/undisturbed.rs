@@ -1,7 +1,7 @@
-//! `undisturbed`: a client that keeps the rules gets no error, loses no connection, and stays in its group without a rebalance, unless a
+//! `undisturbed`: a well-behaved client gets no error, loses no connection, and stays in its group without a rebalance, unless a
 //! fault or another client explains it.
 //!
-//! Clients retry, reconnect and rejoin, so that no other check notices a broker that makes them do so all the time.
+//! Clients retry, reconnect and rejoin, so no other check would notice a broker that constantly forces them to.
 //!
 //! # Not covered
 //!
@@ -28,13 +28,13 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
     for (index, event) in log.events.iter().enumerate() {
         let unexplained = match event {
-            // A follower's answer in place of OFFSET_OUT_OF_RANGE.
+            // A follower returns this error instead of OFFSET_OUT_OF_RANGE.
             Event::Errored { what, error, .. }
                 if *error == ResponseError::OffsetNotAvailable.code() && what.starts_with("Fetch") =>
             {
                 None
             }
-            // The member knows whether the cluster may be below the feature level.
+            // The member checks this error itself, since it knows whether the cluster may be below the feature level.
             Event::Errored { what, error, .. }
                 if *error == ResponseError::UnsupportedVersion.code()
                     && what.starts_with("ConsumerGroupHeartbeat") =>
@@ -49,9 +49,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             }
             Event::Disconnected { client, broker, sent_unanswered, span } => {
                 let is_idle = span.done - span.sent + ctx.latency_max(span.sent) >= idle_max;
-                // A broker can report the error of a Produce with acks=0 in no other way, and their producer does not keep to the leaders.
+                // A broker can report an error for acks=0 only by disconnecting, and such a producer does not track leader
+                // changes.
                 let is_error = *sent_unanswered && !ctx.single_broker;
-                // A single broker rejects such records while their partition is out, and the event names no partition.
+                // A single broker rejects such records while their partition is offline. The event does not say which partition.
                 let needs =
                     if *sent_unanswered && !is_error { written_by(log, *client, *span) } else { vec![] };
                 let route = Route { broker: Some(*broker), needs };
@@ -73,7 +74,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             Event::Member { .. } if lost_assignments::excuse(log, ctx, index) => None,
             Event::Member { client, group, generation, step, span } => {
                 let route = Route::new(None, Subject::Group(group.to_string()));
-                // The fault of another client may delay a join.
+                // A fault that affects another client may delay a join.
                 let is_disturbed = |span| ctx.may_fail(None, &route, span);
                 let what =
                     groups.entry(group).or_default().step(is_disturbed, *client, *generation, *step, *span);
@@ -96,8 +97,8 @@ fn name(error: i16) -> String {
     ResponseError::try_from_code(error).map_or_else(|| format!("error {error}"), |error| format!("{error:?}"))
 }
 
-/// What an error in the response to the request `what` may stand for. Versions without KAFKA_STORAGE_ERROR have
-/// NOT_LEADER_OR_FOLLOWER in its place.
+/// Returns the errors that `error` may represent in the response to the request `what`. Versions without KAFKA_STORAGE_ERROR
+/// return NOT_LEADER_OR_FOLLOWER instead.
 fn meanings(what: &str, error: i16) -> impl Iterator<Item = i16> {
     let lacks_storage_error = matches!(
         what.split_once(" v"),
@@ -115,13 +116,13 @@ fn is_error_unexplained(ctx: &CheckContext, client: u32, route: &Route, error: i
     use ResponseError as E;
     let was_struck = || ctx.delay(Some(client), route, Span { sent: Duration::ZERO, ..span }) == OUTAGE;
     let may_be_late = match ResponseError::try_from_code(error) {
-        // These errors are steps of the protocol, or the checkers `order` and `latency` judge them.
+        // These errors are normal protocol steps, or the checkers `order` and `latency` cover them.
         Some(E::MemberIdRequired | E::DuplicateSequenceNumber | E::OffsetOutOfRange | E::RequestTimedOut) => {
             return false
         }
-        // These follow the rejection of an earlier batch. `Event::SequenceRejected` has the others.
+        // These errors follow the rejection of an earlier batch. `Event::SequenceRejected` records the other cases.
         Some(E::OutOfOrderSequenceNumber | E::InvalidProducerEpoch | E::UnknownProducerId) => return false,
-        // These errors are judged through `Event::Member`.
+        // These errors are checked through `Event::Member`.
         Some(E::RebalanceInProgress | E::IllegalGeneration | E::UnknownMemberId | E::FencedInstanceId) => {
             return false
         }
@@ -131,9 +132,9 @@ fn is_error_unexplained(ctx: &CheckContext, client: u32, route: &Route, error: i
         // A client learns of a new leader only when it next uses the former one.
         Some(E::NotLeaderOrFollower | E::NotCoordinator) => !ctx.has_led(route, span),
         Some(E::FencedLeaderEpoch) => true,
-        // A group keeps the members that a fault has left behind for a session, and a new coordinator knows only one protocol of each.
+        // A group keeps dead members until their sessions time out, and a new coordinator knows only one protocol per member.
         Some(E::GroupMaxSizeReached | E::InconsistentGroupProtocol) => true,
-        // A session ends only after its connection, and `Event::Disconnected` has that.
+        // A fetch session ends only after its connection is lost, which `Event::Disconnected` records.
         Some(E::FetchSessionIdNotFound) => return false,
         // A client keeps the id of a deleted topic until it next uses it.
         Some(E::UnknownTopicId) => was_struck(),
@@ -147,7 +148,7 @@ fn is_error_unexplained(ctx: &CheckContext, client: u32, route: &Route, error: i
 /// What the members of a group have seen so far.
 #[derive(Default)]
 struct Group {
-    /// The newest generation whose leader was told its members, and their number.
+    /// The newest generation whose group leader received the member list, and the number of members.
     size: Option<(i32, usize)>,
     /// The last renewal of each client's session.
     renewals: BTreeMap<u32, Renewal>,
@@ -208,7 +209,8 @@ impl Group {
     }
 }
 
-/// What the client's records up to the end of the span have needed; the whole cluster if the history has none.
+/// Returns the subjects that the client's Produce requests depended on up to the end of the span. Returns the whole cluster if
+/// the history has no such request.
 fn written_by(log: &Log<'_>, client: u32, span: Span) -> Vec<Subject> {
     let mut partitions = BTreeSet::new();
     for event in log.events {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::keys::Keys;
 use super::{CheckContext, Content, Event, Log, Reader, TopicPartition};
 
-/// Who observed a record at an offset, and when.
+/// The client that observed a record at an offset, and the time of the observation.
 #[derive(Clone, Copy)]
 enum Observer {
     Reader(Reader, Duration),
@@ -80,7 +80,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 if !ctx.flipped_under(tp, *offset, *span) =>
             {
                 let who = format!("reader {}/{}", reader.client, reader.pass);
-                found.push(format!("{tp}: {who} got bytes at offset {offset} that nobody wrote: {detail}"));
+                found
+                    .push(format!("{tp}: {who} got bytes at offset {offset} that no client wrote: {detail}"));
             }
             Event::Corrupt { tp, offset, span, .. }
                 if !ctx.flipped(tp, *offset, span.done)
@@ -89,7 +90,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             {
                 let at = span.done.as_secs_f64();
                 found.push(format!(
-                    "{tp}: offset {offset} is called corrupt at {at:.3} s, but no bit of its batch was flipped"
+                    "{tp}: offset {offset} was reported as corrupt at {at:.3} s, but no bit flip was injected into its batch"
                 ));
             }
             _ => {}
@@ -105,8 +106,8 @@ fn beside_a_flip(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, by: Dur
     flips.any(|flip| !log.facts(&tp.topic).sync && ctx.lost_between(flip.at, by))
 }
 
-/// Whether the cleaner may have removed all records from this offset up to a flipped batch. A read for an old consumer goes on until it
-/// has a record, and so meets that batch.
+/// Whether compaction may have removed all records from this offset up to a corrupt batch. A read for an old consumer continues
+/// until it finds a record, and therefore reaches that batch.
 fn is_gap_before_a_flip(
     keys: &Keys<'_>,
     ctx: &CheckContext,

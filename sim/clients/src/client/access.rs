@@ -19,11 +19,11 @@ pub struct Access {
     pub login: Option<Login>,
 }
 
-/// Gives the calling client its settings for a broker's address. A simulated world provides one if it is secured.
+/// Provides the calling client's connection settings for a broker's address. Only simulations with TLS or SASL install one.
 pub struct AccessSource(pub Box<dyn Fn(SocketAddr) -> Access + Send + Sync>);
 
 impl Access {
-    /// Plaintext, and no login.
+    /// Returns the settings for a plaintext connection without a login.
     pub fn open(addr: SocketAddr) -> Self {
         Self { addr, tls: None, login: None }
     }
@@ -33,7 +33,7 @@ impl Access {
         norn_env::testing::provided::<AccessSource>().map_or(Self::open(addr), |source| (source.0)(addr))
     }
 
-    /// Connects, and completes the handshake.
+    /// Connects, and completes the TLS handshake if TLS is configured.
     pub async fn connect(&self, deadline: Instant) -> io::Result<Stream> {
         let stream = Stream::connect(self.addr, deadline).await?;
         let Some(tls) = &self.tls else { return Ok(stream) };

@@ -1,4 +1,4 @@
-//! How long a broker may keep a request on purpose.
+//! How long a broker may legitimately delay the response to a request.
 
 use std::any::Any;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use super::share::GROUP_PREFIX;
 const FINAL_EPOCH: i32 = -1;
 /// How long a request may wait for the markers of its producer's previous transaction.
 const MARKERS_WITHIN: Duration = Duration::from_secs(1);
-/// How long a request may wait for a share coordinator, which may have to load, and to end an earlier write.
+/// How long a request may wait for a share coordinator, which may first have to load its state and finish an earlier write.
 const SHARE_STATE_WITHIN: Duration = Duration::from_secs(2);
-/// The time allowed for each new log. A disk creates only a few logs at once, each with several syncs.
+/// The time allowed for each new log. A disk creates only a few logs at once, each with several fsyncs.
 const LOG_CREATED_WITHIN: Duration = Duration::from_millis(40);
 
 /// The time that the request itself allows the broker to wait. `None` if that depends on other members of a group.
@@ -33,7 +33,7 @@ pub fn of(request: &dyn Any) -> Option<Duration> {
     if let Some(create) = request.downcast_ref::<CreateTopicsRequest>() {
         let partitions: u64 = create.topics.iter().map(|topic| topic.num_partitions.max(1) as u64).sum();
         let timeout = Duration::from_millis(create.timeout_ms.max(0) as u64);
-        // Each broker must first prove that it reaches the store.
+        // For a tiered topic, each broker must first verify that it can reach the object store.
         let mut configs = create.topics.iter().flat_map(|topic| &topic.configs);
         if configs.any(|config| &*config.name == "remote.storage.enable") {
             return Some(timeout);
@@ -58,7 +58,7 @@ fn is_transactional(request: &dyn Any) -> bool {
         || request.is::<EndTxnRequest>()
 }
 
-/// Whether the request may wait for a share coordinator. The first heartbeat of all creates the topic of the state.
+/// Whether the request may wait for a share coordinator. The cluster's first share heartbeat creates the share state topic.
 fn needs_share_state(request: &dyn Any) -> bool {
     let is_shared =
         |delete: &DeleteGroupsRequest| delete.groups_names.iter().any(|name| name.starts_with(GROUP_PREFIX));

@@ -1,4 +1,4 @@
-//! Shows each decoded response to the simulator, which compares it with the state of its broker.
+//! Passes each decoded response to the simulator, which compares it with the state of the responding broker.
 
 use std::any::Any;
 use std::net::{IpAddr, SocketAddr};
@@ -29,13 +29,13 @@ pub struct Answer<'a> {
     request: &'a Bytes,
 }
 
-/// What a connection keeps of a request until its response.
+/// The data that a connection keeps about a request until the response arrives.
 pub(super) struct Asked {
     pub broker: IpAddr,
     pub client: SocketAddr,
     pub sent: Instant,
     pub pipelined: usize,
-    /// The frame with its size.
+    /// The request frame, including its size prefix.
     pub frame: Bytes,
 }
 

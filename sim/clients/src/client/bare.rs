@@ -1,4 +1,4 @@
-//! A connection with one request at a time, which negotiates and records nothing. Callers set the deadlines.
+//! A connection with one request at a time. It negotiates no versions and records no events. Callers set the deadlines.
 
 use std::collections::VecDeque;
 
@@ -41,7 +41,7 @@ impl BareConnection {
         decode_response::<R>(version, self.round_trip(frame).await?).map_err(CallError::Malformed)
     }
 
-    /// Sends a frame, and returns the next one without its size.
+    /// Sends a frame, and returns the response frame without its size prefix.
     pub(super) async fn round_trip(&mut self, frame: Bytes) -> Result<Bytes, CallError> {
         self.writer.write_all(&mut VecDeque::from([frame])).await.map_err(|_| CallError::Lost)?;
         let mut received = BytesMut::new();

@@ -1,10 +1,10 @@
-//! Record batches of format v2, as "Message Format" in Kafka's documentation describes them. `kafka-protocol` only compresses: its
-//! own records cannot have two headers of one name, and do not take the broker's append time.
+//! Record batches of format v2, as "Message Format" in Kafka's documentation describes them. `kafka-protocol` is used only for
+//! compression, because its records support neither duplicate header names nor the broker's append time.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::compression::{Compressor, Decompressor, Gzip, Lz4, Snappy, Zstd};
 
-/// Positions in a batch's header. The length counts the bytes after it, and so does the CRC.
+/// The positions of fields in a batch header. The length and the CRC each cover the bytes that follow them.
 const LENGTH_AT: usize = 8;
 const EPOCH_AT: usize = 12;
 const MAGIC_AT: usize = 16;
@@ -49,9 +49,9 @@ pub type Header = (Bytes, Option<Bytes>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// A producer counts from 0 in each batch.
+    /// The record's offset. A producer counts from 0 in each batch.
     pub offset: i64,
-    /// Unix ms.
+    /// The record's timestamp, in Unix ms.
     pub timestamp: i64,
     pub key: Option<Bytes>,
     pub value: Option<Bytes>,
@@ -61,14 +61,14 @@ pub struct Record {
 /// A batch as a consumer gets it.
 pub struct Batch {
     pub leader_epoch: i32,
-    /// The cleaner may have removed the record at this offset.
+    /// The batch's last offset. Compaction may have removed the record at this offset.
     pub last_offset: i64,
     /// Whether the broker has set the timestamps.
     pub has_append_time: bool,
     pub records: Vec<Record>,
 }
 
-/// Encodes records, of which there must be one at least.
+/// Encodes a batch. `records` must not be empty.
 pub fn encode(records: &[Record], compression: Compression, producer: Option<Sequenced>) -> Bytes {
     let first_timestamp = records[0].timestamp;
     let Sequenced { id, epoch, base } = producer.unwrap_or(Sequenced { id: -1, epoch: -1, base: -1 });
@@ -108,7 +108,7 @@ pub fn compress(compression: Compression, batch: &mut BytesMut, fill: impl FnOnc
     written.expect("writing to memory does not fail");
 }
 
-/// What a faulty client or network may do to an uncompressed batch.
+/// A corruption that a faulty client or network may cause in an uncompressed batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Defect {
     /// The CRC does not match.
@@ -136,7 +136,7 @@ impl Defect {
             }
             Self::TwoBatches => return valid.repeat(2).into(),
             Self::WrongCount => {
-                // The last bytes of the last offset's delta and of the count.
+                // Increments the low bytes of the last offset delta and of the record count.
                 batch[FIRST_TIMESTAMP_AT - 1] += 1;
                 batch[HEADER_LEN - 1] += 1;
             }
@@ -157,7 +157,7 @@ pub fn seal(mut batch: BytesMut) -> Bytes {
 }
 
 fn put_record(out: &mut BytesMut, record: &Record, first_timestamp: i64) {
-    // The first byte has the attributes, of which none is defined.
+    // The first byte is the record's attributes field, which has no defined bits.
     let mut body = BytesMut::with_capacity(HEADER_LEN + record.value.as_ref().map_or(0, Bytes::len));
     body.put_u8(0);
     put_varint(&mut body, record.timestamp - first_timestamp);
@@ -186,8 +186,8 @@ fn put_varint(out: &mut BytesMut, value: i64) {
     out.put_u8(zigzag as u8);
 }
 
-/// Removes the first batch from fetched bytes, and returns it with its base offset. `None` if the bytes end within it, as those of
-/// a Fetch may.
+/// Removes the first batch from fetched bytes, and returns it with its base offset. Returns `None` if the batch is incomplete, as
+/// the last batch of a Fetch response may be.
 pub fn decode(bytes: &mut Bytes) -> Option<(i64, Result<Batch, String>)> {
     let mut head = bytes.get(..EPOCH_AT)?;
     let base = head.get_i64();
@@ -197,7 +197,7 @@ pub fn decode(bytes: &mut Bytes) -> Option<(i64, Result<Batch, String>)> {
 
 fn decode_whole(base: i64, batch: Bytes) -> Result<Batch, String> {
     if batch.len() < HEADER_LEN || batch[MAGIC_AT] != MAGIC {
-        return Err("no batch of format v2".to_owned());
+        return Err("bytes that are not a batch of format v2".to_owned());
     }
 
     let at = |position: usize| &batch[position..];
@@ -248,7 +248,7 @@ fn get_record(plain: &mut Bytes, base: i64, first_timestamp: i64) -> Option<Reco
     body.is_empty().then_some(Record { offset, timestamp, key, value, headers })
 }
 
-/// Reads bytes that follow their length. `None` if they are malformed, `Some(None)` for null.
+/// Reads length-prefixed bytes. Returns `None` if they are malformed, and `Some(None)` for null.
 fn get_bytes(from: &mut Bytes) -> Option<Option<Bytes>> {
     match get_varint(from)? {
         -1 => Some(None),

@@ -31,15 +31,16 @@ pub(crate) const NO_AUTO_CREATE: bool = false;
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(1_000);
 
-/// Which of the common versions of an API a client uses.
+/// How a client chooses among the API versions that both sides support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum VersionChoice {
     Newest,
     Oldest,
-    /// A random one for each request.
+    /// A random version for each request.
     Any,
-    /// The versions of a client before Kafka 0.11 for records and commits, whatever the broker offers. Otherwise the oldest.
+    /// The versions of a client from before Kafka 0.11 for records and commits, whatever the broker offers. Other APIs use their
+    /// oldest version.
     Old(Release),
 }
 
@@ -70,14 +71,14 @@ pub struct Cluster {
     brokers: BTreeMap<i32, SocketAddr>,
     connections: BTreeMap<SocketAddr, Arc<Connection>>,
     topics: BTreeMap<String, Topic>,
-    /// The newest known leader epoch of each partition, by name and id of its topic; old versions have no ids. A broker that is cut off
-    /// names former leaders for a while.
+    /// The newest known leader epoch of each partition, by topic name and id. Old versions have no ids. The epoch detects stale
+    /// metadata, since an isolated broker reports former leaders for a while.
     epochs: BTreeMap<(String, Uuid, i32), i32>,
     backoff: Duration,
 }
 
 impl Cluster {
-    /// Starts with the bootstrap addresses only: those of all brokers, in order.
+    /// Creates a client that knows only the bootstrap addresses. `bootstrap` lists all brokers, in the order of their indexes.
     pub fn new(
         client: u32,
         name: &str,
@@ -108,7 +109,7 @@ impl Cluster {
         }
     }
 
-    /// Another client of this process, with a login of its own and no connection yet. It uses any versions.
+    /// Creates another client in this process, with its own login and no connections yet. It uses random API versions.
     pub fn logged_in_as(&self, login: Login, history: History) -> Self {
         let request_timeout_ms = self.who.request_timeout.as_millis() as u64;
         let style = ClientOptions { versions: VersionChoice::Any, request_timeout_ms };
@@ -118,17 +119,17 @@ impl Cluster {
         other
     }
 
-    /// The first addresses of all brokers, by their indexes.
+    /// Returns the bootstrap addresses of all brokers, by broker index.
     pub fn bootstrap(&self) -> &[SocketAddr] {
         &self.bootstrap
     }
 
-    /// Records each error of later connections, since the client sends only requests that should succeed.
+    /// Makes later connections record every error, for a client whose requests should all succeed.
     pub fn expect_success(&mut self) {
         self.who.expects_success = true;
     }
 
-    /// Lets later connections repeat requests and lose responses.
+    /// Makes later connections misbehave: they send duplicate requests and drop responses.
     pub(crate) fn take_habits(&mut self, habits: Habits, rng: Rng) {
         self.who.impolite = Some(Arc::new(Mutex::new(Impolite::new(habits, rng))));
     }
@@ -160,7 +161,7 @@ impl Cluster {
         clock::now() + self.who.request_timeout
     }
 
-    /// Waits before the next attempt. The pause grows until one succeeds.
+    /// Waits before the next attempt. The backoff grows until an attempt succeeds.
     pub async fn pause(&mut self) {
         let most = self.backoff.as_micros() as u64;
         let jittered = Duration::from_micros(self.rng.range(most / 2..most + 1));
@@ -168,7 +169,7 @@ impl Cluster {
         task::idle(|| "backoff".to_owned(), clock::sleep(jittered)).await;
     }
 
-    /// Resets the pause after a success.
+    /// Resets the backoff after a success.
     pub fn worked(&mut self) {
         self.backoff = BACKOFF_MIN;
     }
@@ -220,7 +221,7 @@ impl Cluster {
         }
     }
 
-    /// The connection to a broker that each call draws at random.
+    /// Returns a connection to a randomly chosen broker.
     pub async fn random(&mut self) -> Result<Arc<Connection>, CallError> {
         self.connect(*self.rng.pick(&self.bootstrap)).await
     }
@@ -245,7 +246,8 @@ impl Cluster {
         Ok(connection)
     }
 
-    /// Leaves the connection to the caller. Later requests to its broker use another, and may overtake those on this one.
+    /// Removes the connection from the pool. Later requests to its broker use a new connection, and may overtake requests on this
+    /// one.
     pub fn detach(&mut self, connection: &Arc<Connection>) {
         self.connections.retain(|_, known| !Arc::ptr_eq(known, connection));
     }
@@ -313,7 +315,8 @@ impl Cluster {
         Ok(found.error_code)
     }
 
-    /// The answers of a response for one topic. The client follows the new leaders that its errors name (KIP-951).
+    /// Returns the per-partition results of a Produce response for one topic. Updates the metadata with any new leaders that its
+    /// errors report (KIP-951).
     pub fn take_answers(&mut self, topic: &str, response: &ProduceResponse) -> Vec<ProduceAnswer> {
         for node in &response.node_endpoints {
             self.brokers.extend(address(&node.host, node.port).map(|addr| (node.node_id.0, addr)));
@@ -408,8 +411,8 @@ impl Cluster {
         }
     }
 
-    /// Asks any broker for the coordinator of a group (type 0) or of a transactional id (type 1), in a version of at least `floor`.
-    /// An error is Kafka's code. `None` without a response or a valid address.
+    /// Asks any broker for the coordinator of a group (type 0) or of a transactional id (type 1), in a version of at least
+    /// `floor`. Fails with Kafka's error code. Returns `None` if there is no response or no valid address.
     pub(crate) async fn find_coordinator(
         &mut self,
         key_type: i8,

@@ -55,12 +55,12 @@ pub struct Fetched {
     pub partition: i32,
     pub error: i16,
     pub high_watermark: i64,
-    /// -1 in versions without this field.
+    /// The log start offset; -1 in versions without this field.
     pub log_start: i64,
     pub last_stable: i64,
     pub aborted: Vec<Aborted>,
     pub records: Bytes,
-    /// The replica to ask instead; -1 for none.
+    /// The preferred read replica; -1 for none.
     pub preferred: i32,
 }
 
@@ -126,7 +126,8 @@ impl Fetcher {
             .with_forgotten_topics_data(forgotten)
     }
 
-    /// The request that closes the session, if there is one. As those of Java consumers, it may wait for records.
+    /// Returns the request that closes the session, if there is one. Like the Java consumer's request, it allows the broker to
+    /// wait for records.
     pub fn close(&self, max_wait_ms: i32) -> Option<FetchRequest> {
         let request = FetchRequest::default().with_session_id(self.session).with_session_epoch(-1);
         (self.session != 0).then(|| request.with_max_wait_ms(max_wait_ms).with_min_bytes(1))
@@ -163,7 +164,7 @@ impl Fetcher {
         }
         if self.sessions {
             self.session = response.session_id;
-            // 0: the broker's session cache is full.
+            // Session id 0 means that the broker's session cache is full.
             self.epoch = match (response.session_id, self.epoch) {
                 (0, _) => 0,
                 (_, i32::MAX) => 1,
@@ -194,7 +195,8 @@ impl Fetcher {
             }));
         }
         for part in fetched.iter().filter(|part| part.error != 0) {
-            // The next request repeats the partition, or forgets it: the broker's session still contains it.
+            // The broker's session still contains the partition, so the next request must either resend it or list it as
+            // forgotten.
             if let Some(sent) = self.sent_positions.get_mut(&(part.topic.clone(), part.partition)) {
                 sent.offset = -1;
             }

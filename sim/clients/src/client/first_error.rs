@@ -1,4 +1,4 @@
-//! The first error in a response, for the page of a run and for the report of an operation that does not end.
+//! Finds the first error in a response, for the run's timeline page and for the report of an overdue operation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use kafka_protocol::ResponseError;
 
 use super::wire::decode_response;
 
-/// The latest response of each API to each client, with its version and time. Only a report decodes them.
+/// The latest response per client and API, with its version and time. The responses are decoded only for a report.
 #[derive(Default)]
 pub struct LatestResponses(BTreeMap<(u32, i16), (i16, Bytes, Duration)>);
 
@@ -42,7 +42,7 @@ fn first_code(key: ApiKey, version: i16, frame: &Bytes) -> Option<i16> {
 }
 
 pub(super) fn codes(key: ApiKey, version: i16, frame: &Bytes) -> Option<Vec<i16>> {
-    // The codes of the whole response, of the items in one of its lists or of their partitions, or with `+` of both.
+    // Collects the top-level error code, or the codes of the items in one list or of their partitions. `+` collects both.
     macro_rules! codes {
         ($request:ty) => {
             vec![decode_response::<$request>(version, frame.clone()).ok()?.error_code]

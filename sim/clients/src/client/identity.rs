@@ -17,11 +17,12 @@ pub struct Identity {
     pub history: History,
     /// The request timeout.
     pub request_timeout: Duration,
-    /// Whether all its requests are valid, and concern topics that are never deleted. The history then has each error.
+    /// Whether all of the client's requests are valid and concern topics that are never deleted. Every error is then recorded in
+    /// the history.
     pub expects_success: bool,
-    /// Replaces the login of the client's host, which is always valid. A broker may refuse this one, or end its session.
+    /// A login that overrides the host's default login, which is always valid. A broker may reject this one, or end its session.
     pub own_login: Option<Login>,
-    /// `None` for a client that repeats no request and loses no response.
+    /// The state of a misbehaving client. `None` if the client sends no duplicates and drops no responses.
     pub(super) impolite: Option<Arc<Mutex<Impolite>>>,
 }
 

@@ -1,5 +1,6 @@
-//! The requests of clients before Kafka 0.11, in the versions that `kafka-protocol` lacks. It encodes and decodes its oldest
-//! version, and this module removes the fields of a request that the older one lacks, and adds those of a response.
+//! The requests of clients from before Kafka 0.11, in versions that `kafka-protocol` lacks. That crate encodes and decodes its
+//! own oldest version. This module removes the request fields that the older version lacks, and inserts the missing response
+//! fields.
 
 use bytes::{Buf, BufMut, Bytes};
 use kafka_protocol::messages::ApiKey;
@@ -57,22 +58,23 @@ use Step::*;
 
 const MINUS_ONE: Step = Insert(&[0xff; 8]);
 const NO_THROTTLE: Step = Insert(&[0; 4]);
-/// Index, error and high watermark; the last stable offset and a null array of aborted transactions; the messages.
+/// Translates a Fetch partition: keeps index, error and high watermark, inserts the last stable offset and a null array of
+/// aborted transactions, and keeps the messages.
 const FETCHED: Step = Partitions(&[Keep(14), Insert(&[0xff; 12]), KeepBytes]);
-/// Index, error and offset; the append time.
+/// Translates a Produce partition: keeps index, error and offset, and inserts the append time.
 const PRODUCED: Step = Partitions(&[Keep(14), MINUS_ONE]);
 
-/// The body of a request of an old version, from that of the oldest version of `kafka-protocol`.
+/// Translates a request body from the oldest version of `kafka-protocol` to an older version.
 pub fn request(key: i16, version: i16, body: Bytes) -> Result<Bytes, String> {
     let steps: &[Step] = match (ApiKey::try_from(key), version) {
         // Removes the transactional id.
         (Ok(ApiKey::Produce), _) => &[Remove(2), KeepRest],
-        // Removes the isolation level, and below version 3 the limit of the response.
+        // Removes the isolation level, and below version 3 also the response size limit.
         (Ok(ApiKey::Fetch), 3) => &[Keep(16), Remove(1), KeepRest],
         (Ok(ApiKey::Fetch), _) => &[Keep(12), Remove(5), KeepRest],
         // Inserts the number of offsets.
         (Ok(ApiKey::ListOffsets), _) => &[Keep(4), Partitions(&[Keep(12), Insert(&[0, 0, 0, 1])])],
-        // The retention of the request, and the time of each commit.
+        // Removes the request's retention time, and inserts a timestamp for each commit.
         (Ok(ApiKey::OffsetCommit), _) => {
             &[KeepString, Keep(4), KeepString, Remove(8), Partitions(&[Keep(12), MINUS_ONE, KeepString])]
         }
@@ -81,7 +83,7 @@ pub fn request(key: i16, version: i16, body: Bytes) -> Result<Bytes, String> {
     translate(steps, body)
 }
 
-/// The body of a response of the oldest version of `kafka-protocol`, from that of an old version.
+/// Translates a response body from an older version to the oldest version of `kafka-protocol`.
 pub fn response(key: i16, version: i16, body: Bytes) -> Result<Bytes, String> {
     let steps: &[Step] = match (ApiKey::try_from(key), version) {
         (Ok(ApiKey::Produce), 0) => &[PRODUCED, NO_THROTTLE],

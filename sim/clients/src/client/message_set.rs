@@ -7,7 +7,7 @@ use super::legacy::take;
 
 /// The length of a message's offset and size.
 const HEAD_LEN: usize = 12;
-/// The position of the checksum in the header of an LZ4 frame without the size of its content.
+/// The position of the checksum in the header of an LZ4 frame that has no content size field.
 const LZ4_CHECKSUM_AT: usize = 6;
 /// The bit of the attributes that marks the broker's append time.
 const APPEND_TIME: u8 = 1 << 3;
@@ -56,8 +56,8 @@ fn crc32(bytes: &[u8]) -> u32 {
     crc.sum()
 }
 
-/// Removes the first message from fetched bytes, and returns its offset and a batch of it. `None` if the bytes end within it.
-/// Wrappers are errors: Norn sends none.
+/// Removes the first message from fetched bytes, and returns its offset and the message as a batch. Returns `None` if the message
+/// is incomplete. A compressed wrapper message is an error, since Norn sends none.
 pub fn decode(bytes: &mut Bytes, has_timestamps: bool) -> Option<(i64, Result<Batch, String>)> {
     let mut head = bytes.get(..HEAD_LEN)?;
     let offset = head.get_i64();

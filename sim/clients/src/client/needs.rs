@@ -1,7 +1,7 @@
-//! What the answer to a request depends on, beside its broker.
+//! What the response to a request depends on, besides its broker.
 //!
-//! - Produce, Fetch and ListOffsets depend on their partitions. An error needs a trouble of the partition
-//!   that got it.
+//! - Produce, Fetch and ListOffsets depend on their partitions. An error is tolerated only if the partition that returned it was
+//!   degraded.
 //! - A group's joins, heartbeats and commits depend on its partition of `__consumer_offsets`.
 //! - The steps of a transaction depend on `__transaction_state`, `__consumer_offsets` and the transactions'
 //!   topics. InitProducerId and EndTxn also depend on the metadata.
@@ -21,7 +21,7 @@ use uuid::Uuid;
 use crate::check::{printed_id, Route, Subject, ALL_PARTITIONS, OFFSETS_TOPIC};
 use crate::workload::txn_plan;
 
-/// The special timestamp of ListOffsets that needs a search, as the ordinary ones do.
+/// The special ListOffsets timestamp for the largest timestamp. Like an ordinary timestamp, it needs a search of the log.
 const MAX_TIMESTAMP: i64 = -3;
 const TRANSACTION_STATE_TOPIC: &str = "__transaction_state";
 const SHARE_STATE_TOPIC: &str = "__share_group_state";
@@ -48,7 +48,7 @@ fn of_transactions() -> Vec<Subject> {
     [TRANSACTION_STATE_TOPIC, OFFSETS_TOPIC].into_iter().chain(txn_plan::TOPICS).map(whole).collect()
 }
 
-/// The needs of a request of a transaction or a share group; `None` for other requests.
+/// Returns the dependencies of a transactional or share group request, and `None` for other requests.
 fn of_coordinated(request: &dyn Any) -> Option<Vec<Subject>> {
     if request.is::<AddPartitionsToTxnRequest>()
         || request.is::<AddOffsetsToTxnRequest>()
@@ -150,7 +150,8 @@ fn is_in(need: &Subject, partition: &Subject) -> bool {
     matches!((need, partition), (Subject::Record(topic, index, _), Subject::Partition(its, at)) if (index, topic) == (at, its))
 }
 
-/// Returns the needs of a Fetch, and updates `fetched`, the needs of its session. Later requests name only the positions that have changed.
+/// Returns the dependencies of a Fetch, and updates `fetched`, the dependencies of its session. An incremental request lists only
+/// the positions that have changed.
 pub fn of_session(fetched: &mut BTreeSet<Subject>, named: Vec<Subject>) -> Vec<Subject> {
     fetched.retain(|need| !named.iter().any(|partition| is_in(need, partition)));
     fetched.extend(named);
@@ -164,7 +165,8 @@ pub fn narrowed(route: &Route, partition: Subject) -> Route {
     Route { broker: route.broker, needs }
 }
 
-/// The partitions that got this error, each of which must explain it. Empty for the responses of other APIs.
+/// Returns the partitions that got this error. Each of them needs its own explanation. The result is empty for APIs other than
+/// Produce and Fetch.
 pub fn of_error(response: &dyn Any, error: i16) -> Vec<Subject> {
     let mut failed = vec![];
     if let Some(produce) = response.downcast_ref::<ProduceResponse>() {

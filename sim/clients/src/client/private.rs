@@ -1,4 +1,5 @@
-//! Norn's private API, which `norn node` and `norn cluster balance` use: JSON between Kafka's oldest headers.
+//! Norn's private API, which `norn node` and `norn cluster balance` use. Its messages are JSON bodies with Kafka's oldest
+//! headers.
 
 use std::net::SocketAddr;
 
@@ -11,7 +12,7 @@ use super::{Access, CallError};
 
 const KEY: i16 = 30_000;
 const CORRELATION: i32 = 1;
-/// Key, version, correlation id, and a client id that is null.
+/// The length of the request header: API key, version, correlation id, and a null client id.
 const HEADER_LEN: usize = 10;
 
 /// Sends one command over a connection of its own, and returns the answer.

@@ -36,7 +36,7 @@ pub fn produce_request(
 pub struct ProduceAnswer {
     pub partition: i32,
     pub error: i16,
-    /// -1 if unknown.
+    /// The offset of the first record; -1 if unknown.
     pub base_offset: i64,
     /// The broker's append time; -1 unless the topic uses it.
     pub append_time: i64,

@@ -13,7 +13,7 @@ const MARK: u32 = 0x4e4f_524e;
 const OLD_MARK: u32 = 0x4e4f_4c44;
 /// The mark of records in compacted topics, whose keys repeat.
 const KEYED_MARK: u32 = 0x4e4b_4559;
-/// The only header of a tombstone. It has what the value would have.
+/// The name of a tombstone's only header. It carries the identity that other records have in their value.
 const TOMBSTONE_HEADER: &str = "deleted";
 /// Length of magic, client, stream, counter, timestamp and checksum.
 const FIXED: usize = 4 + 4 + 4 + 8 + 8 + 4;
@@ -28,7 +28,7 @@ pub struct BatchSpec {
     pub compression: Compression,
     /// Producer id, epoch and base sequence of an idempotent producer.
     pub producer: Option<Sequenced>,
-    /// Unix ms.
+    /// The base timestamp, in Unix ms.
     pub timestamp: i64,
     /// The largest random difference of the records' timestamps to `timestamp`, in ms. With 0, each is 1 ms later
     /// than the previous one.
@@ -36,7 +36,7 @@ pub struct BatchSpec {
 }
 
 impl BatchSpec {
-    /// One record of this moment, without padding, compression or sequence.
+    /// Returns the spec of a single record with the current time, and without padding, compression or sequence number.
     pub fn single(first: Content) -> Self {
         let compression = Compression::None;
         let timestamp = clock::wall_ms();
@@ -84,7 +84,8 @@ fn record(spec: &BatchSpec, i: u64, mark: u32) -> Record {
     }
 }
 
-/// The key of this record: none, empty, binary or text. In a compacted topic the two most frequent ones are those of transaction markers.
+/// Returns the record's key: null, empty, binary or text. In a compacted topic, the two most frequent keys equal the keys of
+/// transaction markers.
 fn key(content: Content, mark: u32) -> Option<Bytes> {
     match content.counter % 6 {
         _ if mark == KEYED_MARK && content.key() == 2 => Some(Bytes::new()),
@@ -143,7 +144,7 @@ fn value(mark: u32, content: Content, timestamp: i64, padding: usize) -> Bytes {
 /// Decodes the record's identity, its producer's timestamp, and its mark.
 fn content(value: Option<&Bytes>) -> Result<(Content, i64, u32), String> {
     let value = value.ok_or("no value")?;
-    let (body, sum) = value.split_last_chunk::<4>().ok_or("a value too short")?;
+    let (body, sum) = value.split_last_chunk::<4>().ok_or("a value that is too short")?;
     if body.len() < FIXED - 4 || crc32c::crc32c(body) != u32::from_be_bytes(*sum) {
         return Err(format!("a value of {} bytes with a wrong checksum", value.len()));
     }
@@ -153,7 +154,7 @@ fn content(value: Option<&Bytes>) -> Result<(Content, i64, u32), String> {
             let content = Content { client: body.get_u32(), stream: body.get_u32(), counter: body.get_u64() };
             Ok((content, body.get_i64(), mark))
         }
-        mark => Err(format!("a value marked {mark:x}")),
+        mark => Err(format!("a value with the unknown magic number {mark:x}")),
     }
 }
 
@@ -162,7 +163,7 @@ fn content(value: Option<&Bytes>) -> Result<(Content, i64, u32), String> {
 pub struct Decoded {
     /// The records from the position on.
     pub records: Vec<Seen>,
-    /// The offset after the last valid batch or message. In a compacted topic, no record may stand before it.
+    /// The offset after the last valid batch or message. In a compacted topic, the record just before it may have been removed.
     pub next: Option<i64>,
     /// The first invalid bytes, with their offset.
     pub bad: Option<(i64, String)>,
@@ -180,7 +181,7 @@ pub fn decode_batches(bytes: &Bytes, position: i64) -> Decoded {
     })
 }
 
-/// Decodes the complete messages. Like some old consumers, it trusts that none is below its position.
+/// Decodes the complete messages. Like some old consumers, it assumes that no message is below the fetch position.
 pub fn decode_messages(bytes: &Bytes, release: Release) -> Decoded {
     decode(bytes, i64::MIN, false, |bytes| message_set::decode(bytes, release.has_timestamps()))
 }
@@ -203,7 +204,7 @@ fn decode(
         };
         for record in batch.records {
             let offset = record.offset;
-            // A message has no header that would identify its tombstone.
+            // The old message formats have no header to identify a tombstone, so tombstones are skipped.
             if offset < position || (!has_headers && record.value.is_none()) {
                 continue;
             }

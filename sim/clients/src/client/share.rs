@@ -15,7 +15,7 @@ pub const GROUP_PREFIX: &str = "share";
 /// The whole batches of a response, of which a consumer may have acquired only a part.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct SharedBatches {
-    /// The leader epoch at each offset that has a record. A marker is none.
+    /// The leader epoch at each offset that has a record. Transaction markers are omitted.
     pub epochs: BTreeMap<i64, i32>,
     pub of_transactions: Vec<TxnRecord>,
     /// What is wrong with the first invalid batch.
@@ -44,7 +44,8 @@ pub fn decode_shared(mut bytes: Bytes) -> SharedBatches {
     }
 }
 
-/// Joins acknowledgements of ascending offsets into batches. Each has one type for all its offsets, or one for each.
+/// Groups acknowledgements of consecutive offsets into batches. A batch has either one type for all its offsets, or one type per
+/// offset.
 pub fn ack_batches(types: &[(i64, AckType)]) -> impl Iterator<Item = (RangeInclusive<i64>, Vec<i8>)> + '_ {
     types.chunk_by(|(one, _), (next, _)| one + 1 == *next).map(|run| {
         let is_uniform = run.iter().all(|(_, kind)| *kind == run[0].1);

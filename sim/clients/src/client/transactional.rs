@@ -9,9 +9,9 @@ use norn_env::clock;
 use super::batch::{self, Compression, Record, Sequenced, ATTRIBUTES_AT, CONTROL};
 use crate::check::TxnRecord;
 
-/// A position in a batch's header.
+/// The position of the producer id in a batch header.
 const PRODUCER_ID_AT: usize = 43;
-/// A bit of the attributes.
+/// The attribute bit that marks a transactional batch.
 pub(super) const TRANSACTIONAL: u8 = 1 << 4;
 /// The keys of markers: a version, and the outcome.
 const ABORT_KEY: &[u8] = &[0, 0, 0, 0];
@@ -22,7 +22,8 @@ const COMMIT_KEY: &[u8] = &[0, 0, 0, 1];
 pub struct TxnBatch {
     pub txn: u64,
     pub indexes: Range<u32>,
-    /// Whether records with the keys of markers follow. They have no identity, since compaction may remove them.
+    /// Whether to append data records whose keys equal those of transaction markers. They have no identity, since compaction may
+    /// remove them.
     pub has_marker_keys: bool,
     pub compression: Compression,
 }
@@ -44,7 +45,7 @@ impl TxnBatch {
         records
     }
 
-    /// The number of sequences that the batch takes.
+    /// Returns how many sequence numbers the batch uses.
     pub fn sequence_count(&self) -> i32 {
         self.keys_and_values().len() as i32
     }
@@ -83,7 +84,7 @@ pub struct Aborted {
     pub producer_id: i64,
 }
 
-/// What a `read_committed` consumer makes of fetched bytes.
+/// The result of filtering fetched bytes as a `read_committed` consumer does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filtered {
     /// The records that the application gets.
@@ -114,7 +115,7 @@ pub fn filter_committed(bytes: &Bytes, position: i64, aborted: &[Aborted]) -> Fi
         let producer_id = (&header[PRODUCER_ID_AT..]).get_i64();
         let attributes = header[ATTRIBUTES_AT + 1];
         while let Some(Aborted { producer_id, .. }) = ahead.next_if(|next| next.first_offset <= last) {
-            // librdkafka ends only one of them at the marker, and then skips the producer's committed records.
+            // With two such entries, librdkafka ends only one at the marker, and then skips the producer's committed records.
             if !aborting.insert(producer_id) {
                 let error = format!(
                     "two aborted transactions of producer {producer_id} without a marker between them"

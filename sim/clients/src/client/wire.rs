@@ -8,9 +8,9 @@ use super::legacy;
 
 /// The length of a frame's size, and of a correlation id.
 const INT_LEN: usize = 4;
-/// The largest response. A larger one ends the connection, like a real client's.
+/// The maximum response size. As in a real client, a larger response closes the connection.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
-/// Most frames are smaller than this.
+/// The initial capacity of a frame buffer. Most frames are smaller.
 const FRAME_BYTES: usize = 512;
 
 /// Converts a topic's name to the type that `kafka-protocol` uses.
@@ -63,7 +63,7 @@ pub fn next_frame(received: &mut BytesMut) -> Result<Option<(i32, Bytes)>, Strin
     Ok(Some((correlation, received.split_to(size).freeze())))
 }
 
-/// Decodes the response to a request of this version. The frame must end with it.
+/// Decodes the response to a request of this version. Fails if the frame has trailing bytes.
 pub fn decode_response<R: Request>(version: i16, mut frame: Bytes) -> Result<R::Response, String> {
     ResponseHeader::decode(&mut frame, R::Response::header_version(version))
         .map_err(|error| error.to_string())?;

@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 use crate::check::ProviderPlan;
 use crate::client::sasl::{Framing, Mechanism};
 
-/// What brokers and clients of a world with SASL agree on.
+/// The security settings that brokers and clients share in a simulation with SASL.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AccessPlan {
-    /// How the clients of the plan log in, in turn. Their user has one SCRAM credential.
+    /// The login methods of the plan's clients, assigned round-robin. Their user has one SCRAM credential.
     pub logins: Vec<(Mechanism, Framing)>,
     /// Whether their user is a super user. Otherwise it has ACLs for everything.
     pub is_super: bool,
@@ -25,19 +25,19 @@ pub struct AccessPlan {
     pub provider: ProviderPlan,
     /// The types of the entity that has quotas: `user`, `client-id`, or both.
     pub quota_entity: Vec<String>,
-    /// `quota.window.num`, of a second each.
+    /// `quota.window.num`. Each window lasts one second.
     pub quota_windows: u64,
 }
 
-/// What a client does.
+/// The role of a client that tests access control.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AccessRole {
     /// Changes the users and the ACLs of the guests, and the authorizer's mode.
     Admin,
-    /// Logs in as one of these users, and sends requests that their ACLs may deny.
+    /// Logs in as a guest user, and sends requests that the ACLs may deny.
     Guest,
-    /// Makes mistakes in its logins, and outstays its sessions.
+    /// Sends invalid logins, and keeps using expired sessions.
     Careless,
     /// Changes its own quotas, and ignores its throttle times.
     Throttled,

@@ -20,7 +20,7 @@ pub struct Actor {
     pub plan: Arc<Plan>,
     pub me: ClientPlan,
     pub manners: Manners,
-    /// The number of this process among the client's, from 0.
+    /// The number of this process, counted from 0 over the client's restarts.
     pub process: u32,
     pub phase: watch::Receiver<Phase>,
     streams: u32,
@@ -44,13 +44,13 @@ impl Actor {
         *self.phase.borrow() < Phase::Heal
     }
 
-    /// Whether to start new work now: as [`Self::works`], and the plan does not have the client idle.
+    /// Whether to start new work now: [`Self::works`] holds, and the client is not in a planned idle period.
     pub fn is_active(&self) -> bool {
         self.works() && self.idle_for().is_none()
     }
 
-    /// Waits while the plan has the client idle, and returns whether it [`works`](Self::works) then. No request may be in flight: its
-    /// response would seem late.
+    /// Waits out any planned idle period, and returns whether the client still [`works`](Self::works). No request may be in
+    /// flight, since its response would seem late.
     pub async fn goes_on(&mut self) -> bool {
         while let Some(pause) = self.idle_for() {
             if !self.works() {
@@ -74,12 +74,12 @@ impl Actor {
         self.rest(pause).await;
     }
 
-    /// Pauses, at most until the end of the work.
+    /// Sleeps for `pause`, but no longer than until the faults end.
     pub async fn rest(&mut self, pause: Duration) {
         let mut phase = self.phase.clone();
         let end = async move {
             if phase.wait_for(|phase| *phase >= Phase::Heal).await.is_err() {
-                // The world has ended early. This pause prevents a busy loop.
+                // The simulation has ended early. Waiting forever prevents a busy loop.
                 std::future::pending::<()>().await;
             }
         };
@@ -155,7 +155,8 @@ impl Actor {
         self.topics(indices).into_iter().flat_map(of_topic).collect()
     }
 
-    /// Whether this client can read the topic to its end. No message stands for removed records at the end of a compacted log.
+    /// Whether this client can read the topic to its end. An old client cannot in a compacted topic, since the old message
+    /// formats cannot represent removed records at the end of the log.
     pub fn can_reach_end(&self, topic: &str) -> bool {
         self.cluster.release().is_none() || !self.plan.is_compacted(topic)
     }

@@ -14,7 +14,7 @@ use super::{inspection, limits, short_lived, Actor, Role, TrimPlan};
 use crate::check::{Event, ListedTopic, TopicPartition};
 use crate::client::{CallError, Connection, ANY_VERSION};
 
-/// The source of a setting that was set for the topic itself.
+/// The DescribeConfigs source of a topic-level override.
 const SET_FOR_THE_TOPIC: i8 = 1;
 
 /// A change of a topic's setting. `None` removes it from the topic.
@@ -25,7 +25,7 @@ struct Alteration {
     value: Option<String>,
 }
 
-/// Works until the end of the faults, and then makes one more change.
+/// Runs until the faults end, and then makes one more change.
 pub async fn run(actor: &mut Actor) {
     let Role::Admin { topics } = actor.me.role.clone() else { return };
     let mut own = short_lived::Names::new(actor);
@@ -119,12 +119,12 @@ pub async fn describe_configs(
     topic: &str,
 ) -> Result<(), CallError> {
     let mut request = requests::describe((TOPIC, topic), "retention.ms");
-    // Tools ask for all settings.
+    // Requests all settings, as command-line tools do.
     request.resources[0].configuration_keys = None;
     let (response, span) = actor.cluster.call(connection, 1, |_| request).await?;
     for result in response.results.iter().filter(|result| result.error_code == 0) {
         if !result.configs.iter().any(|config| &*config.name == "retention.ms") {
-            actor.unexpected(format!("the settings of {topic} have no retention.ms"));
+            actor.unexpected(format!("DescribeConfigs for {topic} did not return retention.ms"));
         }
         let own = result.configs.iter().filter(|config| config.config_source == SET_FOR_THE_TOPIC);
         // Kafka describes internal settings, and Norn does not.
@@ -235,7 +235,11 @@ async fn groups(actor: &mut Actor, connection: &Connection) -> Result<(), CallEr
     let request = |_| DescribeGroupsRequest::default().with_groups(groups.clone());
     let (described, _) = actor.cluster.call(connection, ANY_VERSION, request).await?;
     if described.groups.len() != groups.len() {
-        actor.unexpected(format!("{} groups were described of {}", described.groups.len(), groups.len()));
+        actor.unexpected(format!(
+            "DescribeGroups returned {} of the {} requested groups",
+            described.groups.len(),
+            groups.len()
+        ));
     }
     let nobody = StrBytes::from_static_str("nobody");
     let request = |_| DeleteGroupsRequest::default().with_groups_names(vec![nobody.into()]);
@@ -262,7 +266,7 @@ async fn delete_records(
     let end = list_offset(actor, connection, &tp, LATEST).await?;
     let (Some(start), Some(end)) = (start, end) else { return Ok(()) };
 
-    // Often close to the end, which a replica that was away has not reached.
+    // The offset is often close to the log end, which a replica that was offline has not reached.
     let from = if rng.chance(0.5) { start.max(end - 6) } else { start };
     let before = rng.range(from as u64..end.max(from) as u64 + 1) as i64;
     let before = if rng.chance(0.05) { None } else { Some(before) };

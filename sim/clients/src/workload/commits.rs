@@ -22,11 +22,12 @@ const GROUPS: i16 = 8;
 /// The last version of OffsetCommit and OffsetFetch with the names of topics.
 pub const WITH_NAMES: i16 = 9;
 
-/// The beginning of the names of groups that rewind.
+/// The name prefix of groups that commit decreasing offsets.
 pub const REWINDING: &str = "offsets-";
 
-/// Converts between an offset of the history and the one that the broker gets, in both directions. The offsets of a history
-/// rise, which tells the checker their order. But a consumer may rewind, so for some groups and partitions the broker's fall.
+/// Converts between an offset in the history and the offset sent to the broker, in either direction. Offsets in the history
+/// increase, which gives the checker their order. A real consumer may rewind, so for some groups and partitions the broker gets
+/// decreasing offsets.
 fn mirrored(group: &str, partition: i32, offset: i64) -> i64 {
     if group.starts_with(REWINDING) && partition % 2 == 0 && offset >= 0 {
         i64::MAX - offset
@@ -35,7 +36,8 @@ fn mirrored(group: &str, partition: i32, offset: i64) -> i64 {
     }
 }
 
-/// The ids by which a request of this version names its topics. It has none if one is unknown, or may be that of a deleted topic.
+/// Returns the topic ids for a request of this version. Returns `None` if the request must use names, for example because an id
+/// is unknown or may belong to a deleted topic.
 fn topic_ids<T>(actor: &Actor, version: i16, topics: &BTreeMap<&str, T>) -> Option<Vec<(Uuid, TopicName)>> {
     let is_deletion = |event: &Event| matches!(event, Event::DeleteTopicAsked { topic, .. } if topics.contains_key(&**topic));
     if version <= WITH_NAMES || !actor.works() || actor.has_met(is_deletion) {
@@ -51,11 +53,11 @@ fn name_of(ids: &Option<Vec<(Uuid, TopicName)>>, id: Uuid, name: &TopicName) -> 
     ids.iter().flatten().find(|(its, _)| *its == id).map_or(name, |(_, name)| name).clone()
 }
 
-/// The identity for a commit.
+/// The group and member identity that a commit is sent with.
 #[derive(Clone, Debug)]
 pub struct Committer {
     pub group: Arc<str>,
-    /// -1, with an empty member id, outside a membership.
+    /// The generation. Outside a membership it is -1, and the member id is empty.
     pub generation: i32,
     pub member: String,
     pub instance: Option<String>,
@@ -157,7 +159,7 @@ fn record(
         }
     }
     if answered < numbers.len() {
-        actor.unexpected(format!("a commit of {} partitions was answered for {answered}", numbers.len()));
+        actor.unexpected(format!("a commit of {} partitions got results for only {answered}", numbers.len()));
     }
     first
 }
@@ -228,7 +230,7 @@ pub fn offsets_in(response: &OffsetFetchResponse) -> Option<Vec<Found<'_>>> {
     errors_in(response).iter().all(|error| *error == 0).then_some(found)
 }
 
-/// The numbers of these partitions by the names of their topics.
+/// Groups the partition indexes by topic name.
 pub fn by_topic<'a>(partitions: impl IntoIterator<Item = &'a TopicPartition>) -> BTreeMap<&'a str, Vec<i32>> {
     let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     for tp in partitions {
@@ -272,7 +274,8 @@ pub async fn fetch_committed(
     for (topic, partition, offset, metadata) in found {
         let Some(tp) = partitions.iter().find(|tp| *tp.topic == *topic && tp.partition == partition) else {
             if !all {
-                actor.unexpected(format!("OffsetFetch brought {topic}-{partition}, which was not asked for"));
+                actor
+                    .unexpected(format!("OffsetFetch returned {topic}-{partition}, which was not requested"));
             }
             continue;
         };
@@ -291,7 +294,11 @@ pub async fn fetch_committed(
         }
     }
     if committed.len() < partitions.len() {
-        actor.unexpected(format!("OffsetFetch of {} partitions found {}", partitions.len(), committed.len()));
+        actor.unexpected(format!(
+            "OffsetFetch of {} partitions returned only {}",
+            partitions.len(),
+            committed.len()
+        ));
     }
     Ok(Some(committed))
 }

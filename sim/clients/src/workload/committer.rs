@@ -8,8 +8,8 @@ use super::commits::{fetch_committed, send_commit, Committer, REWINDING};
 use super::{Actor, Role};
 use crate::check::TopicPartition;
 
-/// The shortest time per commit. Without it, the commits to a fast broker make the seed cost many times what
-/// others cost, and the later ones find nothing that the first thousand did not.
+/// The minimum time per commit. Without it, a fast broker would make the seed many times more expensive than others, and commits
+/// beyond the first thousand find no new bugs.
 const TIME_PER_COMMIT: Duration = Duration::from_millis(30);
 
 /// Commits until the end of the faults, and once more. Then all commits must be present.

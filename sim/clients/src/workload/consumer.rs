@@ -13,7 +13,7 @@ use super::{Actor, Role};
 use crate::check::TopicPartition;
 use crate::client::{CallError, Connection, FetchLimits};
 
-/// The largest requested epoch, about the number in a world.
+/// The limit on the epochs that OffsetForLeaderEpoch requests. It is about the number of leader epochs in a run.
 const EPOCHS_ASKED: u64 = 8;
 
 /// Reads until the end of the faults, and then to the end of the partitions.
@@ -49,7 +49,7 @@ pub async fn run(actor: &mut Actor) {
     }
     read_to(actor, &mut reading, &ends, TRANSFERRED_IN_TIME).await;
 
-    // A batch that is larger than the limit is returned too, also beside partitions without new records.
+    // Checks that a batch larger than the fetch limit is still returned, even when other partitions have no new records.
     for tp in &partitions {
         let again = actor.cluster.rng().below(4) as i64;
         let end = ends[&(tp.topic.to_string(), tp.partition)];
@@ -70,7 +70,7 @@ async fn read(
     let limits =
         FetchLimits { max_wait_ms, min_bytes, max_bytes, partition_max_bytes: max_bytes.min(1 << 20) };
     if actor.cluster.rng().chance(0.7) {
-        // Often its leader has just changed, which is when the end is not known yet.
+        // The partition's leader has often just changed, so it may not know the high watermark yet.
         let tp = &partitions[actor.cluster.rng().below(partitions.len() as u64) as usize];
         let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
         list_offset(actor, &connection, tp, LATEST).await?;
@@ -93,7 +93,7 @@ async fn read(
             return Ok(false);
         }
 
-        // A reader that keeps up never needs the object store.
+        // A consumer that keeps up never needs the object store, so it seeks and searches more often in tiered topics.
         let (asks, goes_back) = if actor.plan.is_tiered(&tp.topic) { (0.15, 0.25) } else { (0.05, 0.03) };
         if rng.chance(asks) {
             let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;

@@ -1,4 +1,4 @@
-//! Administrators that create, change, describe and delete the same topics at the same time, each time through another broker.
+//! Administrators that concurrently create, change, describe and delete the same topics, each time through a random broker.
 
 use std::time::Duration;
 
@@ -16,12 +16,13 @@ use crate::client::{topic_name, Cluster, Connection, ANY_VERSION};
 const NAME_LASTS_S: u64 = 10;
 /// A setting that is a list and has no effect. Its entries look like `7:1`.
 const LIST: &str = "leader.replication.throttled.replicas";
-/// A broker that reaches no controller for a second describes what it knows itself. Faster descriptions are current.
+/// A broker that cannot reach a controller for a second falls back to its local metadata. A description that arrives within this
+/// time is therefore current.
 const CURRENT_WITHIN: Duration = Duration::from_millis(800);
-/// Shorter than most times for which a broker is cut off.
+/// The timeout of a topic deletion. It is shorter than most network partitions.
 const DELETION_TIMEOUT_MS: i32 = 1_000;
 
-/// Works until the end of the faults.
+/// Runs until the faults end.
 pub async fn run(actor: &mut Actor) {
     let mut next = None;
     while actor.goes_on().await {
@@ -38,7 +39,8 @@ pub async fn run(actor: &mut Actor) {
         actor.record(Event::TopicOpSent { call, topic: topic.as_str().into(), op, broker, at });
 
         let answer = send(&mut actor.cluster, &connection, &topic, op).await;
-        // A stale read is likeliest right after a change. Each unanswered change doubles the checker's work, so few follow each other.
+        // A stale read is most likely right after a change. Each unanswered change doubles the checker's work, so a long pause
+        // follows it.
         let pause_ms;
         (next, pause_ms) = match (&answer, op) {
             (None, _) => (None, 2_500),
@@ -73,7 +75,7 @@ fn draw(actor: &Actor) -> TopicOp {
     }
 }
 
-/// Returns the answer, if it says for certain whether the operation took effect.
+/// Sends the operation. Returns the answer if it shows for certain whether the operation took effect.
 async fn send(
     cluster: &mut Cluster,
     connection: &Connection,

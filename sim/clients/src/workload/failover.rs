@@ -1,4 +1,5 @@
-//! The producers of the check `failover`: one per partition, which measure how long they are without an acknowledgement.
+//! The producers of the check `failover`. There is one per partition, and each measures how long it goes without an
+//! acknowledgement.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,31 +23,32 @@ use crate::client::{
 pub const TOPIC: &str = "failover";
 const PARTITIONS: u32 = 6;
 pub const REPLICATION_FACTOR: i16 = 3;
-/// The time limit of a request, which a suspended broker costs a client at each attempt.
+/// The request timeout. A client loses this much time on each attempt at a suspended broker.
 const REQUEST_TIMEOUT_MS: u64 = 1_000;
-/// The request timeout of a patient client, which gets the broker's REQUEST_TIMED_OUT before it gives up the connection.
+/// The request timeout of a patient client. It is long enough for the broker's REQUEST_TIMED_OUT to arrive first.
 const PATIENT_TIMEOUT_MS: u64 = 2_000;
 /// The pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
-/// Each producer pauses this much longer after an acknowledgement than the one before it. Six at full pace would cost a third of a seed.
+/// The pause after an acknowledgement, multiplied by the partition index. Six producers at full speed would take a third of a
+/// seed's run time.
 const PAUSE_STEP: Duration = Duration::from_millis(25);
-/// How long a client that finds nobody at the leader's address dials it again, before it asks once more who leads. librdkafka
-/// does so: whoever learns the former leader after a loss waits this long.
+/// How long a client keeps reconnecting to an unreachable leader before it refreshes its metadata again. librdkafka behaves this
+/// way, so a client that is told the former leader after a failure stalls for this long.
 const REFRESH_PAUSE: Duration = Duration::from_secs(1);
-/// A Metadata response that takes longer may have been true when it was sent.
+/// A Metadata response that takes longer than this may have been correct when the broker sent it.
 const PROMPT_RESPONSE: Duration = Duration::from_millis(5);
-/// How long the producers go on after the loss of a broker.
+/// How long the producers continue after the loss of a broker.
 const GOES_ON_FOR: Duration = Duration::from_millis(500);
 
-/// The pause of each producer while a broker returns, and between two questions whether it has.
+/// The pause between a producer's records while a broker rejoins, and between checks whether it is back in sync.
 const LOAD_PAUSE: Duration = Duration::from_millis(50);
 
-/// Whether a broker is lost, as the producers learn it.
+/// The stage of the failover test, which the producers watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
     /// The topic is being created.
     Prepare,
-    /// All brokers live.
+    /// All brokers are running.
     Whole,
     /// One broker is lost.
     Lost,
@@ -74,8 +76,8 @@ impl From<CallError> for Failure {
 pub struct LongestGap(Arc<Mutex<(Duration, u32)>>);
 
 impl LongestGap {
-    /// Produces to each partition of a new topic until some time after [`Stage::Lost`]. Returns whether all producers came to that
-    /// end. A patient client leaves a broker that answers only if an error tells it to.
+    /// Produces to each partition of a new topic until some time after [`Stage::Lost`]. Returns whether all producers finished.
+    /// With `is_patient`, a client stays with a responsive broker until an error redirects it.
     pub async fn measure(
         self,
         seed: u64,
@@ -101,7 +103,7 @@ impl LongestGap {
         have_ended
     }
 
-    /// The gap, which may still go on, and the name of its partition.
+    /// Returns the longest gap so far, which may still be growing, and the name of its partition.
     pub fn so_far(&self) -> (Duration, String) {
         let (gap, partition) = *self.0.lock();
         (gap, format!("{TOPIC}-{partition}"))
@@ -152,12 +154,12 @@ fn client(seed: u64, number: u32, bootstrap: Vec<SocketAddr>, request_timeout_ms
     let options = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms };
     let name = format!("failover-{number}");
     let rng = Stream::detached(seed, &name);
-    // The history of the world has ended.
+    // The run's history is already complete, so this client records to a separate one.
     Cluster::new(number, &name, bootstrap, &options, History::new(), rng)
 }
 
 async fn create_topic(mut cluster: Cluster, name: &str, partitions: i32, replication_factor: i16) {
-    // Under `async`, a partition may have to wait for the one broker that is without power.
+    // With `flush.mode=async`, a partition may have to wait for the broker that lost power.
     let sync = common::config("flush.mode", Some("sync"));
     let topic =
         requests::topic(name, partitions).with_replication_factor(replication_factor).with_configs(sync);
@@ -186,14 +188,14 @@ async fn produce(
         }
 
         let sent = clock::now();
-        // Without a pause after a broker that refuses the connection, unlike `Cluster::any`.
+        // Unlike `Cluster::any`, this tries the next broker without a backoff after a refused connection.
         let asked = bootstrap[counter as usize % bootstrap.len()];
         if cluster.leader_of(TOPIC, partition as i32).is_none() {
             asked_at = sent;
         }
 
         let produced = produce_one(&mut cluster, asked, partition as i32, counter).await;
-        // A broker that shuts down refuses records before all others know its successor, and ends once they do.
+        // A broker that is shutting down rejects records before the other brokers know its successor, and exits once they do.
         let is_overtaken = was_refused && clock::now() > sent + PROMPT_RESPONSE;
         was_refused = matches!(produced, Err(Failure::Refused));
         longest.raise(clock::now() - last_ack, partition);
@@ -202,7 +204,8 @@ async fn produce(
                 if lost_at.is_some_and(|lost_at| sent >= lost_at + GOES_ON_FOR) {
                     break;
                 }
-                // The producer's own pause is no part of a gap. The loss ends it, so that each producer meets the loss at once.
+                // The producer's own pause does not count as a gap. The broker's loss ends the pause, so that every producer sees
+                // the loss at once.
                 let was_lost = lost_at.is_some();
                 let loss = async { stage.wait_for(|stage| !was_lost && *stage == Stage::Lost).await.is_ok() };
                 let _ = clock::wait_until(clock::now() + PAUSE_STEP * partition, loss).await;
@@ -218,7 +221,8 @@ async fn produce(
     }
 }
 
-/// Sends one record to the partition's leader, with `acks=all`. Asks the broker at `asked` for an unknown leader.
+/// Sends one record to the partition's leader, with `acks=all`. If the leader is unknown, fetches metadata from the broker at
+/// `asked`.
 async fn produce_one(
     cluster: &mut Cluster,
     asked: SocketAddr,

@@ -1,7 +1,9 @@
-//! Members that take the steps of both group protocols in any order. They send requests while earlier ones are held, give up waiting,
-//! vanish after any step, and return as new processes. Their group is their own, so they excuse nothing in other groups.
+//! Misbehaving group members that send the requests of both group protocols in any order. They send requests while earlier ones
+//! are pending, stop waiting for responses, vanish after any step, and return as new processes. They have their own group, so the
+//! checks of other groups stay strict.
 //!
-//! Any error code is right for them. The coordinator's invariants, the checks of reloads and the rules see what they cause.
+//! Any error code is acceptable for them. The coordinator's invariants, the reload checks and the simulator's other invariants
+//! detect the bugs that they trigger.
 //!
 //! # Not covered
 //!
@@ -30,14 +32,14 @@ use crate::client::{topic_name, Cluster, Connection};
 
 const GROUP: &str = "fickle";
 const MEMBERS: usize = 3;
-/// The most turns of a process. In each, one member takes a few steps.
+/// The maximum number of turns per process. In each turn, one member sends a few requests.
 const TURNS_MAX: usize = 30;
-/// The longest session or rebalance. The members stop this long before the faults end, so that their group comes to rest.
+/// The longest session or rebalance timeout. The members stop this long before the faults end, so that their group becomes idle.
 const TIMEOUT_MS_MAX: u64 = 5_000;
 /// How long a member waits for a response.
 const WAITS_MS: [u64; 5] = [0, 0, 200, 200, 2_000];
 
-/// What one process of a member knows.
+/// The state of one process of a member.
 struct Member {
     id: StrBytes,
     instance: Option<StrBytes>,
@@ -53,7 +55,7 @@ struct Turn<'a> {
     member: &'a mut Member,
 }
 
-/// Whether these members run beside this client, which is the first that keeps using a group.
+/// Whether this client hosts the misbehaving members. The host is the first group client that has no idle periods.
 pub fn run_beside(plan: &Plan, me: &ClientPlan) -> bool {
     let uses_group = |client: &&ClientPlan| {
         matches!(client.role, Role::Member { .. } | Role::Grouped(_)) && client.idle_ms.is_empty()
@@ -61,10 +63,10 @@ pub fn run_beside(plan: &Plan, me: &ClientPlan) -> bool {
     plan.clients.iter().find(uses_group).is_some_and(|first| first.number == me.number)
 }
 
-/// Ends before the time `until` of the history.
+/// Runs the members, and stops before the history time `until`.
 pub async fn run(workload: Workload, rng: Stream, until: Duration) {
     let left = until.saturating_sub(workload.history.now() + Duration::from_millis(TIMEOUT_MS_MAX));
-    // Only the worlds with consumer groups have short sessions for those.
+    // The consumer protocol has short session timeouts only in simulations with consumer groups.
     let classic_share = if workload.plan.groups.is_some() { *rng.pick(&[0.0, 0.5]) } else { 1.0 };
     let cluster = common::client(GROUP, &workload.bootstrap, TIMEOUT_MS_MAX, rng);
     let _ = clock::timeout_at(clock::now() + left, take_turns(cluster, classic_share)).await;
@@ -87,7 +89,7 @@ async fn take_turns(mut cluster: Cluster, classic_share: f64) {
             is_answered = turn.step().await.is_some();
         }
         if !is_answered {
-            // The last request leaves before the connection closes.
+            // Gives the last request time to be sent before the connection closes.
             clock::sleep(Duration::from_millis(rng.range(1..50))).await;
             connection.close();
         }
@@ -179,7 +181,7 @@ impl Turn<'_> {
         Some(())
     }
 
-    /// Returns the response if it arrives before the member goes on.
+    /// Sends a request. Returns the response if it arrives within a random wait.
     async fn send<R: Request + 'static>(&self, version: i16, request: R) -> Option<R::Response> {
         self.connection.versions::<R>(version)?;
         let pending = self.connection.send_at(version, &request).await.ok()?;

@@ -5,38 +5,38 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::{Plan, Role, TopicPlan};
 
-/// The names of these topics begin with this. They have no records.
+/// The name prefix of these groups' topics. The topics have no records.
 pub const PREFIX: &str = "sub-";
 /// The topics that grow, and are never deleted.
 pub const LASTING: [&str; 2] = ["sub-a", "sub-b"];
 /// The topic that is created, grown and deleted again and again.
 pub const SHORT_LIVED: &str = "sub-x";
 
-/// What all members of these groups share.
+/// The settings that all members of these groups share.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct GroupPlan {
-    /// The partitions with which each lasting topic begins. Members commit offsets only for these.
+    /// The initial partition count of each topic in `LASTING`. Members commit offsets only for these partitions.
     pub partitions: [i32; 2],
     /// `group.consumer.session.timeout.ms` of the brokers.
     pub session_ms: i32,
     /// Whether the cluster may be below the feature level of the protocol.
     pub may_lack_level: bool,
-    /// Whether the copiers of transactions use the protocol too.
+    /// Whether the transactional consume-transform-produce clients also use the consumer protocol.
     pub has_copiers: bool,
 }
 
-/// What a client does.
+/// The role of a client in these groups.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "does", rename_all = "kebab-case")]
 pub enum GroupRole {
-    /// Joins and leaves the group again and again, in `classic_percent` of the times with the classic protocol.
+    /// Repeatedly joins and leaves the group. It uses the classic protocol for `classic_percent` percent of the joins.
     Subscribe { group: String, is_static: bool, classic_percent: u64 },
     /// Changes the topics, and the settings of the group.
     Administer { group: String },
 }
 
 impl Plan {
-    /// Adds a group or two with their administrator, and returns what they share.
+    /// Adds one or two groups and usually an administrator. Returns their shared settings.
     pub fn add_groups(&mut self, rng: &Stream, session_ms: i32) -> &mut GroupPlan {
         let group = |number: u64| format!("subscribers-{number}");
         let sizes = *rng.pick::<&[u64]>(&[&[2], &[3], &[3], &[4], &[5], &[2, 2]]);
@@ -57,7 +57,7 @@ impl Plan {
         self.groups.insert(GroupPlan { partitions, session_ms, ..GroupPlan::default() })
     }
 
-    /// The lasting topics, if a client uses them.
+    /// Returns the topics in `LASTING`, if a client uses them.
     pub fn group_topics(&self) -> Vec<TopicPlan> {
         let is_used = self.clients.iter().any(|client| matches!(client.role, Role::Grouped(_)));
         if !is_used {

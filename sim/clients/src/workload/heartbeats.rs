@@ -18,11 +18,11 @@ use super::subscription::{Subscription, TopicIds};
 use crate::check::{Event, GroupEvent, MemberStep, Span, TopicPartition};
 use crate::client::{topic_name, CallError, Connection, ANY_VERSION};
 
-/// The epochs of a member that joins, that leaves, and of a static one that will return.
+/// The special member epochs: for joining, for leaving, and for a static member that leaves temporarily.
 pub const JOINS: i32 = 0;
 pub const LEAVES: i32 = -1;
 pub const WILL_RETURN: i32 = -2;
-/// The share of a timeout within which a member is in time on any broker's clock.
+/// The fraction of a timeout that has certainly not expired on any broker's clock, despite drift.
 const IN_TIME: f64 = 0.99;
 
 /// A member of a consumer group, before or after joining.
@@ -36,9 +36,9 @@ pub struct ConsumerMember {
     subscription: Subscription,
     /// The subscription that the coordinator has, if that is certain.
     subscribed: Option<Subscription>,
-    /// Whether the member has had a pattern. Only version 1 can set or remove one.
+    /// Whether the member has ever subscribed to a regex. Only version 1 can set or remove one.
     had_pattern: bool,
-    /// Empty until the member or the coordinator has chosen it.
+    /// The member id. It is empty until the member or the coordinator has chosen one.
     id: String,
     /// Whether a request with this id got no response, and may still arrive.
     has_strays: bool,
@@ -47,7 +47,7 @@ pub struct ConsumerMember {
     now: Tenure,
 }
 
-/// The state from one join to the next.
+/// The state of one membership, from one join to the next.
 #[derive(Default)]
 struct Tenure {
     /// The number of this membership in the history; `None` until the member sends its join.
@@ -56,7 +56,7 @@ struct Tenure {
     assigned: BTreeSet<TopicPartition>,
     /// The owned partitions, each with the epoch in which the member got it.
     owned: BTreeMap<TopicPartition, i32>,
-    /// The owned partitions as the coordinator knows them. `None` makes the next heartbeat a full one.
+    /// The owned partitions that were last reported to the coordinator. `None` makes the next heartbeat a full one.
     claimed: Option<BTreeSet<TopicPartition>>,
     /// The earliest time at which the coordinator may have begun to wait for a revocation.
     revoking_since: Option<Duration>,
@@ -121,7 +121,7 @@ impl ConsumerMember {
         actor.record(Event::Member { client, group, generation: self.now.epoch, step, span });
     }
 
-    /// Sends a heartbeat, which joins the group if the client is no member. Returns the coordinator's error code, or 0.
+    /// Sends a heartbeat, which joins the group if the client is not a member. Returns the coordinator's error code, or 0.
     pub async fn heartbeat(&mut self, actor: &mut Actor, connection: &Connection) -> Result<i16, CallError> {
         let floor = i16::from(self.had_pattern);
         let version = actor.cluster.version::<ConsumerGroupHeartbeatRequest>(connection, floor)?;
@@ -171,7 +171,7 @@ impl ConsumerMember {
             request.server_assignor = self.assignor.map(text);
         }
 
-        // A stray request may bring back a former subscription.
+        // A delayed request may restore a former subscription, so the current one is then sent again.
         if self.has_strays || self.subscribed.as_ref() != Some(&self.subscription) {
             let Subscription { names, pattern } = &self.subscription;
             request.subscribed_topic_names = Some(names.iter().map(|name| topic_name(name)).collect());
@@ -266,7 +266,7 @@ impl ConsumerMember {
         }
     }
 
-    /// Gives up all partitions. The next heartbeat joins, as Java's does with the same id, or with a new one.
+    /// Gives up all partitions. The next heartbeat rejoins, either with the same id, as the Java client does, or with a new one.
     fn reset(&mut self, takes_new_id: bool) {
         self.now = Tenure::default();
         self.subscribed = None;
@@ -276,7 +276,7 @@ impl ConsumerMember {
         }
     }
 
-    /// Leaves the group, with one attempt. With `returns`, a static member keeps its partitions for a session.
+    /// Makes one attempt to leave the group. With `returns`, a static member keeps its partitions until its session times out.
     pub async fn leave(self, actor: &mut Actor, connection: &Connection, returns: bool) {
         if self.now.epoch != JOINS {
             let request =

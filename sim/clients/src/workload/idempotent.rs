@@ -19,7 +19,7 @@ use crate::client::{
 
 /// Kafka's limit on in-flight requests that preserves the order.
 const WINDOW_MAX: usize = 5;
-/// The probability that a producer without unacknowledged batches raises its epoch.
+/// The probability that a producer without unacknowledged batches bumps its epoch.
 const EPOCH_RAISED: f64 = 0.1;
 /// The time limit for the replicas' acknowledgements.
 const TIMEOUT_MS: i32 = 3_000;
@@ -41,7 +41,7 @@ struct Batch {
     count: u32,
     bytes: Bytes,
     is_retry: bool,
-    /// The operation that ends with the batch.
+    /// The guard of the history operation, which finishes when the batch is dropped.
     _op: Arc<OpGuard>,
 }
 
@@ -79,7 +79,7 @@ pub async fn run(actor: &mut Actor) {
             partitions.push(PartitionStream { tp, stream: actor.new_stream(), next: 0 });
         }
 
-        // Some producers act as if they had written for long: their sequences soon wrap around to 0.
+        // Some producers start near the maximum sequence number, so that it soon wraps around to 0.
         let first_sequence = if actor.cluster.rng().chance(0.2) { i32::MAX - 30 } else { 0 };
         let pending = VecDeque::new();
         let batches_created = 0;
@@ -266,8 +266,8 @@ impl Producer<'_> {
         produce_request(version, acks, TIMEOUT_MS, topic, batches.iter().map(part).collect())
     }
 
-    /// The next batches for a topic, at most one per partition, up to the first batch of another topic or for another leader: a
-    /// former leader that is cut off would reject its sequence.
+    /// Takes the next batches for a topic, at most one per partition. Stops at the first batch for another topic or another
+    /// leader, since an isolated former leader would reject its sequence number.
     fn next_batches(&mut self, topic: &str, leader: Option<i32>) -> Vec<Batch> {
         let mut batches: Vec<Batch> = vec![];
         let mut partitions = BTreeSet::new();
@@ -304,7 +304,7 @@ impl Producer<'_> {
                 let first = batch.first;
                 let count = batch.count;
                 let base = (answer.error == 0 && answer.base_offset >= 0).then_some(answer.base_offset);
-                // Kafka answers a duplicate with its batch's timestamp, also if that is the producer's.
+                // For a duplicate, Kafka returns the batch's timestamp even if the topic uses CreateTime.
                 let is_meant = !batch.is_retry || self.actor.plan.has_append_time(&tp.topic);
                 let append_time = (is_meant && answer.append_time >= 0).then_some(answer.append_time);
                 self.actor.record(Event::Acked { tp, first, count, base, append_time, span });

@@ -1,4 +1,5 @@
-//! What monitoring tools ask. The answers may be stale during faults, but each must be consistent in itself and with the plan.
+//! The requests of monitoring tools. Responses may be stale during faults, but each must be consistent with itself and with the
+//! plan.
 
 use kafka_protocol::messages::*;
 
@@ -6,7 +7,7 @@ use super::requests::{self, BROKER};
 use super::{Actor, TopicPlan};
 use crate::client::{topic_name, CallError, Connection, ANY_VERSION};
 
-/// Asks a broker one of the questions.
+/// Sends one random monitoring request to a broker, and checks the response.
 pub async fn inspect(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
     let Some(topic) = actor.plan.topics.iter().find(|topic| !topic.auto).cloned() else { return Ok(()) };
     match actor.cluster.rng().below(7) {
@@ -20,7 +21,8 @@ pub async fn inspect(actor: &mut Actor, connection: &Connection) -> Result<(), C
     }
 }
 
-/// Pages through a topic: each partition comes once, its leader is in sync, and those in sync or eligible are replicas.
+/// Pages through a topic's partitions. Each must appear once, its leader must be in the ISR, and all in-sync or eligible nodes
+/// must be replicas.
 async fn partitions(actor: &mut Actor, connection: &Connection, topic: &TopicPlan) -> Result<(), CallError> {
     use describe_topic_partitions_request::{Cursor, TopicRequest};
     let mut request = DescribeTopicPartitionsRequest::default()
@@ -30,7 +32,10 @@ async fn partitions(actor: &mut Actor, connection: &Connection, topic: &TopicPla
     for _ in 0..=topic.partitions {
         let (page, _) = actor.cluster.call(connection, ANY_VERSION, |_| request.clone()).await?;
         if page.topics.iter().any(|topic| topic.partitions.len() as i32 > request.response_partition_limit) {
-            actor.unexpected(format!("a page has more than {} partitions", request.response_partition_limit));
+            actor.unexpected(format!(
+                "a DescribeTopicPartitions page exceeds its limit of {} partitions",
+                request.response_partition_limit
+            ));
         }
 
         // The broker may not know the topic yet.
@@ -52,7 +57,7 @@ async fn partitions(actor: &mut Actor, connection: &Connection, topic: &TopicPla
         );
     }
     if !listed.iter().copied().eq(0..topic.partitions) {
-        actor.unexpected(format!("the pages of {} have the partitions {listed:?}", topic.name));
+        actor.unexpected(format!("paging through {} returned the partitions {listed:?}", topic.name));
     }
     Ok(())
 }
@@ -131,7 +136,7 @@ async fn log_dirs(actor: &mut Actor, connection: &Connection) -> Result<(), Call
 async fn broker_settings(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
     let id = (connection.broker() + 1).to_string();
     let mut request = requests::describe((BROKER, &id), "node.id").with_include_synonyms(true);
-    // Tools ask for all settings.
+    // Requests all settings, as command-line tools do.
     request.resources[0].configuration_keys = None;
     let (response, _) = actor.cluster.call(connection, 1, |_| request).await?;
     let mut configs = response.results.iter().flat_map(|result| &result.configs);

@@ -13,9 +13,9 @@ use crate::client::VersionChoice;
 
 /// The topic's name.
 pub const COMPACTED_TOPIC: &str = "k0";
-/// The longest pause of a producer whose last batch is cleaned before it sends the next.
+/// The longest pause of a dormant producer, whose last batch is compacted before it sends the next.
 const DORMANT_MS: u64 = 20_000;
-/// Larger records would close a segment, and so cause a pass, every few batches.
+/// The padding limit. Larger records would roll a segment, and so trigger a cleaner pass, every few batches.
 const PADDING_MAX: u64 = 100;
 
 impl TopicPlan {
@@ -30,15 +30,15 @@ impl Plan {
         self.topics.iter().any(|topic| topic.name == name && topic.is_compacted())
     }
 
-    /// Adds the compacted topic, with a busy producer and some dormant ones. Some of the other clients use it too. All of them
-    /// pause longer, so that the world costs little more.
+    /// Adds the compacted topic, with a busy producer and some dormant ones. Some existing clients use the topic too. All
+    /// existing clients pause longer, so that the run does not become much more expensive.
     pub fn add_compacted_topic(&mut self, rng: &Stream) {
         let index = self.topics.len();
         self.topics.push(topic(rng, self.default_sync));
         let mut has_reader = false;
         for client in &mut self.clients {
             client.think_ms += client.think_ms / 2;
-            // An old producer has no headers, which identify tombstones.
+            // An old producer cannot write headers, which identify tombstones.
             let is_new = !matches!(client.style.versions, VersionChoice::Old(_));
             match &mut client.role {
                 Role::Idempotent { topics, padding_max: ..=PADDING_MAX, .. } if rng.chance(0.3) => {
@@ -48,7 +48,7 @@ impl Plan {
                     topics.push(index)
                 }
                 Role::Consumer { topics, seeks, .. } if !has_reader || rng.chance(0.5) => {
-                    // A reader that keeps up meets no gap.
+                    // A consumer that keeps up never sees a compaction gap, so this one seeks back.
                     has_reader = true;
                     *seeks = true;
                     topics.push(index);

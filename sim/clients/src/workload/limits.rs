@@ -1,5 +1,5 @@
-//! Requests at and beyond what a broker must accept: batches of the largest size and larger, malformed batches, and topics that cannot
-//! be. Each has one right answer, and what was rejected must never be read.
+//! Requests at and beyond the broker's limits: batches of the maximum size and larger, malformed batches, and invalid topics.
+//! Each has one correct response, and rejected records must never be read.
 
 use bytes::Bytes;
 
@@ -16,7 +16,7 @@ use crate::client::{
 
 /// The value of `max.message.bytes` of the topics that get these batches. Kafka's default would take too long on slow networks.
 pub const BATCH_BYTES_MAX: usize = 100_000;
-/// Further ahead than `message.timestamp.after.max.ms` and all jumps of clocks together.
+/// A time shift that exceeds `message.timestamp.after.max.ms` plus all clock jumps.
 const NEXT_MONTH_MS: i64 = 30 * 24 * 3_600_000;
 
 /// Produces a batch at or beyond the limits to a topic with [`BATCH_BYTES_MAX`].
@@ -51,11 +51,11 @@ pub async fn produce(actor: &mut Actor, tp: &TopicPartition) -> Result<(), CallE
 /// An uncompressed batch with one record, padded so that it has `len` bytes.
 pub fn padded_to(batch: BatchSpec, len: usize) -> BatchSpec {
     let fit = |padding: usize| padding + len - encode_batch(&BatchSpec { padding, ..batch }).len();
-    // The lengths in a record are varints, which may get shorter with the first correction.
+    // The lengths in a record are varints, which the first correction may shorten, so a second one follows.
     BatchSpec { padding: fit(fit(len)), ..batch }
 }
 
-/// A batch with one record: its description, its bytes, and the right error codes.
+/// Returns a random batch with one record: its description, its bytes, and the acceptable error codes.
 fn draw_batch(actor: &Actor, first: Content) -> (String, Bytes, &'static [i16]) {
     let rng = actor.cluster.rng();
     let small = BatchSpec { padding: 30, ..BatchSpec::single(first) };
@@ -65,7 +65,7 @@ fn draw_batch(actor: &Actor, first: Content) -> (String, Bytes, &'static [i16]) 
     match rng.below(6) {
         0 => ("a batch of the largest size".into(), of_len(BATCH_BYTES_MAX), &[0]),
         1 => (
-            "a batch with a byte too many".into(),
+            "a batch one byte above the size limit".into(),
             of_len(BATCH_BYTES_MAX + 1),
             &[MESSAGE_TOO_LARGE, RECORD_LIST_TOO_LARGE],
         ),
@@ -76,7 +76,7 @@ fn draw_batch(actor: &Actor, first: Content) -> (String, Bytes, &'static [i16]) 
         3 => {
             let early = BatchSpec { timestamp: small.timestamp + NEXT_MONTH_MS, ..small };
             let expected: &[i16] = if actor.plan.default_append_time { &[0] } else { &[INVALID_TIMESTAMP] };
-            ("a record of the future".into(), compressed(early), expected)
+            ("a record with a future timestamp".into(), compressed(early), expected)
         }
         _ => {
             let defect = rng.pick(&Defect::ALL);
@@ -86,7 +86,8 @@ fn draw_batch(actor: &Actor, first: Content) -> (String, Bytes, &'static [i16]) 
     }
 }
 
-/// Asks for an invalid topic, or only validates one. A later answer would show if the topic was created all the same.
+/// Sends CreateTopics for an invalid topic, or only validates a topic. A later response would show if the topic was created
+/// anyway.
 pub async fn create_nothing(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
     let valid = requests::topic("never", 1).with_replication_factor(1);
     let (topic, expected) = match actor.cluster.rng().below(9) {

@@ -1,4 +1,4 @@
-//! How impolite the clients of a world are, as data.
+//! The settings for how a simulation's clients misbehave.
 
 use std::time::Duration;
 
@@ -7,20 +7,21 @@ use serde::{Deserialize, Serialize};
 use super::plan::{Plan, Role, TrimPlan};
 use crate::client::Habits;
 
-/// What all clients do beside their roles. By default they do none of this.
+/// The misbehaviour of all clients, in addition to their roles. All of it is off by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Manners {
-    /// The share of the requests before which a client sends an earlier one again.
+    /// The percentage of requests that are preceded by a duplicate of an earlier request.
     pub repeat_percent: u64,
-    /// The share of the successful requests whose responses are lost.
+    /// The percentage of successful requests whose responses are dropped.
     pub loss_percent: u64,
     /// Whether classic members keep their generation when they lose their coordinator, as Java's do.
     pub keeps_generations: bool,
-    /// Whether the members of consumer groups stay and keep their subscriptions. No rebalance then hides a missed change of a topic.
+    /// Whether the members of consumer groups never leave or change their subscriptions. No rebalance then masks a topic change
+    /// that the coordinator missed.
     pub has_steady_groups: bool,
-    /// Whether a further group has members that take their steps in any order, and vanish after any of them.
+    /// Whether an additional group has members that send their requests in any order, and vanish after any of them.
     pub has_fickle_members: bool,
     /// Whether only transactional clients repeat requests, and only the clients of consumer groups lose responses.
     pub is_by_role: bool,
@@ -33,7 +34,8 @@ pub struct Manners {
 }
 
 impl Manners {
-    /// The manners of a tape that names none. Such tapes count on late requests of transactions, and on missed assignments.
+    /// Returns the settings for a tape that specifies none. Such tapes rely on late transactional requests and on missed
+    /// assignments.
     pub fn implied() -> Self {
         Self { repeat_percent: 30, loss_percent: 10, is_by_role: true, ..Self::default() }
     }
@@ -42,7 +44,7 @@ impl Manners {
         *self == Self::implied()
     }
 
-    /// The manners of a client with this role.
+    /// Returns the settings that apply to a client with this role.
     pub(super) fn of_role(mut self, role: &Role) -> Self {
         if self.is_by_role && !matches!(role, Role::Transactional(_)) {
             self.repeat_percent = 0;
@@ -53,9 +55,10 @@ impl Manners {
         self
     }
 
-    /// The habits of a client with this role. `None` if it is polite.
+    /// Returns how a client with this role misbehaves, or `None` if it does not.
     pub(super) fn habits(&self, plan: &Plan, role: &Role) -> Option<Habits> {
-        // An unanswered change of an ACL would leave its checks blind, and a duplicate would count against a quota.
+        // Access clients never misbehave. An unanswered ACL change would weaken the checks, and a duplicate would count against a
+        // quota.
         if matches!(role, Role::Access { .. }) || (self.repeat_percent == 0 && self.loss_percent == 0) {
             return None;
         }
@@ -67,7 +70,7 @@ impl Manners {
                 Duration::ZERO
             }
         };
-        // A partition forgets a producer together with its last batch.
+        // A partition forgets a producer when that producer's last batch is removed.
         let mut topics = role.topics().into_iter().filter_map(|index| plan.topics.get(index));
         let keeps_batches = topics.all(|topic| topic.sync && topic.trim == TrimPlan::Never);
         Some(Habits {

@@ -48,7 +48,7 @@ enum GenerationEnd {
     RejoinLater,
     /// The coordinator does not know the member.
     Unknown,
-    /// The member has reached its goal after the faults, or has ended before.
+    /// The member has reached its goal after the faults, or has stopped early.
     Done,
 }
 
@@ -91,7 +91,7 @@ pub async fn run(actor: &mut Actor) {
     }
 }
 
-/// Works in the generation that the member has joined. If its manners say so, it goes on after it has lost its coordinator.
+/// Works in the generation that the member has joined. With `keeps_generations`, it continues after losing its coordinator.
 async fn stay(
     actor: &mut Actor,
     mut connection: Arc<Connection>,
@@ -138,7 +138,7 @@ impl<'a> Generation<'a> {
                 return Ok(GenerationEnd::Rejoin);
             }
 
-            // Small segments make many fetches. Between them, a member that catches up need not wait for other responses.
+            // Small segments need many fetches. A member that is catching up skips other requests until it has read everything.
             let has_read_all = last && self.idle;
             // A member that catches up mostly reads: each commit waits for the disks of several brokers.
             let commits = if last { 0.05 } else { 0.3 };
@@ -200,8 +200,8 @@ impl<'a> Generation<'a> {
         Ok(true)
     }
 
-    /// Takes its time for the records. Rarely that is longer than its session: the member then commits as a zombie, whose partitions others
-    /// may have by now.
+    /// Simulates processing the records. Rarely, this outlasts the session timeout. The member then commits as a zombie, although
+    /// other members may own its partitions by now.
     async fn process(&mut self, actor: &mut Actor) -> Result<Option<GenerationEnd>, CallError> {
         actor.think().await;
         match actor.me.role {
@@ -213,7 +213,7 @@ impl<'a> Generation<'a> {
         }
     }
 
-    /// Asks sometimes for the deletion of the group, which must be refused: it has a member, and is not about to go on without it.
+    /// Sometimes tries to delete the group. This must be rejected, since the group has a member that is not about to be removed.
     async fn try_to_delete(&mut self, actor: &mut Actor) -> Result<(), CallError> {
         if !actor.cluster.rng().chance(0.2) {
             return Ok(());
@@ -223,7 +223,7 @@ impl<'a> Generation<'a> {
         let request = |_| DeleteGroupsRequest::default().with_groups_names(names);
         let (response, _) = actor.cluster.call(self.connection, ANY_VERSION, request).await?;
         if response.results.iter().any(|result| result.error_code == 0) {
-            actor.unexpected(format!("{group} was deleted, and had a member"));
+            actor.unexpected(format!("{group} was deleted although it had a member"));
         }
         Ok(())
     }
@@ -280,7 +280,7 @@ impl<'a> Generation<'a> {
         let (max_bytes, partition_max_bytes) =
             if actor.works() { (100_000, 20_000) } else { (1 << 20, 1 << 18) };
         let limits = FetchLimits { max_wait_ms: 200, min_bytes: 1, max_bytes, partition_max_bytes };
-        // Another broker than the coordinator may be gone.
+        // A failed fetch does not end the generation, since the failed broker may not be the coordinator.
         let polled = self.reading.poll(actor, limits).await.unwrap_or(Polled { records: 0, stale: true });
         self.idle = polled.records == 0;
         if polled.stale {

@@ -19,7 +19,7 @@ use crate::client::{CallError, Connection};
 
 /// The rebalance timeout.
 pub const REBALANCE_MS: i32 = 4_000;
-/// The protocol that all members know, and those that some know.
+/// The assignment protocol that all members support, and further protocols that some support.
 const PROTOCOL: &str = "round-robin";
 const OTHER_PROTOCOLS: [&str; 2] = ["range", "sticky"];
 
@@ -103,7 +103,7 @@ impl Membership {
         MemberStep::Renewed { session: ms(self.session_ms), rebalance: ms(REBALANCE_MS) }
     }
 
-    /// Records if the error of a response, which has just arrived, says that the client is no member any more.
+    /// Records an eviction if the error in a response that has just arrived means that the client is no longer a member.
     pub fn note_eviction(&self, actor: &Actor, error: i16) {
         if matches!(error, UNKNOWN_MEMBER_ID | ILLEGAL_GENERATION | FENCED_INSTANCE_ID | GROUP_ID_NOT_FOUND) {
             self.note(actor, MemberStep::Evicted { error }, None);
@@ -128,7 +128,7 @@ impl Membership {
         joined
     }
 
-    /// Joins with this subscription. Returns the members if this one leads them.
+    /// Joins with this subscription. Returns the member list if this member is the group leader, and otherwise an empty list.
     pub async fn join_group(
         &mut self,
         actor: &mut Actor,
@@ -169,7 +169,7 @@ impl Membership {
                         let chosen = &self.protocol;
                         let known = &self.protocols;
                         actor.unexpected(format!(
-                            "a group has the protocol {chosen:?}, and a member knows {known:?}"
+                            "the group chose the protocol {chosen:?}, but a member supports only {known:?}"
                         ));
                     }
                     return Ok(if response.leader == response.member_id { response.members } else { vec![] });
@@ -217,7 +217,7 @@ impl Membership {
         Ok(mine)
     }
 
-    /// Sends the leader's assignments, or none. Returns the member's own.
+    /// Sends SyncGroup, with the assignments if this member is the leader. Returns the member's own assignment.
     pub async fn sync_group(
         &self,
         actor: &mut Actor,
@@ -260,7 +260,7 @@ impl Membership {
         Ok(error)
     }
 
-    /// Sends a heartbeat without a record for `undisturbed`, to which a migration would be an eviction.
+    /// Sends a heartbeat without recording an event. `undisturbed` would mistake a protocol migration for an eviction.
     pub async fn send_heartbeat(
         &self,
         actor: &mut Actor,

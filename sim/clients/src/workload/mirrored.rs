@@ -1,4 +1,5 @@
-//! A client of one mirrored topic, at the source or at the mirror. It never creates the topic, which would take its name from the mirror.
+//! A client of one mirrored topic, at the source or at the mirror. It never creates the topic, since a local topic with that name
+//! would block the mirror.
 //!
 //! Each request is sent once. Its result is `None` if it has failed, or if its outcome is unknown.
 
@@ -37,7 +38,7 @@ use crate::client::{
     FetchFrom, FetchLimits, Fetched, Fetcher, ProduceAnswer, Sequenced, NO_AUTO_CREATE,
 };
 
-/// How the names of mirrored topics, their groups and their ACLs begin. No other client uses such a name.
+/// The name prefix of mirrored topics, their groups and their ACLs. No other client uses such a name.
 pub const PREFIX: &str = "mir-";
 
 const REQUEST_TIMEOUT_MS: u64 = 3_500;
@@ -76,7 +77,7 @@ impl Producer {
     }
 }
 
-/// A group's offset in one partition.
+/// A group's committed offset in one partition.
 #[derive(Clone, Debug)]
 pub struct Commit {
     pub offset: i64,
@@ -209,7 +210,7 @@ impl TopicClient {
         self.call(&connection, 2, request).await.map(drop)
     }
 
-    /// Commits outside a membership.
+    /// Commits an offset without being a group member.
     pub async fn commit(&mut self, group: &str, partition: i32, commit: Commit) -> Option<()> {
         let part = OffsetCommitRequestPartition::default()
             .with_partition_index(partition)
@@ -339,7 +340,8 @@ impl TopicClient {
         self.or_forget(answered.ok().map(|(response, _)| response))
     }
 
-    /// After a failure the client asks for the leaders again, and mostly another broker.
+    /// Passes `result` through. After a failure, it discards the metadata and connections, so the next request usually asks
+    /// another broker.
     fn or_forget<T>(&mut self, result: Option<T>) -> Option<T> {
         if result.is_none() {
             self.cluster.forget(&self.topic);

@@ -73,7 +73,7 @@ use crate::client::{ClientOptions, Cluster, VersionChoice};
 #[derive(Clone)]
 pub struct Workload {
     pub plan: Arc<Plan>,
-    /// The addresses of all hosts, in order. Some may have no broker, or none yet.
+    /// The addresses of all broker hosts, in order. Some hosts may not run a broker, or not yet.
     pub bootstrap: Vec<SocketAddr>,
     pub history: History,
     pub phase: watch::Receiver<Phase>,
@@ -92,7 +92,7 @@ impl Workload {
         self.run_client_with(Manners::default(), me, process).await;
     }
 
-    /// As [`Self::run_client`], for a client with these manners.
+    /// Like [`Self::run_client`], for a client that misbehaves as `manners` specifies.
     pub async fn run_client_with(self, manners: Manners, me: ClientPlan, process: u32) {
         let stream = format!("client/{}/{process}", me.number);
         let mut cluster = self.cluster(me.number as u32, &me.style, &stream);
@@ -130,7 +130,7 @@ impl Workload {
     }
 }
 
-/// Records what each topic promises about its records, and which clients are old.
+/// Records each topic's guarantees and settings, and which clients use old message formats.
 fn announce(plan: &Plan, history: &History) {
     for topic in plan.topics.iter().chain(&plan.txn_topics()) {
         let facts = topic.facts(plan.default_append_time);

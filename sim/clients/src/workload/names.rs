@@ -39,7 +39,7 @@ pub fn error(code: i16) -> Option<String> {
     Some(name)
 }
 
-/// Replaces the numbers of such clients in `text` by their names, and adds the name to each error code.
+/// Replaces the numbers of the setup client and the final reader in `text` by their names, and adds the name to each error code.
 pub fn with_names(text: &str) -> String {
     let text = ["error ", "error_code: "]
         .into_iter()
@@ -49,7 +49,7 @@ pub fn with_names(text: &str) -> String {
         .fold(text, |text, number| text.replace(&format!("client {number}"), &client(number)))
 }
 
-/// Adds its name to each code that follows `mark`.
+/// Appends the error's name to each code that follows `mark`.
 fn with_error_names(text: &str, mark: &str) -> String {
     let mut named = String::new();
     let mut rest = text;
@@ -59,7 +59,7 @@ fn with_error_names(text: &str, mark: &str) -> String {
         let word;
         (word, rest) = after.split_at(len);
         named.extend([before, word]);
-        // The operating system's numbers are no codes of Kafka.
+        // The operating system's error numbers are not Kafka error codes.
         if before.ends_with("os error ") {
             continue;
         }

@@ -1,5 +1,6 @@
-//! The administrator of the check `failover` while a broker is down. It creates and grows a topic with a replica on every broker, and
-//! fills it. The brokers that are up must share its leaders, and the other one must get in sync when it returns.
+//! The administrator of the check `failover` while a broker is down. It creates and grows a topic with a replica on every broker,
+//! and fills it. The running brokers must share the leaderships evenly, and the broker that is down must catch up when it
+//! returns.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,7 +21,7 @@ use crate::client::{BatchSpec, Cluster, FetchFrom, FetchLimits, Fetcher, ANY_VER
 const TOPIC: &str = "node-down";
 /// The partitions of the topic when it is created, and when it has grown.
 const PARTITIONS: [i32; 2] = [3, 7];
-/// The partitions that one broker leads beforehand, so that the totals of the brokers differ.
+/// The number of partitions that one broker leads beforehand, so that the brokers' leader counts differ.
 const SKEW: usize = 4;
 const REQUEST_TIMEOUT_MS: u64 = 5_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -65,7 +66,7 @@ pub async fn administer(seed: u64, others: Vec<(i32, SocketAddr)>, down: Down) -
     check_read_replicas(&mut cluster, absent).await
 }
 
-/// No consumer of any rack is sent to the broker that is down.
+/// Checks that no consumer, in any rack, is redirected to the broker that is down.
 async fn check_read_replicas(cluster: &mut Cluster, absent: i32) -> Result<(), String> {
     let (connection, topic_id) = cluster.leader(TOPIC, 0).await;
     let wanted =
@@ -140,7 +141,7 @@ async fn call<R: Request + Clone + 'static>(
     }
 }
 
-/// Repeats a change until it has succeeded. `repeated` is the error that says that an earlier attempt has.
+/// Retries a change until it succeeds. `repeated` is the error code which means that an earlier attempt succeeded.
 async fn change<R: Request + Clone + 'static>(
     cluster: &mut Cluster,
     broker: SocketAddr,

@@ -1,4 +1,5 @@
-//! The group of a short-lived topic. It has the topic's name, and its offset ends with DeleteGroups, OffsetDelete, or the topic.
+//! The consumer group of a short-lived topic. It has the topic's name. Its offset is removed by DeleteGroups, OffsetDelete, or
+//! the topic's deletion.
 
 use std::slice;
 
@@ -12,11 +13,12 @@ use super::commits::{fetch_committed, send_commit, Committer};
 use crate::check::{Event, TopicPartition};
 use crate::client::{topic_name, CallError, Connection, ANY_VERSION};
 
-/// Commits an offset, may delete it again, and fetches it before and after. The history has a deletion as a commit of -1.
+/// Commits an offset, sometimes deletes it again, and fetches it before and after. The history records a deletion as a
+/// commit of -1.
 pub async fn commit(actor: &mut Actor, tp: &TopicPartition) -> Result<(), CallError> {
     let by = Committer { group: tp.topic.clone(), generation: -1, member: String::new(), instance: None };
     let connection = actor.cluster.coordinator(&by.group).await;
-    // An offset of a deleted topic with this name would be one that nobody has committed.
+    // Detects an offset left over from a deleted topic with this name: the checker would report it as never committed.
     fetch_committed(actor, &connection, &by.group, slice::from_ref(tp)).await?;
     let offset = actor.history().next_id() as i64;
     let commit = send_commit(actor, &connection, &by, &[(tp.clone(), offset)]).await?;

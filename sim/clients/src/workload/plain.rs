@@ -58,7 +58,7 @@ pub async fn run(actor: &mut Actor) {
     }
 }
 
-/// Sends some dozens of requests over one connection. Returns whether all succeeded.
+/// Sends up to 40 requests over one connection. Returns whether all succeeded.
 async fn session(
     actor: &mut Actor,
     connection: &Connection,

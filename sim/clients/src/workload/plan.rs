@@ -90,7 +90,7 @@ pub struct ClientPlan {
     pub style: ClientOptions,
     /// The longest pause between two actions.
     pub think_ms: u64,
-    /// The times in which the client begins no operation, in milliseconds of the history.
+    /// The periods in which the client starts no operation, in milliseconds of history time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub idle_ms: Vec<Range<u64>>,
     #[serde(flatten)]
@@ -131,7 +131,7 @@ pub enum Role {
     Share(SharePlan),
     /// Takes part in a group with the consumer protocol, which has topics of its own.
     Grouped(GroupRole),
-    /// Changes or meets users, ACLs and quotas, if the world has logins.
+    /// Changes or tests users, ACLs and quotas, if the simulation has logins.
     Access { acts_as: AccessRole },
 }
 
@@ -143,7 +143,7 @@ impl TopicPlan {
         Self { name, partitions, auto: false, sync, trim: TrimPlan::Never, configs }
     }
 
-    /// What the topic promises about its records. `default_append_time` applies if the topic does not configure the
+    /// Returns the topic's guarantees for its records. `default_append_time` applies if the topic does not configure the
     /// timestamp type.
     pub fn facts(&self, default_append_time: bool) -> TopicFacts {
         let trim = match self.trim {
@@ -186,8 +186,9 @@ impl Plan {
         }
     }
 
-    /// The plan for topics with this replication factor. A failover may lose what only the leader has acknowledged, which would leave a gap
-    /// in the sequences of an idempotent producer. So only the others use `acks=1`, as with Kafka's clients.
+    /// Adapts the plan to this replication factor. A failover may lose records that only the leader has acknowledged, which would
+    /// leave a gap in an idempotent producer's sequence. As with Kafka's clients, only non-idempotent producers therefore use
+    /// `acks=1`.
     pub fn replicated(mut self, replication_factor: i16, rng: &Stream) -> Self {
         self.replication_factor = replication_factor;
         for topic in self.topics.iter_mut().filter(|topic| !topic.auto) {
@@ -207,7 +208,7 @@ impl Plan {
         self
     }
 
-    /// The plan in which some clients are from before Kafka 0.11. Those have no idempotence, and do not administer.
+    /// Turns some clients into clients from before Kafka 0.11. Idempotent producers and administrators stay as they are.
     pub fn with_old_clients(mut self, rng: &Stream) -> Self {
         let share = *rng.pick(&[0.0, 0.3, 0.6]);
         for client in &mut self.clients {
@@ -277,7 +278,7 @@ impl Plan {
             .collect()
     }
 
-    /// The topics with transactions that a power loss may harm.
+    /// Returns the topics with transactional data that a power loss may lose.
     pub fn async_txn_topics(&self) -> Vec<String> {
         let topics = self.txn_topics().into_iter().filter(|topic| !topic.sync).map(|topic| topic.name);
         let mut names: Vec<String> = topics.collect();

@@ -4,7 +4,8 @@ use norn_env::clock::{Duration, Instant};
 
 use crate::check::TopicPartition;
 
-/// How long a reader asks for corrupt records. The broker may find no replica that has them, and ask again after some seconds.
+/// How long a reader retries corrupt records. The broker may at first find no replica to repair them from, and retries after a
+/// few seconds.
 const CORRUPT_FOR: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
@@ -32,7 +33,7 @@ impl PartitionPosition {
         now < *self.corrupt_since.get_or_insert(now) + CORRUPT_FOR
     }
 
-    /// Moves past a corrupt offset. Adjacent ones get no new wait, since a broker searches for the whole range at once.
+    /// Skips a corrupt offset. Adjacent corrupt offsets get no new wait, since a broker repairs the whole range at once.
     pub fn skip(&mut self, offset: i64, pass: u32) {
         self.position = offset + 1;
         self.pass = pass;

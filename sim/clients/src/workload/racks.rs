@@ -1,4 +1,4 @@
-//! The racks of brokers, and consumers that read from the replica in their own (KIP-392).
+//! The racks of brokers, and consumers that read from a replica in their own rack (KIP-392).
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ impl ReadReplicas {
         Self { rack: RACKS.get(client as usize % (RACKS.len() + 1)).copied(), preferred: BTreeMap::new() }
     }
 
-    /// The lowest version of Fetch that each broker serves which the consumer asks.
+    /// Returns the lowest Fetch version to use. Fetching from a follower needs version 11.
     pub fn version_floor(&self) -> i16 {
         if self.preferred.is_empty() {
             0

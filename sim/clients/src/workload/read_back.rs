@@ -100,7 +100,7 @@ async fn read(actor: &mut Actor, tp: &TopicPartition) {
     actor.record(Event::ReadBack { tp: tp.clone(), start, end, at: actor.history().now() });
 }
 
-/// Waits at the end of a topic to which nobody writes any more, as idle consumers do. Errors are ignored.
+/// Waits for records at the end of a topic that is no longer written to, as idle consumers do. Errors are ignored.
 async fn wait_for_news(actor: &mut Actor) {
     let Some(topic) = actor.plan.topics.iter().find(|topic| !topic.auto).cloned() else { return };
     let mut reading = Reading::new(true);
@@ -155,7 +155,7 @@ async fn groups(actor: &mut Actor) {
                 Event::CommitSent { group, tp, .. } => {
                     groups.entry(group.clone()).or_default().insert(tp.clone());
                 }
-                // The group of a short-lived topic has its name, and loses its offsets with it.
+                // The group of a short-lived topic has the topic's name, and loses its offsets when the topic is deleted.
                 Event::DeleteTopicAsked { topic, .. } => drop(groups.remove(topic)),
                 _ => {}
             }

@@ -32,9 +32,9 @@ const WITH_LEADER_EPOCH: i16 = 9;
 /// What a Fetch asks for, by topic and partition.
 type Wanted = BTreeMap<(String, i32), FetchFrom>;
 
-/// The share of its time that a Fetch without news waits at least: the clocks of brokers drift.
+/// The fraction of `max_wait_ms` that an empty Fetch must wait. It is below 1 because the brokers' clocks drift.
 const WAITED_AT_LEAST: f64 = 0.9;
-/// How long the requests that close sessions permit the broker to wait. It has no reason to.
+/// The `max_wait_ms` of requests that close a session. The broker should not wait at all.
 const CLOSING_WAIT_MS: i32 = 60_000;
 
 /// Positions in partitions, and the fetches of one connection to each of their leaders.
@@ -48,11 +48,11 @@ pub struct Reading {
     /// Offsets that the reader wants to reach. While there are some, it only polls leaders that have records before them.
     ends: BTreeMap<(String, i32), i64>,
     sessions: bool,
-    /// After a position has become invalid, whether to always continue at the log start offset. Otherwise sometimes
+    /// Whether to always resume at the log start offset after a position became invalid. Otherwise, the reader sometimes resumes
     /// at the end.
     all: bool,
     pub(super) replicas: ReadReplicas,
-    /// The least limit for a partition. An old client raises it when it gets only a part of a message.
+    /// The minimum fetch size per partition. An old client raises it when it gets only part of a message.
     partition_bytes_min: i32,
 }
 
@@ -86,7 +86,8 @@ impl Reading {
         self.ends = ends;
     }
 
-    /// Resets the fetch session, since a new connection has none, and possibly another version. Returns to the leaders.
+    /// Resets the fetch sessions, since a new connection has no session and may use another version. Also forgets the preferred
+    /// read replicas.
     pub fn reconnected(&mut self) {
         self.replicas.preferred.clear();
         self.fetchers.clear();
@@ -167,7 +168,7 @@ impl Reading {
         Ok(polled)
     }
 
-    /// The leader whose turn it is, with its partitions. Those with records to read come first.
+    /// Returns the next leader in round-robin order, with its partitions. Leaders with unread records take priority.
     fn next_leader(&self, mut leaders: BTreeMap<i32, Wanted>) -> Option<(i32, Wanted)> {
         let ends = &self.ends;
         let is_behind = |want: &Wanted| {
@@ -180,7 +181,7 @@ impl Reading {
         next.map(|(leader, want)| (*leader, want.clone()))
     }
 
-    /// Records that a fetch brought neither records nor errors.
+    /// Records an event if a fetch returned neither records nor errors.
     fn note_empty(&self, actor: &Actor, response: &FetchResponse, span: Span, asked: &Wanted) {
         let mut parts = response.responses.iter().flat_map(|topic| &topic.partitions);
         let is_empty = parts.all(|part| {
@@ -207,7 +208,7 @@ impl Reading {
         let partition = match self.partitions.get_mut(&key) {
             Some(partition) if asked.contains_key(&key) => partition,
             _ => {
-                actor.unexpected(format!("a fetch brought {}-{}, which was not asked for", key.0, key.1));
+                actor.unexpected(format!("a fetch returned {}-{}, which was not requested", key.0, key.1));
                 return Ok(());
             }
         };
@@ -275,7 +276,7 @@ impl Reading {
     }
 }
 
-/// Decodes batches, or the messages for an old client. That doubles `partition_bytes_min` if it got only a part of a message.
+/// Decodes batches, or messages for an old client. An old client doubles `partition_bytes_min` if it got only part of a message.
 fn decode(actor: &Actor, bytes: &Bytes, position: i64, partition_bytes_min: &mut i32) -> Decoded {
     let Some(release) = actor.cluster.release() else { return decode_batches(bytes, position) };
     let decoded = decode_messages(bytes, release);
@@ -351,7 +352,7 @@ async fn ask_offset(
     let (response, span) = actor.cluster.call(connection, floor, |_| request).await?;
     let answers: Vec<_> = response.topics.iter().flat_map(|topic| &topic.partitions).collect();
     let [answer] = answers[..] else {
-        actor.unexpected(format!("ListOffsets of {tp} was answered for {} partitions", answers.len()));
+        actor.unexpected(format!("ListOffsets of {tp} returned results for {} partitions", answers.len()));
         return Ok(None);
     };
     match answer.error_code {
@@ -402,8 +403,8 @@ pub async fn latest(actor: &mut Actor, tp: &TopicPartition) -> i64 {
     end_of(actor, tp, LATEST).await
 }
 
-/// Waits until a broker that knows of this new topic leads it: one that lags still has the deleted topic of this name, and
-/// answers with its offsets. False if that takes longer than `within`.
+/// Waits until the partition's leader knows the newly created topic. A lagging broker still has the deleted topic with this name,
+/// and returns its offsets. Returns false if the wait takes longer than `within`.
 pub async fn wait_until_new(actor: &mut Actor, tp: &TopicPartition, within: Duration) -> bool {
     let deadline = clock::now() + within;
     loop {

@@ -9,7 +9,7 @@ use crate::client::GROUP_PREFIX;
 
 /// The topic that the groups of each world consume.
 pub const TOPIC: &str = "s0";
-/// The groups leave out larger topics, since each partition costs them writes of its own.
+/// The maximum partition count of a consumed topic. Each partition costs a share group additional state writes.
 const PARTITIONS_MAX: i32 = 3;
 
 /// A share group. Each of its members has a copy.
@@ -37,9 +37,9 @@ pub struct SharePlan {
     pub max_records: i32,
     pub max_bytes: i32,
     pub max_wait_ms: i32,
-    /// The share of its responses of which it does not simply accept all records.
+    /// The percentage of responses in which the consumer does not simply accept all records.
     pub fussy_percent: u64,
-    /// Whether it resets or deletes the group's offsets in the breaks.
+    /// Whether the consumer resets or deletes the group's offsets during the breaks.
     pub resets: bool,
 }
 

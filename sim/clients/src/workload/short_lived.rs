@@ -21,9 +21,9 @@ use crate::client::{
     ANY_VERSION,
 };
 
-/// How long a reader trusts the latest offset of a topic without promises.
+/// How long a reader trusts the latest offset of a topic that may lose records in a power loss.
 const LATEST_HOLDS: Duration = Duration::from_secs(10);
-/// A limit that no batch meets.
+/// A value of `max.message.bytes` that every batch exceeds.
 const SMALL_BYTES: i64 = 50;
 /// How long brokers of a cluster may take to know of a new topic or setting.
 const KNOWN_WITHIN: Duration = Duration::from_secs(45);
@@ -66,7 +66,7 @@ pub async fn run_lifecycle(actor: &mut Actor, names: &mut Names) {
             }
         }
 
-        // A coordinator that lags behind the metadata would take the topic for the deleted one, as in Kafka.
+        // A coordinator with stale metadata would confuse the topic with the deleted one, as in Kafka.
         let is_known = again == 0 || actor.plan.replication_factor == 1;
         if is_known && own_group::commit(actor, &tp).await.is_err() {
             return;
@@ -97,7 +97,7 @@ pub async fn run_lifecycle(actor: &mut Actor, names: &mut Names) {
     }
 }
 
-/// Reads to the latest offset. For a topic without promises it is updated occasionally, since a power loss may reduce
+/// Reads to the latest offset. With `flush.mode=async`, that offset is looked up again periodically, since a power loss may lower
 /// it.
 async fn read_all(actor: &mut Actor, tp: &TopicPartition) {
     let mut reading = Reading::new(false);
@@ -123,7 +123,10 @@ async fn create(actor: &mut Actor, name: &Arc<str>) -> Option<Uuid> {
     // From version 7 on, the response contains the id.
     let (response, span) = actor.cluster.call(&connection, 7, request).await.ok()?;
     let [result] = &response.topics[..] else {
-        actor.unexpected(format!("CreateTopics of {name} was answered for {} topics", response.topics.len()));
+        actor.unexpected(format!(
+            "CreateTopics of {name} returned results for {} topics",
+            response.topics.len()
+        ));
         return None;
     };
     match result.error_code {
@@ -137,7 +140,7 @@ async fn create(actor: &mut Actor, name: &Arc<str>) -> Option<Uuid> {
         TOPIC_ALREADY_EXISTS if actor.plan.forwards_twice => None,
         0 | TOPIC_ALREADY_EXISTS => {
             actor.unexpected(format!(
-                "CreateTopics of {name}, of which there is none, was answered with {result:?}"
+                "CreateTopics of {name}, which did not exist, was answered with {result:?}"
             ));
             None
         }
@@ -161,7 +164,7 @@ async fn expect_empty(actor: &mut Actor, tp: &TopicPartition) {
 async fn fill(actor: &mut Actor, tp: &TopicPartition) -> bool {
     let (connection, id) = actor.cluster.leader(&tp.topic, tp.partition).await;
     if id != tp.id && !id.is_nil() {
-        actor.unexpected(format!("the metadata knows {tp} by the id {id}"));
+        actor.unexpected(format!("Metadata reports a different topic id for {tp}: {id}"));
         return false;
     }
 
@@ -205,8 +208,8 @@ async fn produce(
     }
 }
 
-/// Forbids records of the usual size and permits them again. The leader must follow each change soon. Returns whether all other
-/// requests succeeded.
+/// Lowers `max.message.bytes` below the usual batch size, and then restores it. The leader must apply each change promptly.
+/// Returns whether all other requests succeeded.
 async fn limit_records(actor: &mut Actor, tp: &TopicPartition) -> bool {
     let stream = actor.new_stream();
     let mut counter = 0;
@@ -233,7 +236,7 @@ async fn limit_records(actor: &mut Actor, tp: &TopicPartition) -> bool {
     true
 }
 
-/// Produces some batches without waiting, so that the topic's deletion meets pending writes and syncs.
+/// Produces some batches without waiting, so that the topic's deletion races with pending writes and fsyncs.
 async fn send_without_waiting(actor: &mut Actor, tp: &TopicPartition) {
     let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
     let stream = actor.new_stream();
@@ -274,7 +277,9 @@ async fn grow(actor: &mut Actor, tp: &TopicPartition) -> bool {
             actor.record(Event::PartitionsAcked { topic, id, count: total, at });
         }
         None | Some(UNKNOWN_TOPIC_OR_PARTITION | INVALID_PARTITIONS) => {
-            actor.unexpected(format!("CreatePartitions of {tp}, of which there was one, got {response:?}"));
+            actor.unexpected(format!(
+                "CreatePartitions of {tp}, whose topic had one partition, got {response:?}"
+            ));
             return false;
         }
         _ => return false,
@@ -305,7 +310,7 @@ async fn delete(actor: &mut Actor, tp: &TopicPartition) -> bool {
             true
         }
         Some(UNKNOWN_TOPIC_OR_PARTITION) => {
-            actor.unexpected(format!("{tp}, which nobody deleted, is not there to be deleted"));
+            actor.unexpected(format!("DeleteTopics did not find {tp}, although no client had deleted it"));
             false
         }
         _ => false,

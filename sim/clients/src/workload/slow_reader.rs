@@ -10,7 +10,7 @@ use super::{Actor, Role};
 use crate::check::TopicPartition;
 use crate::client::{Connection, FetchFrom, FetchLimits, Fetcher};
 
-/// The largest response that a broker allows.
+/// Fetch limits that request the largest response that a broker allows.
 const APPETITE: FetchLimits =
     FetchLimits { max_wait_ms: 500, min_bytes: 1, max_bytes: 50 << 20, partition_max_bytes: 50 << 20 };
 

@@ -18,7 +18,7 @@ const ALL: [&str; 3] = [LASTING[0], LASTING[1], SHORT_LIVED];
 const PATTERNS: [(&str, &[&str]); 4] =
     [("sub-.*", &ALL), ("sub-[ax]", &[LASTING[0], SHORT_LIVED]), ("sub|sub-b", &[LASTING[1]]), ("ub-.", &[])];
 
-/// Names and a pattern. Both may be empty.
+/// A subscription: topic names and a regex. Both may be empty.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Subscription {
     pub names: Vec<String>,
@@ -48,7 +48,7 @@ impl Subscription {
     }
 }
 
-/// The ids of the topics that are never deleted. Any other id is one of the short-lived topic.
+/// The ids of the topics that are never deleted. Any other id belongs to the short-lived topic.
 #[derive(Clone, Debug, Default)]
 pub struct TopicIds(BTreeMap<Arc<str>, Uuid>);
 
@@ -75,7 +75,7 @@ impl TopicIds {
         }
     }
 
-    /// The numbers of these partitions by the ids of their topics.
+    /// Groups the partition indexes by topic id.
     pub fn by_id(&self, partitions: &BTreeSet<TopicPartition>) -> BTreeMap<Uuid, Vec<i32>> {
         let mut by_id: BTreeMap<Uuid, Vec<i32>> = BTreeMap::new();
         for tp in partitions {

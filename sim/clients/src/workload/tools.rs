@@ -28,16 +28,16 @@ use crate::client::{
     Fetcher, ANY_VERSION,
 };
 
-/// The settings with which Kafka's rates apply to all replicas of a topic that are not in sync.
+/// The topic settings that apply Kafka's replication throttle to all out-of-sync replicas.
 pub const ALL_THROTTLED: [(&str, &str); 2] =
     [("leader.replication.throttled.replicas", "*"), ("follower.replication.throttled.replicas", "*")];
 /// The rates that Kafka's reassignment tool sets.
 pub const KAFKA_RATES: [&str; 2] =
     ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
-/// The rate of the replicas that moves add.
+/// The setting that throttles the replicas which a reassignment adds.
 pub const MOVE_RATE: &str = "reassignment.rate";
 
-/// Longer than the controller takes to refuse a change of the voters.
+/// The request timeout. It exceeds the time that the controller takes to reject a voter change.
 const REQUEST_TIMEOUT_MS: u64 = 6_000;
 /// The last version of Fetch that names its topics.
 const FETCH_BY_NAME: i16 = 12;
@@ -46,7 +46,7 @@ const UPGRADE: i8 = 1;
 /// The type of an election that may lose records.
 const UNCLEAN: i8 = 1;
 
-/// A partition and its target. `None` cancels its move.
+/// A partition and its target replicas. `None` cancels its reassignment.
 pub type Move = (i32, Option<Vec<i32>>);
 
 /// One operator's tools.
@@ -58,7 +58,7 @@ pub struct Tools {
 
 impl Tools {
     pub fn new(seed: u64, name: &str, brokers: Vec<SocketAddr>) -> Self {
-        // Its errors and timeouts are no part of the clients' history.
+        // This client's errors and timeouts are kept out of the clients' history.
         let cluster = common::client(name, &brokers, REQUEST_TIMEOUT_MS, Stream::detached(seed, name));
         Self { cluster, brokers }
     }
@@ -132,7 +132,7 @@ impl Tools {
         certain(i16::try_from(code).ok()?)
     }
 
-    /// Why removals and moves cannot go on, in the cluster's words.
+    /// Returns the cluster's own explanation of why node removals and reassignments are blocked.
     pub async fn waits(&mut self) -> String {
         let answer = self.ask(&json!({ "command": "list" })).await;
         answer.map_or_else(|| "no broker answers".to_owned(), |answer| answer["waits"].to_string())
@@ -158,7 +158,7 @@ impl Tools {
         common::produce(&mut self.cluster, (topic, 0), -1, TIMEOUT_MS, batch).await;
     }
 
-    /// Sends a record for each partition to one of the brokers, and never to a leader that it names.
+    /// Sends a record for each partition to a random broker, and ignores any redirect to the leader.
     pub async fn produce_anywhere(&mut self, topic: &str, partitions: i32) {
         let batch = encode_batch(&BatchSpec::single(Content { client: u32::MAX, stream: 0, counter: 0 }));
         let batches = (0..partitions).map(|partition| (partition, batch.clone())).collect();
@@ -192,7 +192,7 @@ impl Tools {
         self.call(requests::alter((TOPIC, topic), &edits)).await;
     }
 
-    /// Deletes a topic by its id, so that a late request spares a successor.
+    /// Deletes a topic by its id, so that a late request cannot delete a recreated topic.
     pub async fn delete(&mut self, topic: Uuid) {
         let topic = DeleteTopicState::default().with_name(None).with_topic_id(topic);
         self.call(DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS)).await;

@@ -14,7 +14,7 @@ pub const TIMEOUT_MS_MAX: u64 = 6_000;
 /// A writer with this timeout, the longest that Kafka permits by default, keeps one transaction open throughout the faults.
 pub const LASTING_TIMEOUT_MS: u64 = 900_000;
 
-/// What all clients of transactions share.
+/// The settings that all transactional clients share.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TxnPlan {
     /// The number of partitions of each topic.
@@ -28,7 +28,7 @@ pub struct TxnPlan {
     pub may_lack_level: bool,
 }
 
-/// What a client does.
+/// The role of a transactional client.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "does", rename_all = "kebab-case")]
 pub enum TxnRole {
@@ -43,12 +43,12 @@ pub enum TxnRole {
 /// A transactional producer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ProducerPlan {
-    /// The transactional id, or its beginning.
+    /// The transactional id, or its prefix.
     pub id: String,
-    /// Whether another client has the same id. Each makes the other a zombie.
+    /// Whether another client has the same id, so that the two fence each other.
     pub is_shared: bool,
     pub timeout_ms: u64,
-    /// Each new producer speaks one of these.
+    /// The transaction versions from which each new producer picks one.
     pub protocols: Vec<Protocol>,
 }
 

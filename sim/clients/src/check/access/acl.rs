@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Stands for each name and each host.
+/// The wildcard, which matches any name and any host.
 pub const WILDCARD: &str = "*";
 pub const EVERYONE: &str = "User:*";
 
@@ -93,7 +93,7 @@ impl Acl {
     }
 }
 
-/// Whether these ACLs allow the request. `by_default` applies to a resource without an ACL of any user.
+/// Whether these ACLs allow the request. `by_default` is the result for a resource that has no ACLs at all.
 pub fn allows<'a>(acls: impl Iterator<Item = &'a Acl>, question: &Question, by_default: bool) -> bool {
     let of_resource: Vec<_> = acls.filter(|acl| acl.covers(question)).collect();
     let has = |allows: bool| of_resource.iter().any(|acl| acl.allows == allows && acl.concerns(question));

@@ -1,5 +1,6 @@
-//! `authenticated`: a broker accepts each valid login and no other. It serves no request before the login, after the end of the session, or
-//! once it has learned that the credential was deleted, even if its user has a new one.
+//! `authenticated`: a broker accepts every valid login and rejects all others. It serves no request before the login or after the
+//! session has expired. It also serves none once it has learned that the session's credential was deleted, even if the user has a
+//! new credential.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,12 +9,13 @@ use super::held::{events, is_calm, is_confirmed, Held};
 use crate::broker_name;
 use crate::check::{AccessEvent, CheckContext, Claim, Log, ProviderPlan, Rule, Span};
 
-/// How long after an outage a broker may lack the keys: a fetch hangs for 10 s, and the next follows within 2 s.
+/// How long after a provider outage a broker may still lack the signing keys. A key fetch hangs for 10 s, and the retry follows
+/// within 2 s.
 const KEYS_FETCHED_WITHIN: Duration = Duration::from_secs(13);
 /// How long a broker may take to close the connections of a deleted user.
 const CLOSED_WITHIN: Duration = Duration::from_millis(100);
 
-/// What decides whether a login is valid.
+/// The state that is needed to decide whether a login is valid.
 struct Credentials<'a> {
     ctx: &'a CheckContext,
     held: Held<'a>,
@@ -38,7 +40,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             }
             AccessEvent::Login { client, broker, claim, is_accepted, span } => {
                 credentials.logins.insert(*client, span.done);
-                let outcome = if *is_accepted { "accepted" } else { "refused" };
+                let outcome = if *is_accepted { "accepted" } else { "rejected" };
                 let is_right = credentials.permit(*broker, claim, *is_accepted, *span);
                 let wrong = if is_right { None } else { Some(format!("{outcome} a login with {claim:?}")) };
                 (client, broker, span, wrong)
@@ -46,8 +48,12 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             AccessEvent::Served { client, broker, session_end, span } => {
                 let wrong = match session_end {
                     None => Some("served a request without a login".to_owned()),
-                    Some(end) => (span.sent > *end)
-                        .then(|| format!("served a session that had ended by {:.3} s", end.as_secs_f64())),
+                    Some(end) => (span.sent > *end).then(|| {
+                        format!(
+                            "served a request in a session that had expired by {:.3} s",
+                            end.as_secs_f64()
+                        )
+                    }),
                 };
                 (client, broker, span, wrong)
             }
@@ -87,7 +93,7 @@ impl Credentials<'_> {
                 })
             }
             Claim::Token { key } => {
-                // An outage takes no key from a process.
+                // A running broker keeps its cached keys during a provider outage.
                 let known = self.known_keys.get(&(broker, *key));
                 let has_key = known
                     .is_some_and(|since| !self.ctx.restarted_between(broker, *since, span.done))
@@ -99,7 +105,7 @@ impl Credentials<'_> {
         }
     }
 
-    /// Whether the credential of the client's last login may still exist for the broker.
+    /// Whether the broker may still consider the credential of the client's last login to exist.
     fn may_serve(&self, client: u32, broker: usize, user: &str, span: Span) -> bool {
         let rule = Rule::Password(user.to_owned());
         let closed_by = span.sent.saturating_sub(CLOSED_WITHIN);
@@ -111,7 +117,8 @@ impl Credentials<'_> {
         exists && !was_deleted
     }
 
-    /// A time whose keys each broker has fetched by the end of the span, if it does so at this interval. `None` after an outage or a fault.
+    /// Returns a time such that every broker has fetched the keys published by then, given this refresh interval. Returns `None`
+    /// if a provider outage or a fault may have prevented the fetch.
     fn informed_since(&self, span: Span, interval: Duration) -> Option<Duration> {
         let span = Span { sent: span.sent.checked_sub(interval + KEYS_FETCHED_WITHIN)?, ..span };
         (self.provider.is_up(span) && is_calm(self.ctx, span)).then_some(span.sent)

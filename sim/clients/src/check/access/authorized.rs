@@ -1,5 +1,6 @@
-//! `authorized`: each request is allowed or denied by ACLs that its broker held meanwhile, and none are older than the broker's process.
-//! Without a fault, a denial rests on the newest. ACLs, users and quotas change only as asked, and before the broker acknowledges it.
+//! `authorized`: each request is allowed or denied according to ACLs that its broker had while the request ran. Those ACLs
+//! include all changes from before the broker's startup. Without a fault, a denial is based on the newest ACLs. ACLs, users and
+//! quotas change only on request, and before the broker acknowledges that request.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +30,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let permitted = held.permitted(ctx, *broker, *span, is_current);
                 if permitted.iter().all(|rules| allows(rules, question, by_default) != *is_allowed) {
                     found.push(format!(
-                        "client {client}: {} has {} {what}, sent at {:.3} s, against its ACLs: {question:?}, {permitted:?}",
+                        "client {client}: {} has {} {what}, sent at {:.3} s, which contradicts its ACLs: {question:?}, {permitted:?}",
                         broker_name(*broker),
                         if *is_allowed { "allowed" } else { "denied" },
                         span.sent.as_secs_f64()
@@ -67,7 +68,7 @@ fn check_changes(log: &Log<'_>, held: &Held<'_>) -> Vec<String> {
                 if !is_held && !changes.values().any(is_rival) {
                     let broker = broker_name(*broker);
                     let at = span.done.as_secs_f64();
-                    found.push(format!("{broker} lacks a change that it acknowledged at {at:.3} s: {rule:?} is not {value:?}"));
+                    found.push(format!("{broker} has not applied a change that it acknowledged at {at:.3} s: {rule:?} is not {value:?}"));
                 }
             }
             _ => {}

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::check::{Acl, ProviderPlan, Question, Span};
 
-/// What a quota limits.
+/// The resource that a quota limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Quota {
     Produce,
@@ -15,7 +15,7 @@ pub enum Quota {
     Mutations,
 }
 
-/// A part of the metadata that is absent or has a value.
+/// A security entry in the metadata: an ACL, the authorizer mode, a password or a quota. It is either absent or has a value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Rule {
     /// An ACL. The value of such a rule is 1.
@@ -24,22 +24,22 @@ pub enum Rule {
     Audit,
     /// The SCRAM credential of this user, with the number of its password.
     Password(String),
-    /// The rate in thousandths. A world has quotas for one client only.
+    /// A quota, whose value is its rate in thousandths. Only one client of a simulation has quotas.
     Quota(Quota),
 }
 
-/// All rules of an image, in order.
+/// All rules of a metadata image, sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rules(Vec<(Rule, u64)>);
 
-/// What a client presents when it logs in.
+/// The credentials that a client presents at login.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Claim {
     /// The password of this user, which never changes.
     Valid(String),
-    /// Something that no broker may accept, in words.
+    /// Credentials that every broker must reject, with a description of their defect.
     Invalid(String),
-    /// The password with this number of a user in the metadata.
+    /// A password of a user who is stored in the metadata. Passwords are identified by number.
     Stored { user: String, password: u64 },
     /// A valid token, signed with the provider's key of this number.
     Token { key: usize },
@@ -51,7 +51,7 @@ pub enum Claim {
 pub enum AccessEvent {
     /// The settings of all brokers, and the identity provider.
     World { allows_without_acl: bool, provider: ProviderPlan },
-    /// A node has applied the metadata up to `index`. It holds these rules until its next such event.
+    /// A node has applied the metadata up to `index`. These rules are in effect on the node until its next `Holds` event.
     Holds { broker: usize, index: u64, rules: Rules, at: Duration },
     /// An administrator has asked to set a rule, or to remove it.
     ChangeSent { change: u64, rule: Rule, value: Option<u64>, at: Duration },
@@ -59,7 +59,8 @@ pub enum AccessEvent {
     ChangeAcked { change: u64, broker: usize, span: Span },
     /// A login was accepted or refused. `span` begins before the client connects.
     Login { client: u32, broker: usize, claim: Claim, is_accepted: bool, span: Span },
-    /// A request was served in a session that had ended by this time, or without any login.
+    /// A request was served. `session_end` is the latest time at which its session expires, or `None` if the client never logged
+    /// in.
     Served { client: u32, broker: usize, session_end: Option<Duration>, span: Span },
     /// A request was served to a user who had logged in with a credential from the metadata.
     UserServed { client: u32, broker: usize, user: String, span: Span },
@@ -73,16 +74,18 @@ pub enum AccessEvent {
         is_in_session: bool,
         span: Span,
     },
-    /// Requests on one connection, before the last, have used `amount` bytes or partitions. `burst` is the time that a bucket saves.
+    /// The requests on one connection, except the last, used `amount` bytes or partitions. `burst` is the token bucket's
+    /// capacity, as a time at the quota's rate.
     Used { client: u32, broker: usize, quota: Quota, amount: u64, burst: Duration, span: Span },
-    /// A throttled consumer got nothing from `fetches` Fetch requests in a row, although it was not at the end.
+    /// A throttled consumer got no records from `fetches` consecutive Fetch requests, although it had not reached the end of the
+    /// log.
     Starved { client: u32, broker: usize, topic: String, fetches: u32, at: Duration },
 }
 
 impl Quota {
     pub const ALL: [Self; 4] = [Self::Produce, Self::Fetch, Self::Requests, Self::Mutations];
 
-    /// Kafka's name of the rate.
+    /// Returns Kafka's configuration key for the quota.
     pub fn key(self) -> &'static str {
         match self {
             Self::Produce => "producer_byte_rate",

@@ -1,26 +1,27 @@
-//! Which rules each broker held at which time, and on which of them it may have decided.
+//! Tracks the security rules that each broker had over time, and finds the versions that a decision may be based on.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::check::{AccessEvent, CheckContext, Event, Log, Rule, Rules, Span};
 
-/// A broker that reaches no controller for a second decides on what it knows. Faster refusals are current.
+/// A broker that cannot reach a controller for a second falls back to its local metadata. A denial that arrives within this time
+/// is therefore based on current metadata.
 const CURRENT_WITHIN: Duration = Duration::from_millis(800);
 
-/// The rules of one image.
+/// The rules of one metadata image.
 #[derive(Clone, Copy)]
 pub(super) struct Version<'a> {
     pub index: u64,
     pub rules: &'a Rules,
-    /// When it was applied.
+    /// When the image was applied.
     pub at: Duration,
 }
 
 #[derive(Default)]
 pub(super) struct Held<'a> {
     of_brokers: BTreeMap<usize, Vec<Version<'a>>>,
-    /// Each change of the rules, when the first node applied it.
+    /// Each change of the rules, with the time at which the first node applied it.
     pub changes: Vec<Version<'a>>,
 }
 
@@ -31,12 +32,12 @@ pub(super) fn events<'a>(log: &Log<'a>) -> impl Iterator<Item = &'a AccessEvent>
     })
 }
 
-/// Whether nothing disturbed the cluster or any client. Only the simulator knows.
+/// Whether no fault affected the cluster or any client during the span. This is known only in simulated runs.
 pub(super) fn is_calm(ctx: &CheckContext, span: Span) -> bool {
     ctx.is_calm(None, span)
 }
 
-/// Whether a refusal in this span must rest on all changes before it.
+/// Whether a denial in this span must be based on all earlier changes.
 pub(super) fn is_confirmed(ctx: &CheckContext, span: Span) -> bool {
     span.done - span.sent < CURRENT_WITHIN && is_calm(ctx, span)
 }
@@ -64,8 +65,8 @@ impl<'a> Held<'a> {
         &all[first..all.partition_point(|version| version.at <= span.done)]
     }
 
-    /// Whether the rule is absent somewhere in the metadata that the broker held or applied in the span. One image may have both a
-    /// removal and the next creation.
+    /// Whether the rule is absent from any metadata version that the broker had or applied during the span. A single image update
+    /// may contain both a deletion and the re-creation that follows it.
     pub fn has_lacked(&self, broker: usize, rule: &Rule, span: Span) -> bool {
         let own = self.during(broker, span);
         let Some((first, last)) = own.first().zip(own.last()) else { return false };
@@ -73,7 +74,8 @@ impl<'a> Held<'a> {
         own.iter().chain(applied).any(|version| version.rules.get(rule).is_none())
     }
 
-    /// The rules held during the span that include all changes from before the broker's startup, or with `is_current` from before the span.
+    /// Returns the rule versions that the broker may base a decision on during the span. They include all changes from before the
+    /// broker's startup or, with `is_current`, from before the span.
     pub fn permitted(
         &self,
         ctx: &CheckContext,

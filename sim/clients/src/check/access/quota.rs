@@ -6,7 +6,7 @@ use crate::check::{AccessEvent, CheckContext, Log, Quota, Rule};
 
 /// The factor by which a client may exceed its quota, since pauses are whole milliseconds.
 const TOLERANCE: f64 = 1.02;
-/// The controller's buckets fill in steps of this time.
+/// The interval at which the controller refills its token buckets.
 const CONTROLLER_TICK_S: f64 = 0.25;
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
@@ -19,7 +19,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             let rule = Rule::Quota(*quota);
             let mut rates = held.during(*broker, *span).iter().map(|version| version.rules.get(&rule));
             let first = rates.next().flatten()?;
-            // A change of the rate ends all debts.
+            // A change of the rate resets the token bucket, including its debt.
             if rates.any(|rate| rate != Some(first)) {
                 return None;
             }
@@ -27,18 +27,19 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             let rate = first as f64 / 1_000.0;
             let took = span.done - span.sent;
             let since = span.sent.as_secs_f64();
-            // As in Kafka, no pause follows a strict request, and one of an old version is carried out in spite of its debt.
+            // As in Kafka, a strict-quota request causes no pause, and a request of an old version runs even if the quota is
+            // exceeded.
             let excess = if *quota == Quota::Mutations { 1.0 + rate * CONTROLLER_TICK_S } else { 0.0 };
             (*amount as f64 > rate * (took + *burst).as_secs_f64() * TOLERANCE + excess).then(|| {
                 let broker = broker_name(*broker);
                 let key = quota.key();
-                format!("client {client}: {broker} has taken {amount} within {took:?} from {since:.3} s, and {key} is {rate}")
+                format!("client {client}: {broker} accepted {amount} within {took:?} from {since:.3} s, but the quota {key} is {rate}")
             })
         }
-        // No reader gets past corrupt records.
+        // No consumer can read past corrupt records.
         AccessEvent::Starved { topic, .. } if ctx.flips.iter().any(|flip| flip.topic == *topic) => None,
         AccessEvent::Starved { client, broker, topic, fetches, at } => Some(format!(
-            "client {client}: {} has answered {fetches} throttled fetches of {topic} without records until {:.3} s",
+            "client {client}: {} returned no records for {fetches} consecutive throttled fetches of {topic} until {:.3} s",
             broker_name(*broker),
             at.as_secs_f64()
         )),

@@ -3,7 +3,7 @@
 use crate::check::testing::{ctx, secs, with_faults, Check};
 use crate::check::{AccessEvent, Acl, CheckContext, Event, Log, Operation, Question, Resource, Rule};
 
-/// Allows what [`question`] asks.
+/// Returns an ACL that allows the request of [`question`].
 pub fn grant() -> Acl {
     let Question { operation, resource, name, .. } = question();
     let principal = "User:alice".into();
@@ -22,7 +22,7 @@ pub fn holds(broker: usize, index: u64, rule: Option<(Rule, u64)>, at: u64) -> A
     AccessEvent::Holds { broker, index, rules: rule.into_iter().collect(), at: secs(at) }
 }
 
-/// The context of a world that is known to have no fault.
+/// Returns the context of a run that is known to have no faults.
 pub fn calm() -> CheckContext {
     with_faults(&[], ctx())
 }

@@ -1,6 +1,8 @@
-//! `share-acked`: no record is acquired after its acceptance or rejection was confirmed, whoever leads and coordinates by then.
+//! `share-acked`: no record is acquired again after its acceptance or rejection was confirmed, even if the leader or the
+//! coordinator changes.
 //!
-//! Only a reset brings records back. A deposed leader has no excuse: it delivers under a lease, which its successor waits for.
+//! Only an offset reset makes such records available again. A deposed leader is no exception: it delivers under a lease, and its
+//! successor waits for that lease to expire.
 
 use super::ledger::{self, Ledger, Lock};
 use crate::check::{AckType, CheckContext, Log, ShareCall, TopicPartition, OFFSETS_TOPIC};
@@ -19,7 +21,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     found
 }
 
-/// Describes the acquisition that follows the confirmed end of `first`, if nothing explains it.
+/// Describes an unexplained acquisition of a record after the acceptance or rejection of `first` was confirmed.
 fn returned(
     log: &Log<'_>,
     ctx: &CheckContext,
@@ -36,7 +38,7 @@ fn returned(
             && !may_be_lost(log, ctx, tp, first, again)
     })?;
     let at = answer.span.done.as_secs_f64();
-    Some(format!("offset {offset}: {kind:?} of {first} was confirmed at {at:.3} s, and {later} followed"))
+    Some(format!("offset {offset}: {kind:?} of {first} was confirmed at {at:.3} s, but {later} followed"))
 }
 
 fn may_be_reset(
@@ -56,9 +58,10 @@ fn may_be_reset(
     )
 }
 
-/// Whether a loss explains the second acquisition. A loss may give the offset to another record, or take the state.
+/// Whether a loss explains the second acquisition. After a loss, another record may reuse the offset, or the share state may be
+/// gone.
 fn may_be_lost(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, first: &Lock, again: &Lock) -> bool {
-    // The replicas of a cluster lose different records, and the next leader drops the state of all that it lacks.
+    // In a cluster, replicas lose different records, and the next leader drops the state of all records that it lacks.
     let is_same_record =
         ctx.single_broker && first.delivery.epoch.is_some() && first.delivery.epoch == again.delivery.epoch;
     let from = first.call.span.sent;

@@ -1,4 +1,4 @@
-//! What share consumers observe, and the few facts of leaders that no client can see.
+//! The observations of share consumers, and a few events inside partition leaders that no client can see.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -64,17 +64,19 @@ pub enum ShareEvent {
     AckSent { ack: u64, session: u64, types: Vec<(i64, AckType)>, at: Duration },
     /// The acknowledgements were answered with this error code. Without this event, they may have taken effect or not.
     AckDone { ack: u64, error: i16, call: ShareCall },
-    /// A client asked to drop the state and begin at this offset. A deletion begins at 0.
+    /// A client asked to reset the state and start at this offset. A deletion of the offsets counts as a reset to 0.
     ResetSent { reset: u64, to: i64, at: Duration },
     /// The reset got a definite answer. Without this event, it may take effect at any later time.
     ResetDone { reset: u64, acked: bool, at: Duration },
-    /// The last consumer has ended, with this stored start offset. `end` was the high watermark when it began.
+    /// The last consumer has finished. `start` is the stored start offset, and `end` was the high watermark when that consumer
+    /// began.
     Drained { start: i64, end: i64, from_latest: bool, at: Duration },
-    /// The leader on the broker with this index has loaded the state, and forgotten its earlier locks. Only the simulator knows.
+    /// The leader on the broker with this index loaded the state, which discards its earlier locks. Only simulated runs have this
+    /// event.
     Loaded { broker: usize, leader_epoch: i32, start: i64, at: Duration },
-    /// The leader on `broker` has dropped the state. Only the simulator knows.
+    /// The leader on `broker` dropped the state. Only simulated runs have this event.
     Unloaded { broker: usize, at: Duration },
-    /// These offsets were acquired for the last time that the delivery limit allows. Only the simulator knows, since the response
-    /// may be lost.
+    /// These offsets were acquired for the last delivery that the limit allows. Only simulated runs have this event, since the
+    /// response may be lost.
     LastDelivery { offsets: RangeInclusive<i64>, at: Duration },
 }

@@ -1,7 +1,7 @@
-//! `share-exclusive`: while a leader keeps its state, no offset has two live locks, and each acquisition has a new delivery count. A
-//! lock lasts until its acknowledgement, its timeout (which a renewal moves) or its session's end, and the leader honours it so long.
+//! `share-exclusive`: while a leader keeps its state, no offset has two live locks, and each acquisition has a new delivery
+//! count. The leader honours a lock until it is acknowledged, it times out, or its session ends. A renewal extends the timeout.
 //!
-//! Acquisitions are not stored, so that nothing is promised across a load, or between two leaders.
+//! Acquisitions are not persisted, so nothing is guaranteed across a reload of the state or a leader change.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
             continue;
         }
 
-        // A new log start ends the locks below it.
+        // An advance of the log start offset releases the locks below it.
         let keeps_records =
             log.facts(&partition.tp.topic).trim == Trim::Never && log.trimmed_below(&partition.tp) == 0;
         let mut problem = two_locks(&ledger);
@@ -48,12 +48,12 @@ fn conflict(ledger: &Ledger<'_>, one: &Lock, other: &Lock) -> Option<&'static st
     if b.span.done < ledger.live_until(one) && a.span.done < ledger.live_until(other) {
         return Some("were locked at the same time");
     }
-    (one.delivery.count == other.delivery.count).then_some("have the same count")
+    (one.delivery.count == other.delivery.count).then_some("have the same delivery count")
 }
 
-/// An acknowledgement that was refused although all its locks were live.
+/// Describes an acknowledgement that was rejected although all its locks were live.
 fn refused_lock(ledger: &Ledger<'_>) -> Option<String> {
-    // By acknowledgement, its first lock; `None` if any of its locks may have ended.
+    // The first lock of each acknowledgement, or `None` if any of its locks may have ended.
     let mut refused: BTreeMap<u64, Option<&Lock>> = BTreeMap::new();
     for (lock, ack) in
         ledger.locks.values().flatten().flat_map(|lock| [(lock, lock.renewal), (lock, lock.ack)])
@@ -67,7 +67,10 @@ fn refused_lock(ledger: &Ledger<'_>) -> Option<String> {
         }
     }
     let lock = refused.into_values().flatten().next()?;
-    Some(format!("offset {}: {lock} was acknowledged in time, and had lost its lock", lock.delivery.offset))
+    Some(format!(
+        "offset {}: {lock} was acknowledged in time, but the broker had already released its lock",
+        lock.delivery.offset
+    ))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What a history says about the locks, acknowledgements, resets and leaders of each share-partition.
+//! An index of the locks, acknowledgements, resets and leaders of each share-partition in a history.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,13 +21,13 @@ pub struct Lock {
 
 #[derive(Clone, Copy)]
 pub struct Ack {
-    /// The offsets of one request have the same number.
+    /// The id of the acknowledgement. All offsets of one request share it.
     pub number: u64,
     pub kind: AckType,
     pub sent: Duration,
 }
 
-/// A reset that was not refused.
+/// An offset reset that was not rejected.
 pub struct Reset {
     pub to: i64,
     pub sent: Duration,
@@ -47,7 +47,7 @@ pub struct Ledger<'a> {
     pub events: Vec<&'a ShareEvent>,
     /// The locks of each offset, in the order in which they arrived.
     pub locks: BTreeMap<i64, Vec<Lock>>,
-    /// The resets by their numbers, which rise.
+    /// The resets by their ids, which increase over time.
     pub resets: BTreeMap<u64, Reset>,
     answers: BTreeMap<u64, (i16, ShareCall)>,
     /// When the last successful request of each session was sent.
@@ -126,7 +126,7 @@ impl<'a> Ledger<'a> {
         self.expires(lock).min(session).min(acknowledged)
     }
 
-    /// Whether the history has the facts of leaders.
+    /// Whether the history has the leaders' load and unload events, which only simulated runs record.
     pub fn knows_leaders(&self) -> bool {
         !self.loads.is_empty()
     }

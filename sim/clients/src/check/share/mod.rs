@@ -1,4 +1,4 @@
-//! The promises of share groups (KIP-932).
+//! The checkers of share groups (KIP-932).
 
 pub mod acked;
 pub mod event;

@@ -1,5 +1,6 @@
-//! `share-progress`: after the faults, the stored start offset of each share-partition reaches the end of the log. Each record that
-//! the final read finds on that way was accepted or rejected, or has reached the delivery limit. After a reset that must happen again.
+//! `share-progress`: after the faults, the stored start offset of each share-partition reaches the end of the log. Every record
+//! that it passes, and that the final read finds, was accepted or rejected, or has reached the delivery limit. After a reset, the
+//! records must be processed again.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,11 +26,11 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             ShareEvent::Unreadable { client, ref detail, at } if !ctx.has_flip(tp, at) => {
                 Some(format!("client {client} got {detail} at {:.3} s", at.as_secs_f64()))
             }
-            // No consumer gets past corrupt records.
+            // No consumer can read past corrupt records.
             ShareEvent::Drained { start, end, at, .. } if start < end && ctx.has_flip(tp, at) => None,
             ShareEvent::Drained { start, end, at, .. } if start < end => {
                 let at = at.as_secs_f64();
-                Some(format!("the start offset stays at {start} until {at:.3} s, and the log ends at {end}"))
+                Some(format!("the start offset stays at {start} until {at:.3} s, but the log ends at {end}"))
             }
             ShareEvent::Drained { end, from_latest, .. } => {
                 let (first, since) = beginning(log, ctx, &ledger, from_latest)?;
@@ -78,7 +79,7 @@ fn may_have_lost(log: &Log<'_>, ctx: &CheckContext, topic: &str) -> bool {
     log.topic_may_lose(ctx, topic, Duration::ZERO, Duration::MAX)
 }
 
-/// The records of the final read that every leader has had.
+/// Returns the records of the final read that every leader certainly had.
 fn retained(log: &Log<'_>, ctx: &CheckContext, keys: &Keys<'_>, tp: &TopicPartition) -> Records {
     // Each replica loses its own records, and expires them by its own clock.
     let has_lost = log.may_lose(ctx, tp, Duration::ZERO);
@@ -88,7 +89,7 @@ fn retained(log: &Log<'_>, ctx: &CheckContext, keys: &Keys<'_>, tp: &TopicPartit
         return Records::new();
     }
 
-    // Each replica also cleans in its own way.
+    // Each replica also compacts its log independently.
     let is_kept = |offset: i64| {
         let committed = keys.0.get(tp).and_then(|records| records.get(&offset));
         !log.is_compacted(&tp.topic) || committed.is_some_and(|record| !record.may_be_removed(Duration::MAX))
@@ -125,7 +126,7 @@ fn skipped(ledger: &Ledger<'_>, records: &Records, since: Duration) -> Option<St
 
     let may_finish = |lock: &Lock| {
         let is_final = lock.ack.is_some_and(|ack| matches!(ack.kind, AckType::Accept | AckType::Reject));
-        // Without the facts of leaders, lost responses may have used up the other deliveries.
+        // Without the leaders' events, lost responses may have used up the remaining deliveries unnoticed.
         (is_final && ledger.answered(lock.ack, NOT_LOCKED).is_none()) || !ledger.knows_leaders()
     };
     let is_finished = |offset: &i64, epoch: Option<i32>| {
@@ -137,7 +138,8 @@ fn skipped(ledger: &Ledger<'_>, records: &Records, since: Duration) -> Option<St
     let mut missed = records.iter().filter(|(offset, epoch)| !is_finished(offset, **epoch));
     let (offset, _) = missed.next()?;
     let last = ledger.locks.get(offset).and_then(|locks| locks.last());
-    let last = last.map_or("it was never delivered".to_owned(), |lock| format!("its last was {lock}"));
+    let last =
+        last.map_or("it was never delivered".to_owned(), |lock| format!("it was last acquired in {lock}"));
     let others = missed.count();
     let since = since.as_secs_f64();
     Some(format!("offset {offset} and {others} more were skipped since {since:.3} s: {last}"))

@@ -1,5 +1,5 @@
-//! `txn-atomic`: the records and offsets of a transaction share the outcome that its client got. If it got none, they share some
-//! outcome. A producer that was fenced commits nothing.
+//! `txn-atomic`: all records and offsets of a transaction have the outcome that was reported to its client. If none was reported,
+//! they still all have the same outcome. A fenced producer commits nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         match event {
             TxnEvent::Read { client: FINAL_READER, tp, offsets, records, .. } => {
                 let found = partitions.entry(tp).or_default();
-                // The reads of the followers come after that of the leader.
+                // The final read covers the leader first. Later reads, from followers, are ignored here.
                 if found.reached < i64::MAX {
                     found.records.extend(records);
                     found.reached = offsets.end;
@@ -50,18 +50,18 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     problems
 }
 
-/// What is wrong if the final read finds this record.
+/// Describes the violation if the final read should not have found this record.
 fn surplus(txn: &Txn<'_>, tp: &TopicPartition, record: &TxnRecord, may_lose: bool) -> Option<String> {
     let TxnRecord { offset, index, .. } = record;
     if let Some(why) = txn.why_invisible(Duration::MAX) {
-        return Some(format!("{tp}: offset {offset} is committed, and its {txn} {why} (aborted read)"));
+        return Some(format!("{tp}: offset {offset} is committed, but its {txn} {why} (aborted read)"));
     }
     let is_acknowledged = may_lose || txn.records.contains(&(tp, *record));
     if is_acknowledged {
         return None;
     }
     Some(format!(
-        "{tp}: offset {offset} has record {index} of {txn}, which was acknowledged elsewhere (duplicate)"
+        "{tp}: offset {offset} has record {index} of {txn}, which was acknowledged at another offset (duplicate)"
     ))
 }
 
@@ -71,13 +71,19 @@ fn missing(log: &Log<'_>, txn: &Txn<'_>, partitions: &BTreeMap<&TopicPartition, 
             (log.trimmed_below(tp)..found.reached).contains(&record.offset) && !found.records.contains(record)
         })
     })?;
-    Some(format!("{tp}: offset {} is not committed, and its {txn} is (torn transaction)", record.offset))
+    Some(format!(
+        "{tp}: offset {} is not committed, but its {txn} is committed (torn transaction)",
+        record.offset
+    ))
 }
 
 fn zombie(txn: &Txn<'_>, fences: &[Span]) -> Option<String> {
     let commit_sent = txn.commit_sent?;
     let fence = fences.iter().find(|fence| txn.began < fence.sent && fence.done < commit_sent)?;
-    Some(format!("{txn} is committed, and another producer got its id at {:.3} s", fence.done.as_secs_f64()))
+    Some(format!(
+        "{txn} is committed, but another producer had fenced its transactional id at {:.3} s",
+        fence.done.as_secs_f64()
+    ))
 }
 
 #[cfg(test)]

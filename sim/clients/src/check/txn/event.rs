@@ -1,4 +1,4 @@
-//! What the clients of transactions observe. Each transaction has a number that is unique in the history.
+//! The observations of transactional clients. Each transaction has a number that is unique in the history.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -29,11 +29,13 @@ pub struct Lookup {
 pub enum TxnEvent {
     /// A new producer got the transactional id, which fences all earlier ones.
     Initialized { id: Arc<str>, span: Span },
-    /// A transaction began. `is_exposed`: a delayed request of an earlier one may end it, since both have one epoch (before KIP-890).
+    /// A transaction began. `is_exposed` is set if a delayed request of an earlier transaction may end it, because both have the
+    /// same epoch (before KIP-890).
     Began { txn: u64, client: u32, id: Arc<str>, is_exposed: bool, at: Duration },
     /// A batch with `count` records from `first` on was acknowledged.
     Written { tp: TopicPartition, first: TxnRecord, count: u32 },
-    /// A group's offset at the end of `consumed` was accepted into the transaction. The client's position goes back to `lookup`.
+    /// A group's offset at the end of `consumed` was added to the transaction. `lookup` is the OffsetFetch from which the
+    /// client's position derives.
     OffsetWritten {
         txn: u64,
         group: Arc<str>,
@@ -42,11 +44,12 @@ pub enum TxnEvent {
         lookup: Lookup,
         span: Span,
     },
-    /// The client began to ask for the commit. A transaction without this event must abort.
+    /// The client sent its first commit request. A transaction without this event must abort.
     CommitSent { txn: u64, at: Duration },
     /// The commit got a definite answer. Without this event, either outcome is right.
     CommitDone { txn: u64, is_committed: bool, at: Duration },
-    /// A transaction got this error, although it was in time and had no rival. A fault within `span` may explain it.
+    /// A transaction got this error, although it had not timed out and no other producer used its id. A fault within `span` may
+    /// explain the error.
     Failed { txn: u64, client: u32, error: i16, span: Span },
     /// A `read_committed` reader moved over `offsets`, and got these records. `last_base` is the base offset of the last batch.
     Read {
@@ -65,7 +68,8 @@ pub enum TxnEvent {
     LastStable { client: u32, tp: TopicPartition, offset: i64, span: Span },
     /// A reader got CORRUPT_MESSAGE or invalid bytes.
     Unreadable { client: u32, tp: TopicPartition, offset: i64, detail: String, at: Duration },
-    /// OffsetFetch found an offset with the transaction that its metadata names, or none. `is_stable`: with `require_stable`.
+    /// An OffsetFetch returned. `found` has the offset, and the transaction named in the offset's metadata. `is_stable` is set if
+    /// the request had `require_stable`.
     OffsetFetched {
         group: Arc<str>,
         tp: TopicPartition,

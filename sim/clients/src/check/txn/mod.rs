@@ -1,5 +1,5 @@
-//! The checkers of transactions. Their clients have topics and events of their own, so no other checker meets markers or aborted
-//! records.
+//! The checkers of transactions. Transactional clients use separate topics and events, so no other checker sees markers or
+//! aborted records.
 
 pub(super) mod atomic;
 pub(super) mod event;

@@ -1,5 +1,5 @@
-//! The part of `txn-atomic` about offsets (KIP-447). OffsetFetch returns only committed ones, and with `require_stable` the newest. So
-//! the committed transactions of a group consume each record once.
+//! The part of `txn-atomic` that checks offsets (KIP-447). OffsetFetch returns only committed offsets, and with `require_stable`
+//! the newest one. The committed transactions of a group therefore consume each record exactly once.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use crate::check::{CheckContext, Log, Lookup, Span, TopicPartition, TxnEvent};
 /// An offset that a coordinator has accepted into a transaction.
 struct Written<'a> {
     number: u64,
-    /// The transaction. `None` if the offset need not share its outcome.
+    /// The transaction. `None` if the offset may legitimately have another outcome than the transaction.
     txn: Option<&'a Txn<'a>>,
     consumed: Range<i64>,
     lookup: Lookup,
@@ -77,14 +77,14 @@ fn outdated(
         let txn = write.txn.filter(|txn| txn.committed_at().is_some_and(|at| at < informed_until))?;
         let found = found.map_or(-1, |(offset, _)| offset);
         Some(format!(
-            "found offset {found}, and {txn} had committed {} (torn transaction)",
+            "found offset {found}, but {txn} had committed {} (torn transaction)",
             write.consumed.end
         ))
     })
 }
 
-/// The committed transactions that do not go on where the previous one has ended. A coordinator that has not heard of its successor may
-/// have given them an old position.
+/// Reports committed transactions that do not resume at the offset where the previous one ended. This is tolerated if a deposed
+/// coordinator may have returned a stale position.
 fn breaks(ctx: &CheckContext, written: &[Written<'_>]) -> Vec<String> {
     let mut problems = vec![];
     let mut previous = None;
@@ -99,7 +99,9 @@ fn breaks(ctx: &CheckContext, written: &[Written<'_>]) -> Vec<String> {
         let was_informed = ctx.informed_until(lookup.broker, lookup.span) == lookup.span.sent;
         match previous.replace((consumed.end, txn)) {
             Some((end, before)) if end != consumed.start && was_informed => {
-                problems.push(format!("{txn} has consumed {consumed:?}, and {before} up to {end}"));
+                problems.push(format!(
+                    "{txn} consumed offsets {consumed:?}, but the previous {before} had consumed up to {end}"
+                ));
             }
             _ => {}
         }

@@ -1,4 +1,4 @@
-//! What a history says about the outcome of each transaction.
+//! Derives the outcome of each transaction from a history.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,9 +27,10 @@ pub struct Txn<'a> {
     is_refused: bool,
     /// When a client first knew of its commit: from the acknowledgement, a record, or an offset.
     committed_at: Option<Duration>,
-    /// The acknowledged records that no loss may have taken.
+    /// The acknowledged records that cannot have been lost.
     pub records: Vec<(&'a TopicPartition, TxnRecord)>,
-    /// Whether its offsets must have its outcome. A lost marker of the offsets topic breaks only that.
+    /// Whether the transaction's offsets must have its outcome. A lost marker in the offsets topic affects only the offsets, not
+    /// the records.
     pub has_durable_offsets: bool,
 }
 
@@ -46,7 +47,7 @@ impl Txn<'_> {
     pub fn why_invisible(&self, at: Duration) -> Option<String> {
         match self.commit_sent {
             None => Some("was aborted".to_owned()),
-            Some(_) if self.is_refused => Some("was refused its commit".to_owned()),
+            Some(_) if self.is_refused => Some("had its commit rejected".to_owned()),
             Some(sent) => (at < sent).then(|| format!("was open until {:.3} s", sent.as_secs_f64())),
         }
     }
@@ -63,8 +64,8 @@ impl fmt::Display for Txn<'_> {
     }
 }
 
-/// The transactions whose outcomes must hold, by their numbers. Left out are those that a delayed request may have ended, and those that
-/// their coordinator may have forgotten.
+/// Returns the transactions whose outcomes must hold, by number. Omits those that a delayed request may have ended, and those
+/// whose state the coordinator may have lost.
 pub fn of<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<u64, Txn<'a>> {
     let mut txns = BTreeMap::new();
     for event in events(log) {
@@ -88,7 +89,7 @@ pub fn of<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<u64, Txn<'a>> {
             _ => note(&mut txns, event),
         }
     }
-    // A loss may take a record, or the marker that commits it. But it never shows an aborted record.
+    // A loss may remove a record or its commit marker, but it never makes an aborted record visible.
     for txn in txns.values_mut() {
         txn.records.retain(|(tp, record)| {
             let lost = log.lost_from(ctx, tp, txn.began, Duration::MAX);
@@ -98,7 +99,8 @@ pub fn of<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<u64, Txn<'a>> {
     txns
 }
 
-/// Whether a reader has found the record stable while the log ended at `end` at most. Its marker lies before that.
+/// Whether a reader saw the record as stable while the high watermark was at most `end`. The record's marker then lies below
+/// `end`.
 fn has_ended_below(event: &TxnEvent, of: &TopicPartition, offset: i64, end: i64) -> bool {
     matches!(event, TxnEvent::Read { tp, last_stable, hw, .. } if tp == of && offset < *last_stable && *hw <= end)
 }

@@ -1,12 +1,13 @@
-//! `txn-progress`: after the faults each transaction ends, also one whose producer has gone. Each last stable offset then reaches the high
-//! watermark, and no group has pending offsets. A transaction that is in time and has no rival fails only because of a fault.
+//! `txn-progress`: after the faults, every transaction ends, even if its producer is gone. Each last stable offset then reaches
+//! the high watermark, and no group has pending offsets. A transaction that has not timed out and was not fenced fails only
+//! because of a fault.
 
 use super::outcomes::events;
 use crate::check::{CheckContext, Log, Route, Subject, TxnEvent};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let problem = |event: &TxnEvent| match event {
-        // No reader gets past corrupt records.
+        // No consumer can read past corrupt records.
         TxnEvent::Stuck { tp: Some(tp), at, .. } if ctx.has_flip(tp, *at) => None,
         TxnEvent::Stuck { detail, at, .. } => Some(format!("{detail} at {:.3} s", at.as_secs_f64())),
         TxnEvent::Failed { txn, client, error, span } => {

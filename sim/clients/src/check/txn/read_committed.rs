@@ -1,5 +1,5 @@
 //! `read-committed`: a reader with that isolation level gets no record of an aborted or open transaction, and skips no committed one. The
-//! last stable offset stays before each open transaction, and limits each response.
+//! last stable offset stays below every open transaction, and no response has records beyond it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,7 +22,7 @@ type Partition<'a> = BTreeMap<i64, Committed<'a>>;
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let txns = outcomes::of(log, ctx);
     let partitions = committed(&txns);
-    // After a loss, other records may have taken the offsets.
+    // After a loss, other records may have reused the offsets.
     let at = |tp: &TopicPartition, span: &Span| {
         let partition = partitions.get(tp)?;
         if log.may_lose(ctx, tp, span.sent) {

@@ -5,7 +5,7 @@ use std::ops::Range;
 use crate::check::testing::{secs, span, topic, tp, Check};
 use crate::check::{CheckContext, Event, Log, Trim, TxnEvent, TxnRecord};
 
-/// The number of the checker's findings. `sync` is the promise of the topic.
+/// Returns the number of the checker's findings. `sync` says whether the topic has `flush.mode=sync`.
 pub fn verdict(check: Check, sync: bool, ctx: &CheckContext, events: &[TxnEvent]) -> usize {
     let events = [topic(sync, Trim::Never)].into_iter().chain(events.iter().cloned().map(Event::Txn));
     check(&Log::of(&events.into_iter().collect::<Vec<_>>()), ctx).len()

@@ -1,4 +1,5 @@
-//! The part of a connection that sends the duplicates of an [impolite](crate::client::impolite) client, and loses its responses.
+//! The part of a connection that sends duplicate requests and drops responses for a [misbehaving](crate::client::impolite)
+//! client.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use crate::check::Route;
 use crate::client::impolite::{Duplicate, Original, Sent};
 use crate::client::CallError;
 
-/// A request of an impolite client, and the duplicate that went before it.
+/// A request of a misbehaving client, and the duplicate that was sent just before it.
 pub(super) struct Tracked {
     original: Original,
     duplicate: Option<(Duplicate, oneshot::Receiver<Bytes>)>,
@@ -35,7 +36,8 @@ impl Tracked {
         Ok(Self { original, duplicate: Some((duplicate, reply)) })
     }
 
-    /// Takes the response to the request, and checks the one before it. A client that loses a response loses its connection too.
+    /// Handles the response to the request, and checks the response to the duplicate. A client that drops a response also closes
+    /// its connection.
     pub fn end(self, connection: &Connection, frame: &Bytes) -> Result<(), CallError> {
         let who = &connection.who;
         if let Some((duplicate, mut reply)) = self.duplicate {
@@ -46,7 +48,7 @@ impl Tracked {
             }
         }
 
-        // The responses behind a lost one are lost too, even if they have arrived.
+        // The responses after a dropped one are dropped too, even if they have arrived.
         if connection.has_lost_response() {
             return Err(CallError::Lost);
         }

@@ -17,9 +17,9 @@ use crate::client::sasl::{Exchange, Login, Session};
 use crate::client::wire::next_frame;
 use crate::client::{BareConnection, CallError};
 
-/// Responses that come later than this beyond their time are recorded.
+/// A response is recorded as late if it exceeds its allowed wait by more than this.
 const LATE_BY: Duration = Duration::from_millis(100);
-/// The pause before each byte in slow reading.
+/// The pause before each byte when the client reads slowly.
 const DRIBBLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Reads and writes until either direction ends.
@@ -79,7 +79,7 @@ async fn write(
     }
 }
 
-/// Logs in again (KIP-368), behind the requests that are in flight. Later ones wait, with their own deadlines.
+/// Re-authenticates (KIP-368) after the requests that are in flight. Later requests wait, subject to their own deadlines.
 async fn renew(
     login: Login,
     writer: &mut WriteHalf,
@@ -113,7 +113,8 @@ fn note_if_late(reply: &Reply, bytes: u32, last_answered: Duration, who: &Identi
     if span.done - span.sent > allowed + LATE_BY {
         let what = name(reply.key, reply.version);
         let mut route = Route::clone(&reply.route);
-        // Such a user may lack a grant, and a broker waits for the latest metadata before it denies a request.
+        // A client with its own login may lack a permission, and a broker waits for the latest metadata before it denies a
+        // request.
         if who.own_login.is_some() {
             route.needs.push(Subject::Metadata);
         }
@@ -165,11 +166,15 @@ async fn read(mut reader: ReadHalf, waiting: &Mutex<Waiting>, who: &Identity) {
                 // The requester may have stopped waiting.
                 (Some(reply), got) if reply.correlation == got => drop(reply.to.send(frame)),
                 (Some(reply), got) => {
-                    return who
-                        .note_malformed(&format!("an answer to {got:?} instead of {}", reply.correlation))
+                    return who.note_malformed(&format!(
+                        "a response with correlation id {got:?} instead of {}",
+                        reply.correlation
+                    ))
                 }
                 (None, got) => {
-                    return who.note_malformed(&format!("an answer to {got:?}, which nothing asked for"))
+                    return who.note_malformed(&format!(
+                        "a response with correlation id {got:?}, but no request is in flight"
+                    ))
                 }
             }
         }

@@ -28,7 +28,7 @@ use super::wire::{decode_response, encode_request};
 use super::{allowance, needs, Access, BareConnection, CallError};
 use crate::check::{Event, Route, Span, Subject};
 
-/// The target of log lines about the ends of requests.
+/// The log target for completed requests.
 pub const REQUESTS: &str = "norn_sim::request";
 /// The most requests waiting to be written.
 const QUEUE: usize = 16;
@@ -69,16 +69,16 @@ struct Waiting {
     reads_slowly: bool,
     replies: VecDeque<Reply>,
     next_correlation: i32,
-    /// When the last response arrived. The broker takes the next request then.
+    /// When the last response arrived. The broker starts on the next request at that time.
     answered: Duration,
-    /// When the request of the last response was sent, or the connecting began. The broker has had the connection since then,
-    /// whereas a response may arrive long after the end of its process.
+    /// When the last answered request was sent, or when the connection attempt began. The broker was certainly alive after this
+    /// time. The arrival of a response proves less, since it may come long after the broker's process has ended.
     known_open: Duration,
     sent_unanswered: bool,
     fetched: BTreeSet<Subject>,
-    /// What the requests have needed since the connection last had none in flight.
+    /// The dependencies of all requests since the connection was last idle.
     queued: BTreeSet<Subject>,
-    /// The number of those requests, by the key of their API.
+    /// The number of requests since the connection was last idle, by API key.
     counts: BTreeMap<i16, usize>,
     closed: bool,
     has_lost_response: bool,
@@ -163,12 +163,12 @@ impl Connection {
         !self.waiting().closed
     }
 
-    /// Whether the client has closed the connection to lose a response. That request has succeeded, and cannot arrive late.
+    /// Whether the client closed the connection in order to drop a response. The request has succeeded, so it cannot arrive late.
     pub(crate) fn has_lost_response(&self) -> bool {
         self.waiting().has_lost_response
     }
 
-    /// The common versions of an API, at least `floor`.
+    /// Returns the range of an API's versions that both sides support, starting no lower than `floor`.
     pub fn versions<R: Request>(&self, floor: i16) -> Option<(i16, i16)> {
         let (min, max) = *self.versions.get(&R::KEY)?;
         let ours = R::VERSIONS.intersect(&R::Response::VERSIONS);
@@ -195,7 +195,7 @@ impl Connection {
 
     fn encode<R: Request>(&self, correlation: i32, version: i16, request: &R) -> Result<Bytes, CallError> {
         encode_request(correlation, version, &self.who.name, request)
-            .map_err(|error| self.malformed(format!("our own request does not encode: {error}")))
+            .map_err(|error| self.malformed(format!("the test client cannot encode its request: {error}")))
     }
 
     async fn enqueue<R: Request + 'static>(
@@ -293,7 +293,7 @@ impl Waiting {
         self.next_correlation
     }
 
-    /// Returns how many requests of this API precede the new one, since the connection last had none in flight.
+    /// Returns how many requests of this API precede the new one since the connection was last idle.
     fn count_request(&mut self, key: i16, is_all_sent: bool) -> usize {
         if is_all_sent && self.replies.is_empty() {
             self.counts.clear();
@@ -308,7 +308,7 @@ impl Waiting {
             self.queued.clear();
         }
         self.queued.extend(needs.iter().cloned());
-        // Nobody knows when the broker is done with a request that gets no response.
+        // The client cannot tell when the broker has finished a request that gets no response.
         if self.sent_unanswered {
             self.queued.insert(Subject::Cluster);
         }
@@ -404,7 +404,7 @@ impl<R: Request<Response: 'static>> Pending<'_, R> {
     }
 }
 
-/// Records the errors in a response. Metadata has some for topics that are still to be created.
+/// Records the errors in a response. Skips Metadata, which returns errors for topics that do not exist yet.
 fn note_errors(
     who: &Identity,
     key: i16,

@@ -1,6 +1,7 @@
-//! The epochs that brokers have accepted from one client, and what follows for a duplicate. Pure.
+//! Tracks the epochs that brokers have accepted from one client, and derives how a broker must treat a duplicate. It does no I/O.
 //!
-//! Only the connection on which a later epoch was accepted must refuse an earlier one. Another broker may not have heard of it.
+//! An earlier epoch must be rejected only on the connection that accepted a later one. Another broker may not know the later
+//! epoch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,22 +15,23 @@ pub struct Link {
     pub opened: Duration,
 }
 
-/// What a broker must do with a duplicate.
+/// How a broker must treat a duplicate request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Duty {
     /// The broker has accepted a request with the epoch `accepted`, which fences the duplicate.
     Refuse { accepted: i32 },
-    /// Either answer is right, and the checkers would notice an effect.
+    /// The broker may accept or reject the duplicate, but it must have no effect. The checkers would detect one.
     ChangeNothing,
 }
 
-/// The last request that a keeper has accepted from a holder.
+/// The last request that a broker component (`Keeper`) accepted from the owner of an epoch (`Holder`).
 struct Accepted {
     link: Link,
     epoch: i32,
     /// The epoch that was accepted before `epoch`, or 0.
     previous: i32,
-    /// `None` until a response has it. The first one is missed if the join names no member, as version 0 permits.
+    /// The member's assignment, or `None` until a response contains one. The first assignment is missed if the join has no member
+    /// id, which version 0 permits.
     assigned: Option<Partitions>,
 }
 
@@ -56,7 +58,8 @@ impl Epochs {
         self.0.remove(holder);
     }
 
-    /// What a duplicate on this connection demands. `None` if Kafka would let it take effect.
+    /// Returns how the broker must treat a duplicate on this connection. Returns `None` if Kafka would let the duplicate take
+    /// effect.
     pub fn duty(&self, fence: &Fence, link: Link) -> Option<Duty> {
         let keepers = self.0.get(&fence.holder)?;
         let here = keepers.get(&fence.keeper).filter(|last| last.link == link);

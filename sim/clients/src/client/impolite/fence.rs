@@ -1,6 +1,6 @@
-//! What protects a broker from a late duplicate of each request. Pure.
+//! Classifies each request by the fencing that protects a broker from a late duplicate of it. It does no I/O.
 //!
-//! An API that this file does not name is taken for harmless, and is repeated.
+//! Any API that this file does not list is considered harmless, and is duplicated.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 /// The APIs without a fence, whose duplicates take effect again in Kafka too.
 const UNFENCED: [ApiKey; 10] = [
-    // A join names no generation, and begins a rebalance.
+    // A JoinGroup has no generation, and starts a rebalance.
     ApiKey::JoinGroup,
     // These name a topic or a group, which may have been changed, deleted or created again since.
     ApiKey::CreateTopics,
@@ -22,7 +22,7 @@ const UNFENCED: [ApiKey; 10] = [
     ApiKey::OffsetDelete,
     ApiKey::AlterShareGroupOffsets,
     ApiKey::DeleteShareGroupOffsets,
-    // Another election would excuse the errors of other clients.
+    // A repeated election would make the checks tolerate the errors of other clients.
     ApiKey::ElectLeaders,
 ];
 /// The first version of Produce whose batches name a producer, and the position of its id and epoch in a batch.
@@ -35,7 +35,7 @@ const END_V2: i16 = 5;
 /// Partitions with the ids of their topics.
 pub type Partitions = BTreeSet<(Uuid, i32)>;
 
-/// Who has an epoch. Members are named by their ids.
+/// The owner of an epoch: a producer, a group member or a session. Members are identified by their member ids.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Holder {
     Idempotent(i64),
@@ -55,20 +55,21 @@ pub enum Keeper {
     Sessions,
 }
 
-/// What a duplicate may do before a later epoch fences it.
+/// The effect that a duplicate may have before a later epoch fences it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rule {
     /// The duplicate changes nothing.
     Idempotent,
     /// The duplicate may take effect again, so the client repeats the request only in a later epoch.
     ValidInEpoch,
-    /// As `ValidInEpoch`, and the next epoch accepts the heartbeat too if its `claims` are still assigned (KIP-848).
+    /// Like `ValidInEpoch`, but the next epoch also accepts the heartbeat if its owned partitions (`claims`) are still assigned
+    /// (KIP-848).
     Heartbeat { claims: Option<Partitions> },
-    /// The request uses its epoch up.
+    /// The epoch is valid for only one request.
     Once,
 }
 
-/// The epoch or generation that a request names.
+/// The epoch or generation that a request carries, and how the broker checks it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
     pub holder: Holder,
@@ -77,10 +78,10 @@ pub struct Fence {
     pub rule: Rule,
 }
 
-/// What a late duplicate of a request meets.
+/// The protection that a broker has against a late duplicate of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Protection {
-    /// The request only reads, or names something that never returns, such as a topic's id or an offset to delete.
+    /// The request only reads, or its target is never reused, such as a topic id or an offset to delete.
     Harmless,
     Fenced(Fence),
     /// The request is not repeated.
@@ -126,7 +127,7 @@ fn of_batch(version: i16, produce: &ProduceRequest) -> Option<Fence> {
         Keeper::Partition { name: topic.name.to_string(), id: topic.topic_id, index: partition.index };
     let holder =
         if produce.transactional_id.is_some() { Holder::Transactional(id) } else { Holder::Idempotent(id) };
-    // In transaction version 1, a batch that was refused could join the next transaction.
+    // In transaction version 1, a duplicate of a rejected batch could become part of the next transaction.
     let is_v1 = produce.transactional_id.is_some() && version < PRODUCE_V2;
     let rule = if is_v1 { Rule::ValidInEpoch } else { Rule::Idempotent };
     Some(Fence { holder, epoch, keeper, rule })
@@ -150,14 +151,14 @@ fn of_transaction(version: i16, request: &dyn Any) -> Option<Protection> {
         (end.producer_id, end.producer_epoch, by_version)
     };
 
-    // A producer's first InitProducerId would fence that producer.
+    // A duplicate of a producer's first InitProducerId would fence that producer.
     if id.0 < 0 {
         return Some(Protection::Exempt);
     }
     Some(Protection::Fenced(Fence { holder: Holder::Transactional(id.0), epoch: epoch.into(), keeper, rule }))
 }
 
-/// A classic Heartbeat counts as harmless, since a coordinator that loads accepts any.
+/// Classifies the request of a group member. A classic Heartbeat counts as harmless, since a loading coordinator accepts any.
 fn of_member(request: &dyn Any) -> Option<Protection> {
     let (holder, epoch, rule) = if let Some(sync) = request.downcast_ref::<SyncGroupRequest>() {
         (Holder::ClassicMember(sync.member_id.to_string()), sync.generation_id, Rule::ValidInEpoch)
@@ -186,7 +187,7 @@ fn of_session(request: &dyn Any, broker: usize) -> Option<Protection> {
     let shared =
         |member: Option<&str>| Holder::ShareSession { broker, member: member.unwrap_or_default().to_owned() };
     let (holder, epoch) = if let Some(fetch) = request.downcast_ref::<FetchRequest>() {
-        // A full Fetch would only wait for records, and hold its connection up.
+        // A duplicate of a full Fetch would only wait for records and block its connection.
         if fetch.session_id == 0 {
             return Some(Protection::Exempt);
         }
@@ -200,7 +201,7 @@ fn of_session(request: &dyn Any, broker: usize) -> Option<Protection> {
     Some(unless_reset(Fence { holder, epoch, keeper: Keeper::Sessions, rule: Rule::Once }))
 }
 
-/// Memberships and sessions begin with epoch 0, and end with a negative one.
+/// Treats epoch 0 and negative epochs as resets, since they begin and end a membership or a session.
 fn unless_reset(fence: Fence) -> Protection {
     if fence.epoch > 0 {
         Protection::Fenced(fence)

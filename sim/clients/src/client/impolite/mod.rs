@@ -1,7 +1,9 @@
-//! Makes a client send earlier requests again, late and unchanged, and lose the responses to requests that took effect.
+//! Makes a client misbehave: it resends earlier requests late and unchanged, and drops the responses to requests that took
+//! effect.
 //!
-//! A duplicate goes right before another request, on its connection. So it also reaches the successor of a leader or a coordinator, and
-//! has been answered when that request is. The checkers know of neither act, so neither excuses anything.
+//! A duplicate is sent just before another request, on the same connection. It therefore also reaches new leaders and
+//! coordinators, and its response arrives before that request's response. The checkers are not told about duplicates or dropped
+//! responses, so they tolerate nothing because of them.
 //!
 //! A broker that has accepted a later epoch on the connection must reject the duplicate, and a repeated batch
 //! must never get another offset. The check `well-formed` reports both. `fence` says when each request is
@@ -16,8 +18,7 @@
 //! - No producer sends a new batch to a new leader while an earlier batch is in flight to the old leader, as
 //!   Java's producer does. No seed therefore needs a new leader's rejection of an unknown producer, and
 //!   nothing checks that those rejections end after 10 minutes.
-//! - Idempotent producers get a new id only after a rejected sequence number, so few faults meet a producer's
-//!   first batches.
+//! - Idempotent producers get a new id only after a rejected sequence number, so few faults hit a producer's first batches.
 //! - Between nodes, `buggify!` delivers repeatable calls again up to 3 s later. `Forward`, `ChangeMembers`
 //!   and a node's calls to itself are not repeated, and calls to the controller are hardly ever reordered.
 //! - Some late calls between nodes have no fence. They can renew a handover, or bring back offsets that were
@@ -43,23 +44,25 @@ use self::fence::{Fence, Holder, Keeper, Protection, Rule};
 use self::outcome::Outcome;
 use crate::check::Route;
 
-/// The shortest time between two duplicates, and between two lost responses of one API. Busy clients would otherwise make a seed dear.
+/// The shortest time between two duplicates, and between two dropped responses of one API. Busy clients would otherwise make a
+/// seed expensive.
 const REPEATS_APART: Duration = Duration::from_millis(300);
 const LOSSES_APART: Duration = Duration::from_secs(2);
-/// The frequent reads, which lose fewer responses by the factor [`READS_LOSE_FEWER`].
+/// The frequent read APIs. Their responses are dropped less often, by the factor [`READS_LOSE_FEWER`].
 const READS: [ApiKey; 5] =
     [ApiKey::Fetch, ApiKey::Metadata, ApiKey::FindCoordinator, ApiKey::ListOffsets, ApiKey::OffsetFetch];
 const READS_LOSE_FEWER: u64 = 10;
-/// The most requests of one API that are kept: in all, and with one holder and epoch.
+/// The maximum number of stored requests per API: in total, and per holder and epoch.
 const KEPT_MAX: usize = 9;
 const KEPT_OF_EPOCH_MAX: usize = 3;
 
-/// How impolite a client is. A fence holds only while the brokers must keep the state behind it.
+/// How often and how long a client misbehaves. Fencing is guaranteed only as long as the brokers must retain the state that it
+/// relies on.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Habits {
     pub repeat_percent: u64,
     pub loss_percent: u64,
-    /// The time in the history from which the client is polite.
+    /// The history time at which the client stops misbehaving.
     pub until: Duration,
     /// Until when the brokers must keep the client's sequences, and the epochs of its group and of its transactions.
     pub sequences_kept_until: Duration,
@@ -108,10 +111,10 @@ pub(crate) struct Impolite {
     rng: Stream,
     epochs: Epochs,
     kept: Vec<Kept>,
-    /// The producer and epoch whose transactions the checkers know as exposed to late requests.
+    /// The producer and epoch whose transactions the checkers already treat as exposed to late requests.
     exposed: Option<(Holder, i32)>,
     next_repeat: Duration,
-    /// From when each API may lose a response again. After a loss that is `Duration::MAX` until a request has succeeded, since a
+    /// When each API may next drop a response. After a drop, this is `Duration::MAX` until a request has succeeded, since a
     /// member that misses two epochs is fenced.
     next_losses: BTreeMap<i16, Duration>,
 }
@@ -134,12 +137,12 @@ impl Duplicate {
         &self.of.sent
     }
 
-    /// What is wrong with the response to the duplicate.
+    /// Describes the violation in the response to the duplicate, if there is one.
     pub fn breach(&self, frame: &Bytes) -> Option<String> {
         let Kept { sent, outcome, .. } = &self.of;
         let wrong = match Outcome::of(sent.key, sent.version, frame) {
             Some(again) => again.breach(self.duty, outcome)?,
-            None => "got a response that does not decode".to_owned(),
+            None => "got a response that cannot be decoded".to_owned(),
         };
         let named = self
             .of
@@ -169,7 +172,7 @@ impl Impolite {
         self.exposed = Some((Holder::Transactional(producer_id), epoch.into()));
     }
 
-    /// Draws the duplicate that goes before this request, if any does.
+    /// Randomly chooses a duplicate to send before this request, or none.
     pub(super) fn before(&mut self, next: &Original) -> Option<Duplicate> {
         if let Protection::Resets(holder) = &next.protection {
             self.epochs.forget(holder);
@@ -187,7 +190,7 @@ impl Impolite {
         }
         let (index, duty) = *self.rng.pick(&candidates);
         self.next_repeat = next.sent.at + REPEATS_APART;
-        // A fence is worth another trial in a later epoch, or at another broker.
+        // A fenced request stays stored, so that it can be tried again in a later epoch or on another broker.
         let of = if self.kept[index].fence.is_some() {
             self.kept[index].clone()
         } else {
@@ -196,7 +199,8 @@ impl Impolite {
         Some(Duplicate { of, duty })
     }
 
-    /// What the broker of `next` must do with a duplicate of `kept`. `None` if that is not to be sent there now.
+    /// Returns how the broker of `next` must treat a duplicate of `kept`. Returns `None` if the duplicate must not be sent there
+    /// now.
     fn duty(&self, kept: &Kept, next: &Original) -> Option<Duty> {
         let is_same_broker = kept.sent.link.broker == next.sent.link.broker;
         let Some(fence) = &kept.fence else { return is_same_broker.then_some(Duty::ChangeNothing) };
@@ -227,7 +231,7 @@ impl Impolite {
         }
     }
 
-    /// Takes the response to a request, and returns whether the client loses it.
+    /// Handles the response to a request, and returns whether the client drops it.
     pub(super) fn loses(&mut self, original: Original, frame: &Bytes, now: Duration) -> bool {
         let Sent { key, version, .. } = original.sent;
         if now >= self.habits.until {
@@ -261,7 +265,8 @@ impl Impolite {
                 if outcome.is_accepted && sent.key != ApiKey::OffsetCommit as i16 {
                     self.epochs.accept(&fence, sent.link, outcome.assigned.clone());
                 }
-                // The checkers rely on a refusal, unless the request is a batch that shares the outcome of its transaction.
+                // The checkers assume that a rejected request has no effect, so it is not resent. A transactional batch is the
+                // exception, since it shares the outcome of its transaction.
                 let is_in_transaction = matches!(fence.holder, Holder::Transactional(_));
                 if outcome.is_accepted || (is_in_transaction && sent.key == ApiKey::Produce as i16) {
                     self.keep(Kept { sent, fence: Some(fence), outcome });
@@ -277,7 +282,8 @@ impl Impolite {
         }
     }
 
-    /// Keeps a request, if need be in place of a random one of its API. So some grow old, and the present epoch does not displace all others.
+    /// Stores a request, and evicts a random one of the same API if a limit is reached. Some requests thus grow old, and the
+    /// current epoch does not displace all others.
     fn keep(&mut self, new: Kept) {
         let of_api: Vec<_> =
             (0..self.kept.len()).filter(|index| self.kept[*index].sent.key == new.sent.key).collect();

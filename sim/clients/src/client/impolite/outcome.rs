@@ -1,4 +1,4 @@
-//! What a response says about the effect of its request, and the rule for the response to a duplicate. Pure.
+//! Extracts a request's effect from its response, and validates the response to a duplicate. It does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// `None` if the response is seen to be malformed.
+    /// Decodes the outcome. Returns `None` if the response is found to be malformed.
     pub fn of(key: i16, version: i16, frame: &Bytes) -> Option<Self> {
         let mut outcome = Self::default();
         match ApiKey::try_from(key).ok()? {
@@ -54,7 +54,8 @@ impl Outcome {
         Some(outcome)
     }
 
-    /// What is wrong with this outcome of a duplicate: a stale request is refused, and no batch is appended twice.
+    /// Describes the violation in this outcome of a duplicate, if there is one. A stale request must be rejected, and no batch
+    /// may be appended twice.
     pub fn breach(&self, duty: Duty, original: &Self) -> Option<String> {
         match duty {
             Duty::Refuse { accepted } if self.is_accepted => Some(format!(
@@ -63,7 +64,7 @@ impl Outcome {
             _ => self.offsets.iter().find_map(|(partition, again)| {
                 let first = original.offsets.get(partition).filter(|first| *first != again)?;
                 Some(format!(
-                    "got offset {again} in partition {partition}, and the original had got offset {first}"
+                    "got offset {again} in partition {partition}, but the original got offset {first}"
                 ))
             }),
         }

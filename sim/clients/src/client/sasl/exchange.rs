@@ -14,9 +14,9 @@ use crate::client::error::CallError;
 use crate::client::wire::{decode_response, encode_request};
 
 const CLIENT_ID: &str = "login";
-/// The share of a session after which the client logs in again. The rest is left for the requests in flight.
+/// The fraction of a session's lifetime after which the client re-authenticates. The rest is left for the requests in flight.
 const RENEWED_AFTER: f64 = 0.4;
-/// Separates the fields of OAUTHBEARER, and alone it confirms an error.
+/// The separator of OAUTHBEARER fields. Sent alone, it acknowledges an error.
 const SEPARATOR: &str = "\x01";
 
 /// A login that has succeeded.
@@ -26,11 +26,11 @@ pub struct Session {
     pub renew_at: Option<Instant>,
 }
 
-/// What the client waits for.
+/// The response that the client expects next.
 enum Awaited {
     Handshake,
     Challenge(Scram),
-    /// The broker's last token, which must be this one.
+    /// The broker's final token, which must equal this string.
     Last(String),
     /// The error that follows the report of an invalid bearer token.
     Error,
@@ -59,7 +59,7 @@ impl Exchange {
         }
     }
 
-    /// The next frame, with its size.
+    /// Returns the next frame, including its size prefix.
     pub fn request(&self, correlation: i32) -> Result<Bytes, CallError> {
         let token = self.token.as_bytes();
         let frame = match (self.api(), &self.awaited) {
@@ -78,11 +78,11 @@ impl Exchange {
         frame.map_err(CallError::Malformed)
     }
 
-    /// Takes a response without its size. Returns the session after the last one.
+    /// Handles a response frame without its size prefix. Returns the session once the login is complete.
     pub fn take(&mut self, frame: Bytes) -> Result<Option<Session>, CallError> {
         let (token, lifetime_ms) = self.decode(frame)?;
         let token = String::from_utf8_lossy(&token);
-        let unexpected = || CallError::Malformed(format!("a login has got the token {token:?}"));
+        let unexpected = || CallError::Malformed(format!("a login received the unexpected token {token:?}"));
         (self.token, self.awaited) = match &self.awaited {
             Awaited::Handshake => self.first(),
             Awaited::Challenge(scram) => {

@@ -1,4 +1,4 @@
-//! Who a client claims to be, and how it proves that.
+//! A client's SASL identity, credentials and mechanism.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,13 +13,14 @@ pub enum Mechanism {
     Oauthbearer,
 }
 
-/// How the tokens of a mechanism travel.
+/// How SASL tokens are framed on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Framing {
-    /// Messages are framed by their sizes alone, after SaslHandshake v0. A refusal only ends the connection.
+    /// Tokens have only a size prefix, after SaslHandshake v0. A broker rejects a login by closing the connection.
     Raw,
-    /// In SaslAuthenticate requests of this version. From version 1 on the client learns when its session ends (KIP-368).
+    /// Tokens are sent in SaslAuthenticate requests of this version. From version 1 on, the client learns when its session ends
+    /// (KIP-368).
     Requests(i16),
 }
 

@@ -1,4 +1,5 @@
-//! Logs in with SASL: PLAIN (RFC 4616), SCRAM (RFC 5802) and OAUTHBEARER (RFC 7628). Only the hash functions are the broker's.
+//! Logs in with SASL: PLAIN (RFC 4616), SCRAM (RFC 5802) and OAUTHBEARER (RFC 7628). Only the hash functions are shared with the
+//! broker.
 
 mod exchange;
 mod login;

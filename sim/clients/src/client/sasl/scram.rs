@@ -10,25 +10,25 @@ use norn_env::sync::Mutex;
 
 /// The fewest iterations that Kafka permits.
 pub const ITERATIONS: NonZeroU32 = NonZeroU32::new(4_096).expect("it is not zero");
-/// No channel binding and no other identity.
+/// The GS2 header: no channel binding and no authorization identity.
 const HEADER: &str = "n,,";
 
-/// Which nonce the final message has. The proof is valid with each.
+/// The nonce that the client sends in its final message. The proof is computed correctly for each variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Nonce {
     Servers,
-    /// The client's part once more in front, as librdkafka before 2.6.1 sends it.
+    /// The nonce with the client's part prepended a second time, as librdkafka before 2.6.1 sends it.
     Repeated,
     /// The nonce of another exchange.
     Other,
-    /// Other text in front.
+    /// The nonce with arbitrary text prepended.
     Prefixed,
 }
 
-/// The length of a hash, a password, a salt, and a number of iterations.
+/// The inputs of PBKDF2: hash length, password, salt and iteration count.
 type Derivation = (usize, String, Vec<u8>, NonZeroU32);
 
-/// The results of PBKDF2, which would otherwise take most of a seed's time. Clones share them.
+/// A cache of PBKDF2 results, which would otherwise take most of a seed's run time. Clones share it.
 #[derive(Clone, Default)]
 pub struct SaltedPasswords(Arc<Mutex<BTreeMap<Derivation, Vec<u8>>>>);
 
@@ -58,7 +58,8 @@ impl Scram {
         format!("n={},r={}", self.user.replace('=', "=3D").replace(',', "=2C"), self.own_nonce)
     }
 
-    /// The client's final message, and the one that a server with the credential then sends. `None` if the challenge is malformed.
+    /// Returns the client's final message, and the reply expected from a server that has the credential. Returns `None` if the
+    /// challenge is malformed.
     pub fn answer(&self, challenge: &str, salted: &SaltedPasswords) -> Option<(String, String)> {
         let field = |name: &str| challenge.split(',').find_map(|field| field.strip_prefix(name));
         let own = &self.own_nonce;

@@ -1,4 +1,5 @@
-//! The administrator of the guests. It changes their ACLs and passwords and the authorizer's mode, each time through another broker.
+//! The administrator of the guest users. It changes their ACLs and passwords and the authorizer's mode, each time through a
+//! random broker.
 
 use norn_env::seeded::Stream;
 
@@ -8,13 +9,13 @@ use crate::check::{Acl, Operation, Resource, Rule, EVERYONE, WILDCARD};
 use crate::workload::access_plan::AccessRole;
 use crate::workload::{Actor, Role};
 
-/// The number of ACLs that come and go, and of those that exist at first.
+/// The number of ACLs that are repeatedly created and deleted, and how many of them exist initially.
 const ACLS: usize = 24;
 const FIRST_ACLS: usize = 8;
 /// The prefixes of ACLs. Some cover each other, and some sort between a name and its prefix.
 const PREFIXES: [&str; 7] = ["acl", "acl-", "acl-", "acl-a", "acl-aa", "acl-ab", "acl-aba"];
 
-/// Works until the end of the faults.
+/// Runs until the faults end.
 pub async fn run(actor: &mut Actor, realm: &Realm) {
     let guests =
         actor.plan.clients.iter().filter(|client| client.role == Role::Access { acts_as: AccessRole::Guest });
@@ -66,7 +67,8 @@ fn draw_change(rng: &Stream, acls: &[Rule]) -> (Rule, Option<u64>) {
     }
 }
 
-/// Denies the guests' topics to everyone. A random change seldom revokes a permission that is in use, and this one revokes all.
+/// Returns an ACL that denies the guests' topics to everyone. A random change rarely revokes a permission that is in use, whereas
+/// this one revokes them all.
 fn lockout() -> Rule {
     Rule::Acl(Acl {
         resource: Resource::Topic,

@@ -1,5 +1,5 @@
-//! A client that makes the mistakes which a broker must catch: requests without a login, wrong credentials, logins that are too large or
-//! too slow, and sessions that it does not renew. It records whatever a broker accepts.
+//! A misbehaving client whose mistakes a broker must catch: requests without a login, wrong credentials, logins that are too
+//! large or too slow, and sessions that it does not renew. It records everything that a broker accepts.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const ATTEMPT_LASTS_MAX: Duration = Duration::from_secs(35);
 const LOGIN_WITHIN: Duration = Duration::from_secs(11);
 /// The pause between two requests of a session that is about to end.
 const POLL_INTERVAL: Duration = Duration::from_millis(900);
-/// A clock drifts by less during an attempt, and jumps by more.
+/// The threshold between clock drift and a clock jump during one attempt.
 const DRIFT_MS: i64 = 300;
 /// The last version of Fetch that names its topics.
 const FETCH_BY_NAME: i16 = 12;
@@ -44,7 +44,7 @@ struct Attempt {
     began: Duration,
 }
 
-/// Works until the end of the faults.
+/// Runs until the faults end.
 pub async fn run(actor: &mut Actor, realm: Arc<Realm>) {
     let mut attempts = Tasks::new();
     while actor.goes_on().await {
@@ -101,7 +101,7 @@ impl Attempt {
         self.realm.login(user, Mechanism::Plain, framing)
     }
 
-    /// Returns whether the broker has accepted the login, if it has answered.
+    /// Logs in and records the outcome. Returns whether the broker accepted the login, or `None` without a response.
     async fn log_in(&mut self, login: Login, claim: Claim) -> Option<bool> {
         let is_accepted = match self.connection.log_in(login).await {
             Ok(_) => true,
@@ -126,7 +126,7 @@ impl Attempt {
         Some(())
     }
 
-    /// Stops before the handshake, behind it, or behind the first message of SCRAM.
+    /// Sends a request without a complete login: before the handshake, after it, or after the first SCRAM message.
     async fn skip_login(&mut self) -> Option<()> {
         let mut exchange =
             Exchange::new(self.realm.login(FIRST_USER, *self.rng.pick(&SCRAMS), self.framing()));
@@ -171,7 +171,7 @@ impl Attempt {
         let [own, other] = [CONFIGURED_GUEST, TOOLS_USER].map(|user| self.plain(user, Framing::Requests(2)));
         self.connection.log_in(own).await.ok()?;
         self.log_in(other, Claim::Invalid("another user in a re-authentication".to_owned())).await?;
-        // A session without an end rejects the handshake, and goes on.
+        // If sessions never expire, the broker rejects the re-authentication handshake and the session continues.
         if self.realm.plan.session_ms == 0 {
             return None;
         }
@@ -218,11 +218,11 @@ impl Attempt {
             span,
         });
 
-        // The default epoch closes the session, whose slot the consumers may need.
+        // The default epoch closes the session. This frees its cache slot for the consumers.
         self.connection.call(FETCH_BY_NAME, FetchRequest::default().with_session_id(id)).await.ok().map(drop)
     }
 
-    /// Sends a token above the frame limit. A broker that says why it rejects the token has read all of it.
+    /// Sends a token above the frame size limit. If the broker explains its rejection, it has wrongly read the whole token.
     async fn send_large_token(&mut self) -> Option<()> {
         let limit = self.realm.plan.login_frame_bytes;
         let mechanism = Mechanism::Oauthbearer;
@@ -238,7 +238,7 @@ impl Attempt {
     }
 
     async fn delay_login(&mut self) -> Option<()> {
-        // From this response on, the broker has the connection.
+        // This response proves that the broker has accepted the connection, so its login timeout is running.
         self.connection.call(0, ApiVersionsRequest::default()).await.ok()?;
         let waits = LOGIN_WITHIN + POLL_INTERVAL;
         clock::sleep(waits).await;
@@ -268,7 +268,7 @@ impl Attempt {
 
     /// Uses a token that expires about now, by the broker's clock and within its tolerance.
     async fn outstay_token(&mut self) -> Option<()> {
-        // A renewed session ends with its new token, however long the former one lasts.
+        // A renewed session expires with its new token, however long the former token is valid.
         let is_renewal = self.rng.chance(0.3);
         let framing = if is_renewal { Framing::Requests(2) } else { self.framing() };
         if is_renewal {
@@ -281,7 +281,7 @@ impl Attempt {
         let error_ms = self.realm.issuer.clock_error_ms(self.broker);
         let skew_ms = self.realm.plan.skew_s as i64 * 1_000;
         let now_ms = clock::wall_ms() + error_ms;
-        // The expiry lies between 2 s before the oldest that the broker tolerates, and 4 s from now.
+        // The token expires between 2 s before the oldest expiry that the broker tolerates and 4 s from now.
         let oldest_tolerated_ms = now_ms - skew_ms;
         let earliest_ms = oldest_tolerated_ms - 2_000;
         let window_ms = skew_ms as u64 + 6_000;
@@ -304,7 +304,8 @@ impl Attempt {
         self.outstay(Duration::from_millis(left_ms.max(0) as u64)).await
     }
 
-    /// Sends requests until one follows the end of the session. `lasts` is the longest that the session may still last.
+    /// Sends requests until one is sent after the session has expired. `lasts` is the longest time that the session may still
+    /// last.
     async fn outstay(&mut self, lasts: Duration) -> Option<()> {
         let end = self.realm.history.now() + lasts;
         while self.realm.history.now() <= end {

@@ -16,7 +16,7 @@ use crate::client::{Cluster, Connection, ANY_VERSION};
 use crate::workload::errors::{passes, RESOURCE_NOT_FOUND, UNSUPPORTED_VERSION};
 use crate::workload::requests::{self, BROKER};
 
-/// Kafka's codes of pattern types, by whether they are prefixes, and of permissions, by whether they allow.
+/// Kafka's codes for pattern types (literal, prefixed) and for permission types (deny, allow).
 const PATTERN_TYPES: [i8; 2] = [3, 4];
 const PERMISSIONS: [i8; 2] = [2, 3];
 

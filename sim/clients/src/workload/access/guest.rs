@@ -1,4 +1,4 @@
-//! A client whose passwords and rights change. It logs in at one broker after another, and records what each permits.
+//! A client whose passwords and permissions change. It logs in at one broker after another, and records what each broker permits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,18 +25,18 @@ struct Visit<'a> {
     is_stored: bool,
 }
 
-/// Works until the end of the faults.
+/// Runs until the faults end.
 pub async fn run(actor: &mut Actor, realm: &Realm) {
     while actor.goes_on().await {
         let topic = *actor.cluster.rng().pick(&GUEST_TOPICS);
-        // A guest may not be told who leads.
+        // A guest may lack the permission to look up leaders, so the actor's own login does that.
         let _ = actor.cluster.refresh(topic, NO_AUTO_CREATE).await;
         let rng = actor.cluster.rng().clone();
         let leader = actor.cluster.leader_of(topic, 0).filter(|_| rng.chance(0.5));
         let any = || rng.below(actor.cluster.bootstrap().len() as u64) as usize;
         let broker = leader.map_or_else(any, |node| node as usize - 1);
         if let Some(mut visit) = Visit::begin(&actor.cluster, realm, broker).await {
-            // A few visits outlast a session, or their user.
+            // A few connections outlive their session or their user.
             let steps = *rng.pick(&[3, 6, 6, 10, 20, 70]);
             for _ in 0..steps {
                 if visit.step(actor).await.is_none() {
@@ -91,7 +91,7 @@ impl<'a> Visit<'a> {
         Some(Self { realm, cluster, connection: connected.ok()?, user, is_stored })
     }
 
-    /// Asks something. `None` once the connection or the work has ended.
+    /// Sends a request that needs a permission. Returns `None` once the connection is lost or the client must stop.
     async fn step(&mut self, actor: &mut Actor) -> Option<()> {
         let rng = self.cluster.rng().clone();
         if rng.chance(0.06) {
@@ -126,7 +126,7 @@ impl<'a> Visit<'a> {
             let parts = fetcher.take(response).ok()?;
             for ((topic, _), from) in &mut want {
                 let part = parts.iter().find(|part| part.topic == *topic);
-                // A session leaves out a partition that has neither news nor an error.
+                // An incremental response omits a partition that has neither changes nor an error.
                 if let Some(code) = part.map(|part| part.error).or(is_in_session.then_some(0)) {
                     self.record(Ask::Fetch(-1), topic, code, is_in_session, span);
                 }

@@ -1,5 +1,5 @@
-//! Changes a rule while a broker holds a request under the former one. Each change goes through that broker, which therefore knows it
-//! when it acknowledges it. Each function returns `None` if a step fails.
+//! Changes a security rule while a broker is delaying a request under the old rule. Each change goes through that broker, which
+//! has therefore applied it when it acknowledges it. Each function returns `None` if a step fails.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,11 +23,12 @@ use crate::workload::requests::TIMEOUT_MS;
 /// The time in which a request usually reaches its broker.
 const ARRIVES_WITHIN: Duration = Duration::from_millis(100);
 const POLL_MS: i32 = 4_000;
-/// A batch of this size pauses its connection for about five seconds, at about this rate in thousandths.
+/// A batch of this size throttles its connection for about five seconds at `LOW_RATE`, which is in thousandths of a byte per
+/// second.
 const DEBT_BYTES: usize = 6_000;
 const LOW_RATE: u64 = 1_000_000;
 
-/// Deletes a guest whose Fetch waits. The guest must not learn of a record that is written afterwards.
+/// Deletes a guest user while its Fetch is waiting. The guest must not learn of a record that is written afterwards.
 pub async fn revoke_during_poll(realm: &Realm, cluster: &mut Cluster) -> Option<()> {
     let topic = *cluster.rng().pick(&GUEST_TOPICS);
     let (user, mechanism) = *cluster.rng().pick(&STORED_GUESTS);
@@ -63,7 +64,7 @@ pub async fn revoke_during_poll(realm: &Realm, cluster: &mut Cluster) -> Option<
     Some(())
 }
 
-/// Raises or removes the quota of a paused connection. Its next request may wait only until then.
+/// Raises or removes the quota of a throttled connection. The connection's next request may be delayed only until that change.
 pub async fn lift_during_pause(
     realm: &Realm,
     cluster: &mut Cluster,
@@ -71,7 +72,7 @@ pub async fn lift_during_pause(
     topic_id: Uuid,
 ) -> Option<()> {
     let rule = Rule::Quota(Quota::Produce);
-    // A new rate has a new bucket, without savings.
+    // A new rate starts with a new, empty token bucket.
     let low = LOW_RATE + 1_000 * cluster.rng().below(100);
     if !changes::make(realm, cluster, leader, rule.clone(), Some(low)).await {
         return None;

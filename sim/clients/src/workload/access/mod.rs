@@ -1,4 +1,4 @@
-//! The clients that meet changing users, ACLs and quotas. All other clients log in as users whose rights never change.
+//! The clients that test changing users, ACLs and quotas. All other clients log in as users whose permissions never change.
 
 mod admin;
 mod careless;
@@ -27,7 +27,7 @@ use crate::check::{Acl, History, Operation, Resource, Rule, WILDCARD};
 use crate::client::sasl::{Framing, Mechanism};
 use crate::client::{ClientOptions, Cluster, VersionChoice};
 
-/// Works until the end of the faults. In a world without logins there is nothing to do.
+/// Runs until the faults end. Does nothing in a simulation without logins.
 pub(super) async fn run(actor: &mut Actor, role: AccessRole) {
     let Some(realm) = Realm::current() else { return };
     match role {
@@ -69,7 +69,7 @@ impl<'a> SetUp<'a> {
         }
     }
 
-    /// Ends the audit mode of all brokers, if the cluster has the feature level for that.
+    /// Switches all brokers from audit mode to enforcing ACLs, if the cluster's feature level supports that.
     pub async fn enforce(&mut self) {
         if !self.realm.plan.may_lack_level {
             self.set(Rule::Audit, 0).await;
@@ -89,7 +89,7 @@ impl<'a> SetUp<'a> {
 
         let topics = names.into_iter().map(|name| TopicPlan::new(name, 1, plan.default_sync)).collect();
         let plan = Plan { topics, idle_partitions: 0, transactions: None, groups: None, ..plan.clone() };
-        // ACLs may hide these topics from the workload, so the history does not promise that they are listed.
+        // ACLs may hide these topics from the workload, so their creation is kept out of the history.
         let login = self.realm.login(TOOLS_USER, Mechanism::Plain, Framing::Requests(2));
         super::setup::create_topics(&mut self.cluster.logged_in_as(login, History::new()), &plan).await;
     }

@@ -1,4 +1,4 @@
-//! Requests that need one permission each, and what their responses say about it.
+//! Requests that need one permission each, and how their responses show whether it was granted.
 
 use std::collections::BTreeMap;
 
@@ -71,7 +71,7 @@ impl Ask {
         }
     }
 
-    /// Whether the request was allowed, if its error code tells.
+    /// Returns whether the request was authorized, or `None` if its error code does not show that.
     pub fn is_allowed(self, code: i16) -> Option<bool> {
         use ResponseError::*;
         let denied = match self.needs().1 {
@@ -82,7 +82,7 @@ impl Ask {
         };
         match ResponseError::try_from_code(code) {
             _ if code == denied => Some(false),
-            // Only those who have the permission learn what exists, and where.
+            // These errors reveal whether and where a resource exists, so only authorized clients get them.
             None
             | Some(UnknownTopicOrPartition | NotLeaderOrFollower | LeaderNotAvailable | OffsetOutOfRange)
             | Some(NotCoordinator | CoordinatorNotAvailable | CoordinatorLoadInProgress)
@@ -91,7 +91,7 @@ impl Ask {
         }
     }
 
-    /// Asks about the resource with this name, and returns the error code. `id` is that of a topic, or nil.
+    /// Sends the request for the resource with this name, and returns the error code. `id` is the topic id, or nil.
     pub async fn send(
         self,
         cluster: &mut Cluster,
@@ -175,7 +175,7 @@ async fn produce(cluster: &mut Cluster, to: &Connection, topic: &str, id: Uuid) 
     Some(error)
 }
 
-/// A record in a stream of its own, since the next may overtake it on another connection.
+/// Returns a record identity in a new stream, since the next record may overtake this one on another connection.
 pub fn unique_content(client: u32, history: &History) -> Content {
     Content { client, stream: history.next_id() as u32, counter: 0 }
 }

@@ -9,7 +9,7 @@ use crate::check::{AccessEvent, Event, History};
 use crate::client::sasl::{Framing, Login, Mechanism, Nonce, SaltedPasswords};
 use crate::workload::access_plan::AccessPlan;
 
-/// Each password begins with this.
+/// The prefix of every password.
 pub const SECRET: &str = "s3cret";
 /// `sasl.bootstrap.user`.
 pub const FIRST_USER: &str = "root";
@@ -22,37 +22,37 @@ pub const THROTTLED_USER: &str = "throttled";
 pub(super) const CONFIGURED_GUEST: &str = "carol";
 /// The users that the brokers' settings name for PLAIN.
 pub const CONFIGURED_USERS: [&str; 4] = [TOOLS_USER, WORKLOAD_USER, THROTTLED_USER, CONFIGURED_GUEST];
-/// The guests in the metadata. SCRAM has to escape the second name.
+/// The guest users that are stored in the metadata. SCRAM has to escape the second name.
 pub(super) const STORED_GUESTS: [(&str, Mechanism); 2] =
     [("alice", Mechanism::ScramSha256), ("bob,jr=2", Mechanism::ScramSha512)];
 
-/// The names of the guests' topics, groups and transactional ids. No other client has one that begins with `acl`.
+/// The names of the guests' topics, groups and transactional ids. No other client uses a name that begins with `acl`.
 pub(super) const GUEST_NAMES: [&str; 4] = ["acl-a", "acl-ab", "acl-abc", "acl-b"];
-/// The topics that exist.
+/// The guest topics that actually exist.
 pub(super) const GUEST_TOPICS: [&str; 2] = ["acl-a", "acl-ab"];
 pub(super) const CLUSTER_NAME: &str = "kafka-cluster";
 
-/// Longer than any run, and than all jumps of the clocks together.
+/// The lifetime of a token that must not expire. It exceeds any run plus all its clock jumps.
 const LASTING_S: i64 = 30 * 24 * 3_600;
 
-/// Why no broker may accept a token.
+/// A defect for which every broker must reject a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
     OtherAudience,
     OtherIssuer,
-    /// The signature is that of other claims.
+    /// The signature belongs to different claims.
     WrongSignature,
     /// The algorithm is `none`.
     Unsigned,
     UnknownKey,
 }
 
-/// What a token says.
+/// The content of an OAuth token.
 pub struct Token<'a> {
     pub user: &'a str,
     /// The number of the provider's key.
     pub key: usize,
-    /// Unix seconds.
+    /// The expiry time, in Unix seconds.
     pub expires_s: i64,
     pub flaw: Option<Flaw>,
 }
@@ -60,17 +60,17 @@ pub struct Token<'a> {
 /// The identity provider, as clients see it.
 pub trait Issuer: Send + Sync {
     fn issue(&self, token: &Token<'_>) -> String;
-    /// How far the wall clock of the broker with this index is ahead.
+    /// Returns how far the wall clock of the broker with this index is ahead of the true time.
     fn clock_error_ms(&self, broker: usize) -> i64;
 }
 
-/// What all clients of a world with logins share.
+/// The security state that all clients share in a simulation with logins.
 pub struct Realm {
     pub seed: u64,
     pub plan: AccessPlan,
     pub history: History,
     pub issuer: Box<dyn Issuer>,
-    /// The address of the client with a number.
+    /// Maps a client's number to its IP address.
     pub host_of: fn(usize) -> IpAddr,
     pub salted: SaltedPasswords,
 }

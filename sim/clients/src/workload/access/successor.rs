@@ -1,5 +1,5 @@
-//! Replaces a guest's credential under a connection that uses it. The user keeps its name, so only a broker that knows the credential
-//! itself refuses to go on.
+//! Replaces a guest's credential while a connection uses it. The user name stays the same, so a broker must track the credential
+//! itself to reject the connection.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ pub const CLOSED_WITHIN: Duration = Duration::from_millis(200);
 /// After the handshake and the first message of SCRAM, the broker has looked the credential up.
 const STEPS_TO_LOOK_UP: usize = 2;
 
-/// Makes all changes through `admin`, whose broker therefore knows them. `None` if a step fails, as the last one should.
+/// Makes all changes through `admin`, so that its broker has applied them. Returns `None` if a step fails, which the last step
+/// should.
 pub async fn replace_credential(realm: &Realm, cluster: &mut Cluster, admin: &Connection) -> Option<()> {
     let rng = cluster.rng().clone();
     let client = cluster.client();
@@ -36,7 +37,7 @@ pub async fn replace_credential(realm: &Realm, cluster: &mut Cluster, admin: &Co
     }
 
     if !is_deleted {
-        // The session goes on, but the former password does not renew it.
+        // The session continues, but the old password can no longer renew it.
         set_password(realm, cluster, admin, user, Some(1)).await?;
         let sent = realm.history.now();
         clock::timeout_at(cluster.deadline(), guest.log_in(login)).await.ok()?.ok()?;

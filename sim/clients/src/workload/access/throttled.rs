@@ -29,25 +29,25 @@ const SENDS_FOR: Duration = Duration::from_secs(7);
 /// Fetch limits far above the burst of any quota.
 const APPETITE: FetchLimits =
     FetchLimits { max_wait_ms: 300, min_bytes: 1, max_bytes: 1 << 20, partition_max_bytes: 1 << 20 };
-/// The first version of Fetch that tells a storage error from another leader.
+/// The first Fetch version that distinguishes a storage error from a leader change.
 const STORAGE_ERRORS: i16 = 6;
-/// The limit of empty responses in a row. Only the first Fetch of a connection may get nothing because of a quota.
+/// The limit on consecutive empty responses. Only the first Fetch of a connection may be empty because of a quota.
 const EMPTY_FETCHES_MAX: u32 = 4;
 
-/// One connection of the throttled user, and how much of a quota it has used. Dropping it records that.
+/// One connection of the throttled user, and how much of a quota it has used. Dropping it records the usage.
 struct Meter<'a> {
     realm: &'a Realm,
     cluster: Cluster,
     connection: Arc<Connection>,
     quota: Quota,
     began: Duration,
-    /// A request is answered before its debt is paid, so the last one does not count.
+    /// The usage without the last request. A request is answered before its throttle time, so the last one does not count.
     before_last: u64,
     last: u64,
     answered: Duration,
 }
 
-/// Works until the end of the faults, and then reads what it has written.
+/// Runs until the faults end, and then reads back what it has written.
 pub async fn run(actor: &mut Actor, realm: &Realm) {
     while actor.goes_on().await {
         let _ = round(actor, realm).await;
@@ -57,7 +57,7 @@ pub async fn run(actor: &mut Actor, realm: &Realm) {
 
 async fn round(actor: &mut Actor, realm: &Realm) -> Option<()> {
     let rng = actor.cluster.rng().clone();
-    // A broker has each rate that it acknowledges.
+    // The quotas are set through the leader, since a broker has applied each quota that it acknowledges.
     let (leader, id) = actor.cluster.leader(TOPIC, 0).await;
     actor.cluster.forget(TOPIC);
     if rng.chance(0.3) {
@@ -100,7 +100,7 @@ async fn round(actor: &mut Actor, realm: &Realm) -> Option<()> {
 
 impl<'a> Meter<'a> {
     async fn open(own: &Cluster, realm: &'a Realm, broker: usize, quota: Quota) -> Option<Self> {
-        // Its responses are late on purpose, so its connection has no part in the history.
+        // Throttling delays the responses on purpose, so this connection's events are kept out of the history.
         let login = realm.login(THROTTLED_USER, Mechanism::Plain, Framing::Requests(2));
         let mut cluster = own.logged_in_as(login, History::new());
         let connection = cluster.connect(own.bootstrap()[broker]).await.ok()?;
@@ -136,7 +136,8 @@ impl<'a> Meter<'a> {
         written
     }
 
-    /// Removes from `unread` what it reads, or all if that has been lost. Returns early if another connection has to go on.
+    /// Reads records and removes their offsets from `unread`, or clears it if the records were lost. Returns early if the read
+    /// must continue on another connection.
     async fn read(mut self, topic_id: Uuid, unread: &mut Range<i64>) -> Option<()> {
         let version = self.cluster.version::<FetchRequest>(&self.connection, STORAGE_ERRORS).ok()?;
         let mut fetcher = Fetcher::new(version, self.cluster.rng().chance(0.5));
@@ -157,7 +158,7 @@ impl<'a> Meter<'a> {
                         empty += 1;
                         continue;
                     };
-                    // The rest may be lost, and a session would not name the partition again.
+                    // The remaining records may be lost, and a fetch session would then not return the partition again.
                     *unread = next..unread.end.min(part.high_watermark);
                     empty = 0;
                 }

@@ -62,7 +62,7 @@ pub(super) async fn rebalance_and_commit(session: &mut Session, tp: &TopicPartit
     Ok(())
 }
 
-/// Joins with new metadata, which begins a rebalance. A response that only assigns a member id is no failure.
+/// Joins with new metadata, which starts a rebalance. A response that only assigns a member id counts as a success.
 async fn join(
     session: &mut Session,
     coordinator: &Connection,

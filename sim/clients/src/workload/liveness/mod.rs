@@ -9,7 +9,7 @@
 //!   that time, and short outages that recur mostly pass.
 //! - No mirror copies, no replica moves, and no node joins or restarts. Groups use the classic protocol, with
 //!   one member.
-//! - No lasting fault cuts only some of a node's peer links, slows a link, or makes only reads hang.
+//! - No lasting fault breaks only some of a node's peer links, slows a link, or makes only reads hang.
 //! - These clients turn to another broker sooner than most real clients do.
 
 mod coordinated;
@@ -40,7 +40,7 @@ pub const REBALANCE_TIMEOUT: Duration = Duration::from_secs(3);
 pub const RETRY_PAUSE: Duration = Duration::from_millis(400);
 /// The longest pause before a round.
 pub const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// The further pause between the rounds of a client that repeats them.
+/// The additional pause between rounds when a client repeats them.
 const REPEAT_PAUSE: Duration = Duration::from_millis(500);
 
 /// What one client does in each round.
@@ -50,7 +50,7 @@ pub enum Work {
     Records(TopicPartition),
     /// As `Records`, on a partition that is idle when the fault begins.
     IdleRecords(TopicPartition),
-    /// Deletes the earlier records, and then does as `Records`. So a deletion meets a fault before a write does.
+    /// Deletes the earlier records, and then continues as `Records`. A fault thus hits a deletion before it hits a write.
     Deletions(TopicPartition),
     /// As `Records`, and then fetches the first record, which may be in the object store.
     RemoteReads(TopicPartition),
@@ -79,7 +79,7 @@ impl Work {
         }
     }
 
-    /// What the client does, as the object of "cannot".
+    /// Describes the work as a verb phrase that follows "cannot" in a report.
     pub fn description(&self) -> &'static str {
         match self {
             Self::Records(_) => "produce and fetch",
@@ -94,12 +94,12 @@ impl Work {
     }
 }
 
-/// What a client has to do, and how far it has come.
+/// A client's requested work and its progress.
 #[derive(Clone, Debug, Default)]
 struct State {
     /// The client must complete a round that begins at this time or later.
     requested_at: Option<Instant>,
-    /// Whether the client goes on without a request.
+    /// Whether the client repeats its round without being asked.
     repeats: bool,
     /// The latest failures since the last complete round, oldest first.
     failures: Vec<Failure>,
@@ -121,7 +121,7 @@ impl Client {
         Self { work, request_timeout, state: Arc::new(watch::Sender::new(State::default())) }
     }
 
-    /// Requests one new round. The client rests after it.
+    /// Requests one new round, after which the client is idle.
     pub fn request_round(&self) {
         self.state.send_modify(|state| {
             state.requested_at = Some(clock::now());
@@ -211,7 +211,7 @@ pub struct NewTopic {
     pub settings: Vec<(&'static str, String)>,
 }
 
-/// Creates the topics. Retries until a broker refuses one for good.
+/// Creates the topics, and retries after temporary errors. Fails if a broker rejects a topic with a permanent error.
 pub async fn create_topics(
     topics: Vec<NewTopic>,
     bootstrap: Vec<SocketAddr>,

@@ -26,7 +26,7 @@ use crate::workload::scenarios::common;
 const BROKER_TIMEOUT_MS: i32 = BROKER_TIMEOUT.as_millis() as i32;
 /// How long a fetch may wait for records.
 pub(super) const FETCH_WAIT_MS: i32 = 500;
-/// The records in a batch. A deletion leaves the last one.
+/// The number of records per batch. DeleteRecords keeps the last one.
 const RECORDS: u32 = 2;
 
 /// Why a round has failed.
@@ -90,10 +90,10 @@ pub(super) struct Session {
     known_topics: BTreeSet<Arc<str>>,
     pub coordinator: Option<Arc<Connection>>,
     pub member_id: StrBytes,
-    /// Numbers the records, the subscriptions and the topics.
+    /// A counter that makes records, subscriptions and transactions unique.
     counter: u64,
     topics_deleted: u64,
-    /// The timeout in CreateTopics and DeleteTopics. It follows the request timeout, which allows for a slow controller.
+    /// The timeout in CreateTopics and DeleteTopics. It is derived from the request timeout, which allows for a slow controller.
     change_timeout_ms: i32,
     /// The offset of the last acknowledged record.
     last_offset: Option<i64>,

@@ -1,4 +1,4 @@
-//! What scenarios share with other clients: requests about one topic, and the steps of the checks that follow the faults.
+//! Helpers that scenarios share with other clients: requests about one topic, and steps of the checks that run after the faults.
 
 use std::net::SocketAddr;
 
@@ -26,7 +26,7 @@ pub fn assigned(name: &str, partitions: &[&[i32]]) -> CreatableTopic {
     requests::topic(name, -1).with_assignments((0..).zip(partitions).map(assignment).collect())
 }
 
-/// The settings of a new topic that has only this one.
+/// Returns a topic configuration that has only this setting.
 pub fn config(name: &'static str, value: Option<&str>) -> Vec<CreatableTopicConfig> {
     let value = value.map(|value| value.to_owned().into());
     vec![CreatableTopicConfig::default().with_name(name.into()).with_value(value)]
@@ -43,7 +43,7 @@ pub fn list_offset(topic: &str, timestamp: i64) -> ListOffsetsRequest {
     requests::list_offset(&TopicPartition::new(&topic.into(), 0), timestamp)
 }
 
-/// A client with a history of its own, since that of the world has ended.
+/// Creates a client with a separate history, since the run's history is already complete.
 pub fn client(name: &str, bootstrap: &[SocketAddr], request_timeout_ms: u64, rng: Stream) -> Cluster {
     let options = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms };
     Cluster::new(0, name, bootstrap.to_vec(), &options, History::new(), rng)

@@ -1,4 +1,4 @@
-//! Connections that are too many, idle, or too slow.
+//! Scenarios with too many connections, idle connections, and slow connections.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -13,13 +13,14 @@ use super::session::{ensure, Session, Stop, CLUSTER, KNOWN_WITHIN};
 use crate::client::{Access, BareConnection};
 
 pub const IDLE_MAX: &str = "connections.max.idle.ms";
-/// Together these exceed the default memory for large requests, but not the limit of connections in any world.
+/// The number and size of the slow requests. Together they exceed the default memory for large requests, but never the connection
+/// limit.
 const SLOW_REQUESTS: usize = 27;
 const SLOW_REQUEST_BYTES: i32 = 1_000_000;
 /// A broker tolerates a lag of 5 s, and then disconnects within 2 s.
 const SLOW_PEER_STAYS: std::ops::Range<Duration> = Duration::from_millis(4_500)..Duration::from_secs(9);
 
-/// A broker accepts exactly `max.connections.per.ip`, and another connection once one has ended.
+/// Checks that a broker accepts exactly `max.connections.per.ip` connections, and another once one has closed.
 pub async fn limit(session: &mut Session) -> Result<(), Stop> {
     session.set(CLUSTER, "max.connections.per.ip", Some("3")).await?;
     // The session has the first connection.
@@ -34,7 +35,7 @@ pub async fn limit(session: &mut Session) -> Result<(), Stop> {
     ensure(session.other_client().await.is_ok(), "a connection is rejected below max.connections.per.ip")
 }
 
-/// A broker closes a connection after `connections.max.idle.ms`, and keeps one that is used.
+/// Checks that a broker closes an idle connection after `connections.max.idle.ms`, and keeps an active one open.
 pub async fn idle(session: &mut Session) -> Result<(), Stop> {
     let idle_max = session.duration(IDLE_MAX).await?;
     let used = session.cluster.connect(session.address()).await?;
@@ -45,7 +46,7 @@ pub async fn idle(session: &mut Session) -> Result<(), Stop> {
         session.call(0, &ApiVersionsRequest::default()).await?;
         clock::sleep(Duration::from_secs(1)).await;
     }
-    ensure(!idle.is_open(), format!("a connection stays although it was idle for {idle_max:?}"))?;
+    ensure(!idle.is_open(), format!("a connection is still open although it was idle for {idle_max:?}"))?;
     ensure(
         clock::now() - began + KNOWN_WITHIN > idle_max,
         format!("an idle connection is closed before {idle_max:?}"),
@@ -53,8 +54,8 @@ pub async fn idle(session: &mut Session) -> Result<(), Stop> {
     ensure(used.is_open(), "a connection is closed although it is used each second")
 }
 
-/// Peers reserve all memory for large requests, and send nothing. Small requests are served meanwhile, a peer is disconnected in time,
-/// and the memory is free afterwards.
+/// Lets peers reserve all memory for large requests and then stall. Small requests must still be served, a stalled peer must be
+/// disconnected in time, and the memory must be free afterwards.
 pub async fn slow_requests(session: &mut Session) -> Result<(), Stop> {
     let mut peers = Tasks::new();
     let began = clock::now();
@@ -72,7 +73,7 @@ pub async fn slow_requests(session: &mut Session) -> Result<(), Stop> {
     let stayed = clock::now() - began;
     ensure(
         SLOW_PEER_STAYS.contains(&stayed),
-        format!("slow peers stay for {stayed:?} while others wait for their memory"),
+        format!("slow peers stayed connected for {stayed:?} while others wait for their memory"),
     )?;
     drop(peers);
     session.cluster.hang_up();

@@ -1,4 +1,5 @@
-//! Producers, committed offsets and segments that expire within seconds: not before their time, soon after it, and without their neighbours.
+//! Scenarios in which producers, committed offsets and segments expire within seconds. Each must expire soon after its time and
+//! not before, and must not affect the others.
 
 use std::time::Duration;
 
@@ -18,19 +19,22 @@ use crate::workload::requests::TOPIC;
 pub const CHECK_INTERVAL: &str = "offsets.retention.check.interval.ms";
 const LIFETIME: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// Longer than `offsets.retention.minutes` of any world would be in seconds.
+/// How long an offset is watched. This would expose `offsets.retention.minutes` being misread as seconds.
 const OFFSET_WATCHED_FOR: Duration = Duration::from_secs(115);
 
-/// Checks something that was last used at `used`, and whose expiry the broker examines at this interval.
+/// Checks the expiry of something that was last used at `used`. The broker looks for expired entries every `interval`.
 fn expires_in_time(what: &str, is_there: bool, used: Instant, interval: Duration) -> Result<(), Stop> {
     let age = clock::now() - used;
     if is_there {
         ensure(
             age < LIFETIME + interval + 2 * KNOWN_WITHIN,
-            format!("{what} stays for {age:?}, not {LIFETIME:?}"),
+            format!("{what} has existed for {age:?}, but should expire after {LIFETIME:?}"),
         )
     } else {
-        ensure(age + KNOWN_WITHIN > LIFETIME, format!("{what} is gone after {age:?}, not {LIFETIME:?}"))
+        ensure(
+            age + KNOWN_WITHIN > LIFETIME,
+            format!("{what} expired after {age:?}, but should last {LIFETIME:?}"),
+        )
     }
 }
 
@@ -58,11 +62,12 @@ pub async fn producers(session: &mut Session) -> Result<(), Stop> {
             break;
         }
     }
-    // The producer knows nothing of its expiry, and goes on (KIP-360).
+    // The producer does not know that it has expired, and continues (KIP-360).
     produce_unchecked(session, sequenced(idle, 0, 1)).await
 }
 
-/// An offset expires after the retention time of its commit, and one of the same group with the default stays.
+/// Checks that an offset expires after its commit's retention time, while another offset of the group with the default retention
+/// remains.
 pub async fn offsets(session: &mut Session) -> Result<(), Stop> {
     session.use_coordinator().await;
     let interval = session.duration(CHECK_INTERVAL).await?;
@@ -90,7 +95,8 @@ pub async fn offsets(session: &mut Session) -> Result<(), Stop> {
     Ok(())
 }
 
-/// `retention.bytes` leaves exactly the segments that add up to its value. After a fault, nobody knows which those are.
+/// Checks that `retention.bytes` keeps exactly the segments that add up to its value. This needs a scenario, since the segment
+/// boundaries are unknown after a fault.
 pub async fn segments(session: &mut Session) -> Result<(), Stop> {
     let name = session.name.clone();
     let written = 9;
@@ -114,6 +120,6 @@ pub async fn segments(session: &mut Session) -> Result<(), Stop> {
     }
     ensure(
         start == written - kept,
-        format!("{} segments are left, with retention.bytes for {kept}", written - start),
+        format!("{} segments are left, but retention.bytes should keep {kept}", written - start),
     )
 }

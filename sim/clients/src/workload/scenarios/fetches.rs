@@ -1,4 +1,4 @@
-//! Fetches whose limits decide what they bring.
+//! Scenarios that check how size limits determine what a Fetch returns.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,8 @@ async fn fetch(
     Ok(has_session)
 }
 
-/// A fetch with a large limit brings the records of all its partitions. With a small one, a session rotates its partitions (KIP-227).
+/// Checks that a fetch with a large limit returns the records of all its partitions, and that a session with a small limit
+/// rotates its partitions (KIP-227).
 pub async fn shares(session: &mut Session) -> Result<(), Stop> {
     let written = 4;
     if session.cluster.leader(&session.name, 1).await.0.broker() != session.broker {
@@ -56,7 +57,7 @@ pub async fn shares(session: &mut Session) -> Result<(), Stop> {
     fetch(session, &mut Fetcher::without_sessions(VERSION), &mut positions, 1 << 20).await?;
     ensure(
         positions == [written; 2],
-        format!("a fetch with room brings {positions:?} of {written} records each"),
+        format!("a large fetch returned {positions:?} records per partition, not {written} each"),
     )?;
 
     let mut fetcher = Fetcher::with_sessions(VERSION);
@@ -72,11 +73,11 @@ pub async fn shares(session: &mut Session) -> Result<(), Stop> {
     )
 }
 
-/// A batch of the default's largest size is accepted, and a fetch brings it whatever its limit is (KIP-74).
+/// Checks that a batch of the default maximum size is accepted, and that a fetch returns it regardless of its limit (KIP-74).
 pub async fn largest_batch(session: &mut Session) -> Result<(), Stop> {
     produce(session, Some(MessageTooLarge), padded_to(plain(), BATCH_BYTES_MAX + 1)).await?;
     produce(session, None, padded_to(plain(), BATCH_BYTES_MAX)).await?;
     let mut positions = [0];
     fetch(session, &mut Fetcher::without_sessions(VERSION), &mut positions, 1).await?;
-    ensure(positions == [1], "a fetch does not bring the largest batch")
+    ensure(positions == [1], "a fetch does not return a batch of the maximum size")
 }

@@ -17,12 +17,13 @@ use crate::workload::errors::OFFSET_NOT_AVAILABLE;
 
 /// The last version that names topics.
 const VERSION: i16 = 12;
-/// None of the fetches has a reason to wait for this long.
+/// The `max_wait_ms` of the fetches. None of them should actually wait.
 const WAIT: Duration = Duration::from_secs(8);
-/// The leader and the ISR may change between two requests, but not each time.
+/// The number of attempts. The leader or the ISR may change between two requests, but not in every attempt.
 const ATTEMPTS: usize = 3;
 
-/// The leader names the follower at once. The follower has the records, and leaves an offset beyond its log to the leader (KIP-392).
+/// Checks follower fetching (KIP-392). The leader must redirect the consumer at once. The follower must serve the records, and
+/// return OFFSET_NOT_AVAILABLE for an offset beyond its log.
 pub async fn in_rack(session: &mut Session) -> Result<(), Stop> {
     let versions = ApiVersionsRequest::default()
         .with_client_software_name("scenario".into())
@@ -62,13 +63,13 @@ async fn read_from_follower(session: &mut Session, offset: i64) -> Result<(), St
     let records = decode_batches(&read.records.unwrap_or_default(), offset).records.len();
     ensure(
         records == 1,
-        format!("a follower serves {records} records of one, with error {}", read.error_code),
+        format!("a follower returned {records} records instead of one, with error {}", read.error_code),
     )?;
 
     let error = fetch(session, follower, &rack, offset + 2).await?.error_code;
     ensure(
         error == OFFSET_NOT_AVAILABLE,
-        format!("a follower has error {error} for an offset beyond its log"),
+        format!("a follower returned error {error} for an offset beyond its log"),
     )
 }
 
@@ -90,5 +91,5 @@ async fn fetch(
     let took = span.done - span.sent;
     ensure(took < WAIT / 2, format!("node {} answers a consumer with a rack after {took:?}", node.0))?;
     let answer = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
-    answer.ok_or_else(|| Stop::Wrong("a fetch lacks its partition".to_owned()))
+    answer.ok_or_else(|| Stop::Wrong("a fetch response lacks the requested partition".to_owned()))
 }

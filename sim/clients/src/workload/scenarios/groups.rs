@@ -48,7 +48,8 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
     with_member(session, &name).await
 }
 
-/// Whether the cluster tells the members of a missing group to join again. Its producer ids show that.
+/// Whether the cluster has ever had a mirror, which its producer ids reveal. Such a cluster tells the members of a missing group
+/// to rejoin.
 async fn has_had_mirror(session: &mut Session) -> Result<bool, Stop> {
     const FIRST_ID_AFTER_MIRROR: i64 = 1 << 40;
     let request = InitProducerIdRequest::default().with_transactional_id(None);
@@ -175,7 +176,8 @@ async fn sync(session: &mut Session, joined: &JoinGroupResponse) -> Result<(), S
     session.expect(None, (2, request), |r| r.error_code).await.map(drop)
 }
 
-/// Sends a JoinGroup that must begin a rebalance, and lets the leader join again. Returns the leader's response and the other.
+/// Sends a JoinGroup that must start a rebalance, and lets the leader rejoin. Returns the responses of the leader and of the
+/// other member.
 async fn rebalance(
     session: &mut Session,
     leader: &JoinGroupResponse,

@@ -1,5 +1,5 @@
-//! `conformance`: scripts whose every step has one right outcome. They run after the faults, against brokers that have been through
-//! them, and cover what a random workload cannot judge: invalid requests, limits that are reached, and things that expire.
+//! `conformance`: scripted scenarios in which every step has one correct outcome. They run after the faults, against the same
+//! brokers. They cover what a random workload cannot check: invalid requests, limits, and expiry.
 
 pub(super) mod common;
 mod connections;
@@ -23,7 +23,7 @@ use super::WorldShape;
 
 /// The probability that a world runs a certain scenario.
 const DRAWN: f64 = 0.15;
-/// The chance of drawing a scenario that depends little on its world.
+/// The probability for a scenario whose outcome hardly depends on the simulated cluster.
 const SELDOM_DRAWN: f64 = 0.05;
 
 /// A script; the function that [`Scenario::run`] calls describes it.
@@ -78,7 +78,7 @@ impl Scenario {
         drawn.map(|(scenario, ..)| scenario).collect()
     }
 
-    /// Runs the script, and returns the first wrong outcome. A leader that moves meanwhile ends it without one.
+    /// Runs the script, and describes the first wrong outcome. If a leader moves meanwhile, the script ends without a finding.
     pub async fn run(self, seed: u64, bootstrap: Vec<SocketAddr>) -> Option<String> {
         let session = &mut Session::open(seed, format!("{self:?}"), bootstrap).await;
         let outcome = match self {

@@ -8,7 +8,7 @@ use crate::check::Content;
 use crate::client::{encode_batch, produce_request, BatchSpec, Compression, Sequenced, ACKS_ALL};
 use crate::workload::requests::{TIMEOUT_MS, TOPIC};
 
-/// Longer ago than all jumps of clocks together.
+/// The age of an old record. It exceeds the sum of all clock jumps.
 const AGE_MS: i64 = 5 * 3_600_000;
 
 /// A batch of an idempotent producer, with one old record.
@@ -45,7 +45,8 @@ pub async fn produce_to(
     Ok(response.responses[0].partition_responses[0].base_offset)
 }
 
-/// Produces a batch whose sequence the leader of partition 0 cannot check. Any leader but the first may ask for one retry.
+/// Produces a batch whose sequence number the leader of partition 0 cannot check. Any leader except the first may demand one
+/// retry.
 pub async fn produce_unchecked(session: &mut Session, batch: BatchSpec) -> Result<(), Stop> {
     let batches = vec![(0, encode_batch(&batch))];
     let request = produce_request(9, ACKS_ALL, TIMEOUT_MS, (&session.name, Uuid::nil()), batches);
@@ -63,7 +64,7 @@ pub async fn produce_unchecked(session: &mut Session, batch: BatchSpec) -> Resul
     ensure(epoch != 0, "a partition's first leader has rejected an unknown producer")
 }
 
-/// Gaps, former epochs, old timestamps and missing keys are rejected, and use up no offset.
+/// Checks that sequence gaps, stale epochs, old timestamps and missing keys are rejected, and consume no offset.
 pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
     for (epoch, sequence, expected) in [
         (0, 0, Ok(0)),

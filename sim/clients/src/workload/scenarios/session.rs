@@ -14,14 +14,14 @@ use crate::client::{CallError, Cluster};
 use crate::workload::errors::TOPIC_ALREADY_EXISTS;
 use crate::workload::requests::{self, Resource, BROKER};
 
-/// How long a healthy cluster takes at most until all its parts know of a change.
+/// The longest time that a healthy cluster takes to propagate a change to all nodes.
 pub const KNOWN_WITHIN: Duration = Duration::from_secs(2);
-/// The defaults of all brokers.
+/// The configuration resource for the defaults of all brokers.
 pub const CLUSTER: Resource<'static> = (BROKER, "");
 
 /// Why a scenario ends early.
 pub enum Stop {
-    /// Preferred leaders may be elected at any time.
+    /// The leader or coordinator has moved. Preferred leaders may be elected at any time.
     LeaderMoved,
     Wrong(String),
 }
@@ -63,7 +63,7 @@ impl Session {
         let mut session = Self { name, cluster, bootstrap, broker: 0, changed: vec![] };
         let exists = |error| matches!(error, 0 | TOPIC_ALREADY_EXISTS);
         while !session.call(4, &request).await.is_ok_and(|response| exists(response.topics[0].error_code)) {
-            // Not each host has a broker.
+            // Some hosts do not run a broker.
             session.broker = (session.broker + 1) % session.bootstrap.len();
             session.cluster.pause().await;
         }

@@ -50,7 +50,7 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
         session
             .expect(Some(error), (1, requests::alter(resource, edits)), |r| r.responses[0].error_code)
             .await?;
-        // A topic cannot begin with settings that it cannot get later.
+        // CreateTopics must reject the same invalid settings.
         if error == InvalidConfig && edits.iter().all(|edit| edit.0 == SET) {
             session.expect(Some(error), (4, creation_with(edits)), |r| r.topics[0].error_code).await?;
         }
@@ -82,8 +82,8 @@ fn creation_with(edits: &[Edit<'_>]) -> CreateTopicsRequest {
     requests::create(topic.with_configs(configs.collect())).with_validate_only(true)
 }
 
-/// The topic's value hides the broker's, which hides the cluster's. Each appears again when the one above it is removed.
-/// An edit of a list begins with the value that the topic inherits.
+/// Checks that the topic's value overrides the broker's, which overrides the cluster default. Removing a value restores the next
+/// one. An edit of a list starts from the value that the topic inherits.
 pub async fn layered(session: &mut Session) -> Result<(), Stop> {
     let name = session.name.clone();
     let node = (session.broker + 1).to_string();

@@ -45,10 +45,11 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
     let is_unchanged = first
         .as_ref()
         .is_some_and(|first| first.name == Some(topic_name(&name)) && first.partitions.len() == 2);
-    ensure(is_unchanged, format!("the topics from {name} on begin with {first:?}"))
+    ensure(is_unchanged, format!("DescribeTopicPartitions from {name} on returned first {first:?}"))
 }
 
-/// Metadata finds a topic by its name and by its id, has Kafka's error for any other, and creates none unless it is asked to.
+/// Checks that Metadata finds a topic by name and by id, returns Kafka's error for unknown topics, and creates none unless asked
+/// to.
 pub async fn lookups(session: &mut Session) -> Result<(), Stop> {
     let name = session.name.clone();
     let by_name = |name: &str| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
@@ -62,7 +63,7 @@ pub async fn lookups(session: &mut Session) -> Result<(), Stop> {
         session.expect(None, request(by_id(named.topics[0].topic_id)), |r| r.topics[0].error_code).await?;
     ensure(
         found.topics[0].name == Some(topic_name(&name)),
-        format!("the id of {name} is that of {found:?}"),
+        format!("a lookup by the id of {name} returned {found:?}"),
     )?;
     for (error, topic) in [
         (UnknownTopicOrPartition, by_name("never")),

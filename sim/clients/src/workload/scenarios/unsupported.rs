@@ -1,4 +1,4 @@
-//! Requests for what Norn does not have: security, quotas and other feature levels; and reassignments that cannot be.
+//! Requests for features that are disabled or unsupported (security, quotas, other feature levels), and invalid reassignments.
 
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -11,7 +11,7 @@ use kafka_protocol::ResponseError::*;
 use super::session::{ensure, Session, Stop};
 use crate::client::{topic_name, Access};
 
-/// No such request seems to succeed: each gets the error of a Kafka without the feature.
+/// Checks that no such request appears to succeed. Each must get the error that Kafka returns without the feature.
 pub async fn features(session: &mut Session) -> Result<(), Stop> {
     quotas(session).await?;
     reassignments(session).await?;

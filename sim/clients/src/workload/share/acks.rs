@@ -8,11 +8,11 @@ use norn_env::seeded::Stream;
 use crate::check::{AckType, Delivery};
 use crate::workload::share_plan::SharePlan;
 
-/// The type of each offset's acknowledgement, and the time from which on it is sent.
+/// The planned acknowledgement of each offset: its type, and the earliest time to send it.
 #[derive(Default)]
 pub struct Acks(BTreeMap<i64, (AckType, Duration)>);
 
-/// What becomes of a record: an acknowledgement after a delay, or none.
+/// The decision for a record: an acknowledgement after a delay, or none.
 type Decision = Option<(AckType, Duration)>;
 
 impl Acks {
@@ -26,7 +26,7 @@ impl Acks {
         now: Duration,
     ) {
         let is_fussy = rng.below(100) < plan.fussy_percent;
-        // Whole batches get one decision, or single records their own.
+        // The probability of a new decision after each record. With 0, all records of the response share one decision.
         let changes = *rng.pick(&[0.0, 0.1, 0.6]);
         let lock = Duration::from_millis(plan.group.lock_ms);
         let mut decision = if is_fussy { draw(rng, lock) } else { Some((AckType::Accept, Duration::ZERO)) };
@@ -61,7 +61,7 @@ fn draw(rng: &Stream, lock: Duration) -> Decision {
         0..5 => Some((AckType::Accept, Duration::ZERO)),
         5..10 => Some((AckType::Release, Duration::ZERO)),
         10..12 => Some((AckType::Reject, Duration::ZERO)),
-        // Often about when the lock expires.
+        // This delay often ends close to the lock's expiry.
         12..15 => Some((AckType::Accept, rng.duration(lock / 4..lock * 5 / 4))),
         15..18 => Some((AckType::Renew, rng.duration(lock / 4..lock * 3 / 4))),
         _ => None,

@@ -10,9 +10,9 @@ use crate::check::TopicPartition;
 use crate::workload::actor::Actor;
 use crate::workload::share_plan::SharePlan;
 
-/// The share of the fetches that a ShareAcknowledge precedes. The others carry the acknowledgements themselves.
+/// The fraction of fetches that a separate ShareAcknowledge precedes. The other fetches carry the acknowledgements themselves.
 const ACKNOWLEDGED_APART: f64 = 0.3;
-/// The share of the sessions that go on over a new connection. The broker may have ended them by then.
+/// The fraction of sessions that continue on a new connection. The broker may have ended them by then.
 const CONTINUED: f64 = 0.5;
 
 pub struct Consumer {

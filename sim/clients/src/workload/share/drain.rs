@@ -1,5 +1,5 @@
-//! The last member of each share group: it accepts all records that are left. It runs before the final read, so that the records of
-//! that read were there all the time.
+//! The last member of each share group, which accepts all remaining records. It runs before the final read, so every record that
+//! the final read finds was also available to this member.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -30,7 +30,7 @@ pub struct Group {
     pub member_id: StrBytes,
     /// The partitions that the coordinator has assigned to this member.
     pub assigned: Vec<TopicPartition>,
-    /// Whether one of its topics has a successor, which only a new consumer finds.
+    /// Whether one of the group's topics was deleted and recreated. Only a new consumer looks up the new topic id.
     pub is_outdated: bool,
     ids: BTreeMap<Arc<str>, Uuid>,
     coordinator: Option<Arc<Connection>>,
@@ -102,7 +102,8 @@ impl Group {
         }
     }
 
-    /// Sends a request to the coordinator once. `error` finds the code in its response. Without a response, it is REQUEST_TIMED_OUT.
+    /// Sends a request to the coordinator once. `error` extracts the error code from the response. A missing response counts as
+    /// REQUEST_TIMED_OUT.
     pub async fn ask<R: Request + 'static>(
         &mut self,
         actor: &mut Actor,

@@ -1,5 +1,5 @@
-//! A share consumer of the plan. Beside consuming, it drops its sessions and connections, deletes records that it has acquired, and
-//! takes the breaks of its group.
+//! A share consumer of the plan. Besides consuming, it drops its sessions and connections, deletes records that it has acquired,
+//! and leaves during its group's scheduled breaks.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -12,15 +12,16 @@ use crate::workload::admin::delete_before;
 use crate::workload::share_plan::SharePlan;
 use crate::workload::{Actor, TrimPlan};
 
-/// Each period of the history ends with a break, in which a cleaner has the time for a pass.
+/// Each period of the history ends with a break, which gives the log cleaner time for a pass.
 const PERIOD_MS: u64 = 17_000;
 const BREAK_MS: u64 = 3_500;
 /// The time that the other members get to leave before a reset.
 const LEFT_WITHIN: Duration = Duration::from_millis(1_500);
-/// The share of the acquisitions after which the log start moves among their records, where the topic allows that.
+/// The fraction of acquisitions after which DeleteRecords moves the log start offset into the acquired range, if the topic allows
+/// that.
 const TRIMMED: f64 = 0.15;
-/// The share of the processes that fetch from all partitions once they have any, as a member with an outdated assignment may. The
-/// assignor lets members compete only if there are more of them than partitions.
+/// The fraction of processes that fetch from all partitions once they are assigned any, as a member with a stale assignment may.
+/// The assignor itself lets members share a partition only if there are more members than partitions.
 const GREEDY: f64 = 0.6;
 
 /// Works until the end of the faults. The final reader consumes the rest.
@@ -48,7 +49,7 @@ pub async fn run(actor: &mut Actor, plan: SharePlan) {
         }
 
         let assigned = &consumer.group.assigned;
-        // A successor of a topic may have partitions that the next one lacks.
+        // A recreated topic may have partitions that a later incarnation lacks, so only the plan's partitions are fetched.
         let wanted: Vec<_> = all
             .iter()
             .filter(|tp| assigned.contains(tp) || (is_greedy && !assigned.is_empty()))

@@ -8,7 +8,7 @@
 //! # Not covered
 //!
 //! - A share group has at most three members.
-//! - Nothing aims a group's first fetch at a leader with a stale high watermark.
+//! - No workload deliberately sends a group's first fetch to a leader with a stale high watermark.
 //! - Nothing notices a share session that queries its idle partitions in each request.
 //! - No ACL denies a request of a share group.
 

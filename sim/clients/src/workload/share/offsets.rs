@@ -15,7 +15,7 @@ use crate::check::{ShareEvent, TopicPartition};
 use crate::client::topic_name;
 use crate::workload::actor::Actor;
 
-/// The errors which say that nothing was changed.
+/// The errors that guarantee that nothing was changed.
 const REFUSALS: [ResponseError; 3] = [NonEmptyGroup, GroupIdNotFound, UnsupportedVersion];
 /// How far a reset goes back at most.
 const REWOUND_MAX: u64 = 60;

@@ -26,9 +26,10 @@ const OPENS: i32 = 0;
 const CLOSES: i32 = -1;
 /// The first version with renewals and `record_limit`.
 const WITH_MODES: i16 = 2;
-/// More than any partition of a world has.
+/// An upper bound for valid offsets. No simulated partition has this many records.
 const ACQUIRED_MAX: i64 = 1 << 20;
-/// The errors of a whole request, and of a partition. A leader's state may be reset or deleted.
+/// The acceptable errors for a whole request, and for a partition. The latter allow for a reset or deletion of the leader's
+/// state.
 const OF_SESSION: [ResponseError; 3] =
     [ShareSessionNotFound, InvalidShareSessionEpoch, ShareSessionLimitReached];
 const OF_PARTITION: [ResponseError; 4] =
@@ -86,7 +87,7 @@ impl Session {
                 let tp = group.partition(topic.topic_id, part.partition_index);
                 let Some(tp) = tp.filter(|tp| quiet.remove(tp) || sent.contains_key(tp)) else {
                     actor.unexpected(format!(
-                        "a ShareFetch has a partition that it did not ask for: {part:?}"
+                        "a ShareFetch returned a partition that was not requested: {part:?}"
                     ));
                     continue;
                 };
@@ -101,14 +102,17 @@ impl Session {
             }
         }
 
-        // An incremental response leaves out the partitions without news.
+        // An incremental response omits the partitions without changes.
         for tp in quiet {
             group.record(actor, &tp, ShareEvent::Fetched { call, deliveries: vec![], lock: Duration::ZERO });
         }
 
         let lock_ms = response.acquisition_lock_timeout_ms;
         if !acquired.is_empty() && lock_ms as u64 != plan.group.lock_ms {
-            actor.unexpected(format!("locks of {} ms are said to last {lock_ms} ms", plan.group.lock_ms));
+            actor.unexpected(format!(
+                "the lock duration is set to {} ms, but reported as {lock_ms} ms",
+                plan.group.lock_ms
+            ));
         }
         expect_none_left(actor, &sent);
         Some(acquired)
@@ -137,7 +141,8 @@ impl Session {
         let topics = by_topic(group, named.into_iter(), partition)
             .map(|(id, partitions)| FetchTopic::default().with_topic_id(id).with_partitions(partitions));
 
-        // A partition that is named for its acknowledgements would join the session.
+        // A partition that is listed only for its acknowledgements would be added to the session, so it is also listed as
+        // forgotten.
         let unwanted: BTreeSet<_> =
             self.partitions.iter().chain(sent.keys()).filter(|tp| !wanted.contains(*tp)).collect();
         let forgotten = by_topic(group, unwanted.into_iter(), |tp| tp.partition)
@@ -186,7 +191,7 @@ impl Session {
             let count = range.delivery_count;
             let is_valid = 0 <= range.first_offset && range.last_offset < ACQUIRED_MAX && !offsets.is_empty();
             if !is_valid || !(1..=plan.group.delivery_limit).contains(&count) {
-                actor.unexpected(format!("{tp}: a ShareFetch has acquired {range:?}"));
+                actor.unexpected(format!("{tp}: a ShareFetch acquired the invalid range {range:?}"));
                 continue;
             }
             let delivery = |offset| Delivery { offset, count, epoch: batches.epochs.get(&offset).copied() };
@@ -280,7 +285,7 @@ impl Session {
         sent
     }
 
-    /// Takes the error of a whole response to the API with this key. `None` if that ends the session.
+    /// Handles the top-level error code of a response to the API with this key. Returns `None` if the error ends the session.
     fn answered(
         &mut self,
         actor: &Actor,
@@ -297,7 +302,8 @@ impl Session {
     }
 }
 
-/// Takes a partition's error in a response to the API with this key. Another broker may lead by now.
+/// Handles a partition's error code in a response to the API with this key. Discards the metadata, since the leader may have
+/// changed.
 fn note_error(actor: &mut Actor, group: &Group, key: i16, error: i16, tp: &TopicPartition) {
     group.judge(actor, key, error, &OF_PARTITION);
     if error != 0 && error != InvalidRecordState.code() {

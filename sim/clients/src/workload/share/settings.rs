@@ -1,4 +1,4 @@
-//! The settings of a share group. Its members make them, since a cluster may get the feature level for that at any time.
+//! The settings of a share group. Its members apply them, since the cluster may reach the required feature level at any time.
 
 use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
 use kafka_protocol::protocol::Request;
@@ -8,11 +8,12 @@ use crate::client::{Connection, ANY_VERSION};
 use crate::workload::actor::Actor;
 use crate::workload::requests::{self, GROUP, SET};
 
-/// The source of a setting that the group has itself.
+/// The DescribeConfigs source of a group-level override.
 const SET_FOR_THE_GROUP: i8 = 8;
 const OFFSET_RESET: &str = "share.auto.offset.reset";
 
-/// Whether this broker has the group's settings. If not, asks for them. A leader that lags would serve the group with the defaults.
+/// Whether this broker has the group's settings. If not, sends a request to set them. A lagging leader would otherwise serve the
+/// group with the defaults.
 pub async fn are_known(actor: &mut Actor, group: &Group, connection: &Connection) -> bool {
     let plan = &group.plan;
     let request = requests::describe((GROUP, &plan.name), OFFSET_RESET);
@@ -29,7 +30,7 @@ pub async fn are_known(actor: &mut Actor, group: &Group, connection: &Connection
         return true;
     }
 
-    // No record is that old.
+    // No record is 30 days old, so both values start at the beginning.
     let from_start = if plan.lock_ms.is_multiple_of(3) { "by_duration:P30D" } else { "earliest" };
     let isolation = if plan.read_committed { "read_committed" } else { "read_uncommitted" };
     let settings = [

@@ -1,5 +1,5 @@
-//! Grows, creates and deletes the topics of the groups, and changes a setting of one. The members judge the effects, so the responses
-//! do not matter.
+//! Grows, creates and deletes the groups' topics, and changes a group setting. The members check the effects, so the responses
+//! are ignored.
 
 use norn_env::clock::Duration;
 use uuid::Uuid;

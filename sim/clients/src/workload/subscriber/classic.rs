@@ -1,7 +1,8 @@
 //! One membership with the classic protocol, in a group that may migrate. The coordinator must then understand subscriptions and
 //! assignments, so they have the formats of Kafka's consumers.
 //!
-//! An eager member gives up all partitions before it joins again. A cooperative one keeps and names them (KIP-429).
+//! An eager member gives up all partitions before it rejoins. A cooperative member keeps them and reports them as owned
+//! (KIP-429).
 
 use std::collections::BTreeSet;
 
@@ -34,16 +35,18 @@ struct Classic {
     /// The version of its subscriptions and assignments.
     version: i16,
     owned: Partitions,
-    /// The number of the present generation in the history, where each is a membership of its own. `None` if the member must join.
+    /// The history's membership number for the current generation. Each generation counts as a separate membership. `None` if the
+    /// member must join.
     number: Option<u64>,
-    /// When the connection was opened on which a loaded coordinator has last answered.
+    /// The opening time of the last connection on which a fully loaded coordinator answered.
     synced_on: Duration,
 }
 
 pub async fn run(actor: &mut Actor, seat: &mut Seat) -> End {
     let group = seat.group.clone();
     let instance = seat.instance.clone();
-    // Nobody would assign what the leader has withheld because of a static member's former process.
+    // Static members are never cooperative. The leader may withhold partitions for a static member's former process, and no
+    // rebalance would then assign them.
     let is_cooperative = instance.is_none() && actor.cluster.rng().chance(0.5);
     let mut classic = Classic {
         membership: Membership::with_one_protocol(group, instance, seat.plan.session_ms),
@@ -96,7 +99,7 @@ impl Classic {
         let broker = connection.broker();
         actor.record(Event::Group(GroupEvent::Accepted { membership, assigned: listed, broker, span }));
 
-        // The next generation gives away what a cooperative member has revoked.
+        // A cooperative member that had to revoke partitions rejoins, so that the next generation reassigns them.
         self.number = self.owned.is_subset(&assigned).then_some(membership);
         self.owned = assigned;
         self.synced_on = connection.opened();
@@ -115,7 +118,7 @@ impl Classic {
         encode(self.version, &subscription)
     }
 
-    /// The leader's assignments: the partitions in turn, without those that another member still owns.
+    /// Computes the leader's assignments. Partitions are assigned round-robin, except those that another member still owns.
     fn assign(
         &self,
         actor: &Actor,
@@ -169,7 +172,7 @@ impl Classic {
             return Err(JoinError::Error(error));
         }
 
-        // A coordinator that loads accepts any heartbeat, as Kafka's does.
+        // As in Kafka, a loading coordinator accepts any heartbeat, so only a connection to a loaded one confirms the membership.
         if connection.opened() == self.synced_on {
             let broker = connection.broker();
             actor.record(Event::Group(GroupEvent::Accepted { membership, assigned: None, broker, span }));
@@ -230,7 +233,7 @@ fn decode<T: Decodable + Default>(actor: &Actor, mut bytes: Bytes) -> T {
     let version = bytes.get_i16();
     T::decode(&mut bytes, version).unwrap_or_else(|error| {
         actor.unexpected(format!(
-            "a classic member got a subscription or an assignment that does not decode: {error}"
+            "a classic member got a subscription or an assignment that cannot be decoded: {error}"
         ));
         T::default()
     })

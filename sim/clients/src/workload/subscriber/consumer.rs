@@ -1,4 +1,4 @@
-//! One membership with the consumer protocol. The member changes its subscription, and takes its time to revoke partitions.
+//! One membership with the consumer protocol. The member changes its subscription, and delays the revocation of partitions.
 
 use kafka_protocol::ResponseError::{self, *};
 use norn_env::clock::{self, Duration, Instant};
@@ -15,7 +15,8 @@ use crate::workload::subscription::{Subscription, TopicIds};
 
 /// The first version of OffsetCommit that members of consumer groups may use.
 const WITH_MEMBER_EPOCH: i16 = 9;
-/// The probability that a member changes its subscription within a second. During a revocation that may bring a partition back.
+/// The probability per second that a member changes its subscription. During a revocation, such a change may bring a partition
+/// back.
 const RESUBSCRIBES: f64 = 0.05;
 const RESUBSCRIBES_WHILE_REVOKING: f64 = 0.3;
 /// The probability that a member stops without leaving its group.
@@ -25,7 +26,7 @@ struct Consumer {
     member: ConsumerMember,
     /// When the member releases its revoked partitions.
     releases_at: Option<Instant>,
-    /// The partitions that it has released last, with the number of its membership and its identity then.
+    /// The partitions that the member released last, with its membership number and commit identity at that time.
     released: Option<(u64, Committer, Vec<TopicPartition>)>,
 }
 
@@ -98,8 +99,8 @@ impl Consumer {
         Ok(None)
     }
 
-    /// Commits all owned partitions. Or one of them, with the epoch in which the member got it, as a request that a rebalance has
-    /// overtaken (KIP-1251).
+    /// Commits all owned partitions. Sometimes it commits only one, with the epoch in which it was assigned, like a request that
+    /// a rebalance has overtaken (KIP-1251).
     async fn commit(&self, actor: &Actor, seat: &Seat, connection: &Connection) -> Result<(), CallError> {
         let mut by = self.member.committer();
         let mut owned: Vec<_> = self.member.owned().keys().cloned().collect();
@@ -110,8 +111,8 @@ impl Consumer {
         self.commit_for(actor, seat, connection, by, &owned).await
     }
 
-    /// Commits released partitions in the epoch of their release, as a delayed request. Others may have owned them since, even if
-    /// the member has them again.
+    /// Commits released partitions with the epoch of their release, like a delayed request. The commit must be rejected even if
+    /// the member owns them again, since other members may have owned them in between.
     async fn commit_too_late(
         &mut self,
         actor: &Actor,

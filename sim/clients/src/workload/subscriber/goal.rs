@@ -20,7 +20,7 @@ use crate::workload::subscription::{Subscription, WITH_IDS};
 pub struct Goal {
     group: Arc<str>,
     partitions: Vec<TopicPartition>,
-    /// Only later commits have such an offset.
+    /// The offset that the commits must reach. Only commits sent after the goal was set have such an offset.
     offset: i64,
     has_commits: bool,
 }
@@ -69,7 +69,7 @@ impl Goal {
     }
 }
 
-/// What keeps a group from being stable, with one subscriber as the owner of each partition that has any.
+/// Returns why the group is not stable with exactly one subscribed owner for each subscribed partition, or `None` if it is.
 fn lack(group: &DescribedGroup, topics: &[ListedTopic]) -> Option<String> {
     let mut owned = BTreeSet::new();
     let mut wanted = BTreeSet::new();

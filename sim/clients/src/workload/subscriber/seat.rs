@@ -1,4 +1,4 @@
-//! What a member does in the same way with either protocol: it finds the coordinator, commits, and decides when to go.
+//! The member behaviour that both group protocols share: finding the coordinator, committing, and deciding when to leave.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::workload::subscription::Subscription;
 const COMMITS_WITHIN_MS: u64 = 5_000;
 /// The probability that a member stalls for longer than its session, and then commits as a zombie.
 const STALLS: f64 = 0.03;
-/// The pause between two commits after the faults, and between two looks at the goal.
+/// The pause between commits after the faults, and between checks of the goal.
 const GOAL_POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 /// How a membership has ended.
@@ -30,7 +30,7 @@ pub enum End {
     AtGoal,
 }
 
-/// The place of one client in its group.
+/// The state of one client in its group, which outlives its individual memberships.
 pub struct Seat {
     pub group: Arc<str>,
     pub instance: Option<String>,
@@ -89,7 +89,7 @@ impl Seat {
         topics.flat_map(|(topic, count)| TopicPartition::all(topic, count)).collect()
     }
 
-    /// Whether the member commits now. Rarely that is after its session.
+    /// Whether the member should commit now. Rarely, it first stalls beyond its session timeout.
     pub async fn wants_commit(&mut self, actor: &mut Actor) -> bool {
         if clock::now() < self.next_commit {
             return false;
@@ -102,8 +102,8 @@ impl Seat {
         true
     }
 
-    /// Commits the next number for those of the partitions that have offsets, with at least version `floor`. Returns the error code or 0,
-    /// and `None` if there is no such partition.
+    /// Commits a new, higher offset for each of `partitions` that members commit for, in a version of at least `floor`. Returns
+    /// the error code or 0, and `None` if there is no such partition.
     pub async fn commit(
         &self,
         actor: &Actor,

@@ -17,7 +17,7 @@ use crate::workload::errors::*;
 use crate::workload::txn_plan::{TxnRole, TIMEOUT_MS_MAX};
 use crate::workload::Role;
 
-/// The attempts of a request that is repeated until it gets a final answer.
+/// The attempt count for a request that is retried until it gets a final response.
 pub const ALWAYS: u32 = u32::MAX;
 /// The last version of Produce that names topics.
 const PRODUCE_BY_NAME: i16 = 12;
@@ -27,7 +27,7 @@ pub trait Api: Request + 'static {
     fn error(response: &Self::Response) -> i16;
 }
 
-/// Who gets a request.
+/// The destination of a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum To {
     Group(Arc<str>),
@@ -42,11 +42,11 @@ pub struct Answer<T> {
     pub broker: usize,
 }
 
-/// Knows the coordinators of one client.
+/// Sends the transactional requests of one client, and caches its coordinators.
 #[derive(Default)]
 pub struct Caller {
     coordinators: BTreeMap<To, SocketAddr>,
-    /// Whether an attempt of the last request may have taken effect without a success, or still may.
+    /// Whether an attempt of the last request may have taken effect without a successful response, or may still do so.
     pub was_uncertain: bool,
     /// Whether an attempt of the last request may still take effect.
     pub has_stray: bool,
@@ -168,14 +168,15 @@ fn fits_version(key: i16, version: i16, error: i16) -> bool {
     error != unfit.code()
 }
 
-/// Returns a final error, and records it if no client of transactions should ever get it.
+/// Returns a final error code, and records a finding if no transactional client should ever get it.
 fn refusal(actor: &Actor, key: i16, error: i16) -> i16 {
     let is_possible = match ResponseError::try_from_code(error) {
         Some(InvalidProducerEpoch | ProducerFenced | InvalidProducerIdMapping) => true,
         Some(InvalidTxnState | TransactionAbortable | TransactionalIdNotFound | UnstableOffsetCommit) => true,
         Some(OutOfOrderSequenceNumber | DuplicateSequenceNumber | UnknownProducerId) => true,
         Some(IllegalGeneration | UnknownMemberId | RebalanceInProgress) => true,
-        // A coordinator refuses to store more than its topic takes, but ends what it has admitted.
+        // A coordinator rejects state that exceeds its topic's `max.message.bytes`, but always completes a transaction that it
+        // has accepted.
         Some(UnknownServerError) => {
             key != ApiKey::EndTxn as i16
                 && actor.has_met(

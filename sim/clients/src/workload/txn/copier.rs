@@ -1,4 +1,4 @@
-//! Consumes, transforms and produces: each transaction has records for the output, and the offsets of its input.
+//! A consume-transform-produce client. Each transaction writes output records, and commits the offsets of its input.
 //!
 //! Two copiers share the input. Either their common transactional id fences the zombie among them, or their group does (KIP-447).
 
@@ -21,12 +21,12 @@ use crate::workload::subscription::{Subscription, TopicIds};
 use crate::workload::txn_plan::{ProducerPlan, TOPICS};
 
 const SESSION_MS: i32 = 3_000;
-/// The probability that a copier stalls in a transaction, at most for so long that it loses its partitions.
+/// The probability that a copier stalls inside a transaction. The stall can be long enough to lose its partitions.
 const STALLS: f64 = 0.04;
 const STALL_MS_MAX: u64 = 5_000;
 const ABORTS: f64 = 0.15;
 
-/// What keeps a zombie from committing offsets.
+/// The mechanism that prevents a zombie from committing offsets.
 enum Fence {
     TransactionalId,
     Classic(Membership),
@@ -65,7 +65,7 @@ struct Copier {
     fence: Fence,
     /// The assigned partitions. `None` until the member has joined the current generation.
     assigned: Option<Vec<TopicPartition>>,
-    /// The group's offsets, and the request that they go back to. `None` if they may have changed.
+    /// The group's offsets, and the OffsetFetch that they derive from. `None` if they may have changed.
     committed: Option<(BTreeMap<TopicPartition, i64>, Lookup)>,
     input: Vec<TopicPartition>,
     output: Vec<TopicPartition>,
@@ -143,7 +143,7 @@ impl Copier {
         self.producer.write_offsets(actor, txn, &by, lookup, consumed).await?;
         may_stall(actor).await;
         if actor.cluster.rng().chance(0.2) {
-            // Neither kind of request may return the pending offsets.
+            // OffsetFetch must not return the pending offsets, with or without `require_stable`.
             let is_stable = actor.cluster.rng().chance(0.5);
             offsets::fetch(actor, &mut self.caller, &self.input, is_stable).await;
         }
@@ -165,7 +165,7 @@ impl Copier {
                     return None;
                 }
 
-                // No transaction is open.
+                // No transaction is open, so revoked partitions can be released.
                 member.release(actor);
                 let owned = Some(member.owned().keys().cloned().collect::<Vec<_>>());
                 if self.assigned != owned {

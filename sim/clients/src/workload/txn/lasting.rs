@@ -1,6 +1,7 @@
 //! A transaction that outlasts all faults: its producer opens it at the start, and commits or aborts it after the last fault.
 //!
-//! The transaction holds back the readers, the cleaner and the uploads of its partition. So it writes to only one, mostly of the output.
+//! The open transaction blocks the readers, the cleaner and the tiered uploads of its partition. It therefore writes to only one
+//! partition, usually of the output topic.
 
 use std::slice;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::workload::Phase;
 const BLOCKS_INPUT: f64 = 0.2;
 /// The probability that the transaction has a pending offset.
 const HAS_OFFSET: f64 = 0.4;
-/// The longest pause before the transaction, in which others write the records before its own.
+/// The longest pause before the transaction begins, so that other producers write earlier records.
 const BEGINS_WITHIN_MS: u64 = 1_000;
 /// The errors of a cluster that permits no such transaction.
 const NOT_PERMITTED: [ResponseError; 2] = [UnsupportedVersion, InvalidTransactionTimeout];
@@ -29,7 +30,8 @@ const NOT_PERMITTED: [ResponseError; 2] = [UnsupportedVersion, InvalidTransactio
 const ENDED: [ResponseError; 4] =
     [ProducerFenced, InvalidProducerEpoch, InvalidTxnState, InvalidProducerIdMapping];
 
-/// Works until no transaction of this id is open after the faults. Each new producer aborts what the last one has left.
+/// Runs until the faults have ended and no transaction of this id is open. Each new producer aborts the transaction that its
+/// predecessor left open.
 pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
     let Some(partitions) = actor.plan.transactions.as_ref().map(|all| all.partitions) else { return };
     let [input, output] = TOPICS.map(|topic| TopicPartition::new(&topic.into(), partitions - 1));
@@ -62,7 +64,7 @@ pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
         }
     }
 
-    // The offset is deleted with its topic.
+    // The check is skipped if a fault may have deleted the topic, since that also deletes the offset.
     if actor.manners.forgetful_from.is_none() {
         let mut caller = Caller::default();
         while offsets::fetch(actor, &mut caller, slice::from_ref(&output), true).await.is_none() {
@@ -71,7 +73,7 @@ pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
     }
 }
 
-/// Writes to one partition, and may commit an offset of `consumed`, for which no copier commits.
+/// Writes to one partition, and sometimes commits an offset for `consumed`, a partition for which no copier commits.
 async fn transact(
     actor: &mut Actor,
     producer: &mut Producer,
@@ -96,7 +98,7 @@ async fn transact(
     let ended = finish(actor, producer, txn, written).await;
     if let Some(error) = ended.err().filter(|error| must_survive && is_among(*error, &ENDED)) {
         let id = producer.id();
-        actor.unexpected(format!("the open transaction of {id} in {written} got error {error} long before its timeout, without a rival or a loss"));
+        actor.unexpected(format!("the open transaction of {id} in {written} got error {error} long before its timeout, without fencing or data loss"));
     }
     ended
 }

@@ -12,7 +12,7 @@ pub const GROUP: &str = "copiers";
 /// The first version with `require_stable`.
 const WITH_STABLE: i16 = 7;
 
-/// The group's positions in these partitions. `None` while offsets are pending, if they are to be stable.
+/// Returns the group's positions in these partitions. With `is_stable`, returns `None` while offsets are pending.
 pub async fn fetch(
     actor: &mut Actor,
     caller: &mut Caller,

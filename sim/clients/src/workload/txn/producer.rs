@@ -21,9 +21,9 @@ use crate::workload::txn_plan::{ProducerPlan, Protocol};
 
 /// The first version of InitProducerId with which a producer asks for its next epoch (KIP-360).
 const WITH_EPOCH: i16 = 3;
-/// The share of its timeout within which a transaction is in time on any broker's clock.
+/// The fraction of the transaction timeout that has certainly not expired on any broker's clock.
 const IN_TIME: f64 = 0.8;
-/// The probability that a transaction of version 1 is exposed to the duplicates of its epoch, which excuses it from most checks.
+/// The probability that a version 1 transaction is exposed to duplicates from its own epoch, which exempts it from most checks.
 const EXPOSED: f64 = 0.1;
 
 /// An open transaction.
@@ -36,14 +36,14 @@ pub struct Txn {
     is_exposed: bool,
 }
 
-/// One instance of a producer. Its successor is a new value.
+/// One instance of a transactional producer. A restarted producer is a new `Producer`.
 pub struct Producer {
     plan: ProducerPlan,
     protocol: Protocol,
     caller: Caller,
     me: Identity,
     needs_epoch: bool,
-    /// Whether a request of this epoch may still arrive that has no sequence.
+    /// Whether a request of this epoch that has no sequence number may still arrive late.
     has_strays: bool,
     sequences: BTreeMap<TopicPartition, i32>,
     /// When the producer last asked successfully for an epoch, or for the end of a transaction.
@@ -85,7 +85,7 @@ impl Producer {
         self.protocol == Protocol::V1 && self.has_strays
     }
 
-    /// The next transaction gets a new epoch, which aborts an open one.
+    /// Makes the next transaction start with a new epoch, which aborts any open transaction.
     pub fn renew(&mut self) {
         self.needs_epoch = true;
     }
@@ -114,14 +114,14 @@ impl Producer {
         Ok(true)
     }
 
-    /// Records an error of InitProducerId that ends a Java producer, unless a rival explains it. Neither a timeout of its transaction
-    /// (KIP-588) nor a lost response (KIP-360) may cost a producer its id.
+    /// Records an InitProducerId error that would be fatal to a Java producer, unless another client shares the transactional id.
+    /// Neither a transaction timeout (KIP-588) nor a lost response (KIP-360) may cost a producer its id.
     fn note_refused_epoch(&self, actor: &Actor, error: i16) {
         let is_fatal = matches!(
             ResponseError::try_from_code(error),
             Some(ProducerFenced | InvalidProducerEpoch | InvalidProducerIdMapping | InvalidTxnState)
         );
-        // Only simulated clients lose responses. Others may talk to a broker without KIP-588.
+        // Only simulated clients drop responses. Other clients may be talking to a broker without KIP-588.
         if is_fatal && !self.plan.is_shared && actor.manners.loss_percent > 0 {
             let txn = actor.history().next_id();
             let client = actor.cluster.client();
@@ -143,7 +143,8 @@ impl Producer {
         self.renewed = actor.history().now();
     }
 
-    /// Begins a transaction. `may_be_exposed`: it may meet a request that the protocol cannot tell from its own.
+    /// Begins a transaction. With `may_be_exposed`, it is sometimes exposed to late duplicates, which version 1 cannot
+    /// distinguish from its own requests.
     pub fn begin(&mut self, actor: &Actor, may_be_exposed: bool) -> Txn {
         let lacks_fence = self.protocol == Protocol::V1 && actor.manners.repeat_percent > 0;
         if may_be_exposed && lacks_fence && actor.works() && actor.cluster.rng().chance(EXPOSED) {
@@ -167,7 +168,7 @@ impl Producer {
         let to = To::Leader(tp.clone());
         let versions = self.protocol.produce_versions();
         if count > 1 {
-            // The responses are dropped. The requests below repeat these, and learn the offsets.
+            // These responses are ignored. The loop below resends the batches and learns their offsets.
             let (connection, topic_id) = self.caller.connect(actor, &to).await?;
             let version = version::<ProduceRequest>(actor, &connection, &versions, topic_id)?;
             for (_, batch) in &batches {
@@ -195,7 +196,7 @@ impl Producer {
         if self.protocol == Protocol::V2 || !txn.added.insert(tp.clone()) {
             return Ok(());
         }
-        // A partition may get a marker without a batch.
+        // Sometimes adds an extra partition, which then gets a marker without any batch.
         let spare = (tp.partition > 0 && actor.cluster.rng().chance(0.2)).then_some(0);
         let request =
             self.me.add_partitions(&tp.topic, &spare.into_iter().chain([tp.partition]).collect::<Vec<_>>());
@@ -218,7 +219,7 @@ impl Producer {
         (spec.indexes, batch)
     }
 
-    /// Adds the ends of the consumed offsets to the transaction. They are of one topic.
+    /// Adds the end offsets of the consumed ranges to the transaction. All partitions must belong to one topic.
     pub async fn write_offsets(
         &mut self,
         actor: &mut Actor,
@@ -252,7 +253,7 @@ impl Producer {
         Ok(())
     }
 
-    /// Commits or aborts. All batches and offsets of a commit must be acknowledged.
+    /// Commits or aborts. Before a commit, all batches and offsets must have been acknowledged.
     pub async fn end(&mut self, actor: &mut Actor, txn: &Txn, commits: bool) -> Result<(), i16> {
         let to = self.coordinator();
         let request = self.me.end(commits);
@@ -311,7 +312,7 @@ impl Producer {
     /// Gives a transaction up after an error.
     pub async fn give_up(&mut self, actor: &mut Actor, txn: &Txn, error: i16) {
         if !self.has_caused(actor, txn, error) {
-            // A lost batch shows only with the next one for its partition, which may come many transactions later.
+            // A lost batch is detected only by the partition's next batch, which may come many transactions later.
             let since = if error == OUT_OF_ORDER_SEQUENCE {
                 self.renewed.min(self.succeeded)
             } else {
@@ -331,7 +332,7 @@ impl Producer {
         let is_late = actor.history().now() > txn.began + timeout.mul_f64(IN_TIME);
         let is_planned = match ResponseError::try_from_code(error) {
             Some(RequestTimedOut | UnsupportedVersion | UnknownServerError) => true,
-            // `undisturbed` judges evictions.
+            // `undisturbed` checks evictions.
             Some(IllegalGeneration | UnknownMemberId | RebalanceInProgress) => true,
             Some(InvalidProducerIdMapping) => {
                 actor.plan.transactions.as_ref().is_some_and(|plan| plan.ids_expire)

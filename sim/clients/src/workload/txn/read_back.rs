@@ -15,8 +15,8 @@ use crate::workload::actor::Actor;
 use crate::workload::membership::text;
 use crate::workload::txn_plan::TOPICS;
 
-/// The time in which all transactions must end: by their timeouts, or by their leaders if a marker was lost. Kafka looks for timeouts
-/// every 10 s.
+/// The time in which all transactions must end, either by timeout or through the partition leader if a marker was lost. Kafka
+/// checks for timeouts every 10 s.
 const ENDED_WITHIN: Duration = Duration::from_secs(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -87,7 +87,7 @@ async fn read(actor: &mut Actor, tp: TopicPartition, deadline: Instant) {
             deadline = deadline.max(clock::now() + 4 * POLL_INTERVAL);
         } else if clock::now() > deadline {
             let ends = format!("the last stable offset is {last_stable} and the high watermark {hw}");
-            let detail = format!("{tp}: the final read stays at offset {position}: {ends}");
+            let detail = format!("{tp}: the final read is stuck at offset {position}: {ends}");
             return give_up(actor, Some(tp), detail);
         } else {
             // A fetch of corrupt records fails at once, and may do so until the deadline.

@@ -20,7 +20,7 @@ const FOR_FOLLOWERS: i16 = 11;
 const BY_ID: i16 = 13;
 /// The first version of ListOffsets with an isolation level.
 const LIST_ISOLATED: i16 = 2;
-/// A small response ends within a transaction, and the next one begins there.
+/// The fetch size limits. A small response ends inside a transaction, and the next fetch resumes there.
 const BYTES_MAX: [i32; 5] = [1, 400, 3_000, 1 << 18, 1 << 18];
 
 /// Reads both topics until the faults end, and sometimes goes back.
@@ -84,7 +84,8 @@ impl Reader {
         }
     }
 
-    /// Reads each follower's copy of a partition. What it has derived from its log would otherwise show only after an election.
+    /// Reads each follower's copy of a partition. Errors in a follower's transaction state would otherwise show only after an
+    /// election.
     pub async fn read_followers(actor: &mut Actor, tp: &TopicPartition, end: i64) {
         let start = earliest(actor, tp).await;
         let leader = actor.cluster.leader_of(&tp.topic, tp.partition);
@@ -161,7 +162,7 @@ impl Reader {
         let client = actor.cluster.client();
         let tp = TopicPartition::new(&part.topic.as_str().into(), part.partition);
         let Some(position) = self.positions.get_mut(&tp) else {
-            actor.unexpected(format!("a fetch brought {tp}, which was not asked for"));
+            actor.unexpected(format!("a fetch returned {tp}, which was not requested"));
             return false;
         };
         let detail = match part.error {

@@ -50,7 +50,7 @@ impl Protocol {
     }
 }
 
-/// Who a producer is.
+/// A producer's identity: its transactional id, producer id and epoch.
 #[derive(Clone, Debug)]
 pub struct Identity {
     pub id: Arc<str>,

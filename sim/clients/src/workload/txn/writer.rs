@@ -9,9 +9,10 @@ use crate::workload::actor::Actor;
 use crate::workload::errors::UNSUPPORTED_VERSION;
 use crate::workload::txn_plan::{ProducerPlan, Protocol, TOPICS};
 
-/// Writers take a new transactional id this often. A new id may begin near its last epoch, and the former ones can expire.
+/// The interval at which writers switch to a new transactional id. A new id may start near the maximum epoch, and old ids can
+/// expire.
 const NEW_ID_EVERY: Duration = Duration::from_secs(9);
-/// The longest pause of a producer that cannot go on. A rival works meanwhile.
+/// The longest pause after InitProducerId has failed. A competing producer with the same id runs meanwhile.
 const REFUSED_PAUSE_MS_MAX: u64 = 4_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,7 +34,7 @@ impl Ending {
         if !actor.works() {
             return Self::Commit;
         }
-        // Each way to get a new epoch has its own code path for the last epoch.
+        // At the maximum epoch, each way to get a new epoch has its own code path, so all are tried evenly.
         if producer.is_at_last_epoch() {
             return *rng.pick(&[Self::Commit, Self::Abort, Self::Stall, Self::Renew, Self::Restart]);
         }
@@ -121,7 +122,7 @@ async fn transact(
     partitions: &[TopicPartition],
     ending: Ending,
 ) -> Result<(), i16> {
-    // Only the first batch of a partition is verified, so the abort has to meet that one.
+    // The broker verifies only a partition's first batch in a transaction, so the abort has to race with that batch.
     let fewest = u64::from(ending != Ending::AbortDuringWrite);
     for _ in 0..actor.cluster.rng().range(fewest..fewest + 3) {
         let tp = actor.cluster.rng().pick(partitions);
