@@ -5,7 +5,8 @@ use crate::{
     Violation,
 };
 
-/// The files that may name `madsim`: both back ends of the environment, the binary's entry points with their test, and the simulator.
+/// The files that may mention `madsim`: both back ends of the environment, the binary's entry points with their test, and the
+/// simulator.
 const KNOW_THE_BUILD: &[&str] = &[
     "crates/env/",
     "crates/norn/src/main.rs",
@@ -20,7 +21,7 @@ const SELECT: &str = "crates/env/src/select.rs";
 
 /// Finds files that distinguish the builds or name the simulator without permission.
 pub fn check_builds(tree: &[Source]) -> Vec<Violation> {
-    let what = "code does not know which build it is in: put the difference into crates/env, as one type with two back ends";
+    let what = "this file must not depend on the build: put the difference into crates/env, as one type with two back ends";
     let outside = tree.iter().filter(|source| !source.is_in(KNOW_THE_BUILD));
     outside
         .flat_map(|source| source.code_has("madsim").map(|at| Violation::new(source.at(at), what)))
@@ -29,7 +30,7 @@ pub fn check_builds(tree: &[Source]) -> Vec<Violation> {
 
 /// Finds each `select!` that may not be biased.
 pub fn check_select(tree: &[Source]) -> Vec<Violation> {
-    let what = "use norn_env::select!: a fair select draws from a generator that the seed does not govern";
+    let what = "use norn_env::select!: an unbiased select uses randomness that the seed does not control";
     let mut found = vec![];
     for source in tree.iter().filter(|source| source.path != SELECT) {
         for foreign in ["tokio", "futures", "madsim", "futures_util"] {

@@ -1,7 +1,6 @@
 //! Removes comments and the contents of literals from Rust code, so that their words and braces do not count.
 
-/// Replaces every byte of comments and literals in `text` by a blank. Line ends remain, so that positions do not
-/// change.
+/// Replaces every byte of comments and literals in `text` with a space. Line breaks remain, so that positions do not change.
 pub fn blank(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = bytes.to_vec();

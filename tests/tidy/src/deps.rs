@@ -15,7 +15,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("norn-core", &["norn-protocol"]),
     ("norn-protocol", &[]),
     ("norn-env", &[]),
-    // With code of the broker, clients would make its mistakes too, and no checker would see them.
+    // Clients that shared code with the broker would share its bugs, and no checker would detect them.
     ("norn-clients", &["norn-env"]),
     (
         "norn-sim",
@@ -26,10 +26,10 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     (TEST_SIZE, &[]),
 ];
 
-/// The crate that any crate may use in its tests, and none in its other code.
+/// The crate that any crate may use as a dev-dependency, but not as a normal dependency.
 const TEST_SIZE: &str = "norn-test-size";
 
-/// Crates that these must not depend on, even indirectly.
+/// For each crate, the crates that it must not depend on, even indirectly.
 const MUST_LACK: &[(&str, &[&str])] = &[
     ("norn-protocol", &["tokio", "madsim", "madsim-tokio", "norn-env", "rand"]),
     ("norn-core", &["tokio", "madsim", "madsim-tokio", "norn-env", "norn-log", "rand"]),
@@ -37,11 +37,11 @@ const MUST_LACK: &[(&str, &[&str])] = &[
     ("norn-log", &["norn-core", "norn-quorum"]),
 ];
 
-/// Crates that only these may depend on directly, since they wrap them.
+/// For each wrapped third-party crate, the only crates that may depend on it directly.
 const ONLY_IN: &[(&str, &[&str])] =
     &[("madsim", &["norn-env", "norn-sim"]), ("raft", &["norn-quorum"]), ("ring", &["norn-env"])];
 
-/// A package, with its direct dependencies, and all indirect ones except those of tests.
+/// A package with its direct dependencies (`named`), and its transitive dependencies without dev-dependencies (`beneath`).
 #[derive(Clone, Debug)]
 pub struct Package {
     pub name: String,
@@ -85,14 +85,14 @@ pub fn check(packages: &[Package]) -> Vec<Violation> {
     let mut found = vec![];
     for package in packages {
         let Some((_, allowed)) = MAY_KNOW.iter().find(|(name, _)| *name == package.name) else {
-            let what = "a new crate: say in tests/tidy/src/deps.rs what it may know";
+            let what = "a new crate: list its allowed dependencies in tests/tidy/src/deps.rs";
             found.push(Violation::new(&package.name, what));
             continue;
         };
         for other in package.named.iter().filter(|other| MAY_KNOW.iter().any(|(name, _)| name == other)) {
             let is_test_helper = other == TEST_SIZE && !package.beneath.contains(TEST_SIZE);
             if !allowed.contains(&other.as_str()) && !is_test_helper {
-                found.push(Violation::new(&package.name, format!("must not know {other}")));
+                found.push(Violation::new(&package.name, format!("must not depend on {other}")));
             }
         }
         let lacking =
@@ -100,14 +100,14 @@ pub fn check(packages: &[Package]) -> Vec<Violation> {
         for impure in lacking.filter(|impure| package.beneath.contains(**impure)) {
             found.push(Violation::new(
                 &package.name,
-                format!("has {impure} beneath it: cargo tree -i {impure}"),
+                format!("must not depend on {impure}, even indirectly: see cargo tree -i {impure}"),
             ));
         }
         for (wrapped, places) in ONLY_IN {
             if package.named.contains(*wrapped) && !places.contains(&package.name.as_str()) {
                 found.push(Violation::new(
                     &package.name,
-                    format!("must leave {wrapped} to {}", places.join(", ")),
+                    format!("must not use {wrapped} directly: only {} may", places.join(", ")),
                 ));
             }
         }
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn a_dependency_in_the_wrong_direction_is_reported() {
         let wrong = package("norn-log", &["bytes", "norn-broker"], &[]);
-        assert_eq!(check(&[wrong]), [Violation::new("norn-log", "must not know norn-broker")]);
+        assert_eq!(check(&[wrong]), [Violation::new("norn-log", "must not depend on norn-broker")]);
         assert_eq!(check(&[package("norn-log", &["bytes", "norn-env"], &["tokio"])]), []);
     }
 

@@ -3,7 +3,8 @@
 use crate::{source::Source, Violation};
 
 const MACRO: &str = "error!(";
-/// The binary logs only why it ends. That line may end with a command to copy, which no field may follow.
+/// The exempt folders. The binary logs an error only when it exits. That line may end with a command to copy, so no field may
+/// follow it.
 const EXEMPT: &[&str] = &["crates/norn/"];
 
 /// Finds error lines whose first field is not a literal code.
@@ -12,7 +13,7 @@ pub fn check(tree: &[Source]) -> Vec<Violation> {
     for source in tree.iter().filter(|source| source.is_in(&["crates/"]) && !source.is_in(EXEMPT)) {
         for at in source.code_has(MACRO) {
             if !begins_with_code(&source.text[at + MACRO.len()..]) {
-                let what = "an error line begins with a field like `code = \"log-offline\"`";
+                let what = "an error log line must begin with a field like `code = \"log-offline\"`";
                 found.push(Violation::new(source.at(at), what));
             }
         }

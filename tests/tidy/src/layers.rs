@@ -24,7 +24,7 @@ const LAYERS: &[(&str, &str)] = &[
 /// The segments of a path, from the root of the crate once it is resolved.
 type Path<'a> = Vec<&'a str>;
 
-/// Finds paths that lead upwards, and modules without a layer.
+/// Finds references to higher layers, and modules without a layer.
 pub fn check(tree: &[Source]) -> Vec<Violation> {
     let Some(lib) = tree.iter().find(|source| source.path == format!("{BROKER}lib.rs")) else {
         return vec![Violation::new(BROKER, "has no lib.rs")];
@@ -45,7 +45,7 @@ pub fn check(tree: &[Source]) -> Vec<Violation> {
             let export = exports.iter().find(|(name, _)| path.first() == Some(name));
             let path = export.map_or(path.clone(), |(_, origin)| [origin, &path[1..]].concat());
             let name = path.join("::");
-            // The parent of modules in several layers is seen by all of them.
+            // A parent of modules in several layers counts as the lowest layer, since all its children can see it.
             let own = own.unwrap_or(0);
             let what = match layer_of(&path) {
                 Some(layer) if layer <= own => continue,
@@ -61,7 +61,7 @@ pub fn check(tree: &[Source]) -> Vec<Violation> {
     found
 }
 
-/// Finds the modules that a document's table does not have in a row of their layer.
+/// Finds the modules that are missing from their layer's row in a document's table.
 pub fn check_table(document: &str) -> Vec<Violation> {
     let mut found = vec![];
     for (index, (layer, modules)) in LAYERS.iter().enumerate() {
@@ -85,7 +85,7 @@ fn has_several_layers(module: &[&str]) -> bool {
     LAYERS.iter().flat_map(|(_, modules)| modules.split(' ')).any(|child| child.starts_with(&prefix))
 }
 
-/// `None` for files of tests, and for those of other crates.
+/// Returns the module path of a broker source file. Returns `None` for test files and for files of other crates.
 fn module_of(source: &Source) -> Option<Path<'_>> {
     let file = source.path.strip_prefix(BROKER)?.strip_suffix(".rs")?;
     let module: Path = file.split('/').filter(|name| !["mod", "lib"].contains(name)).collect();
@@ -171,7 +171,7 @@ struct InlineModule<'a> {
     is_test: bool,
 }
 
-/// Outer modules come before those within them.
+/// Returns the inline modules of a file, with outer modules before nested ones.
 fn inline_modules(source: &Source) -> Vec<InlineModule<'_>> {
     let code = &source.code;
     let inline = |at: usize| {

@@ -6,7 +6,7 @@ use crate::{
     Violation,
 };
 
-/// The maximum lines of a file. Split a longer one by its nouns.
+/// The maximum number of lines in a file. Split a longer file by the concepts in it.
 pub const FILE_LINES_MAX: usize = 500;
 /// The maximum lines of a function, from `fn` to its closing brace. A function that is one flat `match` has no limit:
 /// it is read like a table, one arm at a time.

@@ -1,4 +1,5 @@
-//! Checks the relative links of the manual: each leads to a file and a heading that exist, and no file lacks a link to it.
+//! Checks the manual's relative links: each must point to an existing file and heading, and each file must be linked from
+//! somewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +62,7 @@ fn links<'a>(page: &'a str, text: &'a str) -> impl Iterator<Item = Link<'a>> {
     })
 }
 
-/// The path from the root of what `page` calls `path`. An empty one is the page itself.
+/// Resolves the link `path` on `page` to a path from the repository root. An empty `path` refers to the page itself.
 fn resolve(page: &str, path: &str) -> String {
     if path.is_empty() {
         return page.to_owned();

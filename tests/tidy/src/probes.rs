@@ -15,7 +15,9 @@ pub fn check(tree: &[Source]) -> Vec<Violation> {
                 let behind = source.text[at + kind.len()..].trim_start();
                 match behind.strip_prefix('"').and_then(|rest| rest.split('"').next()) {
                     Some(name) => places.entry((kind, name)).or_default().push(source.at(at)),
-                    None => found.push(Violation::new(source.at(at), "a probe's name is a literal")),
+                    None => {
+                        found.push(Violation::new(source.at(at), "a probe's name must be a string literal"))
+                    }
                 }
             }
         }
@@ -23,7 +25,7 @@ pub fn check(tree: &[Source]) -> Vec<Violation> {
     for ((_, name), at) in places.into_iter().filter(|(_, at)| at.len() > 1) {
         found.push(Violation::new(
             &at[1],
-            format!("the probe {name:?} stands at {} too: name what is special here", at[0]),
+            format!("the probe {name:?} is also used at {}: give this one a distinct name", at[0]),
         ));
     }
     found

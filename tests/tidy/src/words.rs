@@ -1,4 +1,4 @@
-//! Checks for words with a better replacement, with the places where each is allowed.
+//! Checks for banned words and identifiers. Each rule has a replacement, and lists the places that are exempt.
 
 use crate::{
     source::{find, Source},
@@ -24,7 +24,7 @@ struct Rule {
 /// The runner of seeds and mutants is a parent process, which needs the real system.
 const PARENT: &str = "sim/src/sweep/";
 const MUTANTS: &str = "sim/src/mutants/";
-/// The binary is no part of a simulation.
+/// The binary does not run in the simulator.
 const BINARY: &str = "crates/norn/";
 
 const RULES: &[Rule] = &[
@@ -204,7 +204,7 @@ const RULES: &[Rule] = &[
 
 /// Finds the banned words in the tree.
 pub fn check(tree: &[Source]) -> Vec<Violation> {
-    // This crate must contain the words.
+    // This crate is exempt, since it has to list the banned words.
     let others = tree.iter().filter(|source| !source.is_in(&["tests/tidy/"]));
     others.flat_map(|source| RULES.iter().flat_map(move |rule| of_rule(source, rule))).collect()
 }
