@@ -70,7 +70,7 @@ fn each_message_of_two_senders_arrives_once() {
     assert_empty(&inbox, &messages);
 }
 
-/// Both queues work together, as in `Shard::visit`.
+/// Tests the inbox and the ready queue together, as `Shard::visit` uses them.
 fn messages_wake_their_shard_and_arrive_in_order() {
     let (inbox, messages) = open();
     let queue = Arc::new(ReadyQueue::default());

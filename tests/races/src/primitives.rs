@@ -1,7 +1,8 @@
-//! Replaces `std`, `tokio`, `futures` and `norn_env` for the files under test, so that loom sees each step that threads share.
+//! Replaces `std`, `tokio`, `futures` and `norn_env` for the files under test, so that loom sees every operation on shared state.
 //!
-//! Atomics, the mutex and `AtomicWaker` are loom's. `Notify` and `Semaphore` are tokio's own, behind a lock of loom: each of their
-//! operations is one step, before which loom can switch threads. A primitive that `sync` does not list fails to compile.
+//! Atomics, the mutex and `AtomicWaker` come from loom. `Notify` and `Semaphore` are tokio's own, behind a loom mutex. Each of
+//! their operations is one atomic step, before which loom can switch threads. A primitive that `sync` does not list fails to
+//! compile.
 
 pub use std::*;
 
@@ -99,7 +100,7 @@ pub mod sync {
         }
     }
 
-    /// A future of tokio, of which each poll and the cancellation are one step.
+    /// Wraps a tokio future, so that each poll and the cancellation are one atomic step for loom.
     struct Stepped<'a, F> {
         /// `None` once the future has completed.
         future: Option<Pin<Box<F>>>,

@@ -55,7 +55,7 @@ fn concurrent_wakes_queue_a_slot_once() {
     assert_eq!(queue.count(), 1);
 }
 
-/// The event is relaxed, so only the waker's own ordering makes it visible to the visit.
+/// The event uses relaxed ordering, so only the waker's own synchronization makes it visible to the visit.
 fn a_visit_follows_each_event_and_sees_it() {
     let queue = Arc::new(ReadyQueue::default());
     let waker = SlotWaker::new(0, queue.clone());
