@@ -1,4 +1,4 @@
-// Keeps the page current. Unlike a reload, this keeps the text in the filter, and the last figures of a node that has gone.
+// Refreshes the page periodically. Unlike a reload, this keeps the filter text, and the last values if the node stops responding.
 "use strict";
 
 const INTERVAL_MS = 3000;
@@ -11,7 +11,7 @@ async function update() {
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   const focused = document.activeElement.id;
   for (const part of document.querySelectorAll("[data-live]")) {
-    // The reader may be about to copy a name.
+    // Skip a section with selected text, which the user may be about to copy.
     const isSelected = !getSelection().isCollapsed && part.contains(getSelection().anchorNode);
     if (!isSelected) part.replaceChildren(...page.getElementById(part.id).childNodes);
   }
@@ -22,10 +22,10 @@ async function update() {
 
 function showStale(isStale) {
   const banner = document.getElementById("stale");
-  banner.textContent = `The node does not answer. This is its state at ${updatedAt.toLocaleString()}.`;
+  banner.textContent = `The node is not responding. Showing its state as of ${updatedAt.toLocaleString()}.`;
   banner.hidden = !isStale;
   document.body.classList.toggle("stale", isStale);
-  if (isStale) document.title = "Norn: no answer";
+  if (isStale) document.title = "Norn: not responding";
 }
 
 async function keepCurrent() {
