@@ -38,9 +38,9 @@ pub const CHECK: &str = "lasting-fault";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The least time from the onset to the last round. A node measures its free space once a second.
 const NOTICED_WITHIN: Duration = Duration::from_millis(1_200);
-/// The last bytes of the addresses of the clients' hosts.
-const SETUP_HOST: u8 = 140;
-const CLIENT_HOST: u8 = 141;
+/// The last bytes of the addresses of the clients' hosts. The producers of `faults::copies` have those from 140 on.
+const SETUP_HOST: u8 = 120;
+const CLIENT_HOST: u8 = 121;
 
 /// What all steps of the phase share.
 struct Phase<'a> {
