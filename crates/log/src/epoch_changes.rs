@@ -11,7 +11,7 @@
 //! effect.
 //!
 //! A batch's CRC does not cover its epoch. Recovery therefore takes the epochs from the batches only if the
-//! file or the journal is corrupt.
+//! file is missing or corrupt, or if the journal is corrupt.
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 

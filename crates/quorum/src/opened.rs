@@ -123,7 +123,9 @@ impl<S: StateMachine> MetadataLog<S> {
 
     /// Starts the quorum's tasks; see [`crate::start`].
     ///
-    /// # Panics If the node has not joined the quorum.
+    /// # Panics
+    ///
+    /// If the node has not joined the quorum.
     pub fn start(self, peers: Peers) -> Result<(Quorum, Handle<QuorumExit>), QuorumError> {
         let MetadataLog { config, disk, wal, synced_end, replayed, machine, raft_id } = self;
         let raft_id = raft_id.expect("the node has joined the quorum before it starts");

@@ -8,8 +8,8 @@
 //! may be old or unreadable, but never ahead. It is a single frame, whose sequence number is the WAL's next one, and whose
 //! payload is the log's id.
 //!
-//! The check has two limits. If the note is outdated after a power loss, only the quorum's leader notices
-//! that later entries were truncated. An older copy of the whole data directory contains a matching note, so
+//! The check has two limits. If the marker is outdated after a power loss, only the quorum's leader notices
+//! that later entries were truncated. An older copy of the whole data directory contains a matching marker, so
 //! only the leader that the node last followed notices it. If the node is the only voter, an intact older log
 //! starts with a warning.
 

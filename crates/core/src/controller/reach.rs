@@ -29,8 +29,8 @@ pub enum ReachRequest {
     Found { store: Uuid, brokers: Vec<(NodeId, BrokerEpoch)> },
     /// This registration cannot read the store's marker, although another broker can.
     Lacking { store: Uuid, node: NodeId, broker_epoch: BrokerEpoch },
-    /// The leaders of these partitions cannot access the object store, and have stopped accepting writes. The `successors` have
-    /// just read the store's marker.
+    /// The leaders of these partitions cannot access the object store. They are drained: their possible successors have all
+    /// acknowledged records. The `successors` have just read the store's marker.
     HandOver { partitions: Vec<(PartitionId, PartitionEpoch)>, successors: Vec<NodeId> },
     /// These offsets have not reached the store before their topics were deleted. Needs feature level 8.
     #[doc(hidden)]

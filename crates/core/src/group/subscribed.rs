@@ -47,7 +47,7 @@ impl Counted {
         }
         assert!(
             self.0.iter().eq(counts.iter()),
-            "the subscriber count of each topic must match the members\n{self:?}\n{counts:?}"
+            "the subscriber count of each topic or regex must match the members\n{self:?}\n{counts:?}"
         );
     }
 

@@ -5,8 +5,8 @@
 //! otherwise count the acknowledgements of a deleted log for a replica that was added again.
 //!
 //! A move completes once all new replicas are in sync. If it removes replicas, the target must also have as
-//! many in-sync replicas as the original list has, and at least `min.insync.replicas`. A shorter target only
-//! needs all of its replicas in sync. A leader that is not in the target hands over first. A cancellation
+//! many replicas in sync as the original list has in sync, and at least `min.insync.replicas`. A target with fewer replicas
+//! than that only needs all of them in sync. A leader that is not in the target hands over first. A cancellation
 //! makes the original replicas the target, so it never needs an unclean election.
 
 use std::collections::BTreeSet;

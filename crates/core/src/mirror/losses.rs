@@ -1,8 +1,9 @@
 //! Incompatibilities that arise from records lost during copying. A later comparison with the source would not find them, so the
 //! metadata stores their causes.
 //!
-//! A lag of up to 16 s is too short to measure, so it never causes `records:T:tombstones`. If a leader fails
-//! right after skipping records, `records:T:skipped` can be missed.
+//! A lag of up to three times `mirror.sync.interval.ms` plus 1 s (16 s by default) is too short to measure. It causes
+//! `records:T:tombstones` only if the copying has reported an error meanwhile. If a leader fails right after
+//! skipping records, `records:T:skipped` can be missed.
 
 use std::collections::BTreeSet;
 

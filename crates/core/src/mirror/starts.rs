@@ -28,7 +28,7 @@ pub fn local_offset(state: &Snapshot) -> LocalOffset {
 /// The write that gives the state this start offset, if one is due. The last copy before a promotion always writes, which fences
 /// the delayed ones. The caller must find that it still supervises the topic after it has read `state`.
 pub fn copy(state: &Snapshot, start: Offset, is_last: bool) -> Option<Request> {
-    assert!(start >= Offset::ZERO, "the log start offset to copy from the source must not be negative");
+    assert!(start >= Offset::ZERO, "the share-partition start offset to copy must not be negative");
     match local_offset(state) {
         LocalOffset::Own(_) => None,
         LocalOffset::Copied(stored) if stored == start && !is_last => None,

@@ -77,8 +77,8 @@ fn has_to_leave(follower: &Progress, successors: &Successors<'_>, now: Instant) 
 /// Returns whether a replica is excluded from the ISR because its disk is slow or full, and enough others are in it. The replica
 /// still gets all records.
 ///
-/// A member leaves only if its disk was recently found slow, and only if the remaining replicas have responded. Otherwise, if
-/// several disks stalled together, the last one to recover would have to leave.
+/// A slow member leaves only if its disk was recently found slow, and only if the remaining replicas have responded. Otherwise,
+/// if several disks stalled together, the last one to recover would have to leave.
 pub(super) fn is_spared(node: NodeId, followers: &Followers, shared: &Shared, now: Instant) -> bool {
     if followers.get(&node).is_some_and(|follower| is_too_full(follower, followers, shared, now)) {
         return true;

@@ -86,8 +86,8 @@ pub enum Service {
     /// No other replica can have been elected.
     #[default]
     Full,
-    /// All other electable replicas appear to have stopped, so clients have no better broker to read from. New records are
-    /// rejected nevertheless: a firewall may refuse connections too.
+    /// All replicas that may have been elected appear to have stopped, so clients have no better broker to read from. New records
+    /// are rejected nevertheless: a firewall may refuse connections too.
     ReadOnly,
     /// Clients are sent to the replica that the controller has most likely elected.
     Redirect(NodeId),

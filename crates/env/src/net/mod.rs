@@ -47,7 +47,7 @@ pub struct Port(back::Port);
 
 impl Port {
     /// Reserves `addr`; port 0 selects a free one. `AddrInUse` if another socket listens there. The wildcard of either family
-    /// stands forevery address of both, if the machine has IPv6.
+    /// stands for every address of both, if the machine has IPv6.
     pub fn bind(addr: SocketAddr) -> io::Result<Self> {
         back::Port::bind(addr).map(Self)
     }

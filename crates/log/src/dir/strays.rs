@@ -1,4 +1,5 @@
-//! Measures the disk space of stray log directories, whose topics are not in the metadata. Only an operator removes them.
+//! Measures the disk space of stray log directories: logs that were set aside, for example because the metadata does not assign
+//! them to this node, or because they have lost records. Only an operator removes them.
 
 use std::io::ErrorKind;
 

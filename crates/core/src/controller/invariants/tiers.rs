@@ -122,7 +122,7 @@ fn check_ownership(images: Images<'_>, former: TierStore, next: TierStore) {
         for topic in after.topics().take(ITEMS_CHECKED_MAX).filter(|topic| topic.is_tiered()) {
             assert!(
                 topic.tiers().all(|(_, tier)| tier.is_outdated),
-                "all tiered partitions must be marked outdated, so that leaders look for the previous \
+                "all tiered partitions must be marked outdated, so that leaders look for another \
                  owner's manifests"
             );
         }

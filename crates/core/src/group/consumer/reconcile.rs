@@ -10,8 +10,8 @@ use super::state::{Member, State};
 use crate::assignor::Assignment;
 use crate::group::records::{CurrentAssignment, MemberState, Owned};
 
-/// The member's next assignment; `None` if nothing changes. `claimed` has the partitions that the member reports as owned, if
-/// any.
+/// The member's next assignment; `None` if nothing changes. `claimed` has the partitions that the member reports as owned, or is
+/// `None` if its request does not list them.
 pub(super) fn next(
     state: &State,
     member: &Member,

@@ -4,7 +4,7 @@
 //! result. So a new coordinator knows all partitions that may have a state, and completes what its predecessor has begun.
 //!
 //! `Ensure` creates a missing state and keeps an existing one, so a group whose own records are lost keeps
-//! its progress. `Initialize` replaces a state, and `Delete` writes a tombstone. Each call names the position
+//! its progress. `Reset` replaces a state, and `Delete` writes a tombstone. Each call names the position
 //! of its intent in the log, and the share coordinator rejects a call that a later one has overtaken. No
 //! member can join during a reset or a deletion.
 //!

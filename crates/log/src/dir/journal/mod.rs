@@ -3,8 +3,8 @@
 //!
 //! # Design
 //!
-//! Each group commit writes one frame, with ranges of segments, truncations, deletions, flushed offsets, high
-//! watermarks and changes of leader epochs. The files are preallocated because an fdatasync after an append
+//! A group commit that needs the journal writes one frame, with ranges of segments, truncations, deletions, flushed offsets,
+//! high watermarks and changes of leader epochs. The files are preallocated because an fdatasync after an append
 //! would also commit the file system's own journal.
 //!
 //! Each file begins with a checkpoint of every log's state, so recovery needs nothing from older files but
