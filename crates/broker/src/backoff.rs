@@ -15,7 +15,7 @@ pub(crate) struct Backoff {
     retries: Option<Retries>,
 }
 
-/// The backoff for attempts to connect to another node. The first attempt is not delayed.
+/// The backoff for attempts to connect to another node. The first retry is not delayed.
 impl Default for Backoff {
     fn default() -> Backoff {
         Backoff {

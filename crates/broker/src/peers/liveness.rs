@@ -10,7 +10,8 @@
 //!
 //! The wait is bounded by `ANSWER_TIMEOUT`, so a frozen node delays a request only that long. The rate of
 //! pings is bounded too, so clients cannot flood the cluster through Metadata requests. This state only
-//! delays responses: the controller alone decides whether a broker is fenced.
+//! delays responses, and briefly keeps a dead broker listed in them: the controller alone decides whether a
+//! broker is fenced.
 
 use std::collections::BTreeMap;
 

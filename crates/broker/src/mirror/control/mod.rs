@@ -6,8 +6,8 @@
 //! - Commands and supervisors communicate through the `mailbox`. All messages between brokers are `calls`.
 //!
 //! A round reads the source in several requests, between which a topic can be recreated or a broker can lag.
-//! Settings and offsets are read by name, so the round reads the topic ids again before it uses them. A topic
-//! halts only if every source broker reports it as missing or with another id.
+//! Settings and offsets are read by name, so the round reads the topic ids again before it uses them. It halts
+//! a topic as deleted or recreated only if every source broker reports it as missing or with another id.
 //!
 //! Each copied offset is marked with the supervisor's epoch and round, and replaces only a copy with a lower
 //! mark. A planned promotion writes all offsets once more, so that no delayed copy can replace them. The

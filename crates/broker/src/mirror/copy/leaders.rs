@@ -1,4 +1,5 @@
-//! Looks up the leaders of the partitions at a source, and halts a topic once the source's brokers agree on its leader.
+//! Looks up the leaders of the partitions at a source, and halts a topic that is suspected of diverging once all
+//! brokers of the source confirm the leader that caused the suspicion.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -39,7 +39,8 @@ pub(crate) struct ReadRecordsResponse {
     /// See [`norn_core::replica::Cleaned::sparse_end`].
     #[prost(int64, tag = "3")]
     pub sparse_end: i64,
-    /// Whether the batches are less compacted than requested, because the topic is no longer compacted.
+    /// Whether the batches are less compacted than requested, because the topic is no longer compacted, or because
+    /// the replica cannot wait for its cleaner.
     #[prost(bool, tag = "4")]
     pub is_less_cleaned: bool,
 }

@@ -15,7 +15,7 @@ use crate::tier::{error::TierError, TierContext};
 #[derive(Default)]
 pub(super) struct Readers {
     /// The cached origins of the partitions that were checked. A partition never gains origins, so a take-over of many topics
-    /// reads each manifest only once.
+    /// reads a manifest again only if its cached origins include the topic that is being taken over.
     origins: Mutex<BTreeMap<(TopicId, i32), Vec<TopicId>>>,
 }
 

@@ -32,7 +32,7 @@ impl Session {
             } else if slot.link.is_none() || slot.reported.is_some() {
                 assert!(
                     self.pending.contains(number),
-                    "a partition that reported an error must be polled again"
+                    "a partition without a link, or that reported an error, must be polled again"
                 );
             }
         }
