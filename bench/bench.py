@@ -1,5 +1,11 @@
 #!/usr/bin/env python3
-"""Throughput, latency, CPU and memory of a broker, as its clients see them. See BENCHMARKS.md."""
+"""Throughput, latency, CPU and memory of a broker, as its clients see them. See BENCHMARKS.md.
+
+Client processes produce uncompressed 1 KiB records in large batches with acks=all, and then consume them from the start. Latency is
+measured with single records at 200 per second, until the acknowledgement and until a long-polling consumer has them. It is measured
+again beside four slow readers, which take one byte per second each. `peak_mb` is the highest resident memory since the broker started,
+so it never falls from row to row. Each result is also appended to target/bench.jsonl, with the machine's load.
+"""
 
 import argparse
 import json

@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Time and memory for compacting one partition, on one node of Norn and of a warm Apache Kafka, in one run. See BENCHMARKS.md."""
+"""Time and memory for compacting one partition, on one node of Norn and of a warm Apache Kafka, in one run. See BENCHMARKS.md.
+
+A tenth of the keys are written twice. Both brokers have the default key buffer of 128 MiB, and each is measured once.
+"""
 
 import itertools
 import os

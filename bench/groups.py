@@ -1,5 +1,9 @@
 #!/usr/bin/env python3
-"""Groups with the consumer protocol, on one node of Norn and of a warm Apache Kafka, with default settings. See BENCHMARKS.md."""
+"""Groups with the consumer protocol, on one node of Norn and of a warm Apache Kafka, with default settings. See BENCHMARKS.md.
+
+All groups have one coordinator, which is warmed up with 20,000 heartbeats. To force a new assignment, one more member names the
+`range` assignor. Kafka's heap has 1 GB from its start, which lowers its memory growth.
+"""
 
 import argparse
 import asyncio

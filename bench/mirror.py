@@ -1,5 +1,9 @@
 #!/usr/bin/env python3
-"""A mirror beside MirrorMaker 2: each copies the same topic from one Apache Kafka to a fresh Norn. See BENCHMARKS.md."""
+"""A mirror beside MirrorMaker 2: each copies the same topic from one Apache Kafka to a fresh Norn. See BENCHMARKS.md.
+
+The records have 1,000 B and are not compressed. MirrorMaker has two tasks and batches of 512 KiB. Time and CPU count from the first
+record at the target to the last. The figure for the second half also omits most of the JVM's warm-up.
+"""
 
 import argparse
 import random

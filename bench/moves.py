@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""How fast Norn and a warm Apache Kafka move replicas without a throttle, in one run. See BENCHMARKS.md."""
+"""How fast Norn and a warm Apache Kafka move replicas without a throttle, in one run. See BENCHMARKS.md.
+
+Six partitions with one replica move from node to node three times.
+"""
 
 import contextlib
 import os

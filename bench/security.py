@@ -1,5 +1,9 @@
 #!/usr/bin/env python3
-"""What security costs on one node: TLS beside a warm Apache Kafka, and 10,000 ACLs beside no authorizer. See BENCHMARKS.md."""
+"""What security costs on one node: TLS beside a warm Apache Kafka, and 10,000 ACLs beside no authorizer. See BENCHMARKS.md.
+
+kcat writes and reads 1 KiB records in one partition. The brokers take turns, after two rounds of warm-up. A third of the ACLs are for
+the client's own topics, a third for similar prefixes, and a third for other names.
+"""
 
 import argparse
 import contextlib

@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Records a second that Java share consumers get and accept, from Norn and from a warm Apache Kafka, in one run. See BENCHMARKS.md."""
+"""Records a second that Java share consumers get and accept, from Norn and from a warm Apache Kafka, in one run. See BENCHMARKS.md.
+
+The consumers have default settings. Norn fsyncs each write of a group's state, and Kafka does not.
+"""
 
 import argparse
 import subprocess

@@ -1,5 +1,11 @@
 #!/usr/bin/env python3
-"""What tiered storage costs and saves, as ratios within one run of three nodes and a MinIO server. See BENCHMARKS.md."""
+"""What tiered storage costs and saves, as ratios within one run of three nodes and a MinIO server. See BENCHMARKS.md.
+
+MinIO runs at the lowest priority, and rounds of the baseline and of tiering alternate. For memory, 100 readers each fetch another
+hundredth of the tiered records, and the baseline is the cache, the copy buffer and 50 MB. A cold read fetches all tiered records, 1
+MiB at a time, without decoding them. Its baseline is curl, which downloads one object after the other. Uploads yield to producers, so
+a further row shows how long they need to catch up.
+"""
 
 import argparse
 import contextlib

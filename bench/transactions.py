@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Transactions a second of one producer, on three nodes of Norn and of a warm Apache Kafka, in one run. See BENCHMARKS.md."""
+"""Transactions a second of one producer, on three nodes of Norn and of a warm Apache Kafka, in one run. See BENCHMARKS.md.
+
+The producer commits one record of 100 B at a time. Java uses version 2 of the transaction protocol, and librdkafka version 1.
+"""
 
 import argparse
 import subprocess

@@ -1,5 +1,10 @@
 //! Writes transaction markers to `__consumer_offsets`. They go through the partition's group coordinator, because they commit or
 //! abort its pending offsets.
+//!
+//! TxnOffsetCommit notes the partition's high watermark, and then has the transaction's coordinator verify
+//! or add the partition. The group coordinator checks the member and appends the offsets in one step. The
+//! partition rejects that append if the transaction has ended since the noted offset, and the client
+//! retries.
 
 use norn_core::{
     group::{Coordinator, Event, Response},

@@ -9,6 +9,9 @@
 //! therefore counts as the copy's end, if its leader epoch predates the promotion. This excludes epoch 0, and
 //! partitions that were halted or had no leader. A consumer that was disconnected through two promotions is
 //! compared with the last one only.
+//!
+//! Each recovery from a lost majority also raises the leader epochs. Ten recoveries move a promoted
+//! partition into the next era, and so move the offset at which consumers see the earlier epochs end.
 
 use norn_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
 use serde::{Deserialize, Serialize};

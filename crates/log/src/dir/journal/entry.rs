@@ -2,6 +2,9 @@
 //!
 //! The first frame of a ring file is a checkpoint. Each other frame is a group commit: a list of entries, then the
 //! bytes of its ranges in the same order. So long ranges are written without being copied.
+//!
+//! A build rejects a journal with an unknown kind of entry. The log start offset has no entry, because Norn
+//! 0.1 would take a new kind for corruption. It is in `log-start-offset-checkpoint` instead.
 
 use crate::dir::log_state::{
     self, get_epoch, get_name, get_recovery_point, put_epoch, put_name, put_recovery_point, LogStates,
