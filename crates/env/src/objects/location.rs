@@ -1,4 +1,8 @@
 //! The URL of a store, with its options.
+//!
+//! A `file:` URL is a literal path, so escapes such as `%20` are not decoded. With instance credentials,
+//! settings override the provider's environment variables. For S3, the sources are tried in this order: keys,
+//! web identity (IRSA), the ECS task role, EKS pod identity, and the EC2 instance role.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,9 @@
 //! Decides which kind of restore a command is: a drill (a restore without take-over), a take-over, the recovery of a deleted
 //! topic, or a retry of one of these. Nothing is written to a topic's folder until all checks have passed, and a dry run ends
 //! at that point.
+//!
+//! A take-over is refused while another topic of this cluster reads the same objects. A drill cannot read
+//! objects that a third cluster has since taken over and merged.
 
 use std::sync::Arc;
 
