@@ -78,7 +78,8 @@ part_seeds() {
     $SIM sweep --seeds 10021..10037 --dense --jobs "$JOBS" --json target/sweep/dense.json
 }
 # Beside `make test`, a tape gets a fraction of a core. At the usual limit, the longest would start again.
-part_corpus() { $SIM corpus run --jobs "$JOBS" --wall-limit 900; }
+# A search for a rare probe can take 20 runs of a tape, so only the nightly `make mutants` does that.
+part_corpus() { $SIM corpus run --quick --jobs "$JOBS" --wall-limit 900; }
 
 part_prerequisites-ci() { tests/prerequisites.sh test-ci; }
 part_format() { tests/format.sh; }

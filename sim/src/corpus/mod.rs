@@ -48,6 +48,9 @@ pub struct RunArgs {
     /// Also reintroduce the known bugs that the tapes detect, and check that they still do. Builds the mutants first.
     #[arg(long)]
     mutants: bool,
+    /// If a tape misses a probe whose name begins with "rare: ", report that and try no other schedules. This bounds the run time.
+    #[arg(long)]
+    quick: bool,
     /// Fail if a trace has another hash than `--update` has stored: for a change that must not alter any run.
     #[arg(long)]
     same_hashes: bool,
@@ -167,6 +170,19 @@ impl Case {
         (report.verdict, format!("{wrong}\n  {finding}\n  {}\n  again: {again}", report.line()))
     }
 
+    /// Returns the line for a run that has its expected result, but has missed a rare probe.
+    fn skipped_rare_probe(&self, report: &Report) -> Option<(Verdict, String)> {
+        let Self { name, expect, .. } = self;
+        let probe = self.probe.as_ref()?;
+        if !probe.starts_with(probes::RARE_PREFIX) || reaches(report, probe) {
+            return None;
+        }
+        if !is_as_expected(expect, report) {
+            return None;
+        }
+        Some((Verdict::Pass, format!("miss  {name}: {expect}, but this schedule does not reach {probe:?}")))
+    }
+
     /// Runs other schedules until one reaches the probe, unless the first has. Returns the failure if none does, or if one fails a check.
     fn misses_probe(&self, first: &Report) -> Option<(Verdict, String)> {
         let probe = self.probe.as_ref()?;
@@ -229,8 +245,10 @@ fn run_all(args: &RunArgs) -> Result<Verdict> {
     }
 
     let results = pool::each(jobs(args.jobs), cases.len(), |i| {
-        let report = cases[i].run();
-        (cases[i].evaluate(&report), report)
+        let case = &cases[i];
+        let report = case.run();
+        let unproven = if args.quick { case.skipped_rare_probe(&report) } else { None };
+        (unproven.unwrap_or_else(|| case.evaluate(&report)), report)
     });
     let (verdicts, reports): (Vec<_>, Vec<_>) = results.into_iter().unzip();
     for (_, lines) in &verdicts {

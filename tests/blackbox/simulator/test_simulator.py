@@ -35,7 +35,7 @@ def test_the_corpus_tells_if_a_tape_runs_otherwise_than_it_did(tmp_path):
         ran = run_corpus(tmp_path, *args)
         return ran.returncode == 0, "other idle: " in ran.stdout
 
-    assert corpus("add", *IDLE_TAPE) == (True, False)
+    assert corpus("add", *IDLE_TAPE, "--smoke") == (True, False)
     assert corpus("run", "--same-hashes") == (True, False)
     entry, [stored] = tmp_path / "idle.json", (tmp_path / "target").rglob("idle.hash")
     kept, right = entry.read_text(), stored.read_text()
@@ -64,6 +64,12 @@ def test_a_tape_must_reach_its_probe(tmp_path):
     entry.write_text(json.dumps(kept | {"probe": "ISR shrinks"}))
     ran = run_corpus(tmp_path, "run")
     assert ran.returncode == 15 and 'none of 20 schedules reaches the probe "ISR shrinks"' in ran.stdout
+    assert run_corpus(tmp_path, "run", "--quick").returncode == 15
+
+    entry.write_text(json.dumps(kept | {"probe": "rare: journal file is missing"}))
+    quick = run_corpus(tmp_path, "run", "--quick")
+    assert quick.returncode == 0 and "miss  idle: pass, but this schedule does not reach" in quick.stdout
+    assert run_corpus(tmp_path, "run").returncode == 15
 
 
 @pytest.mark.parametrize(("seed", "loss"), [("3", "Killed"), ("4", "Stopped")])
