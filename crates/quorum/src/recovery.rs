@@ -136,7 +136,9 @@ pub(crate) async fn note_end(disk: &Disk, error: &QuorumError) {
     let written = task::wait(|| "the write of the outdated-log marker".to_owned(), writing).await;
     if !matches!(written, Ok(Ok(()))) {
         tracing::warn!(
-            "{HEARD_OF} was not written: do not start this node while the recovered nodes are down"
+            "could not write the marker file {HEARD_OF}, which records that `norn metadata recover` has replaced \
+             this node's quorum. Do not start this node while the nodes of the new quorum are down: it could form \
+             the old quorum again"
         );
     }
 }

@@ -114,7 +114,7 @@ async fn update(
     Ok(())
 }
 
-/// The nodes that the request exempts.
+/// Returns the dead nodes that the request exempts from having to support the new feature level.
 fn exempt(request: &UpdateFeaturesRequest) -> Result<BTreeSet<NodeId>, Failure> {
     let field = request.unknown_tagged_fields.get(&EXEMPT_TAG).map_or(&[][..], |field| &field[..]);
     let nodes = field.chunks(4).map(|id| Some(NodeId(i32::from_be_bytes(id.try_into().ok()?))));

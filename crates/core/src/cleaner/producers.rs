@@ -45,7 +45,7 @@ impl LiveProducers {
         }
     }
 
-    /// Whether a batch is among the last ones of a live producer, or follows all that were visited.
+    /// Whether the cleaner must keep this batch for a live producer: it is one of that producer's last batches, or lies after them.
     pub fn needs(&self, header: &BatchHeader) -> bool {
         let first_kept = |last: &LastBatches| if header.is_control() { last.marker } else { last.data[0] };
         self.0.get(&header.producer_id).is_some_and(|last| header.base_offset >= first_kept(last))

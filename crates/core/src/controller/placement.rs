@@ -32,7 +32,7 @@ pub struct Placement {
     placed: usize,
     /// The number of partitions that were assigned, including those that were rejected afterwards.
     attempted: usize,
-    /// The topics whose replicas the request has moved. Each is read from the image once.
+    /// The spread of each topic whose replicas the request has moved. It is read from the metadata image only once.
     moved: BTreeMap<TopicId, TopicSpread>,
 }
 

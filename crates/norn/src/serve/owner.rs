@@ -12,8 +12,8 @@ const IDENTITY_FILE: &str = "meta.properties";
 /// The error when root may not switch to the owner's user id, as in a container without capabilities.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{} belongs to user {user}, who could not open the files that root writes: run this command as that \
-     user. Root could not switch to that user: {source}",
+    "{} belongs to user {user}, and root could not switch to that user: {source}. Run this command as that \
+     user, who would be unable to open files written by root",
     path.display()
 )]
 pub(super) struct OwnerError {

@@ -1,4 +1,4 @@
-//! The client of the check `failover` on slow disks, which waits for each response as long as a real one does.
+//! The client that the check `failover` uses on slow disks. It has the request timeout of a real Kafka client.
 
 use std::net::SocketAddr;
 
