@@ -208,6 +208,7 @@ async fn run_phases(
     let clients = Clients { count: tape.clients.client_count() };
     let injector = FaultInjector::new(brokers.clone(), clients, end, fault_log);
     let changes = start_operator(tape, &injector, &history);
+    let _reclaims = operator::start_reclaims(&injector, tape, workload.phase.clone());
     injector.run(tape.faults.clone()).await;
     clock::sleep_until(end).await;
     injector.heal();

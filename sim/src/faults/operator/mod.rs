@@ -18,6 +18,7 @@
 mod blunders;
 mod losses;
 mod nodes;
+mod reclaims;
 mod replicas;
 pub mod requests;
 mod tiers;
@@ -35,6 +36,7 @@ use norn_env::task::Tasks;
 
 pub use self::blunders::Blunder;
 pub use self::losses::Refounded;
+pub use self::reclaims::start_reclaims;
 pub use self::tiers::TierMode;
 use super::injector::{FaultInjector, FaultLog, FaultPeriod};
 use super::Fault;
