@@ -185,7 +185,9 @@ async fn reclaim(context: &TierContext) -> Result<bool, Failure> {
         return Err(refusal("this cluster has never used remote storage".to_owned()));
     }
     context.reclaim().await?;
-    Ok(context.await_owner(clock::now() + RECLAIM_TIMEOUT).await.is_ok())
+    // After a crash the former leases must expire first, so it is normal to respond before the cluster is the owner.
+    let owned = context.await_owner(clock::now() + CLUSTER_TIMEOUT);
+    Ok(matches!(clock::wait_until(clock::now() + RECLAIM_TIMEOUT, owned).await, Ok(Ok(()))))
 }
 
 fn refusal(message: String) -> Failure {
