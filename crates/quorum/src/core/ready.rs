@@ -233,6 +233,9 @@ impl<S: StateMachine> Core<S> {
                     let send = self.snapshots.begin_send(message.to);
                     actions.push(Action::SendSnapshot { send, message });
                 }
+                // This node would not accept the response. The controller counts each message as a heartbeat, so the repeated
+                // requests would keep a broker unfenced for as long as its disk hangs.
+                MessageType::MsgReadIndex if self.write_stalled() => {}
                 _ => actions.push(Action::Send(message)),
             }
         }
