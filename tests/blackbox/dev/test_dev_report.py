@@ -3,15 +3,20 @@
 import contextlib
 import socket
 import struct
+import sys
+import time
 
 import pytest
 from broker import admin_of, norn
 from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, Producer, TopicPartition
 from confluent_kafka.admin import AclBinding, NewTopic
-from dev_cluster import DevCluster
+from dev_cluster import DevCluster, reports_in, run_dev
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from raw_requests import PRODUCE, head, sized, text
-from waiting import TIMEOUT_S
+from waiting import TIMEOUT_S, wait_for
+
+INIT_PRODUCER_ID, ADD_PARTITIONS_TO_TXN, END_TXN = 22, 24, 26
+NOW_MS = int(time.time() * 1000)
 
 
 @pytest.fixture
@@ -71,8 +76,37 @@ def commit(consumer, offset):
     consumer.commit(offsets=[TopicPartition("t", 0, offset)], asynchronous=False)
 
 
+def arm(dev, fault, **fields):
+    status, armed = dev.control("/faults", {"fault": fault, **fields})
+    assert status < 300, armed
+    return armed["id"]
+
+
+def call(dev, request):
+    """Sends a request on its own connection. Returns the body of its response, which is empty if that is lost."""
+    with socket.create_connection(tuple(dev.address.split(":")), TIMEOUT_S) as connection, connection.makefile("rb") as responses:
+        connection.sendall(request)
+        return responses.read(int.from_bytes(responses.read(4), "big"))[4:]
+
+
+def produce_request(value, key=None, timestamp=1, transaction=None):
+    """One record for t-0. `transaction` has the producer id, the epoch and the sequence of transactional id x."""
+    batch = DefaultRecordBatchBuilder(2, 0, transaction is not None, *(transaction or (-1, -1, -1)), 1 << 22)
+    batch.append(0, NOW_MS + timestamp, key, value, [])
+    topics = struct.pack(">i", 1) + text("t") + struct.pack(">ii", 1, 0) + sized(bytes(batch.build()))
+    transactional_id = text("x") if transaction else struct.pack(">h", -1)
+    return sized(head(PRODUCE, 3) + transactional_id + struct.pack(">hi", -1, 30_000) + topics)
+
+
+def produce(dev, *args, **options):
+    """Returns the error code, or None without a response."""
+    response = call(dev, produce_request(*args, **options))
+    return struct.unpack_from(">h", response, 15)[0] if response else None
+
+
 def findings(report):
     assert report["incomplete"] == []
+    assert report["doubts"] == []
     return [(found["kind"], found["records"], found["offsets"]) for found in report["findings"]]
 
 
@@ -81,8 +115,7 @@ def test_a_lost_response_duplicates_a_record_only_without_idempotence(dev, is_id
     create(dev, "stamped", {"message.timestamp.type": "LogAppendTime"})
     producer = producer_of(dev, {"enable.idempotence": is_idempotent, "compression.type": "zstd"})
     write(producer, ["first"], "stamped")
-    status, _ = dev.control("/faults", {"fault": "lose-response", "request": "Produce"})
-    assert status < 300
+    arm(dev, "lose-response")
     write(producer, ["long" * 100], "stamped")
     assert findings(dev.stop()) == expected
     assert ("enable.idempotence=true" in dev.output.read_text()) != is_idempotent
@@ -116,9 +149,9 @@ def test_deleted_records_and_recreated_topics_are_no_loss(dev):
     write(producer_of(dev), "z", "again")
     report = dev.stop()
     assert report["findings"] == []
-    removed, deleted = report["incomplete"]
+    [removed] = report["incomplete"]
     assert "removed records of topic t" in removed
-    assert "topic again was deleted" in deleted
+    assert (report["coverage"]["records"], report["coverage"]["topics"]) == (7, 3)
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
@@ -184,10 +217,7 @@ def test_the_data_of_an_earlier_run_is_not_reported(tmp_path):
 
 
 def test_a_retry_after_the_clients_own_timeout_is_a_duplicate(dev):
-    batch = DefaultRecordBatchBuilder(2, 0, False, -1, -1, -1, 1000)
-    batch.append(0, None, None, b"a", [])
-    topics = struct.pack(">i", 1) + text("t") + struct.pack(">ii", 1, 0) + sized(bytes(batch.build()))
-    request = sized(head(PRODUCE, 3) + struct.pack(">hhi", -1, -1, 30_000) + topics)
+    request = produce_request(b"a")
     write(producer_of(dev), ["first"])
     address = tuple(dev.address.split(":"))
     with socket.create_connection(address, TIMEOUT_S) as first, socket.create_connection(address, TIMEOUT_S) as second:
@@ -253,3 +283,89 @@ def test_what_acls_deny_is_named_and_the_rest_is_checked(guarded):
     assert "hidden by an ACL" in hidden
     assert "group g was not checked" in group
     assert "topic denied was not checked" in denied
+
+
+def test_a_single_retry_with_a_new_timestamp_is_a_duplicate_and_names_its_fault(dev):
+    fault = arm(dev, "lose-response")
+    assert produce(dev, b"order 1") is None
+    assert produce(dev, b"order 1", timestamp=2) == 0
+    report = dev.stop()
+    assert findings(report) == [("duplicated", 1, [1])]
+    evidence = report["findings"][0]["evidence"]
+    assert (evidence["faultId"], evidence["fault"], evidence["node"]) == (fault, "lose-response", 1)
+    assert report["coverage"] == {"records": 1, "topics": 1, "groups": 0, "transactions": 0, "ineffectiveFaults": []}
+
+
+def test_a_retry_of_a_content_that_also_repeats_on_purpose_is_a_doubt_and_passes_strict(tmp_path):
+    with DevCluster(tmp_path, "--topic", "t:1", "--strict", "--require-coverage") as dev:
+        assert produce(dev, b"ping") == 0
+        arm(dev, "lose-response")
+        assert [produce(dev, b"ping", timestamp=timestamp) for timestamp in (2, 3)] == [None, 0]
+        report = dev.stop()
+    assert (report["status"], report["findings"]) == (0, [])
+    assert [(doubt["kind"], doubt["offsets"]) for doubt in report["doubts"]] == [("duplicated", [2])]
+
+
+def test_a_retry_behind_a_later_record_of_its_key_is_reordered(dev):
+    for key, values in [(b"in order", [b"placed", b"cancelled"]), (b"overtaken", [b"cancelled", b"placed"])]:
+        fault = arm(dev, "too-few-replicas", request="Produce", duration_ms=1)
+        assert produce(dev, b"placed", key) != 0
+        dev.control(f"/faults/{fault}?wait={int(TIMEOUT_S)}&until=healed")
+        assert [produce(dev, value, key) for value in values] == [0, 0]
+    report = dev.stop()
+    assert findings(report) == [("reordered", 1, [3])]
+    assert report["findings"][0]["evidence"]["faultId"] == fault
+
+
+def test_a_rejected_record_is_a_finding_if_its_transaction_commits(dev):
+    # A real client creates the coordinator's topic.
+    producer_of(dev, {"transactional.id": "x"}).init_transactions(TIMEOUT_S)
+    for commits in (False, True):
+        init = sized(head(INIT_PRODUCER_ID, 1) + text("x") + struct.pack(">i", 60_000))
+        _, *producer = wait_for(lambda init=init: struct.unpack(">4xhqh", call(dev, init)), lambda given: given[0] == 0)
+        identity = text("x") + struct.pack(">qh", *producer)
+        call(dev, sized(head(ADD_PARTITIONS_TO_TXN, 1) + identity + struct.pack(">i", 1) + text("t") + struct.pack(">ii", 1, 0)))
+        assert produce(dev, b"debit", transaction=(*producer, 0)) == 0
+        assert produce(dev, b"credit" + bytes(1 << 21), transaction=(*producer, 1)) != 0
+        assert call(dev, sized(head(END_TXN, 1) + identity + struct.pack(">?", commits)))[4:] == bytes(2)
+    report = dev.stop()
+    assert findings(report) == [("partial-transaction", 1, [])]
+    assert report["findings"][0]["transactionalId"] == "x"
+    assert report["coverage"]["transactions"] == 2
+
+
+def test_a_group_that_restarts_at_the_end_before_its_first_commit_skips_records(dev):
+    producer = producer_of(dev)
+    with member(dev, {"auto.offset.reset": "latest"}) as consumer:
+        write(producer, "a")
+        assert consumer.poll(TIMEOUT_S).value() == b"a"
+    write(producer, "b")
+    with member(dev, {"auto.offset.reset": "latest"}) as consumer:
+        commit(consumer, 2)
+    report = dev.stop()
+    assert findings(report) == [("skipped", 1, [1])]
+    assert "auto.offset.reset=earliest" in report["findings"][0]["cure"]
+
+
+def test_a_topic_is_checked_before_its_deletion(dev):
+    arm(dev, "lose-response")
+    assert [produce(dev, b"order 1") for _ in range(2)] == [None, 0]
+    admin = admin_of(dev.address)
+    admin.delete_topics(["t"])["t"].result(TIMEOUT_S)
+    assert findings(dev.stop()) == [("duplicated", 1, [1])]
+
+
+def test_a_topic_with_one_replica_is_named_if_a_fault_should_have_moved_its_leader(dev):
+    assert produce(dev, b"event") == 0
+    fault = arm(dev, "kill-node", duration_ms=1)
+    dev.control(f"/faults/{fault}?wait={int(TIMEOUT_S)}&until=healed")
+    report = dev.stop()
+    assert findings(report) == []
+    assert report["coverage"]["ineffectiveFaults"] == ["kill-node (topic t has one replica and cannot fail over)"]
+
+
+def test_require_coverage_fails_a_run_that_has_checked_nothing():
+    done = run_dev("--require-coverage", "--json", "--", sys.executable, "-c", "")
+    [report] = reports_in(done.stdout)
+    assert (done.returncode, report["commandStatus"], report["coverage"]["records"]) == (1, 0, 0)
+    assert "--require-coverage" in done.stderr

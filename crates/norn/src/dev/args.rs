@@ -80,6 +80,9 @@ pub(super) struct RunArgs {
     /// Fail if the report has a finding
     #[arg(long)]
     pub strict: bool,
+    /// Fail if the report is incomplete, or has checked nothing
+    #[arg(long)]
+    pub require_coverage: bool,
     /// Print each report to standard output, as a line of JSON
     #[arg(long)]
     pub json: bool,

@@ -14,7 +14,7 @@ use super::faults::Faults;
 use super::outcome::{Outcome, FAILED};
 use super::ports::{self, Ports};
 use super::process::{Children, Interrupts};
-use super::report::{self, Recorder, Report};
+use super::report::{Report, Reporter};
 use super::seeds;
 use crate::client::through_failover;
 use crate::columns::count;
@@ -41,7 +41,7 @@ pub(super) struct Runner<'a> {
 struct Cluster {
     nodes: Nodes,
     faults: Faults,
-    recorder: Recorder,
+    reporter: Reporter,
     control_url: String,
 }
 
@@ -60,12 +60,14 @@ impl Runner<'_> {
             children: self.children.clone(),
         };
         let nodes = Nodes::new(launcher, addresses);
-        let recorder = Recorder::new();
-        let faults = Faults::start(listeners, nodes.clone(), seed, recorder.clone());
-        let mut cluster = Cluster { nodes: nodes.clone(), faults, recorder, control_url };
+        let (reporter, examiner) = Reporter::start();
+        let faults = Faults::start(listeners, nodes.clone(), seed, reporter.clone());
+        let examining = Box::pin(examiner.serve(nodes.clone(), faults.board()));
+        let mut cluster = Cluster { nodes: nodes.clone(), faults, reporter, control_url };
 
         let result = norn_env::select! {
             error = nodes.unasked_exit() => Err(DevError::Node(error)),
+            never = examining => match never {},
             result = self.test(&mut cluster, seed) => result,
         };
 
@@ -96,7 +98,7 @@ impl Runner<'_> {
         note(&format!("norn dev: {} ready in {seconds:.1} s{of_seed}", count(args.nodes.into(), "node")));
 
         let command_status = self.serve(cluster).await?;
-        if (seed.is_some() || args.strict) && !cluster.recorder.has_seen_client() {
+        if (seed.is_some() || args.strict) && !cluster.reporter.has_seen_client() {
             warn("no client has connected, so nothing was tested: read the address from KAFKA_BOOTSTRAP_SERVERS");
         }
         let report = norn_env::select! {
@@ -106,6 +108,10 @@ impl Runner<'_> {
 
         let mut status = command_status.unwrap_or(0);
         if status == 0 && args.strict && report.has_findings() {
+            status = FAILED;
+        }
+        if status == 0 && args.require_coverage && !report.is_covered() {
+            warn("the report is incomplete or has checked nothing, which --require-coverage does not allow");
             status = FAILED;
         }
         self.print(cluster.outcome(seed, status, command_status, report));
@@ -158,7 +164,7 @@ impl Cluster {
             self.nodes.until_healthy(deadline).await?;
         }
         if args.data.is_some() {
-            through_failover(async || self.recorder.skip_earlier_data(&mut client).await).await?;
+            through_failover(async || self.reporter.skip_earlier_data(&mut client).await).await?;
         }
         self.nodes.admit_clients();
         Ok(())
@@ -166,8 +172,7 @@ impl Cluster {
 
     async fn finish(&mut self) -> Result<Report, DevError> {
         self.faults.finish().await?;
-        let mut client = self.nodes.client().await?;
-        Ok(report::compare(&self.recorder, &mut client).await)
+        Ok(self.reporter.since(0).await)
     }
 
     fn outcome(&self, seed: Option<u64>, status: u8, command_status: Option<u8>, report: Report) -> Outcome {

@@ -4,40 +4,76 @@
 
 use std::sync::Arc;
 
-use norn_env::clock::{self, Duration};
+use norn_env::clock::{self, Duration, Instant};
+use norn_env::sync::Mutex;
 use tokio::sync::watch;
 
 use super::schedule::{Moment, Schedule, Verdict};
 use super::sighting::Sighting;
+use super::Fault;
+
+/// When a fault became due, and when it healed or failed.
+#[derive(Clone, Copy)]
+pub struct Period {
+    pub began: Instant,
+    pub ended: Option<Instant>,
+}
 
 #[derive(Clone)]
-pub struct Board(Arc<watch::Sender<Schedule>>);
+pub struct Board {
+    schedule: Arc<watch::Sender<Schedule>>,
+    /// The periods of the due faults, in the same order.
+    periods: Arc<Mutex<Vec<Period>>>,
+}
 
 impl Board {
     pub fn new(schedule: Schedule) -> Board {
-        Board(Arc::new(watch::Sender::new(schedule)))
+        Board { schedule: Arc::new(watch::Sender::new(schedule)), periods: Arc::default() }
     }
 
     pub fn read<T>(&self, read: impl FnOnce(&Schedule) -> T) -> T {
-        read(&self.0.borrow())
+        read(&self.schedule.borrow())
     }
 
     pub fn update(&self, change: impl FnOnce(&mut Schedule)) {
-        self.0.send_modify(change);
+        self.schedule.send_modify(change);
+        self.update_periods();
     }
 
     /// As [`Schedule::observe`]. A request that changes no fault wakes no task.
     pub fn observe(&self, sighting: &Sighting, moment: Moment) -> Verdict {
         let mut verdict = Verdict::default();
-        self.0.send_if_modified(|schedule| {
+        self.schedule.send_if_modified(|schedule| {
             verdict = schedule.observe(sighting, moment);
             verdict.has_news
         });
+        if verdict.has_news {
+            self.update_periods();
+        }
         verdict
     }
 
+    fn update_periods(&self) {
+        let now = clock::now();
+        let schedule = self.schedule.borrow();
+        let mut periods = self.periods.lock();
+        periods.resize(schedule.due().len(), Period { began: now, ended: None });
+        for (id, period) in schedule.due().iter().zip(periods.iter_mut()) {
+            if !schedule.fault(*id).is_active() {
+                period.ended.get_or_insert(now);
+            }
+        }
+    }
+
+    /// The faults that have become due, in that order, each with its period.
+    pub fn timeline(&self) -> Vec<(Fault, Period)> {
+        let schedule = self.schedule.borrow();
+        let periods = self.periods.lock().clone();
+        schedule.due().iter().map(|id| schedule.fault(*id).clone()).zip(periods).collect()
+    }
+
     pub async fn until(&self, holds: impl Fn(&Schedule) -> bool) {
-        let mut changes = self.0.subscribe();
+        let mut changes = self.schedule.subscribe();
         while !self.read(&holds) {
             changes.changed().await.expect("the board owns the sender");
         }

@@ -29,7 +29,7 @@ pub use self::schedule::{Fault, FaultId, Moment, Rejection, Schedule, State, Ver
 pub use self::sighting::{Content, Sighting};
 pub use self::spec::{Api, Kind, Spec, SpecError};
 use super::cluster::{NodeError, Nodes};
-use super::report::Recorder;
+use super::report::Reporter;
 use super::{control, relay};
 use crate::client::ClientError;
 
@@ -77,7 +77,7 @@ pub struct Faults {
 
 impl Faults {
     /// Call this before the nodes start, since they find each other through the relays.
-    pub fn start(listeners: Listeners, nodes: Nodes, seed: Option<u64>, recorder: Recorder) -> Faults {
+    pub fn start(listeners: Listeners, nodes: Nodes, seed: Option<u64>, reporter: Reporter) -> Faults {
         let schedule = seed.map(|seed| Schedule::of_seed(seed, nodes.ids().len())).unwrap_or_default();
         let board = Board::new(schedule);
 
@@ -86,7 +86,7 @@ impl Faults {
         for ports in listeners.relays {
             let name = format!("relays of node {}", ports.id);
             let relays =
-                relay::serve(ports, nodes.clone(), board.clone(), recorder.clone(), transactions.clone());
+                relay::serve(ports, nodes.clone(), board.clone(), reporter.clone(), transactions.clone());
             tasks.spawn(name, relays);
         }
         tasks.spawn(
@@ -95,6 +95,10 @@ impl Faults {
         );
         tasks.spawn("faults", strike::run(board.clone(), nodes.clone()));
         Faults { board, nodes, _tasks: tasks }
+    }
+
+    pub fn board(&self) -> Board {
+        self.board.clone()
     }
 
     /// Ends all faults, and waits for a healthy cluster.

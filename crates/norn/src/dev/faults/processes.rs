@@ -36,11 +36,7 @@ pub async fn kill_leader(strike: &Strike) -> Result<(), FaultError> {
         strike.until_client_is_reached(ACKNOWLEDGEMENT_TIMEOUT).await;
     }
     clock::idle_for(UNREPLICATED_PERIOD).await;
-    kill_with_effect(
-        strike,
-        format!("node {} was killed before it had replicated its last records", target.node),
-    )
-    .await
+    kill_with_effect(strike, format!("node {} was killed while replication was stalled", target.node)).await
 }
 
 async fn kill_with_effect(strike: &Strike, effect: String) -> Result<(), FaultError> {

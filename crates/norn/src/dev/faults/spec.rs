@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 const MILLIS_MAX: u64 = 600_000;
 const DEFAULT_DELAY_MS: u64 = 500;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
     /// A request takes effect, but its connection closes before the response

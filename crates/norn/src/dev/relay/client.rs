@@ -19,7 +19,7 @@ use super::responses::{self, Format, Kept};
 use super::transactions::Transactions;
 use super::{requests, CONNECT_TIMEOUT, RETRY_PAUSE};
 use crate::dev::faults::{Api, Board, Kind, Moment, Sighting, State, Verdict};
-use crate::dev::report::{Pending, Recorder};
+use crate::dev::report::{Pending, Reporter, Source};
 
 /// With this number of unanswered requests, the relay stops reading from the client.
 const IN_FLIGHT_MAX: usize = 256;
@@ -40,7 +40,7 @@ pub struct ClientRelay {
     /// The node's own port.
     pub address: SocketAddr,
     pub board: Board,
-    pub recorder: Recorder,
+    pub reporter: Reporter,
     pub transactions: Transactions,
 }
 
@@ -56,13 +56,14 @@ impl ClientRelay {
         let Some(node) = self.connect().await else { return };
         let (from_client, to_client) = client.split();
         let mut from_client = Frames::new(from_client);
-        self.relay(&mut from_client, to_client, node).await;
+        let source = self.reporter.connected(self.node);
+        self.relay(&mut from_client, to_client, node, source).await;
 
         // Closing a socket with unread bytes resets it, which could discard responses that count as delivered.
         let deadline = clock::now() + LINGER_TIMEOUT;
         while clock::now() < deadline {
             let Ok(Some(frame)) = clock::wait_until(deadline, from_client.read()).await else { break };
-            let _unanswered = self.recorder.request(&frame);
+            let _unanswered = self.reporter.request(&frame, source);
         }
     }
 
@@ -79,7 +80,7 @@ impl ClientRelay {
         None
     }
 
-    async fn relay(&self, from_client: &mut Frames, to_client: WriteHalf, node: Stream) {
+    async fn relay(&self, from_client: &mut Frames, to_client: WriteHalf, node: Stream, source: Source) {
         let (from_node, to_node) = node.split();
         let (queue, exchanges) = mpsc::channel(IN_FLIGHT_MAX);
         let has_client_left = AtomicBool::new(false);
@@ -87,7 +88,7 @@ impl ClientRelay {
         let mut responding = pin!(self.relay_responses(unanswered, to_client, &has_client_left));
         select! {
             () = &mut responding => return,
-            () = self.relay_requests(from_client, to_node, queue, &has_client_left) => {}
+            () = self.relay_requests(from_client, to_node, queue, source, &has_client_left) => {}
         }
         let _either = clock::wait_until(clock::now() + DRAIN_TIMEOUT, responding).await;
     }
@@ -97,13 +98,15 @@ impl ClientRelay {
         from_client: &mut Frames,
         mut to_node: WriteHalf,
         queue: mpsc::Sender<Exchange>,
+        source: Source,
         has_client_left: &AtomicBool,
     ) {
         let mut history = History::default();
         while let Some(frame) = from_client.read().await {
-            let pending = self.recorder.request(&frame);
+            let pending = self.reporter.request(&frame, source);
             // The queue closes when a response is lost.
             let Ok(slot) = queue.reserve().await else { return };
+            self.reporter.before_forwarding(&frame).await;
             let exchange = self.admit(&frame, pending, &mut history).await;
             let is_for_node = exchange.rejection.is_none();
             if exchange.sighting.acks() != Some(0) {

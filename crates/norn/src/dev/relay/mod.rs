@@ -24,7 +24,7 @@ use self::client::ClientRelay;
 pub use self::transactions::Transactions;
 use super::cluster::Nodes;
 use super::faults::{Board, NodeListeners};
-use super::report::Recorder;
+use super::report::Reporter;
 use crate::output::warn;
 
 /// Further connections to a port wait in the kernel's queue.
@@ -39,7 +39,7 @@ pub async fn serve(
     listeners: NodeListeners,
     nodes: Nodes,
     board: Board,
-    recorder: Recorder,
+    reporter: Reporter,
     transactions: Transactions,
 ) {
     let node = listeners.id;
@@ -47,7 +47,7 @@ pub async fn serve(
         node,
         address: nodes.client_address(node),
         board: board.clone(),
-        recorder,
+        reporter,
         transactions,
     };
     let serving = listen(listeners.client, node, &board, move |stream| relay.clone().serve(stream));

@@ -18,6 +18,8 @@ use crate::dev::faults::Rejection;
 
 /// The first version of Produce whose clients know TRANSACTION_ABORTABLE (KIP-890).
 const ABORTABLE_SINCE: i16 = 11;
+/// The first version of Produce whose clients know INVALID_RECORD (KIP-467).
+const INVALID_RECORD_SINCE: i16 = 8;
 /// Kafka Streams puts this into the client id of each producer, also if the application has set its own.
 const STREAMS_THREAD: &str = "-StreamThread-";
 
@@ -129,17 +131,31 @@ fn first_half_len(records: &[u8]) -> usize {
     len
 }
 
+/// An error with which a broker rejects a transaction's batch in this version of Produce, and after which the producer
+/// can abort and go on.
+fn abortable_error(head: &RequestHead, is_librdkafka: bool) -> ErrorCode {
+    let is_streams = head.client_id.as_deref().is_some_and(|client| client.contains(STREAMS_THREAD));
+    if is_streams {
+        // Streams recovers from this error, which a transaction gets after its timeout. The others end the application.
+        ErrorCode::InvalidProducerEpoch
+    } else if head.version >= ABORTABLE_SINCE {
+        ErrorCode::TransactionAbortable
+    } else if is_librdkafka {
+        // This error makes librdkafka bump its epoch. Otherwise its next transaction skips sequences, and can hang.
+        ErrorCode::UnknownProducerId
+    } else if head.version >= INVALID_RECORD_SINCE {
+        // INVALID_TXN_STATE is fatal for kafka-python, which uses these versions.
+        ErrorCode::InvalidRecord
+    } else {
+        ErrorCode::InvalidTxnState
+    }
+}
+
 /// The response of a broker that appends none of the records of a Produce request.
 pub fn rejected(head: &RequestHead, rejection: Rejection, is_librdkafka: bool) -> Option<Bytes> {
-    let is_streams = head.client_id.as_deref().is_some_and(|client| client.contains(STREAMS_THREAD));
     let error = match rejection {
         Rejection::TooFewReplicas => ErrorCode::NotEnoughReplicas,
-        // Streams recovers from this error, which a transaction gets after its timeout. The others would end the application.
-        Rejection::FailedTransaction if is_streams => ErrorCode::InvalidProducerEpoch,
-        Rejection::FailedTransaction if head.version >= ABORTABLE_SINCE => ErrorCode::TransactionAbortable,
-        // This error makes librdkafka bump its epoch. Otherwise its next transaction skips sequences, and can hang.
-        Rejection::FailedTransaction if is_librdkafka => ErrorCode::UnknownProducerId,
-        Rejection::FailedTransaction => ErrorCode::InvalidTxnState,
+        Rejection::FailedTransaction => abortable_error(head, is_librdkafka),
     };
     let failed = PartitionProduceResponse::default().with_error_code(error.code()).with_base_offset(-1);
 

@@ -18,20 +18,30 @@ use norn_protocol::request::{RequestError, RequestHead};
 use norn_protocol::{ApiKey, ErrorCode};
 use uuid::Uuid;
 
-use super::findings::Omission;
-use super::ledger::{
-    Attempt, Commit, CommitKind, GroupPartition, Ledger, Moment, Outcome, ProducerKind, TopicKey,
-};
+use super::coverage::Omission;
+use super::ledger::Ledger;
 use super::log::{records_of, Fingerprint};
+use super::moment::{Moment, Window};
+use super::traffic::{Attempt, BatchId, Commit, CommitKind, Outcome, Start, TopicKey};
+use super::transactions::{Decision, Ending, GroupPartition};
 
 /// The first version of OffsetFetch with a list of groups.
 const GROUP_LISTS_FROM: i16 = 8;
+
+/// The connection through which a request came.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Source {
+    pub(super) node: i32,
+    /// The moment at which the connection opened, which identifies it.
+    pub(super) connection: Moment,
+}
 
 /// A request that has ended. Frames are without their size prefix.
 pub struct Exchange {
     pub request: Bytes,
     pub response: Option<Bytes>,
     pub is_delivered: bool,
+    pub source: Source,
     pub sent_at: Moment,
     pub ended_at: Moment,
 }
@@ -109,28 +119,29 @@ pub fn enter(exchange: Exchange, ledger: &mut Ledger) {
     let Ok(head) = RequestHead::parse(exchange.request.clone()) else { return };
     let Ok(api) = head.api() else { return };
     let Some(handle) = handler(api.key) else { return };
+    let ended_at = exchange.ended_at;
     if head.version < api.codec_min {
-        ledger.missed(api.key, Omission::OldProtocol);
+        ledger.missed(api.key, Omission::OldProtocol, ended_at);
     } else if let Err(Undecodable::Response) = handle(&Call { head, exchange }, ledger) {
-        ledger.missed(api.key, Omission::Undecodable);
+        ledger.missed(api.key, Omission::Undecodable, ended_at);
     }
 }
 
 fn produce(call: &Call, ledger: &mut Ledger) -> Decoded {
     let request = call.head.decode_produce()?;
     if let Some(id) = &request.transactional_id {
-        ledger.transaction_continued(id, call.exchange.sent_at);
+        continue_transaction(call, id, ledger);
     }
 
-    let outcomes = outcomes(call)?;
+    let results = results(call)?;
     for topic in request.topics {
         let (name, id) = topic.topic.name_or_id();
         let key = TopicKey::new(name.unwrap_or_default(), id.0);
         for partition in topic.partitions {
             let index = partition.index.0;
-            let outcome = match outcomes.get(&(key.clone(), index)).map(Vec::as_slice) {
-                None => Outcome::Unanswered,
-                Some([outcome]) => *outcome,
+            let result = match results.get(&(key.clone(), index)).map(Vec::as_slice) {
+                None => WriteResult { outcome: Outcome::Unanswered, base_offset: None },
+                Some([result]) => *result,
                 // The request names the partition twice, so the results cannot be told apart.
                 Some(_) => return Err(Undecodable::Response),
             };
@@ -138,19 +149,23 @@ fn produce(call: &Call, ledger: &mut Ledger) -> Decoded {
             if !ledger.admits(usize::try_from(batch.header.record_count).unwrap_or(0)) {
                 return Ok(());
             }
-            let producer = producer_kind(&batch.header);
+            let header = batch.header;
             let Some(records) = fingerprints(batch) else {
-                ledger.missed(ApiKey::Produce, Omission::Undecodable);
+                ledger.missed(ApiKey::Produce, Omission::Undecodable, call.exchange.ended_at);
                 continue;
             };
             let attempt = Attempt {
                 client: call.client().to_owned(),
+                node: call.exchange.source.node,
                 partition: index,
-                producer,
+                batch_id: batch_id(&header),
+                is_transactional: header.is_transactional(),
                 acks: request.acks,
                 sent_at: call.exchange.sent_at,
                 ended_at: call.exchange.ended_at,
-                outcome,
+                outcome: result.outcome,
+                base_offset: result.base_offset,
+                follows_deletion: ledger.follows_deletion(&key, call.exchange.sent_at),
                 records,
             };
             ledger.produced(&key, attempt);
@@ -159,32 +174,40 @@ fn produce(call: &Call, ledger: &mut Ledger) -> Decoded {
     Ok(())
 }
 
-/// The results of a Produce request that have reached the client, by topic and partition.
-type Outcomes = BTreeMap<(TopicKey, i32), Vec<Outcome>>;
+#[derive(Clone, Copy)]
+struct WriteResult {
+    outcome: Outcome,
+    base_offset: Option<i64>,
+}
 
-fn outcomes(call: &Call) -> Decoded<Outcomes> {
-    let mut outcomes = Outcomes::new();
-    for topic in call.delivered_response::<ProduceRequest>()?.unwrap_or_default().responses {
+/// The results of a Produce request, by topic and partition.
+type WriteResults = BTreeMap<(TopicKey, i32), Vec<WriteResult>>;
+
+fn results(call: &Call) -> Decoded<WriteResults> {
+    let mut results = WriteResults::new();
+    for topic in call.response::<ProduceRequest>()?.unwrap_or_default().responses {
         let key = TopicKey::new(&topic.name, topic.topic_id);
         for partition in topic.partition_responses {
             let outcome = match partition.error_code {
-                0 => Outcome::Acknowledged { base_offset: partition.base_offset },
+                _ if !call.exchange.is_delivered => Outcome::Unanswered,
+                0 => Outcome::Acknowledged,
                 code => Outcome::Rejected { code },
             };
-            outcomes.entry((key.clone(), partition.index)).or_default().push(outcome);
+            let has_offset = partition.error_code == 0 && partition.base_offset >= 0;
+            let result = WriteResult { outcome, base_offset: has_offset.then_some(partition.base_offset) };
+            results.entry((key.clone(), partition.index)).or_default().push(result);
         }
     }
-    Ok(outcomes)
+    Ok(results)
 }
 
-fn producer_kind(header: &BatchHeader) -> ProducerKind {
-    if header.is_transactional() {
-        ProducerKind::Transactional
-    } else if header.producer_id.is_some() {
-        ProducerKind::Idempotent
-    } else {
-        ProducerKind::Plain
-    }
+fn batch_id(header: &BatchHeader) -> Option<BatchId> {
+    let id = BatchId {
+        producer_id: header.producer_id.0,
+        epoch: header.producer_epoch.0,
+        sequence: header.base_sequence.0,
+    };
+    header.producer_id.is_some().then_some(id)
 }
 
 fn fingerprints(batch: Batch) -> Option<Box<[Fingerprint]>> {
@@ -200,19 +223,30 @@ fn fetch(call: &Call, ledger: &mut Ledger) -> Decoded {
         }
     }
 
+    let start_at = |offset| Start { offset, sent_at: call.exchange.sent_at, source: call.exchange.source };
     for topic in call.delivered_response::<FetchRequest>()?.unwrap_or_default().responses {
         let key = TopicKey::new(&topic.topic, topic.topic_id);
         for partition in topic.partitions {
             let index = partition.partition_index;
-            let records = partition.records.unwrap_or_default();
+            if partition.error_code != 0 {
+                requested.remove(&(key.clone(), index));
+            }
 
             // A client discards a partial batch at the end, and the records before its offset. In a fetch session the
             // request may omit that offset.
+            let records = partition.records.unwrap_or_default();
             let mut headers = BatchIter::new(&records).map_while(Result::ok).map(|(header, _)| header);
             let Some(first) = headers.next() else { continue };
             let end = headers.last().unwrap_or(first).next_offset().0;
-            let start = requested.get(&(key.clone(), index)).copied().unwrap_or(first.base_offset.0);
-            ledger.delivered(&key, index, call.client(), start..end, call.exchange.sent_at);
+            let start = requested.remove(&(key.clone(), index)).unwrap_or(first.base_offset.0);
+            ledger.fetched(&key, index, call.client(), start_at(start), end);
+        }
+    }
+
+    // A fetch without records still shows the consumer's position.
+    for ((key, index), offset) in requested {
+        if offset >= 0 {
+            ledger.fetched(&key, index, call.client(), start_at(offset), offset);
         }
     }
     Ok(())
@@ -232,7 +266,7 @@ fn list_offsets(call: &Call, ledger: &mut Ledger) -> Decoded {
 
 fn offset_commit(call: &Call, ledger: &mut Ledger) -> Decoded {
     let request: OffsetCommitRequest = call.head.decode_body()?;
-    ledger.group_named(call.client(), &request.group_id);
+    ledger.group_named(call.client(), &request.group_id, call.exchange.sent_at);
     let mut accepted = BTreeSet::new();
     for topic in call.response::<OffsetCommitRequest>()?.unwrap_or_default().topics {
         for partition in topic.partitions.iter().filter(|partition| partition.error_code == 0) {
@@ -240,15 +274,15 @@ fn offset_commit(call: &Call, ledger: &mut Ledger) -> Decoded {
         }
     }
 
-    let is_reset = request.generation_id_or_member_epoch < 0;
+    let is_outside = request.generation_id_or_member_epoch < 0;
     for topic in &request.topics {
         let key = TopicKey::new(&topic.name, topic.topic_id);
         for partition in &topic.partitions {
             let is_accepted = accepted.contains(&(key.clone(), partition.partition_index));
-            let kind = if is_reset && is_accepted {
-                CommitKind::Reset
-            } else if is_reset {
-                CommitKind::UnconfirmedReset
+            let kind = if is_outside && is_accepted {
+                CommitKind::Outside { client: call.client().to_owned(), source: call.exchange.source }
+            } else if is_outside {
+                CommitKind::UnconfirmedOutside
             } else if is_accepted {
                 CommitKind::Own
             } else {
@@ -264,8 +298,8 @@ fn offset_commit(call: &Call, ledger: &mut Ledger) -> Decoded {
 fn txn_offset_commit(call: &Call, ledger: &mut Ledger) -> Decoded {
     let request: TxnOffsetCommitRequest = call.head.decode_body()?;
     let sent_at = call.exchange.sent_at;
-    ledger.transaction_continued(&request.transactional_id, sent_at);
-    ledger.group_named(call.client(), &request.group_id);
+    continue_transaction(call, &request.transactional_id, ledger);
+    ledger.group_named(call.client(), &request.group_id, call.exchange.sent_at);
     let Some(response) = call.response::<TxnOffsetCommitRequest>()? else { return Ok(()) };
     if response.topics.iter().flat_map(|topic| &topic.partitions).any(|partition| partition.error_code != 0) {
         return Ok(());
@@ -280,7 +314,9 @@ fn txn_offset_commit(call: &Call, ledger: &mut Ledger) -> Decoded {
                 topic: key.clone(),
                 partition: partition.partition_index,
             };
-            ledger.committed_in_transaction(&request.transactional_id, target, commit);
+            if let Some(transactions) = ledger.transactions_mut() {
+                transactions.offset_added(&request.transactional_id, target, commit);
+            }
         }
     }
     Ok(())
@@ -289,35 +325,35 @@ fn txn_offset_commit(call: &Call, ledger: &mut Ledger) -> Decoded {
 fn offset_fetch(call: &Call, ledger: &mut Ledger) -> Decoded {
     let request: OffsetFetchRequest = call.head.decode_body()?;
     if call.head.version < GROUP_LISTS_FROM {
-        ledger.group_named(call.client(), &request.group_id);
+        ledger.group_named(call.client(), &request.group_id, call.exchange.sent_at);
     }
     for group in &request.groups {
-        ledger.group_named(call.client(), &group.group_id);
+        ledger.group_named(call.client(), &group.group_id, call.exchange.sent_at);
     }
     Ok(())
 }
 
 fn join_group(call: &Call, ledger: &mut Ledger) -> Decoded {
     let request: JoinGroupRequest = call.head.decode_body()?;
-    ledger.group_named(call.client(), &request.group_id);
+    ledger.group_joined(call.client(), &request.group_id, call.exchange.sent_at);
     Ok(())
 }
 
 fn consumer_group_heartbeat(call: &Call, ledger: &mut Ledger) -> Decoded {
     let request: ConsumerGroupHeartbeatRequest = call.head.decode_body()?;
-    ledger.group_named(call.client(), &request.group_id);
+    ledger.group_joined(call.client(), &request.group_id, call.exchange.sent_at);
     Ok(())
 }
 
 fn offset_delete(call: &Call, ledger: &mut Ledger) -> Decoded {
     let request: OffsetDeleteRequest = call.head.decode_body()?;
-    ledger.offsets_deleted(&request.group_id);
+    ledger.offsets_deleted(&request.group_id, call.exchange.sent_at);
     Ok(())
 }
 
 fn delete_groups(call: &Call, ledger: &mut Ledger) -> Decoded {
     for group in call.head.decode_body::<DeleteGroupsRequest>()?.groups_names {
-        ledger.offsets_deleted(&group);
+        ledger.offsets_deleted(&group, call.exchange.sent_at);
     }
     Ok(())
 }
@@ -341,33 +377,79 @@ fn delete_topics(call: &Call, ledger: &mut Ledger) -> Decoded {
         None => request.topics.into_iter().map(|topic| topic.name).collect(),
     };
     for name in names {
-        ledger.topic_deleted(name.as_ref().map(|name| name.0.as_str()));
+        ledger.topic_deleted(name.as_ref().map(|name| name.0.as_str()), call.exchange.ended_at);
     }
     Ok(())
+}
+
+/// The topics that a request asks to delete. A request of another API has none.
+pub fn topics_to_delete(frame: &Bytes) -> Vec<TopicKey> {
+    if !frame.starts_with(&(ApiKey::DeleteTopics as i16).to_be_bytes()) {
+        return Vec::new();
+    }
+    let Ok(head) = RequestHead::parse(frame.clone()) else { return Vec::new() };
+    let Ok(request) = head.decode_body::<DeleteTopicsRequest>() else { return Vec::new() };
+    let mut keys: Vec<TopicKey> =
+        request.topic_names.iter().map(|name| TopicKey::new(name, Uuid::nil())).collect();
+    for topic in request.topics {
+        keys.push(TopicKey::new(&topic.name.unwrap_or_default(), topic.topic_id));
+    }
+    keys
+}
+
+fn continue_transaction(call: &Call, id: &str, ledger: &mut Ledger) {
+    if let Some(transactions) = ledger.transactions_mut() {
+        transactions.continued(id, call.exchange.sent_at);
+    }
 }
 
 fn add_partitions_to_txn(call: &Call, ledger: &mut Ledger) -> Decoded {
     // Only brokers send the later versions.
     let request: AddPartitionsToTxnRequest = call.head.decode_body()?;
-    ledger.transaction_continued(&request.v3_and_below_transactional_id, call.exchange.sent_at);
+    if let Some(transactions) = ledger.transactions_mut() {
+        transactions.partitions_added(&request.v3_and_below_transactional_id, call.exchange.sent_at);
+    }
     Ok(())
 }
 
 fn add_offsets_to_txn(call: &Call, ledger: &mut Ledger) -> Decoded {
     let request: AddOffsetsToTxnRequest = call.head.decode_body()?;
-    ledger.transaction_continued(&request.transactional_id, call.exchange.sent_at);
+    continue_transaction(call, &request.transactional_id, ledger);
     Ok(())
 }
 
 fn end_txn(call: &Call, ledger: &mut Ledger) -> Decoded {
     let request: EndTxnRequest = call.head.decode_body()?;
-    if call.response::<EndTxnRequest>()?.is_none_or(|response| response.error_code != 0) {
+    let is_accepted = match call.response::<EndTxnRequest>()? {
+        Some(response) if response.error_code != 0 => return Ok(()),
+        response => response.is_some(),
+    };
+    let Some(transactions) = ledger.transactions_mut() else { return Ok(()) };
+
+    let decision = if !request.committed {
+        Decision::Aborted
+    } else if is_accepted {
+        Decision::Committed
+    } else {
+        Decision::PossiblyCommitted
+    };
+    transactions.end_requested(Ending {
+        transactional_id: request.transactional_id.0.to_string(),
+        producer_id: request.producer_id.0,
+        epoch: request.producer_epoch,
+        period: Window { since: call.exchange.sent_at, until: call.exchange.ended_at },
+        decision,
+        is_confirmed: is_accepted && call.exchange.is_delivered,
+    });
+    if !is_accepted {
         return Ok(());
     }
+
+    let commits = transactions.closed(&request.transactional_id, call.exchange.sent_at);
     if request.committed {
-        ledger.transaction_committed(&request.transactional_id, call.exchange.sent_at);
-    } else {
-        ledger.transaction_aborted(&request.transactional_id, call.exchange.sent_at);
+        for (target, commit) in commits {
+            ledger.committed(&target.topic, target.partition, &target.group, commit);
+        }
     }
     Ok(())
 }
@@ -375,8 +457,11 @@ fn end_txn(call: &Call, ledger: &mut Ledger) -> Decoded {
 fn init_producer_id(call: &Call, ledger: &mut Ledger) -> Decoded {
     let request: InitProducerIdRequest = call.head.decode_body()?;
     let Some(id) = request.transactional_id else { return Ok(()) };
-    if call.response::<InitProducerIdRequest>()?.is_some_and(|response| response.error_code == 0) {
-        ledger.transaction_aborted(&id, call.exchange.sent_at);
+    if call.response::<InitProducerIdRequest>()?.is_none_or(|response| response.error_code != 0) {
+        return Ok(());
+    }
+    if let Some(transactions) = ledger.transactions_mut() {
+        transactions.closed(&id, call.exchange.sent_at);
     }
     Ok(())
 }

@@ -1,11 +1,14 @@
-//! The report with its findings, their causes and cures, as text and as JSON. Pure.
+//! The report with its findings, doubts and coverage, as text and as JSON. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use norn_protocol::ErrorCode;
 use serde::Serialize;
 
+use super::causes::{Cause, FindingKind};
+use super::coverage::{Coverage, Omission};
+use super::evidence::Evidence;
+use crate::columns::count;
 use crate::output::printable;
 
 /// The offsets that a finding gives as examples.
@@ -14,106 +17,6 @@ const OFFSETS_MAX: usize = 5;
 const ENTRIES_MAX: usize = 1000;
 /// The lines of each list in the text.
 const LINES_MAX: usize = 10;
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Cause {
-    NoIdempotence,
-    LeaderOnly,
-    TooFewReplicas,
-    NoAcks,
-    Rejected { code: i16 },
-    Unanswered,
-    CommittedAhead,
-    NotEnded,
-}
-
-impl Cause {
-    fn kind(self) -> &'static str {
-        match self {
-            Cause::NoIdempotence => "duplicated",
-            Cause::LeaderOnly | Cause::TooFewReplicas => "lost",
-            Cause::NoAcks | Cause::Rejected { .. } | Cause::Unanswered => "unwritten",
-            Cause::CommittedAhead => "skipped",
-            Cause::NotEnded => "open-transaction",
-        }
-    }
-
-    fn explanation(self) -> String {
-        let text = match self {
-            Cause::NoIdempotence => "A producer without idempotence repeated records that were already written.",
-            Cause::LeaderOnly => "With acks=1 the leader acknowledged the records, and was replaced before a follower had them.",
-            Cause::TooFewReplicas => "The records were acknowledged with acks=all, but the present leader does not have them.",
-            Cause::NoAcks => "With acks=0 the producer never learns that a write has failed.",
-            Cause::Rejected { code } => {
-                let error = ErrorCode::try_from_code(code).unwrap_or(ErrorCode::UnknownServerError);
-                return format!("The producer's last attempt was rejected with {error:?}.");
-            }
-            Cause::Unanswered => "The producer's last attempt got no response.",
-            Cause::CommittedAhead => "The group committed past records that were never sent to it.",
-            Cause::NotEnded => "The transaction was neither committed nor aborted. It blocks read_committed consumers until it times out.",
-        };
-        text.to_owned()
-    }
-
-    fn cure(self) -> &'static str {
-        match self {
-            Cause::NoIdempotence => "Set enable.idempotence=true, and leave retries to the client.",
-            Cause::LeaderOnly | Cause::NoAcks => "Set acks=all and enable.idempotence=true.",
-            Cause::TooFewReplicas => "Use three replicas, min.insync.replicas=2 and unclean.leader.election.enable=false.",
-            Cause::Rejected { code } if ErrorCode::try_from_code(code).is_some_and(|error| !error.is_retriable()) => {
-                "Check the result of each send. No retry cures this error: change the record or the settings."
-            }
-            Cause::Rejected { .. } | Cause::Unanswered => {
-                "Check the result of each send, leave time for retries (delivery.timeout.ms), and flush before the end."
-            }
-            Cause::CommittedAhead => "Commit the offset of the last processed record plus one, for its own partition.",
-            Cause::NotEnded => "Abort the transaction after an error. After a fatal one, initialise a new producer with the same id.",
-        }
-    }
-}
-
-/// A reason why the report may lack findings.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
-pub enum Omission {
-    #[error("the recorded traffic was not decoded in time, so nothing was checked")]
-    NoRecording,
-    #[error("the recording reached its limit of memory, so groups and later records were not checked")]
-    Full,
-    #[error("some requests came faster than they could be recorded")]
-    TooFast,
-    #[error("requests in versions from before Kafka 0.11 were not checked")]
-    OldProtocol,
-    #[error("some batches or responses could not be decoded")]
-    Undecodable,
-    #[error("topic {0} was deleted, so it was not checked")]
-    Deleted(String),
-    #[error("an unknown topic may have been deleted, so no topic was checked")]
-    UnknownDeletion,
-    #[error("the commits of group {0} before a request to delete its offsets were not checked")]
-    DeletedOffsets(String),
-    #[error(
-        "a topic that the application used was not checked: it is internal, absent, or hidden by an ACL"
-    )]
-    Unlisted,
-    #[error("topic {0} was not checked: allow User:ANONYMOUS to read it")]
-    DeniedTopic(String),
-    #[error("group {0} was not checked: allow User:ANONYMOUS to describe it")]
-    DeniedGroup(String),
-    #[error("a quota may still delay records with acks=0 for topic {0}, so they were not checked")]
-    Delayed(String),
-    #[error(
-        "retention, compaction or DeleteRecords removed records of topic {0}, so it was checked only in part"
-    )]
-    Removed(String),
-    #[error("topic {0} was not read to its end")]
-    PartlyRead(String),
-    #[error("a quota throttled the report from topic {0} on: allow User:ANONYMOUS to change quotas")]
-    Throttled(String),
-    #[error("the cluster has failed, so nothing was checked")]
-    FailedCluster,
-    #[error("the cluster could not be read: {0}")]
-    Unreadable(String),
-}
 
 /// Counts records, and keeps their lowest offsets.
 #[derive(Default, Debug, Serialize)]
@@ -165,98 +68,173 @@ impl fmt::Display for Affected {
     }
 }
 
+/// The producer, transaction or group that a finding is about.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Party {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transactional_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+}
+
+impl Party {
+    pub fn client(id: &str) -> Party {
+        Party { client_id: Some(id.to_owned()), ..Party::default() }
+    }
+
+    pub fn group(id: &str) -> Party {
+        Party { group: Some(id.to_owned()), ..Party::default() }
+    }
+}
+
 #[derive(Debug, Serialize)]
-#[serde(untagged, rename_all_fields = "camelCase")]
-enum Subject {
-    Producer {
-        client_id: String,
-        #[serde(flatten)]
-        affected: Affected,
-    },
-    Group {
-        group: String,
-        #[serde(flatten)]
-        affected: Affected,
-    },
-    Transaction {
-        transactional_id: String,
-    },
+struct Subject {
+    #[serde(flatten)]
+    party: Party,
+    #[serde(flatten)]
+    affected: Option<Affected>,
 }
 
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Subject::Producer { client_id, affected } if client_id.is_empty() => write!(f, "{affected}"),
-            Subject::Producer { client_id, affected } => write!(f, "{affected}, client {client_id}"),
-            Subject::Group { group, affected } => write!(f, "{affected}, group {group}"),
-            Subject::Transaction { transactional_id } => write!(f, "transactional id {transactional_id}"),
+        let Party { client_id, transactional_id, group } = &self.party;
+        let mut parts: Vec<String> = self.affected.iter().map(Affected::to_string).collect();
+        for (label, name) in [("client", client_id), ("transactional id", transactional_id), ("group", group)]
+        {
+            if let Some(name) = name.as_ref().filter(|name| !name.is_empty()) {
+                parts.push(format!("{label} {name}"));
+            }
         }
+        f.write_str(&parts.join(", "))
+    }
+}
+
+/// The properties that the records of one finding or doubt have in common.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct Violation {
+    pub cause: Cause,
+    /// Whether the history proves the violation. Otherwise it is a doubt.
+    pub is_proven: bool,
+    pub evidence: Option<Evidence>,
+    pub partition: i32,
+    pub party: Party,
+}
+
+/// The violations in one topic, each with its records.
+#[derive(Default)]
+pub struct Violations(BTreeMap<Violation, Tally>);
+
+impl Violations {
+    /// Counts a record, which has no offset if it was never written.
+    pub fn add(&mut self, violation: Violation, offset: Option<i64>) {
+        self.0.entry(violation).or_default().add(offset);
     }
 }
 
 #[derive(Debug, Serialize)]
-pub struct Finding {
-    kind: &'static str,
+struct Finding {
+    kind: FindingKind,
     #[serde(flatten)]
     subject: Subject,
+    /// The explanation, followed by the evidence.
     cause: String,
-    cure: &'static str,
+    #[serde(skip)]
+    explanation: String,
+    #[serde(rename = "cure")]
+    fix: &'static str,
+    evidence: Option<Evidence>,
 }
 
 impl Finding {
-    fn new(cause: Cause, subject: Subject) -> Finding {
-        Finding { kind: cause.kind(), subject, cause: cause.explanation(), cure: cause.cure() }
-    }
-
-    pub fn of_producer(cause: Cause, client: &str, affected: Affected) -> Finding {
-        Finding::new(cause, Subject::Producer { client_id: client.to_owned(), affected })
-    }
-
-    pub fn skipped(group: &str, affected: Affected) -> Finding {
-        Finding::new(Cause::CommittedAhead, Subject::Group { group: group.to_owned(), affected })
-    }
-
-    pub fn open_transaction(id: &str) -> Finding {
-        Finding::new(Cause::NotEnded, Subject::Transaction { transactional_id: id.to_owned() })
+    fn new(cause: Cause, evidence: Option<Evidence>, subject: Subject) -> Finding {
+        let explanation = cause.explanation(evidence);
+        let text = match evidence {
+            Some(evidence) => format!("{explanation} Evidence: {evidence}."),
+            None => explanation.clone(),
+        };
+        Finding { kind: cause.kind(), subject, cause: text, explanation, fix: cause.fix(), evidence }
     }
 }
 
-/// The result of a run. Its text ends with a newline, and its JSON is an object.
+/// The result of a run, or of its part since a checkpoint. Its text ends with a newline, and its JSON is an object.
 #[derive(Default, Debug, Serialize)]
 pub struct Report {
-    /// The findings, sorted by kind and cause.
+    /// The findings, sorted by kind and cause. The doubts are sorted in the same way.
     findings: Vec<Finding>,
+    doubts: Vec<Finding>,
     refetched: Vec<Subject>,
     incomplete: BTreeSet<String>,
+    pub(super) coverage: Coverage,
 }
 
 impl Report {
     pub fn of_failed_cluster() -> Report {
+        Report::omitting(Omission::FailedCluster)
+    }
+
+    pub(super) fn omitting(omission: Omission) -> Report {
         let mut report = Report::default();
-        report.omit(Omission::FailedCluster);
+        report.omit(omission);
         report
     }
 
     pub fn has_findings(&self) -> bool {
-        !self.findings.is_empty()
+        self.has_findings_except(&[])
+    }
+
+    pub fn has_findings_except(&self, allowed: &[FindingKind]) -> bool {
+        self.findings.iter().any(|finding| !allowed.contains(&finding.kind))
     }
 
     pub fn is_complete(&self) -> bool {
         self.incomplete.is_empty()
     }
 
-    pub(super) fn add(&mut self, finding: Finding) {
-        if self.admits(self.findings.len()) {
-            let index = self
-                .findings
-                .partition_point(|other| (other.kind, &other.cause) <= (finding.kind, &finding.cause));
-            self.findings.insert(index, finding);
+    /// Whether the report is complete, and has checked a record, a group or a transaction.
+    pub fn is_covered(&self) -> bool {
+        self.is_complete() && !self.coverage.is_empty()
+    }
+
+    pub(super) fn add_violations(&mut self, topic: &str, violations: Violations) {
+        for (violation, tally) in violations.0 {
+            let affected = Some(tally.in_partition(topic, violation.partition));
+            let subject = Subject { party: violation.party, affected };
+            self.add(Finding::new(violation.cause, violation.evidence, subject), violation.is_proven);
         }
+    }
+
+    pub(super) fn add_open_transaction(&mut self, id: &str) {
+        let party = Party { transactional_id: Some(id.to_owned()), ..Party::default() };
+        let is_proven = true;
+        self.add(Finding::new(Cause::NotEnded, None, Subject { party, affected: None }), is_proven);
+    }
+
+    fn add(&mut self, finding: Finding, is_proven: bool) {
+        let list = if is_proven { &mut self.findings } else { &mut self.doubts };
+
+        // A full list still takes the first entry of each kind, since the exit status depends on the kinds.
+        let is_new_kind = list.binary_search_by_key(&finding.kind, |other| other.kind).is_err();
+        if list.len() >= ENTRIES_MAX && !is_new_kind {
+            self.note_full_list();
+            return;
+        }
+        let index =
+            list.partition_point(|other| (other.kind, &other.cause) <= (finding.kind, &finding.cause));
+        list.insert(index, finding);
     }
 
     pub(super) fn add_refetched(&mut self, group: &str, affected: Affected) {
         if self.admits(self.refetched.len()) {
-            self.refetched.push(Subject::Group { group: group.to_owned(), affected });
+            self.refetched.push(Subject { party: Party::group(group), affected: Some(affected) });
+        }
+    }
+
+    pub(super) fn add_ineffective_fault(&mut self, text: String) {
+        if self.coverage.ineffective_faults.len() < ENTRIES_MAX {
+            self.coverage.ineffective_faults.insert(text);
         }
     }
 
@@ -269,29 +247,51 @@ impl Report {
     /// Whether a list of this length may grow. If not, the report says so.
     fn admits(&mut self, len: usize) -> bool {
         if len >= ENTRIES_MAX {
-            self.incomplete.insert(format!("a list ends after {ENTRIES_MAX} entries"));
+            self.note_full_list();
         }
         len < ENTRIES_MAX
+    }
+
+    fn note_full_list(&mut self) {
+        self.incomplete.insert(format!("a list ends after {ENTRIES_MAX} entries"));
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.findings.len() {
-            0 if self.is_complete() => writeln!(f, "No findings.")?,
-            0 => writeln!(f, "No findings, but the report is incomplete.")?,
-            1 => writeln!(f, "1 finding:")?,
-            count => writeln!(f, "{count} findings:")?,
+        if self.has_findings() {
+            writeln!(f, "{}:", count(self.findings.len(), "finding"))?;
+        } else if self.is_complete() {
+            writeln!(f, "No findings.")?;
+        } else {
+            writeln!(f, "No findings, but the report is incomplete.")?;
         }
-        for alike in self.findings.chunk_by(|a, b| a.cause == b.cause) {
-            let Finding { kind, cause, cure, .. } = &alike[0];
-            write_list(f, kind, alike.iter().map(|finding| &finding.subject))?;
-            writeln!(f, "    cause: {cause}")?;
-            writeln!(f, "    cure: {cure}")?;
+        write_findings(f, "", &self.findings)?;
+        if !self.doubts.is_empty() {
+            writeln!(
+                f,
+                "{}, which a correct application can also cause:",
+                count(self.doubts.len(), "doubt")
+            )?;
         }
+        write_findings(f, "possibly ", &self.doubts)?;
         write_list(f, "fetched again (no finding)", self.refetched.iter())?;
-        write_list(f, "incomplete", self.incomplete.iter())
+        write_list(f, "incomplete", self.incomplete.iter())?;
+        writeln!(f, "{}", self.coverage)
     }
+}
+
+fn write_findings(f: &mut fmt::Formatter<'_>, prefix: &str, findings: &[Finding]) -> fmt::Result {
+    for alike in findings.chunk_by(|a, b| a.cause == b.cause) {
+        let Finding { kind, explanation, fix, evidence, .. } = &alike[0];
+        write_list(f, &format!("{prefix}{kind}"), alike.iter().map(|finding| &finding.subject))?;
+        writeln!(f, "    cause: {explanation}")?;
+        if let Some(evidence) = evidence {
+            writeln!(f, "    evidence: {evidence}")?;
+        }
+        writeln!(f, "    cure: {fix}")?;
+    }
+    Ok(())
 }
 
 fn write_list<T: fmt::Display>(

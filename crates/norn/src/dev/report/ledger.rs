@@ -1,177 +1,135 @@
 //! The facts that the traffic of a run has shown, within a limit of memory. Pure.
+//!
+//! A request may name a topic that is deleted and created again. So the traffic of a topic is set aside before its
+//! deletion, together with its logs, and the name starts afresh.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
+use norn_env::clock::Duration;
 use norn_protocol::ApiKey;
 use uuid::Uuid;
 
-use super::findings::Omission;
-use super::log::{Fingerprint, Log, Logs, Topic};
-use super::ranges::Ranges;
+use super::coverage::Omission;
+use super::log::{record_count, Fingerprint, Log, Logs, Reading, Stored, Topic};
+use super::moment::Moment;
+use super::traffic::{
+    last_change, Attempt, Commit, CommitKind, Deliveries, History, Partitions, Start, TopicKey, Traffic,
+};
+use super::transactions::Transactions;
 
-/// The ledger's memory. It is enough for four million records in large batches, or 300,000 single ones.
-const BYTES_MAX: usize = 64 << 20;
+/// The ledger's memory. It is enough for four million records in large batches, or 400,000 single ones.
+const BYTES_MAX: usize = 96 << 20;
 /// The estimated size of an entry of a list or a map, without its names and records.
-const ENTRY_BYTES: usize = 160;
-
-/// A position in the order in which the relays have seen requests and responses.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Moment(pub u64);
-
-/// A topic as a request names it. One client may use both forms.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum TopicKey {
-    Name(String),
-    Id(Uuid),
-}
-
-impl TopicKey {
-    pub fn new(name: &str, id: Uuid) -> TopicKey {
-        if id.is_nil() {
-            TopicKey::Name(name.to_owned())
-        } else {
-            TopicKey::Id(id)
-        }
-    }
-}
-
-/// The result of an attempt, as its producer knows it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Outcome {
-    Acknowledged { base_offset: i64 },
-    Rejected { code: i16 },
-    Unanswered,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ProducerKind {
-    Plain,
-    Idempotent,
-    Transactional,
-}
-
-/// One batch of one Produce request.
-pub struct Attempt {
-    pub client: String,
-    pub partition: i32,
-    pub producer: ProducerKind,
-    pub acks: i16,
-    pub sent_at: Moment,
-    pub ended_at: Moment,
-    pub outcome: Outcome,
-    pub records: Box<[Fingerprint]>,
-}
-
-impl Attempt {
-    pub fn is_acknowledged(&self) -> bool {
-        matches!(self.outcome, Outcome::Acknowledged { .. })
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum CommitKind {
-    /// An accepted commit of a member, or the commit of a transaction.
-    Own,
-    /// An accepted commit from outside the group, as when an administrator resets its offsets.
-    Reset,
-    /// A reset with an error or without a response. After a timeout it may still have taken effect.
-    UnconfirmedReset,
-}
-
-#[derive(Clone, Copy)]
-pub struct Commit {
-    pub sent_at: Moment,
-    pub offset: i64,
-    pub kind: CommitKind,
-}
-
-/// A partition for which a group commits offsets.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct GroupPartition {
-    pub group: String,
-    pub topic: TopicKey,
-    pub partition: i32,
-}
-
-/// The offsets of a partition that were sent to a client id.
-#[derive(Default)]
-pub struct Deliveries {
-    pub all: Ranges,
-    pub repeated: Ranges,
-    /// The offsets at which the client has begun a new range, each with the moment of its request.
-    pub starts: Vec<(i64, Moment)>,
-}
-
-/// The traffic of a partition under one form of its topic's key.
-#[derive(Default)]
-pub struct Traffic {
-    attempts: Vec<Attempt>,
-    /// The deliveries by client id.
-    pub deliveries: BTreeMap<String, Deliveries>,
-    /// The commits by group.
-    pub commits: BTreeMap<String, Vec<Commit>>,
-    /// The offsets that ListOffsets has returned, each with its first request.
-    pub listed: BTreeMap<i64, Moment>,
-}
-
-#[derive(Default)]
-struct Transaction {
-    continued_at: Option<Moment>,
-    ended_at: Option<Moment>,
-    /// The commits that await the end of the transaction. The keys stay, so that their memory counts once.
-    commits: BTreeMap<GroupPartition, Option<Commit>>,
-}
+pub const ENTRY_BYTES: usize = 192;
+/// An idle consumer repeats its fetch. This number of a client id's latest starts is searched for such a repetition.
+const RECENT_STARTS: usize = 8;
+/// How long a node may go on accepting records for a deleted topic. The controller fences a node that lags for longer.
+const DELETION_LAG: Duration = Duration::from_secs(2);
 
 /// The log end offsets before the run, by topic id and partition.
 pub type EarlierEnds = BTreeMap<(Uuid, i32), i64>;
 
-pub struct Ledger {
-    pub topics: BTreeMap<TopicKey, BTreeMap<i32, Traffic>>,
-    /// The groups that each client id has named.
-    pub groups_of: BTreeMap<String, BTreeSet<String>>,
-    pub earlier_ends: EarlierEnds,
-    pub omissions: BTreeSet<Omission>,
-    /// No request of a consumer is missing. Otherwise a record may have been delivered unseen.
-    pub knows_consumers: bool,
-    transactions: BTreeMap<String, Transaction>,
-    bytes: usize,
+#[derive(Default)]
+pub struct Group {
+    /// Whether a consumer has joined the group, instead of assigning its own partitions.
+    pub has_members: bool,
+    /// The requests to delete the group or some of its offsets.
+    pub deletions: Vec<Moment>,
 }
 
-impl Default for Ledger {
-    fn default() -> Ledger {
-        Ledger {
-            topics: BTreeMap::new(),
-            groups_of: BTreeMap::new(),
-            earlier_ends: EarlierEnds::new(),
-            omissions: BTreeSet::new(),
-            knows_consumers: true,
-            transactions: BTreeMap::new(),
-            bytes: 0,
-        }
+/// A topic whose deletion was requested.
+pub struct Preserved {
+    pub topic: Topic,
+    traffic: Vec<Partitions>,
+    set_aside_at: Moment,
+    /// `None` if the topic could not be read in time.
+    pub reading: Option<Reading>,
+}
+
+impl Preserved {
+    pub fn history(&self) -> History<'_> {
+        History(self.traffic.iter().collect())
     }
 }
 
+#[derive(Default)]
+pub struct Ledger {
+    topics: BTreeMap<TopicKey, Partitions>,
+    preserved: BTreeMap<Uuid, Preserved>,
+    /// The end of the last request that may have deleted a topic of this name. `None` stands for any name.
+    deleted_at: BTreeMap<Option<String>, Moment>,
+    pub groups: BTreeMap<String, Group>,
+    /// The groups that each client id has named, each with the first request that did.
+    pub groups_of: BTreeMap<String, BTreeMap<String, Moment>>,
+    pub transactions: Transactions,
+    pub earlier_ends: EarlierEnds,
+    /// Each omission with the last moment that it affects.
+    omissions: BTreeMap<Omission, Moment>,
+    /// Whether a request of a consumer or a transaction is missing, so that neither can be checked.
+    pub has_gaps: bool,
+    bytes: usize,
+}
+
 impl Ledger {
+    fn omit(&mut self, omission: Omission, at: Moment) {
+        let last = self.omissions.entry(omission).or_insert(at);
+        *last = at.max(*last);
+    }
+
+    pub fn omissions_since(&self, since: Moment) -> Vec<Omission> {
+        let recent = self.omissions.iter().filter(|(_, at)| **at >= since);
+        recent.map(|(omission, _)| omission.clone()).collect()
+    }
+
     /// Notes that a request of this API is not in the ledger, and disables the checks that need all of them.
-    pub fn missed(&mut self, api: ApiKey, reason: Omission) {
-        self.omissions.insert(reason);
+    pub fn missed(&mut self, api: ApiKey, reason: Omission, at: Moment) {
         match api {
-            ApiKey::Produce => {}
-            ApiKey::DeleteTopics => self.topic_deleted(None),
-            _ => self.knows_consumers = false,
+            ApiKey::Produce => self.omit(reason, at),
+            ApiKey::DeleteTopics => self.topic_deleted(None, at),
+            _ => {
+                self.has_gaps = true;
+                self.omit(reason, Moment::END);
+            }
         }
+    }
+
+    fn has_room_for(&self, bytes: usize) -> bool {
+        self.bytes + self.transactions.bytes + bytes < BYTES_MAX
     }
 
     /// Whether another entry with this number of records fits. After the first that does not, nothing does.
     pub fn admits(&mut self, records: usize) -> bool {
-        if self.bytes + records * size_of::<Fingerprint>() < BYTES_MAX {
+        if self.has_room_for(records * size_of::<Fingerprint>()) {
             return true;
         }
         self.bytes = self.bytes.max(BYTES_MAX);
-        self.knows_consumers = false;
-        self.omissions.insert(Omission::Full);
+        self.has_gaps = true;
+        self.omit(Omission::Full, Moment::END);
         false
+    }
+
+    /// The transactions, unless the ledger is full.
+    pub fn transactions_mut(&mut self) -> Option<&mut Transactions> {
+        self.admits(0).then_some(&mut self.transactions)
+    }
+
+    /// The end of the last request that may have deleted a topic of this name.
+    fn last_deletion(&self, name: &str) -> Option<Moment> {
+        if self.deleted_at.is_empty() {
+            return None;
+        }
+        self.deleted_at.get(&Some(name.to_owned())).max(self.deleted_at.get(&None)).copied()
+    }
+
+    /// Whether a request raced with the deletion of its topic, so that it may concern a successor as well.
+    fn is_ambiguous(&self, topic: &TopicKey, sent_at: Moment) -> bool {
+        matches!(topic, TopicKey::Name(name) if self.last_deletion(name) > Some(sent_at))
+    }
+
+    /// Whether a node may not yet know that the topic that a request names was deleted.
+    pub fn follows_deletion(&self, topic: &TopicKey, sent_at: Moment) -> bool {
+        let TopicKey::Name(name) = topic else { return false };
+        self.last_deletion(name).is_some_and(|deleted_at| sent_at < deleted_at.plus(DELETION_LAG))
     }
 
     fn traffic_mut(&mut self, topic: &TopicKey, partition: i32) -> Option<&mut Traffic> {
@@ -189,31 +147,48 @@ impl Ledger {
         Some(partitions.entry(partition).or_default())
     }
 
+    /// The traffic to which a write or a commit is added.
+    fn changed_traffic(&mut self, topic: &TopicKey, partition: i32, sent_at: Moment) -> Option<&mut Traffic> {
+        if let TopicKey::Name(name) = topic {
+            if self.is_ambiguous(topic, sent_at) && self.admits(0) {
+                self.bytes += ENTRY_BYTES + name.len();
+                self.omit(Omission::Deleted(name.clone()), sent_at);
+                return None;
+            }
+        }
+        let traffic = self.traffic_mut(topic, partition)?;
+        traffic.changed_at = traffic.changed_at.max(Some(sent_at));
+        Some(traffic)
+    }
+
     pub fn produced(&mut self, topic: &TopicKey, attempt: Attempt) {
         let bytes = ENTRY_BYTES + attempt.client.len() + size_of_val(&*attempt.records);
-        let Some(traffic) = self.traffic_mut(topic, attempt.partition) else { return };
+        let Some(traffic) = self.changed_traffic(topic, attempt.partition, attempt.sent_at) else { return };
         traffic.attempts.push(attempt);
         self.bytes += bytes;
     }
 
-    pub fn delivered(
-        &mut self,
-        topic: &TopicKey,
-        partition: i32,
-        client: &str,
-        offsets: Range<i64>,
-        sent_at: Moment,
-    ) {
-        if offsets.is_empty() {
+    /// Enters a fetch from `start` that has returned the offsets before `end`, which may be none.
+    pub fn fetched(&mut self, topic: &TopicKey, partition: i32, client: &str, start: Start, end: i64) {
+        let offsets = start.offset..end;
+        if offsets.is_empty() && self.is_ambiguous(topic, start.sent_at) {
             return;
         }
         let Some(traffic) = self.traffic_mut(topic, partition) else { return };
-        let Deliveries { all, repeated, starts } = traffic.deliveries.entry(client.to_owned()).or_default();
+        let Deliveries { all, repeated, repeated_at, starts } =
+            traffic.deliveries.entry(client.to_owned()).or_default();
         let before = all.range_count() + repeated.range_count() + starts.len();
-        if all.last_from(offsets.start).is_none_or(|known| known.end < offsets.start) {
-            starts.push((offsets.start, sent_at));
+
+        let continues = all.last_from(start.offset).is_some_and(|known| known.end >= start.offset);
+        let is_known = starts.iter().rev().take(RECENT_STARTS).any(|known| known.offset == start.offset);
+        if !continues && !is_known {
+            starts.push(start);
         }
-        repeated.insert_all(all.insert(offsets));
+        for overlap in all.insert(offsets) {
+            repeated.insert(overlap);
+            *repeated_at = start.sent_at;
+        }
+
         let after = all.range_count() + repeated.range_count() + starts.len();
         self.bytes += after.saturating_sub(before) * (ENTRY_BYTES + client.len());
     }
@@ -228,156 +203,139 @@ impl Ledger {
     }
 
     pub fn committed(&mut self, topic: &TopicKey, partition: i32, group: &str, commit: Commit) {
-        let Some(traffic) = self.traffic_mut(topic, partition) else { return };
-        let commits = traffic.commits.entry(group.to_owned()).or_default();
-
         // An idle consumer commits the same offset for ever.
-        let is_repeated =
-            commits.last().is_some_and(|last| last.offset == commit.offset && last.kind == commit.kind);
+        let traffic = self.topics.get(topic).and_then(|partitions| partitions.get(&partition));
+        let last = traffic.and_then(|traffic| traffic.commits.get(group)?.last());
+        let is_repeated = last.is_some_and(|last| last.offset == commit.offset && last.kind == commit.kind);
         if is_repeated && commit.kind == CommitKind::Own {
             return;
         }
-        let bytes = if commits.is_empty() { ENTRY_BYTES + group.len() } else { 2 * size_of::<Commit>() };
-        commits.push(commit);
+
+        let mut bytes = if last.is_none() { ENTRY_BYTES + group.len() } else { 2 * size_of::<Commit>() };
+        if let CommitKind::Outside { client, .. } = &commit.kind {
+            bytes += client.len();
+        }
+        let Some(traffic) = self.changed_traffic(topic, partition, commit.sent_at) else { return };
+        traffic.commits.entry(group.to_owned()).or_default().push(commit);
         self.bytes += bytes;
     }
 
-    pub fn group_named(&mut self, client: &str, group: &str) {
-        if self.admits(0) && self.groups_of.entry(client.to_owned()).or_default().insert(group.to_owned()) {
-            self.bytes += 2 * ENTRY_BYTES + client.len() + group.len();
-        }
-    }
-
-    /// Forgets a group's commits: without offsets, it may start anywhere.
-    pub fn offsets_deleted(&mut self, group: &str) {
-        for traffic in self.topics.values_mut().flat_map(BTreeMap::values_mut) {
-            if traffic.commits.remove(group).is_some() {
-                self.omissions.insert(Omission::DeletedOffsets(group.to_owned()));
-            }
-        }
-    }
-
-    /// Excludes a topic from the checks, or all topics if its name is unknown. Nodes learn of a deletion one by one, so
-    /// a request by name cannot be assigned to the old topic or to its successor.
-    pub fn topic_deleted(&mut self, name: Option<&str>) {
-        // Many tests delete their topics before they begin.
-        if self.topics.is_empty() {
-            return;
-        }
-        match name {
-            Some(name) if self.admits(0) => {
-                self.bytes += ENTRY_BYTES + name.len();
-                self.omissions.insert(Omission::Deleted(name.to_owned()));
-            }
-            _ => {
-                self.omissions.insert(Omission::UnknownDeletion);
-            }
-        }
-    }
-
-    fn transaction_mut(&mut self, id: &str) -> Option<&mut Transaction> {
-        if !self.transactions.contains_key(id) && self.admits(0) {
-            self.bytes += ENTRY_BYTES + id.len();
-            self.transactions.insert(id.to_owned(), Transaction::default());
-        }
-        self.transactions.get_mut(id)
-    }
-
-    pub fn transaction_continued(&mut self, id: &str, sent_at: Moment) {
-        if let Some(transaction) = self.transaction_mut(id) {
-            transaction.continued_at = transaction.continued_at.max(Some(sent_at));
-        }
-    }
-
-    /// Keeps a commit until its transaction ends.
-    pub fn committed_in_transaction(&mut self, id: &str, target: GroupPartition, commit: Commit) {
+    pub fn group_named(&mut self, client: &str, group: &str, sent_at: Moment) {
         if !self.admits(0) {
             return;
         }
-        let bytes = 2 * ENTRY_BYTES + target.group.len();
-        let Some(transaction) = self.transaction_mut(id) else { return };
-        if transaction.commits.insert(target, Some(commit)).is_none() {
+        let groups = self.groups_of.entry(client.to_owned()).or_default();
+        if !groups.contains_key(group) {
+            groups.insert(group.to_owned(), sent_at);
+            self.groups.entry(group.to_owned()).or_default();
+            self.bytes += 3 * ENTRY_BYTES + client.len() + 2 * group.len();
+        }
+    }
+
+    pub fn group_joined(&mut self, client: &str, group: &str, sent_at: Moment) {
+        self.group_named(client, group, sent_at);
+        if let Some(group) = self.groups.get_mut(group) {
+            group.has_members = true;
+        }
+    }
+
+    pub fn offsets_deleted(&mut self, group: &str, sent_at: Moment) {
+        if !self.admits(0) {
+            return;
+        }
+        if let Some(group) = self.groups.get_mut(group) {
+            group.deletions.push(sent_at);
+            self.bytes += 2 * size_of::<Moment>();
+        }
+    }
+
+    /// Separates the traffic of a topic from all later traffic under its name.
+    pub fn set_aside(&mut self, topic: &Topic, at: Moment) {
+        let traffic: Vec<Partitions> =
+            keys_of(topic).iter().filter_map(|key| self.topics.remove(key)).collect();
+        if traffic.is_empty() {
+            return;
+        }
+        let empty =
+            || Preserved { topic: topic.clone(), traffic: Vec::new(), set_aside_at: at, reading: None };
+        let preserved = self.preserved.entry(topic.id).or_insert_with(empty);
+        if traffic.iter().any(|partitions| last_change(partitions).is_some()) {
+            preserved.reading = None;
+        }
+        preserved.set_aside_at = at;
+        preserved.traffic.extend(traffic);
+    }
+
+    /// Keeps the logs of a topic that was set aside, if they fit.
+    pub fn preserve(&mut self, id: Uuid, reading: Reading) {
+        let entries = reading.logs.len() + reading.committed.values().map(BTreeMap::len).sum::<usize>();
+        let bytes = record_count(&reading.logs) * size_of::<Stored>() + entries * ENTRY_BYTES;
+        if !self.has_room_for(bytes) {
+            return;
+        }
+        if let Some(preserved) = self.preserved.get_mut(&id) {
+            preserved.reading = Some(reading);
             self.bytes += bytes;
         }
     }
 
-    pub fn transaction_committed(&mut self, id: &str, sent_at: Moment) {
-        for (target, commit) in self.end_transaction(id, sent_at) {
-            self.committed(&target.topic, target.partition, &target.group, commit);
+    /// Drops the traffic under a deleted topic's name that was not set aside, or that under all names if it is unknown.
+    pub fn topic_deleted(&mut self, name: Option<&str>, at: Moment) {
+        // A full ledger gains no traffic that could be mistaken for that of the old topic.
+        if self.admits(0) {
+            self.bytes += ENTRY_BYTES + name.map_or(0, str::len);
+            self.deleted_at.insert(name.map(str::to_owned), at);
         }
-    }
 
-    pub fn transaction_aborted(&mut self, id: &str, sent_at: Moment) {
-        self.end_transaction(id, sent_at);
-    }
-
-    /// Removes and returns the commits that were sent before the end.
-    fn end_transaction(&mut self, id: &str, sent_at: Moment) -> Vec<(GroupPartition, Commit)> {
-        let Some(transaction) = self.transaction_mut(id) else { return Vec::new() };
-        transaction.ended_at = transaction.ended_at.max(Some(sent_at));
-
-        let mut ended = Vec::new();
-        for (target, pending) in &mut transaction.commits {
-            if let Some(commit) = pending.take_if(|commit| commit.sent_at < sent_at) {
-                ended.push((target.clone(), commit));
+        let mut omitted = Vec::new();
+        self.topics.retain(|key, partitions| match key {
+            TopicKey::Name(used) if name.is_none_or(|name| name == used) => {
+                omitted.push((used.clone(), last_change(partitions)));
+                false
+            }
+            _ => true,
+        });
+        for (name, changed_at) in omitted {
+            if let Some(changed_at) = changed_at {
+                self.omit(Omission::Deleted(name), changed_at);
             }
         }
-        ended
     }
 
-    /// The transactional ids that were used after their last confirmed end. Any other open transaction stems from an
-    /// earlier run or from a delayed request (KIP-890).
-    pub fn unfinished_transactions(&self) -> BTreeSet<String> {
-        let unfinished = self.transactions.iter().filter(|(_, state)| state.continued_at > state.ended_at);
-        unfinished.map(|(id, _)| id.clone()).collect()
+    fn was_deleted(&self, preserved: &Preserved) -> bool {
+        self.last_deletion(&preserved.topic.name) > Some(preserved.set_aside_at)
     }
 
-    /// The traffic of a partition, under its topic's name and id.
-    pub fn traffic(&self, topic: &Topic, partition: i32) -> Vec<&Traffic> {
-        let keys = [TopicKey::Name(topic.name.clone()), TopicKey::Id(topic.id)];
-        keys.iter().filter_map(|key| self.topics.get(key)?.get(&partition)).collect()
-    }
-
-    fn all_traffic(&self, topic: &Topic) -> Vec<&Traffic> {
-        topic.partitions.iter().flat_map(|partition| self.traffic(topic, *partition)).collect()
-    }
-
-    /// Whether a topic with traffic is missing from the cluster's list, although no deletion explains that.
-    pub fn has_unlisted_topic(&self, listed: &[Topic]) -> bool {
-        if self.omissions.contains(&Omission::UnknownDeletion) {
-            return false;
+    /// The traffic of a topic that the cluster lists. It includes the traffic before a deletion that was refused.
+    pub fn history(&self, topic: &Topic) -> History<'_> {
+        let mut traffic: Vec<&Partitions> =
+            keys_of(topic).iter().filter_map(|key| self.topics.get(key)).collect();
+        if let Some(preserved) =
+            self.preserved.get(&topic.id).filter(|preserved| !self.was_deleted(preserved))
+        {
+            traffic.extend(&preserved.traffic);
         }
-        let names: BTreeSet<&String> = listed.iter().map(|topic| &topic.name).collect();
+        History(traffic)
+    }
+
+    pub fn deleted_topics(&self, listed: &[Topic]) -> Vec<&Preserved> {
         let ids: BTreeSet<Uuid> = listed.iter().map(|topic| topic.id).collect();
-        let has_deletion = self.omissions.iter().any(|omission| matches!(omission, Omission::Deleted(_)));
-        self.topics.keys().any(|key| match key {
-            TopicKey::Name(name) => {
-                !names.contains(name) && !self.omissions.contains(&Omission::Deleted(name.clone()))
-            }
-            TopicKey::Id(id) => !ids.contains(id) && !has_deletion,
-        })
+        let is_gone =
+            |preserved: &&Preserved| self.was_deleted(preserved) || !ids.contains(&preserved.topic.id);
+        self.preserved.values().filter(is_gone).collect()
     }
 
-    pub fn is_checked(&self, topic: &Topic) -> bool {
-        let may_be_recreated = self.omissions.contains(&Omission::UnknownDeletion)
-            || self.omissions.contains(&Omission::Deleted(topic.name.clone()));
-        !may_be_recreated && !self.all_traffic(topic).is_empty()
+    pub fn has_changes_since(&self, since: Moment) -> bool {
+        let preserved = self.preserved.values().flat_map(|preserved| &preserved.traffic);
+        History(self.topics.values().chain(preserved).collect()).has_changes_since(since)
     }
 
-    /// The attempts to write to a topic, in the order in which they were sent.
-    pub fn attempts(&self, topic: &Topic) -> Vec<&Attempt> {
-        let mut attempts: Vec<_> =
-            self.all_traffic(topic).into_iter().flat_map(|traffic| &traffic.attempts).collect();
-        attempts.sort_by_key(|attempt| attempt.sent_at);
-        attempts
-    }
-
-    pub fn committing_groups(&self, topic: &Topic) -> BTreeSet<&str> {
-        self.all_traffic(topic)
-            .into_iter()
-            .flat_map(|traffic| traffic.commits.keys())
-            .map(String::as_str)
-            .collect()
+    /// Whether there are writes or commits for a topic that the cluster does not list.
+    pub fn has_unlisted_topic(&self, listed: &[Topic], since: Moment) -> bool {
+        let keys: BTreeSet<TopicKey> = listed.iter().flat_map(keys_of).collect();
+        self.topics
+            .iter()
+            .any(|(key, partitions)| !keys.contains(key) && last_change(partitions) >= Some(since))
     }
 
     /// A log for each partition, which starts after the data of earlier runs.
@@ -385,4 +343,8 @@ impl Ledger {
         let first = |partition: i32| self.earlier_ends.get(&(topic.id, partition)).copied().unwrap_or(0);
         topic.partitions.iter().map(|partition| (*partition, Log::starting_at(first(*partition)))).collect()
     }
+}
+
+fn keys_of(topic: &Topic) -> [TopicKey; 2] {
+    [TopicKey::Name(topic.name.clone()), TopicKey::Id(topic.id)]
 }

@@ -1,146 +1,123 @@
-//! The report on an application: compares the traffic that the relays have seen with the logs of the healed cluster.
+//! The report on an application: compares the history that the relays have seen with the logs of the cluster.
 //!
-//! The `recorder` queues frames, `decode` reads them, and the `ledger` keeps the facts. At the end the `reader` reads
-//! each `log`, and the pure rules in `producers` and `consumers` derive the `findings`. Wherever a correct
-//! application could have caused the same traffic, the rules report nothing.
+//! The `recorder` queues frames, `decode` reads them, and the `ledger` keeps the facts. The `examiner` has the `reader`
+//! read each `log`, when a report is requested and before a topic is deleted. The pure rules in `producers`, `order`
+//! and `consumers` then check five properties: no loss, no duplicate, order, atomicity and no skip. A violation that the
+//! history proves is a finding. A violation that a correct application could also have caused is a doubt.
 
+mod causes;
+mod check;
 mod consumers;
+mod coverage;
 mod decode;
+mod evidence;
+mod examiner;
 mod findings;
 mod ledger;
 mod log;
+mod moment;
+mod order;
 mod producers;
 mod quotas;
 mod ranges;
 mod reader;
 mod recorder;
+mod records;
 #[cfg(test)]
 mod tests;
+mod traffic;
+mod transactions;
 
-use norn_env::clock::{self, Duration, Instant};
-use norn_protocol::ErrorCode;
+use bytes::Bytes;
+use norn_env::clock::{self, Duration};
+use tokio::sync::{mpsc, oneshot};
 
+pub use self::causes::FindingKind;
+use self::coverage::Omission;
+pub use self::decode::Source;
+pub use self::examiner::Examiner;
+use self::examiner::Job;
 pub use self::findings::Report;
-use self::findings::{Finding, Omission};
-use self::ledger::Ledger;
-use self::log::Topic;
-use self::quotas::Quotas;
-use self::reader::ReadError;
-pub use self::recorder::{Pending, Recorder};
+use self::moment::Moment;
+pub use self::recorder::Pending;
+use self::recorder::Recorder;
 use crate::client::{retrying, Client, ClientError};
 
-/// How long the report reads logs. The rest stays unchecked.
-const READ_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a topic must stay unchanged before records that were sent with `acks=0` count as missing.
-const QUIET_PERIOD: Duration = Duration::from_secs(1);
+/// The jobs that wait for the examiner. Further callers wait for a free slot, within their deadline.
+const JOBS_MAX: usize = 64;
+/// How long a report may take, including its wait for other reports.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a DeleteTopics request waits while its topics are read. Clients' default timeouts are longer.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Ends the recording, and compares it with the cluster. A failure to read the cluster makes the report incomplete.
-pub async fn compare(recorder: &Recorder, client: &mut Client) -> Report {
-    let mut report = Report::default();
-    let Some(ledger) = recorder.finish().await else {
-        report.omit(Omission::NoRecording);
-        return report;
-    };
-    for omission in &ledger.omissions {
-        report.omit(omission.clone());
-    }
-
-    // Transactions come first, because their timeouts keep running.
-    if let Err(error) = check_transactions(&ledger, client, &mut report).await {
-        report.omit(Omission::Unreadable(error.to_string()));
-    }
-    if ledger.topics.is_empty() {
-        return report;
-    }
-
-    let quotas = Quotas::lift(client).await;
-    match check_topics(&ledger, client, &quotas, &mut report).await {
-        Ok(()) => {}
-        Err(ReadError::Throttled(topic)) => report.omit(Omission::Throttled(topic)),
-        Err(ReadError::Client(error)) => report.omit(Omission::Unreadable(error.to_string())),
-    }
-    quotas.restore(client).await;
-    report
+/// Records the traffic of one run, and requests reports on it from the [`Examiner`].
+#[derive(Clone)]
+pub struct Reporter {
+    recorder: Recorder,
+    jobs: mpsc::Sender<Job>,
 }
 
-async fn check_transactions(
-    ledger: &Ledger,
-    client: &mut Client,
-    report: &mut Report,
-) -> Result<(), ClientError> {
-    let unfinished = ledger.unfinished_transactions();
-    if unfinished.is_empty() {
-        return Ok(());
+impl Reporter {
+    /// Starts recording. Reports need [`Examiner::serve`] to run.
+    pub fn start() -> (Reporter, Examiner) {
+        let recorder = Recorder::new();
+        let (jobs, queue) = mpsc::channel(JOBS_MAX);
+        let examiner = Examiner { recorder: recorder.clone(), queue };
+        (Reporter { recorder, jobs }, examiner)
     }
-    let ongoing = retrying(reader::TIMEOUT, async || reader::ongoing_transactions(client).await).await?;
-    for id in unfinished.intersection(&ongoing) {
-        report.add(Finding::open_transaction(id));
-    }
-    Ok(())
-}
 
-async fn check_topics(
-    ledger: &Ledger,
-    client: &mut Client,
-    quotas: &Quotas,
-    report: &mut Report,
-) -> Result<(), ReadError> {
-    let deadline = clock::now() + READ_TIMEOUT;
-    let topics = retrying(reader::TIMEOUT, async || reader::topics(client).await).await?;
-    if ledger.has_unlisted_topic(&topics) {
-        report.omit(Omission::Unlisted);
+    /// Excludes the records that the cluster already has from all reports.
+    pub async fn skip_earlier_data(&self, client: &mut Client) -> Result<(), ClientError> {
+        let ends = retrying(reader::TIMEOUT, async || reader::ends(client).await).await?;
+        self.recorder.visit(move |ledger| ledger.earlier_ends = ends).await;
+        Ok(())
     }
-    for topic in topics.iter().filter(|topic| ledger.is_checked(topic)) {
-        match check_topic(ledger, topic, client, quotas, deadline, report).await {
-            Err(ReadError::Client(error)) if error.code() == Some(ErrorCode::TopicAuthorizationFailed) => {
-                report.omit(Omission::DeniedTopic(topic.name.clone()));
-            }
-            result => result?,
+
+    /// Records a request that a client has sent, whether or not it will reach a node. The frame has no size prefix.
+    pub fn request(&self, frame: &Bytes, source: Source) -> Pending {
+        self.recorder.request(frame, source)
+    }
+
+    /// Identifies a new connection to this node.
+    pub fn connected(&self, node: i32) -> Source {
+        Source { node, connection: self.recorder.now() }
+    }
+
+    pub fn has_seen_client(&self) -> bool {
+        self.recorder.has_seen_client()
+    }
+
+    /// If the frame is a DeleteTopics request, reads its topics, so that later reports can check them.
+    pub async fn before_forwarding(&self, frame: &Bytes) {
+        let topics = decode::topics_to_delete(frame);
+        if topics.is_empty() {
+            return;
+        }
+        let deadline = clock::now() + DELETION_TIMEOUT;
+        let (done, finished) = oneshot::channel();
+        let job = self.submit(Job::Preserve { topics, deadline, done }, finished);
+
+        // A topic that was not read in time makes the report incomplete.
+        let _either = clock::wait_until(deadline, job).await;
+    }
+
+    /// The current position in the history. It only rises, and 0 is the start of the run.
+    pub fn checkpoint(&self) -> u64 {
+        self.recorder.now().0
+    }
+
+    /// The report on the requests from a checkpoint on. A failure to read the cluster makes it incomplete.
+    pub async fn since(&self, checkpoint: u64) -> Report {
+        let (reply, replied) = oneshot::channel();
+        let job = self.submit(Job::Report { since: Moment(checkpoint), reply }, replied);
+        match clock::wait_until(clock::now() + REPORT_TIMEOUT, job).await {
+            Ok(Some(report)) => report,
+            _ => Report::omitting(Omission::TimedOut),
         }
     }
-    Ok(())
-}
 
-async fn check_topic(
-    ledger: &Ledger,
-    topic: &Topic,
-    client: &mut Client,
-    quotas: &Quotas,
-    deadline: Instant,
-    report: &mut Report,
-) -> Result<(), ReadError> {
-    let mut attempts = ledger.attempts(topic);
-    let mut logs = ledger.empty_logs(topic);
-    reader::read_on(client, topic, &mut logs, deadline, quotas.is_lifted).await?;
-
-    // Nothing tells when a node has processed a request with `acks=0`.
-    while producers::may_be_in_flight(&attempts, &logs) {
-        let before = log::record_count(&logs);
-        clock::sleep(QUIET_PERIOD).await;
-        reader::read_on(client, topic, &mut logs, deadline, quotas.is_lifted).await?;
-        if log::record_count(&logs) == before {
-            break;
-        }
+    async fn submit<T>(&self, job: Job, replied: oneshot::Receiver<T>) -> Option<T> {
+        self.jobs.send(job).await.ok()?;
+        replied.await.ok()
     }
-    if quotas.may_delay_writes() && producers::may_be_in_flight(&attempts, &logs) {
-        attempts.retain(|attempt| attempt.acks != 0);
-        report.omit(Omission::Delayed(topic.name.clone()));
-    }
-    if logs.values().any(|log| !log.is_at_end) {
-        report.omit(Omission::PartlyRead(topic.name.clone()));
-    }
-
-    producers::check(&topic.name, &attempts, &logs, report);
-    if ledger.knows_consumers {
-        for group in ledger.committing_groups(topic) {
-            match reader::committed(client, group).await {
-                Ok(committed) => consumers::check(ledger, group, &committed, topic, &logs, report),
-                Err(error) if error.code() == Some(ErrorCode::GroupAuthorizationFailed) => {
-                    report.omit(Omission::DeniedGroup(group.to_owned()));
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-    Ok(())
 }

@@ -1,228 +1,216 @@
-//! Finds the records of a topic that were lost, duplicated or never written. Pure.
-//!
-//! An acknowledged record is sought at its offset. Any other is sought by its content in the whole topic, because a
-//! retry may come in another batch, to another partition, and with another timestamp.
+//! Checks that no record of a topic is lost, duplicated or unwritten, and that transactions are atomic. Pure.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::findings::{Cause, Finding, Omission, Report, Tally};
-use super::ledger::{Attempt, Outcome, ProducerKind};
-use super::log::{record_count, Fingerprint, Log, Logs};
+use super::causes::Cause;
+use super::check::Check;
+use super::findings::{Party, Violation, Violations};
+use super::log;
+use super::moment::{Moment, Window};
 use super::ranges::Ranges;
+use super::records::{contents, records, visible_copies, Sent};
+use super::traffic::Attempt;
+use super::transactions::Decision;
 
-/// One record of one attempt.
-struct Sent<'a> {
-    fingerprint: Fingerprint,
-    attempt: &'a Attempt,
-}
+/// The ends of the failed attempts, by client id.
+type Failures<'a> = BTreeSet<(&'a str, Moment)>;
 
-/// One record in a log.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Written {
-    fingerprint: Fingerprint,
-    partition: i32,
-    offset: i64,
-}
-
-/// The affected records by cause, partition and client id.
-#[derive(Default)]
-struct Tallies<'a>(BTreeMap<(Cause, i32, &'a str), Tally>);
-
-impl<'a> Tallies<'a> {
-    fn of(&mut self, cause: Cause, partition: i32, attempt: &'a Attempt) -> &mut Tally {
-        self.0.entry((cause, partition, attempt.client.as_str())).or_default()
-    }
-}
-
-/// Whether the logs may yet gain records that were sent with `acks=0`.
-pub fn may_be_in_flight(attempts: &[&Attempt], logs: &Logs) -> bool {
-    if !is_whole(logs) || attempts.iter().all(|attempt| attempt.acks != 0) {
-        return false;
-    }
-    let has_markers = attempts.iter().any(|attempt| attempt.producer == ProducerKind::Transactional);
-    has_markers || record_count(logs) != attempts.iter().map(|attempt| attempt.records.len()).sum::<usize>()
-}
-
-fn is_whole(logs: &Logs) -> bool {
-    logs.values().all(|log| log.is_at_end && !log.has_removals())
-}
-
-pub fn check(topic: &str, attempts: &[&Attempt], logs: &Logs, report: &mut Report) {
+pub fn check(check: &Check<'_>, attempts: &[&Attempt], sends: &[Sent<'_>], violations: &mut Violations) {
     assert!(attempts.is_sorted_by_key(|attempt| attempt.sent_at), "attempts are in the order of sending");
-    let mut tallies = Tallies::default();
-    find_lost(attempts, logs, &mut tallies);
+    find_lost(check, attempts, violations);
 
-    let (all_sent, all_written) = unconfirmed_records(attempts, logs);
-    let is_whole = is_whole(logs);
-    for sent in all_sent.chunk_by(|a, b| a.fingerprint.content == b.fingerprint.content) {
-        let written =
-            equal_range(&all_written, sent[0].fingerprint.content, |record| record.fingerprint.content);
-        find_duplicates(sent, written, &all_sent, &mut tallies);
+    let failed = attempts.iter().filter(|attempt| attempt.has_failed());
+    let failures: Failures<'_> = failed.map(|attempt| (attempt.client.as_str(), attempt.ended_at)).collect();
+    let is_whole = log::is_whole(&check.reading.logs);
+    for content in contents(sends) {
+        if content.len() > 1 {
+            find_duplicates(check, content, violations);
+            find_repetitions(check, content, &failures, violations);
+        }
+
+        // The absence of a record proves nothing if the logs are not whole.
         if is_whole {
-            find_unwritten(sent, written.len(), &mut tallies);
+            find_unwritten(check, content, violations);
+        }
+        if is_whole && !check.ledger.has_gaps {
+            find_partial_transactions(check, content, violations);
         }
     }
-
-    if logs.values().any(Log::has_removals) {
-        report.omit(Omission::Removed(topic.to_owned()));
-    }
-    for ((cause, partition, client), tally) in tallies.0 {
-        report.add(Finding::of_producer(cause, client, tally.in_partition(topic, partition)));
-    }
 }
 
-fn find_lost<'a>(attempts: &[&'a Attempt], logs: &Logs, tallies: &mut Tallies<'a>) {
+fn find_lost(check: &Check<'_>, attempts: &[&Attempt], violations: &mut Violations) {
     let mut acknowledged_later: BTreeMap<i32, Ranges> = BTreeMap::new();
-    for attempt in attempts.iter().copied().rev() {
-        let Outcome::Acknowledged { base_offset: base_offset @ 0.. } = attempt.outcome else { continue };
-        let Some(log) = logs.get(&attempt.partition) else { continue };
+    for attempt in attempts.iter().rev().take_while(|attempt| attempt.sent_at >= check.window.since) {
+        let Some(base_offset) = attempt.base_offset else { continue };
+        let Some(log) = check.reading.logs.get(&attempt.partition) else { continue };
+        let ending = check.ledger.transactions.ending_of(attempt, check.window.until);
+        let is_aborted = ending.is_some_and(|ending| ending.decision == Decision::Aborted);
+        if !attempt.is_acknowledged() || is_aborted {
+            continue;
+        }
+
         let offsets = base_offset..base_offset.saturating_add(attempt.records.len() as i64);
         let later = acknowledged_later.entry(attempt.partition).or_default();
-        let cause = if attempt.acks == 1 { Cause::LeaderOnly } else { Cause::TooFewReplicas };
         for (offset, record) in offsets.zip(&attempt.records) {
             let mut is_lost = log.contradicts(offset, *record);
 
             // If two equal records were acknowledged with one offset, one is lost. Only the retry of an idempotent
             // producer rightly gets the same offset again.
-            if !is_lost && attempt.producer == ProducerKind::Plain {
+            if !is_lost && attempt.batch_id.is_none() {
                 is_lost = !later.insert(offset..offset + 1).is_empty();
             }
             if is_lost {
-                tallies.of(cause, attempt.partition, attempt).add(Some(offset));
+                violations.add(loss(check, attempt), Some(offset));
             }
         }
     }
 }
 
-/// All sent and written records whose content was sent at least once without an acknowledgement. Both lists are sorted by
-/// fingerprint. Transactions are left out: they drop and repeat records by design.
-fn unconfirmed_records<'a>(attempts: &[&'a Attempt], logs: &Logs) -> (Vec<Sent<'a>>, Vec<Written>) {
-    let mut contents = HashSet::new();
-    for attempt in attempts {
-        if !attempt.is_acknowledged() && attempt.producer != ProducerKind::Transactional {
-            contents.extend(attempt.records.iter().map(|record| record.content));
-        }
+fn loss(check: &Check<'_>, attempt: &Attempt) -> Violation {
+    // A topic without a second replica keeps its leader, so no failover explains its losses.
+    let evidence = if check.topic.is_unreplicated { None } else { check.incidents.behind_loss(attempt) };
+    let cause = match evidence {
+        None => Cause::UnexplainedLoss,
+        Some(_) if attempt.acks == 1 => Cause::LeaderOnly,
+        Some(_) => Cause::TooFewReplicas,
+    };
+    Violation {
+        cause,
+        is_proven: !check.reading.is_unstable && (evidence.is_some() || !attempt.follows_deletion),
+        evidence,
+        partition: attempt.partition,
+        party: Party::client(&attempt.client),
     }
-
-    let mut sent = Vec::new();
-    for &attempt in attempts {
-        for record in attempt.records.iter().filter(|record| contents.contains(&record.content)) {
-            sent.push(Sent { fingerprint: *record, attempt });
-        }
-    }
-    sent.sort_unstable_by_key(|record| {
-        (record.fingerprint, record.attempt.sent_at, record.attempt.partition)
-    });
-
-    let mut written = Vec::new();
-    for (partition, log) in logs {
-        for stored in log.records.iter().filter(|stored| contents.contains(&stored.fingerprint.content)) {
-            written.push(Written {
-                fingerprint: stored.fingerprint,
-                partition: *partition,
-                offset: stored.offset,
-            });
-        }
-    }
-    written.sort_unstable();
-    (sent, written)
 }
 
-/// The items with this key, in a list that is sorted by it.
-fn equal_range<T, K: Ord>(sorted: &[T], key: K, key_of: impl Fn(&T) -> K) -> &[T] {
-    let start = sorted.partition_point(|item| key_of(item) < key);
-    let end = sorted.partition_point(|item| key_of(item) <= key);
-    &sorted[start..end]
+/// Finds the retries that have written a record again.
+fn find_duplicates(check: &Check<'_>, content: &[Sent<'_>], violations: &mut Violations) {
+    for record in records(content) {
+        for pair in visible_copies(record).windows(2) {
+            let failed = pair[0];
+            let retry = pair[1];
+            let attempt = failed.attempt;
+            let mut evidence = check.incidents.behind_failure(attempt);
+            let mut is_proven = retry.is_unambiguous;
+            let cause = if attempt.is_transactional && !retry.shares_transaction_with(failed) {
+                evidence = failed
+                    .ending
+                    .and_then(|end| check.incidents.behind_unconfirmed_commit(end, &attempt.client));
+                is_proven &= !check.ledger.has_gaps;
+                Cause::RepeatedTransaction
+            } else if attempt.batch_id.is_some() {
+                Cause::RetryWithNewSequence(attempt.outcome)
+            } else {
+                Cause::RetryWithoutIdempotence(attempt.outcome)
+            };
+
+            let party = Party::client(&attempt.client);
+            let violation =
+                Violation { cause, is_proven, evidence, partition: retry.attempt.partition, party };
+            violations.add(violation, retry.copy.map(|copy| copy.offset));
+        }
+    }
 }
 
-/// Examines the records of one content.
-fn find_duplicates<'a>(
-    sent: &[Sent<'a>],
-    written: &[Written],
-    all_sent: &[Sent<'a>],
-    tallies: &mut Tallies<'a>,
+/// Finds a content that was written again after a success, with a failure before each repetition.
+///
+/// A client may repeat a whole request of which one partition has failed, and a consumer may process its input again.
+/// The history cannot tell either from a repetition on purpose.
+fn find_repetitions(
+    check: &Check<'_>,
+    content: &[Sent<'_>],
+    failures: &Failures<'_>,
+    violations: &mut Violations,
 ) {
-    // Some clients set the timestamp anew for each retry. But an application may also send one value regularly, so
-    // another record of the failed batch must confirm the retry.
-    if intended_count(sent) == Some(1) && has_retried_neighbour(&sent[0], all_sent) {
-        count_surplus(sent, written, tallies);
-        return;
-    }
-    for identical in sent.chunk_by(|a, b| a.fingerprint == b.fingerprint) {
-        let written = equal_range(written, identical[0].fingerprint, |record| record.fingerprint);
-        count_surplus(identical, written, tallies);
-    }
-}
+    let mut firsts: Vec<&Sent<'_>> = records(content)
+        .filter_map(|record| record.iter().find(|sent| sent.visible_at().is_some()))
+        .collect();
+    firsts.sort_by_key(|sent| sent.attempt.sent_at);
+    firsts.dedup_by_key(|sent| sent.visible_at());
 
-fn has_retried_neighbour(record: &Sent<'_>, all_sent: &[Sent<'_>]) -> bool {
-    let mut contents = record.attempt.records.iter().map(|other| other.content);
-    let Some(other) = contents.find(|content| *content != record.fingerprint.content) else { return false };
-    let sent = equal_range(all_sent, other, |other| other.fingerprint.content);
-    sent.len() > 1 && is_retry(sent[0].attempt, sent[1].attempt)
-}
-
-fn count_surplus<'a>(sent: &[Sent<'a>], written: &[Written], tallies: &mut Tallies<'a>) {
-    let Some(intended) = intended_count(sent) else { return };
-
-    // More copies than attempts have a source that was not recorded.
-    if written.len() > sent.len() {
-        return;
-    }
-    for copy in written.iter().skip(intended) {
-        tallies.of(Cause::NoIdempotence, copy.partition, sent[0].attempt).add(Some(copy.offset));
-    }
-}
-
-/// The number of these equal records in their first attempt, if each further attempt is a retry of exactly them.
-fn intended_count(sent: &[Sent<'_>]) -> Option<usize> {
-    let mut batches = sent.chunk_by(|a, b| std::ptr::eq(a.attempt, b.attempt));
-    let mut previous = batches.next()?;
-    for batch in batches {
-        if batch.len() != previous.len() || !is_retry(previous[0].attempt, batch[0].attempt) {
-            return None;
-        }
-        previous = batch;
-    }
-    Some(previous.len())
-}
-
-/// Whether a producer without idempotence has sent `later` after it knew that `earlier` had failed.
-fn is_retry(earlier: &Attempt, later: &Attempt) -> bool {
-    let is_plain = earlier.producer == ProducerKind::Plain && later.producer == ProducerKind::Plain;
-    let has_failed = earlier.acks != 0 && !earlier.is_acknowledged();
-
-    // A client may time out before the relay notices. Responses keep their order, so an answered request after an
-    // unanswered one has come through a new connection.
-    let has_reconnected = earlier.outcome == Outcome::Unanswered
-        && later.is_acknowledged()
-        && earlier.partition == later.partition
-        && earlier.sent_at < later.sent_at;
-    let is_after_failure = earlier.ended_at < later.sent_at || has_reconnected;
-    is_plain && has_failed && is_after_failure && earlier.client == later.client
-}
-
-/// Examines the records of one content, of which the logs have `written`.
-fn find_unwritten<'a>(sent: &[Sent<'a>], written: usize, tallies: &mut Tallies<'a>) {
-    let Some(last) = sent.iter().map(|record| record.attempt).max_by_key(|attempt| attempt.sent_at) else {
-        return;
+    let follows_failure = |pair: &[&Sent<'_>]| {
+        let client = pair[1].attempt.client.as_str();
+        let between = Window { since: pair[0].attempt.sent_at, until: pair[1].attempt.sent_at };
+        let has_failure = failures.range((client, between.since)..=(client, between.until)).next().is_some();
+        between.since < between.until && (has_failure || check.incidents.any_in(between))
     };
+    if !firsts.windows(2).all(follows_failure) {
+        return;
+    }
+    for repeated in firsts.iter().skip(1) {
+        let violation = Violation {
+            cause: Cause::RepeatedAfterFailure,
+            is_proven: false,
+            evidence: None,
+            partition: repeated.attempt.partition,
+            party: Party::client(&repeated.attempt.client),
+        };
+        violations.add(violation, repeated.copy.map(|copy| copy.offset));
+    }
+}
 
-    // Without acknowledgements there are no retries, so equal records are separate ones.
-    if sent.iter().all(|record| record.attempt.acks == 0 && record.attempt.partition == last.partition) {
-        for record in sent.iter().skip(written) {
-            tallies.of(Cause::NoAcks, last.partition, record.attempt).add(None);
+/// Finds the records outside transactions that were neither acknowledged nor written.
+fn find_unwritten(check: &Check<'_>, content: &[Sent<'_>], violations: &mut Violations) {
+    let has_equal_copy = content.iter().any(|sent| sent.copy.is_some());
+    for record in records(content) {
+        // An acknowledged record that is missing counts as lost.
+        let is_settled = |sent: &Sent<'_>| {
+            sent.copy.is_some() || sent.attempt.is_acknowledged() || sent.attempt.is_transactional
+        };
+        if record.iter().any(is_settled) {
+            continue;
         }
-        return;
+
+        // An equal record may be a retry that was not recognised. Without acknowledgements there are no retries.
+        let last = &record[record.len() - 1];
+        let attempt = last.attempt;
+        let may_be_written = last.has_stray_copy || (has_equal_copy && attempt.acks != 0);
+        let is_absent = attempt.outcome.is_final_error() || !check.reading.is_unstable;
+        let violation = Violation {
+            cause: if attempt.acks == 0 { Cause::NoAcks } else { Cause::GaveUp(attempt.outcome) },
+            is_proven: is_absent && !may_be_written,
+            evidence: check.incidents.behind_failure(attempt),
+            partition: attempt.partition,
+            party: Party::client(&attempt.client),
+        };
+        violations.add(violation, None);
+    }
+}
+
+/// Finds the committed transactions that have sent this content, and have no copy of it.
+fn find_partial_transactions(check: &Check<'_>, content: &[Sent<'_>], violations: &mut Violations) {
+    let mut by_transaction: BTreeMap<Moment, Vec<&Sent<'_>>> = BTreeMap::new();
+    for sent in content {
+        if let Some(ending) = sent.ending.filter(|ending| ending.decision != Decision::Aborted) {
+            by_transaction.entry(ending.period.since).or_default().push(sent);
+        }
     }
 
-    // An acknowledged record that is missing counts as lost.
-    if written > 0 || sent.iter().any(|record| record.attempt.is_acknowledged()) {
-        return;
+    for sends in by_transaction.values() {
+        let Some(last) = sends.iter().max_by_key(|sent| sent.attempt.sent_at) else { continue };
+        let Some(ending) = last.ending else { continue };
+        let is_committed = ending.decision == Decision::Committed;
+        let is_present = |sent: &&Sent<'_>| match sent.copy {
+            Some(_) => !is_committed || sent.visible_at().is_some(),
+            // An acknowledged record that is missing counts as lost.
+            None => sent.attempt.is_acknowledged(),
+        };
+        if sends.iter().any(is_present) {
+            continue;
+        }
+
+        let attempt = last.attempt;
+        let is_absent = attempt.outcome.is_final_error() || !check.reading.is_unstable;
+        let violation = Violation {
+            cause: Cause::CommittedWithout(attempt.outcome),
+            is_proven: is_committed && is_absent && !last.has_stray_copy,
+            evidence: check.incidents.behind_failure(attempt),
+            partition: attempt.partition,
+            party: Party {
+                transactional_id: Some(ending.transactional_id.clone()),
+                ..Party::client(&attempt.client)
+            },
+        };
+        violations.add(violation, None);
     }
-    let cause = match last.outcome {
-        Outcome::Rejected { code } => Cause::Rejected { code },
-        _ if last.acks == 0 => Cause::NoAcks,
-        _ => Cause::Unanswered,
-    };
-    tallies.of(cause, last.partition, last).add(None);
 }

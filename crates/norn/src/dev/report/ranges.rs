@@ -33,14 +33,6 @@ impl Ranges {
         }
     }
 
-    /// Removes the offsets from `end` on.
-    pub fn truncate(&mut self, end: i64) {
-        drop(self.0.split_off(&end));
-        if let Some(last_end) = self.0.values_mut().next_back() {
-            *last_end = end.min(*last_end);
-        }
-    }
-
     /// The last range that starts at or before the offset.
     pub fn last_from(&self, offset: i64) -> Option<Range<i64>> {
         self.0.range(..=offset).next_back().map(|(start, end)| *start..*end)

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{FetchRequest, ListTransactionsRequest, MetadataRequest};
 use norn_core::acl::Operation;
 use norn_env::clock::{self, Duration, Instant};
+use norn_protocol::client::topic_name;
 use norn_protocol::ErrorCode;
 
 use super::ledger::EarlierEnds;
@@ -17,7 +19,7 @@ use crate::position::Position;
 
 /// How long a request is retried.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
-/// The records of one topic that are read, at 32 bytes each.
+/// The records of one topic that are read, at 40 bytes each.
 const RECORDS_MAX: usize = 4 << 20;
 const FETCH_BYTES_MAX: i32 = 4 << 20;
 /// How long a high watermark may take to reach the log end offset, or tiered records to load, and the pause between two
@@ -44,11 +46,21 @@ pub async fn topics(client: &mut Client) -> Result<Vec<Topic>, ClientError> {
         if !topic.is_internal {
             ClientError::check(|| format!("topic {name}"), topic.error_code, None)?;
             let partitions = topic.partitions.iter().map(|partition| partition.partition_index).collect();
-            topics.push(Topic { name, id: topic.topic_id, partitions });
+            let is_unreplicated = topic.partitions.iter().any(|partition| partition.replica_nodes.len() == 1);
+            topics.push(Topic { name, id: topic.topic_id, partitions, is_unreplicated });
         }
     }
     topics.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(topics)
+}
+
+/// Whether the topic's name still belongs to its id.
+pub async fn still_exists(client: &mut Client, topic: &Topic) -> Result<bool, ClientError> {
+    let named = MetadataRequestTopic::default().with_name(Some(topic_name(&topic.name)));
+    let request =
+        MetadataRequest::default().with_topics(Some(vec![named])).with_allow_auto_topic_creation(false);
+    let response = retrying(TIMEOUT, async || client.metadata(&request).await).await?;
+    Ok(response.topics.iter().any(|listed| listed.topic_id == topic.id))
 }
 
 pub async fn ends(client: &mut Client) -> Result<EarlierEnds, ClientError> {

@@ -1,24 +1,23 @@
 //! Takes frames from the relays without ever making them wait.
 //!
 //! One task owns the ledger, and decodes the queued frames on a thread for blocking work. The queue is bounded in
-//! length and in bytes. An exchange that does not fit is dropped, and the report says so. The task ends when the report
-//! takes the ledger, or with the last [`Recorder`]. Later frames are ignored.
+//! length and in bytes. An exchange that does not fit is dropped, and the report says so. Reports visit the ledger
+//! through the same queue. The task ends with the last [`Recorder`].
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use norn_env::clock::{self, Duration};
+use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::Mutex;
 use norn_env::task::{self, Handle};
 use norn_protocol::ApiKey;
 use tokio::sync::{mpsc, oneshot, OwnedSemaphorePermit, Semaphore};
 
-use super::decode::{self, Exchange};
-use super::findings::Omission;
-use super::ledger::{EarlierEnds, Ledger, Moment};
-use super::reader;
-use crate::client::{retrying, Client, ClientError};
+use super::coverage::Omission;
+use super::decode::{self, Exchange, Source};
+use super::ledger::Ledger;
+use super::moment::Moment;
 
 const QUEUE_LEN_MAX: usize = 1 << 17;
 const QUEUE_BYTES_MAX: usize = 128 << 20;
@@ -26,12 +25,12 @@ const QUEUE_BYTES_MAX: usize = 128 << 20;
 const COPIED_BYTES_MAX: usize = 16 << 10;
 /// Exchanges gather for this time, so that a request does not wake a thread of its own.
 const GATHER_TIME: Duration = Duration::from_millis(5);
-/// How long the task may take for the rest of its queue.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the task may take for a visit, and for the queue before it.
+const VISIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 enum Message {
     Exchange(Exchange, OwnedSemaphorePermit),
-    Finish(oneshot::Sender<Ledger>),
+    Visit(Box<dyn FnOnce(&mut Ledger) + Send>),
 }
 
 /// Records the traffic of one run. Frames are without their size prefix.
@@ -41,11 +40,11 @@ pub struct Recorder(Arc<Shared>);
 struct Shared {
     queue: mpsc::Sender<Message>,
     free_bytes: Arc<Semaphore>,
-    next_moment: AtomicU64,
+    began: Instant,
+    last_moment: AtomicU64,
     has_seen_client: AtomicBool,
-    /// The APIs of the dropped exchanges, each once.
-    dropped: Mutex<Vec<ApiKey>>,
-    earlier_ends: Mutex<EarlierEnds>,
+    /// The APIs of the dropped exchanges, each once, with the end of its last one.
+    dropped: Mutex<Vec<(ApiKey, Moment)>>,
     _task: Handle<()>,
 }
 
@@ -56,26 +55,23 @@ impl Recorder {
         Recorder(Arc::new(Shared {
             queue,
             free_bytes: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)),
-            next_moment: AtomicU64::new(0),
+            began: clock::now(),
+            last_moment: AtomicU64::new(0),
             has_seen_client: AtomicBool::new(false),
             dropped: Mutex::new(Vec::new()),
-            earlier_ends: Mutex::new(EarlierEnds::new()),
             _task: task::spawn("dev-recorder", keep_ledger(messages)),
         }))
     }
 
-    /// Excludes the records that the cluster already has from the report.
-    pub async fn skip_earlier_data(&self, client: &mut Client) -> Result<(), ClientError> {
-        let ends = retrying(reader::TIMEOUT, async || reader::ends(client).await).await?;
-        *self.0.earlier_ends.lock() = ends;
-        Ok(())
-    }
-
     /// Records a request that a client has sent, whether or not it will reach a node.
-    pub fn request(&self, frame: &Bytes) -> Pending {
+    pub fn request(&self, frame: &Bytes, source: Source) -> Pending {
         self.0.has_seen_client.store(true, Ordering::Relaxed);
-        let request =
-            decode::recorded_api(frame).map(|api| Sent { api, frame: retained(frame), at: self.now() });
+        let request = decode::recorded_api(frame).map(|api| Sent {
+            api,
+            frame: retained(frame),
+            source,
+            at: self.now(),
+        });
         Pending { recorder: self.clone(), request }
     }
 
@@ -83,27 +79,40 @@ impl Recorder {
         self.0.has_seen_client.load(Ordering::Relaxed)
     }
 
-    /// Ends the recording. Returns the ledger once, after all exchanges that have ended so far.
-    pub(super) async fn finish(&self) -> Option<Ledger> {
+    /// Calls `visit` with a ledger that has all exchanges that have ended so far. Returns `None` after a timeout.
+    pub async fn visit<T: Send + 'static>(
+        &self,
+        visit: impl FnOnce(&mut Ledger) -> T + Send + 'static,
+    ) -> Option<T> {
         let (reply, replied) = oneshot::channel();
+        let recorder = self.clone();
+        let message = Message::Visit(Box::new(move |ledger: &mut Ledger| {
+            let dropped = std::mem::take(&mut *recorder.0.dropped.lock());
+            for (api, at) in dropped {
+                ledger.missed(api, Omission::TooFast, at);
+            }
+            let _ = reply.send(visit(ledger));
+        }));
         let handover = async {
-            self.0.queue.send(Message::Finish(reply)).await.ok()?;
+            self.0.queue.send(message).await.ok()?;
             replied.await.ok()
         };
-        let mut ledger = clock::timeout_at(clock::now() + FINISH_TIMEOUT, handover).await.ok()??;
-        ledger.earlier_ends = std::mem::take(&mut *self.0.earlier_ends.lock());
-        let dropped = std::mem::take(&mut *self.0.dropped.lock());
-        for api in dropped {
-            ledger.missed(api, Omission::TooFast);
-        }
-        Some(ledger)
+        clock::timeout_at(clock::now() + VISIT_TIMEOUT, handover).await.ok()?
     }
 
-    fn now(&self) -> Moment {
-        Moment(self.0.next_moment.fetch_add(1, Ordering::Relaxed))
+    /// A moment after all that this method has returned so far.
+    pub fn now(&self) -> Moment {
+        let elapsed = self.moment_of(clock::now());
+        self.0.last_moment.fetch_max(elapsed.0, Ordering::Relaxed);
+        Moment(self.0.last_moment.fetch_add(1, Ordering::Relaxed))
+    }
+
+    pub fn moment_of(&self, instant: Instant) -> Moment {
+        Moment(0).plus(instant.saturating_duration_since(self.0.began))
     }
 
     fn enqueue(&self, api: ApiKey, exchange: Exchange) {
+        let ended_at = exchange.ended_at;
         let bytes = exchange.request.len() + exchange.response.as_ref().map_or(0, Bytes::len);
         let permit =
             Arc::clone(&self.0.free_bytes).try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
@@ -113,15 +122,15 @@ impl Recorder {
             return;
         }
         let mut dropped = self.0.dropped.lock();
-        if !dropped.contains(&api) {
-            dropped.push(api);
-        }
+        dropped.retain(|(known, _)| *known != api);
+        dropped.push((api, ended_at));
     }
 }
 
 struct Sent {
     api: ApiKey,
     frame: Bytes,
+    source: Source,
     at: Moment,
 }
 
@@ -143,6 +152,7 @@ impl Pending {
             request: sent.frame,
             response: response.map(retained),
             is_delivered,
+            source: sent.source,
             sent_at: sent.at,
             ended_at: self.recorder.now(),
         };
@@ -172,27 +182,20 @@ async fn keep_ledger(mut queue: mpsc::Receiver<Message>) {
         if task::idle(|| "traffic to record".to_owned(), received).await == 0 {
             return;
         }
-        let Some(updated) = task::blocking("dev-recorder", move || apply(ledger, messages)).await else {
-            return;
-        };
-        ledger = updated;
+        ledger = task::blocking("dev-recorder", move || apply(ledger, messages)).await;
         clock::sleep(GATHER_TIME).await;
     }
 }
 
-/// Returns the ledger, unless the report has taken it.
-fn apply(mut ledger: Ledger, messages: Vec<Message>) -> Option<Ledger> {
+fn apply(mut ledger: Ledger, messages: Vec<Message>) -> Ledger {
     for message in messages {
         match message {
             Message::Exchange(exchange, permit) => {
                 decode::enter(exchange, &mut ledger);
                 drop(permit);
             }
-            Message::Finish(reply) => {
-                let _ = reply.send(ledger);
-                return None;
-            }
+            Message::Visit(visit) => visit(&mut ledger),
         }
     }
-    Some(ledger)
+    ledger
 }

@@ -1,5 +1,6 @@
 //! The findings about groups. Fetches name the topic by its id, and commits by its name.
 
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -13,10 +14,12 @@ use kafka_protocol::messages::{
 use norn_protocol::batch::EndMarker;
 use norn_protocol::{ProducerEpoch, ProducerId};
 
+use super::transactions::end;
 use super::writes::idempotent;
 use super::*;
 use crate::client::str_bytes;
-use crate::dev::report::ledger::{Commit, CommitKind, GroupPartition, TopicKey};
+use crate::dev::report::traffic::{Commit, CommitKind, TopicKey};
+use crate::dev::report::transactions::GroupPartition;
 
 const MEMBER: i32 = 1;
 const ADMIN: i32 = -1;
@@ -32,18 +35,30 @@ fn fetch(run: &mut Run, client: &str, records: &Bytes) {
     );
 }
 
+/// A fetch that waits at the end of the log.
+fn fetch_nothing(run: &mut Run, offset: i64) {
+    let partition = FetchPartition::default().with_fetch_offset(offset);
+    let topic = FetchTopic::default().with_topic_id(TOPIC_ID).with_partitions(vec![partition]);
+    run.call(13, "c", &FetchRequest::default().with_topics(vec![topic]), Some(FetchResponse::default()));
+}
+
 fn commit(run: &mut Run, generation: i32, offset: i64) {
+    let client = if generation == ADMIN { "admin" } else { "c" };
+    commit_as(run, client, "g", generation, offset);
+}
+
+fn commit_as(run: &mut Run, client: &str, group: &str, generation: i32, offset: i64) {
     let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
     let topic =
         OffsetCommitRequestTopic::default().with_name(topic_name("t")).with_partitions(vec![partition]);
     let request = OffsetCommitRequest::default()
-        .with_group_id(GroupId(str_bytes("g")))
+        .with_group_id(GroupId(str_bytes(group)))
         .with_generation_id_or_member_epoch(generation)
         .with_topics(vec![topic]);
     let accepted = OffsetCommitResponseTopic::default()
         .with_name(topic_name("t"))
         .with_partitions(vec![OffsetCommitResponsePartition::default()]);
-    run.call(8, "c", &request, Some(OffsetCommitResponse::default().with_topics(vec![accepted])));
+    run.call(8, client, &request, Some(OffsetCommitResponse::default().with_topics(vec![accepted])));
     run.committed = offset;
 }
 
@@ -68,7 +83,7 @@ fn a_partial_batch_is_not_received() {
 fn a_fetch_counts_unless_its_client_belongs_to_other_groups() {
     for (client, expected) in [("c", vec![]), ("unknown", vec![]), ("other", vec!["skipped 3"])] {
         let (mut run, rest) = partly_fetched();
-        run.ledger.group_named("other", "h");
+        run.ledger.group_named("other", "h", Moment(0));
         commit(&mut run, MEMBER, 5);
         fetch(&mut run, client, &rest);
         assert_eq!(run.findings(), expected);
@@ -97,8 +112,7 @@ fn a_reset_excuses_only_the_records_that_it_passes() {
 fn a_group_without_offsets_may_start_at_the_end() {
     let (mut run, _) = partly_fetched();
     commit(&mut run, MEMBER, 2);
-    run.ledger.offsets_deleted("g");
-    assert!(run.ledger.omissions.contains(&Omission::DeletedOffsets("g".to_owned())));
+    run.ledger.offsets_deleted("g", Moment(run.moment + 1));
     run.ledger.listed(&TopicKey::Id(TOPIC_ID), 0, 5, Moment(run.moment));
     commit(&mut run, MEMBER, 5);
     assert_eq!(run.findings(), NOTHING);
@@ -110,7 +124,7 @@ fn an_unconfirmed_reset_excuses_records_and_never_adds_any() {
         let mut run = Run::default();
         run.write(&batch(b"abcde", 1));
         commit(&mut run, MEMBER, 3);
-        let reset = Commit { sent_at: Moment(run.moment + 1), offset, kind: CommitKind::UnconfirmedReset };
+        let reset = Commit { sent_at: Moment(run.moment + 1), offset, kind: CommitKind::UnconfirmedOutside };
         run.ledger.committed(&TopicKey::Id(TOPIC_ID), 0, "g", reset);
         commit(&mut run, MEMBER, 5);
         assert_eq!(run.findings(), [expected]);
@@ -123,11 +137,11 @@ fn only_a_committed_transaction_gives_a_group_its_start() {
         let mut run = Run::default();
         let target = GroupPartition { group: "g".to_owned(), topic: TopicKey::Id(TOPIC_ID), partition: 0 };
         let first = Commit { sent_at: Moment(0), offset: 2, kind: CommitKind::Own };
-        run.ledger.committed_in_transaction("x", target, first);
+        run.ledger.transactions.offset_added("x", target, first);
         if is_aborted {
-            run.ledger.transaction_aborted("x", Moment(1));
+            end(&mut run, false, Some(0));
         }
-        run.ledger.transaction_committed("x", Moment(2));
+        end(&mut run, true, Some(0));
         run.write(&batch(b"abcde", 1));
         commit(&mut run, MEMBER, 5);
         assert_eq!(run.findings(), expected);
@@ -168,14 +182,87 @@ fn records_that_are_fetched_again_are_listed_without_a_finding() {
     commit(&mut run, MEMBER, 5);
     let refetched = json!({"group": "g", "topic": "t", "partition": 0, "records": 3, "offsets": [2, 3, 4]});
     let report = run.report();
-    assert_eq!(json!(report), json!({"findings": [], "refetched": [refetched], "incomplete": []}));
+    assert_eq!(json!(report)["refetched"], json!([refetched]));
+    assert_eq!(summary(&report), NOTHING);
 }
 
 #[test]
 fn an_undecodable_fetch_disables_the_check_of_groups() {
     let mut run = Run::default();
     run.exchange(frame(13, "c", &FetchRequest::default()), Some(Bytes::new()));
-    assert!(!run.ledger.knows_consumers);
+    assert!(run.ledger.has_gaps);
+}
+
+#[test]
+fn a_group_is_checked_from_its_first_position_even_if_it_got_no_record_there() {
+    for (is_shared, expected) in [(false, "skipped 2"), (true, "skipped? 2")] {
+        let mut run = Run::default();
+        run.ledger.group_joined("c", "g", Moment(0));
+        if is_shared {
+            run.ledger.group_joined("c", "h", Moment(0));
+        }
+        fetch_nothing(&mut run, 0);
+        run.strike(Kind::ExpireMember);
+        run.write(&batch(b"ab", 1));
+        run.ledger.listed(&TopicKey::Id(TOPIC_ID), 0, 2, Moment(run.moment));
+        let later = run.write(&batch(b"c", 1));
+        fetch(&mut run, "c", &later);
+        commit(&mut run, MEMBER, 3);
+        let report = run.report();
+        assert_eq!(summary(&report), [expected]);
+        assert!(report.to_string().contains("evidence: fault 1, expire-member"));
+    }
+}
+
+#[test]
+fn a_fetch_before_the_client_names_its_group_is_not_the_groups_position() {
+    let (mut run, _) = partly_fetched();
+    run.ledger.group_joined("c", "g", Moment(run.moment + 1));
+    fetch_nothing(&mut run, 5);
+    commit(&mut run, MEMBER, 5);
+    assert_eq!(run.findings(), NOTHING);
+}
+
+#[test]
+fn a_commit_without_membership_is_a_finding_only_on_a_consumers_connection() {
+    for (commits, expected) in [(vec![5], "skipped? 3"), (vec![2, 5], "skipped 3")] {
+        let (mut run, _) = partly_fetched();
+        run.source.connection = Moment(1);
+        for offset in commits {
+            commit_as(&mut run, "c", "g", ADMIN, offset);
+        }
+        assert_eq!(run.findings(), [expected]);
+    }
+}
+
+#[test]
+fn two_groups_that_pass_one_delivery_to_their_shared_client_id_are_a_doubt() {
+    for (is_fetched_twice, expected) in [(false, vec!["skipped? 4"]), (true, vec![])] {
+        let mut run = Run::default();
+        let records = run.write(&batch(b"ab", 1));
+        fetch(&mut run, "c", &records);
+        if is_fetched_twice {
+            fetch(&mut run, "c", &records);
+        }
+        for group in ["g", "h"] {
+            commit_as(&mut run, "c", group, MEMBER, 2);
+        }
+        assert_eq!(run.findings(), expected);
+    }
+}
+
+#[test]
+fn a_skip_outlasts_the_deletion_of_its_group_but_not_a_checkpoint() {
+    for (has_checkpoint, expected) in [(false, vec!["skipped 3"]), (true, vec![])] {
+        let (mut run, _) = partly_fetched();
+        commit(&mut run, MEMBER, 5);
+        run.ledger.offsets_deleted("g", Moment(run.moment + 1));
+        if has_checkpoint {
+            run.set_checkpoint();
+        }
+        commit(&mut run, MEMBER, 0);
+        assert_eq!(run.findings(), expected);
+    }
 }
 
 proptest! {
@@ -194,7 +281,7 @@ proptest! {
                 }
                 1 => commit(&mut run, MEMBER, position as i64),
                 2 => {
-                    run.ledger.group_named("other", "h");
+                    run.ledger.group_named("other", "h", Moment(0));
                     fetch(&mut run, "other", &stored[target]);
                 }
                 _ => {

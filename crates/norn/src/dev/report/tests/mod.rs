@@ -1,9 +1,12 @@
 //! Drives the report with encoded frames and batches, against the log of one partition.
 
+mod deletions;
 mod groups;
+mod order;
+mod transactions;
 mod writes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
@@ -16,26 +19,32 @@ use norn_protocol::{response, ApiKey, LeaderEpoch, Offset};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use serde_json::json;
+use serde_json::{json, Value};
 use uuid::Uuid;
 
-use super::decode::{self, Exchange};
-use super::findings::{Finding, Omission};
-use super::ledger::{Ledger, Moment, Outcome};
-use super::log::{Log, Logs, Topic};
+use super::check::{self, Check};
+use super::coverage::Omission;
+use super::decode::{self, Exchange, Source};
+use super::evidence::{Incident, Incidents};
+use super::ledger::Ledger;
+use super::log::{Log, Logs, Reading, Topic};
+use super::moment::{Moment, Window};
 use super::ranges::Ranges;
-use super::{consumers, producers, Recorder, Report};
+use super::traffic::Outcome;
+use super::{Recorder, Report};
 use crate::client::offsets::Offsets;
+use crate::dev::faults::{Api, Kind};
 
 const TOPIC_ID: Uuid = Uuid::from_u128(7);
 const NOTHING: [&str; 0] = [];
+const WHOLE_RUN: Window = Window { since: Moment(0), until: Moment::END };
 
 fn seeded() -> ProptestConfig {
     ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(200) }
 }
 
 fn topic() -> Topic {
-    Topic { name: "t".to_owned(), id: TOPIC_ID, partitions: vec![0] }
+    Topic { name: "t".to_owned(), id: TOPIC_ID, partitions: vec![0], is_unreplicated: false }
 }
 
 /// A batch with a record for each byte.
@@ -60,6 +69,14 @@ fn produce_request(batch: &Bytes, acks: i16) -> ProduceRequest {
     ProduceRequest::default().with_acks(acks).with_topic_data(vec![topic])
 }
 
+/// The response that a producer gets.
+#[derive(Clone, Copy)]
+enum Told {
+    Offset(i64),
+    Error(i16),
+    Nothing,
+}
+
 #[derive(Default)]
 struct Run {
     ledger: Ledger,
@@ -68,6 +85,10 @@ struct Run {
     /// The final offset of group `g`.
     committed: i64,
     moment: u64,
+    source: Source,
+    incidents: Incidents,
+    checkpoint: Moment,
+    is_unreplicated: bool,
 }
 
 impl Run {
@@ -76,7 +97,10 @@ impl Run {
         let is_delivered = response.is_some();
         let sent_at = Moment(self.moment);
         let ended_at = Moment(self.moment + 1);
-        decode::enter(Exchange { request, response, is_delivered, sent_at, ended_at }, &mut self.ledger);
+        decode::enter(
+            Exchange { request, response, is_delivered, source: self.source, sent_at, ended_at },
+            &mut self.ledger,
+        );
     }
 
     fn call<R: Request>(&mut self, version: i16, client: &str, request: &R, response: Option<R::Response>) {
@@ -85,12 +109,12 @@ impl Run {
         self.exchange(frame(version, client, request), response);
     }
 
-    fn send(&mut self, batch: &Bytes, acks: i16, outcome: Outcome) {
+    fn send(&mut self, batch: &Bytes, acks: i16, told: Told) {
         let result = PartitionProduceResponse::default();
-        let result = match outcome {
-            Outcome::Acknowledged { base_offset } => Some(result.with_base_offset(base_offset)),
-            Outcome::Rejected { code } => Some(result.with_error_code(code)),
-            Outcome::Unanswered => None,
+        let result = match told {
+            Told::Offset(base_offset) => Some(result.with_base_offset(base_offset)),
+            Told::Error(code) => Some(result.with_error_code(code)),
+            Told::Nothing => None,
         };
         let response = result.map(|result| {
             let topic = TopicProduceResponse::default()
@@ -111,40 +135,119 @@ impl Run {
     }
 
     fn write(&mut self, batch: &Bytes) -> Bytes {
-        self.send(batch, -1, Outcome::Acknowledged { base_offset: self.log.next });
+        self.send(batch, -1, Told::Offset(self.log.next));
         self.store(batch)
     }
 
     fn write_unanswered(&mut self, batch: &Bytes) {
-        self.send(batch, -1, Outcome::Unanswered);
+        self.send(batch, -1, Told::Nothing);
         self.store(batch);
     }
 
-    fn report(mut self) -> Report {
+    /// Strikes node 0 at the next Produce request of client `p`.
+    fn strike(&mut self, kind: Kind) {
+        let period = Window { since: Moment(self.moment + 2), until: Moment(self.moment + 3) };
+        let id = self.incidents.0.len() + 1;
+        let client = "p".to_owned();
+        let group = Some("g".to_owned());
+        self.incidents.0.push(Incident {
+            id,
+            kind,
+            request: Some(Api::Produce),
+            node: Some(0),
+            client,
+            group,
+            period,
+        });
+    }
+
+    fn set_checkpoint(&mut self) {
+        self.checkpoint = Moment(self.moment + 2);
+    }
+
+    /// Takes the log, and leaves an empty one.
+    fn read(&mut self) -> Reading {
         self.log.is_at_end = true;
-        let logs = Logs::from([(0, self.log)]);
-        let committed = Offsets::from([(("t".to_owned(), 0), self.committed)]);
+        let offsets = Offsets::from([(("t".to_owned(), 0), self.committed)]);
+        Reading {
+            until: Moment(self.moment + 1),
+            logs: Logs::from([(0, std::mem::take(&mut self.log))]),
+            committed: BTreeMap::from([("g".to_owned(), offsets.clone()), ("h".to_owned(), offsets)]),
+            ..Reading::default()
+        }
+    }
+
+    fn report(mut self) -> Report {
+        let reading = self.read();
+        self.report_on(&reading)
+    }
+
+    fn report_on(&self, reading: &Reading) -> Report {
+        let topic = Topic { is_unreplicated: self.is_unreplicated, ..topic() };
         let mut report = Report::default();
-        producers::check("t", &self.ledger.attempts(&topic()), &logs, &mut report);
-        consumers::check(&self.ledger, "g", &committed, &topic(), &logs, &mut report);
+        let check = Check {
+            ledger: &self.ledger,
+            incidents: &self.incidents,
+            topic: &topic,
+            history: self.ledger.history(&topic),
+            reading,
+            window: Window { since: self.checkpoint, until: reading.until },
+        };
+        check.run(&mut report);
         report
     }
 
-    /// The kind and the number of records of each finding.
     fn findings(self) -> Vec<String> {
-        let report = serde_json::to_value(self.report()).unwrap();
-        let findings = report["findings"].as_array().unwrap();
-        findings
-            .iter()
-            .map(|found| format!("{} {}", found["kind"].as_str().unwrap(), found["records"]))
-            .collect()
+        summary(&self.report())
     }
+}
+
+/// The number of records of each kind of finding, and then of each kind of doubt, with a question mark.
+fn summary(report: &Report) -> Vec<String> {
+    let report = json!(report);
+    let mut lines = Vec::new();
+    for (list, mark) in [("findings", ""), ("doubts", "?")] {
+        for alike in report[list].as_array().unwrap().chunk_by(|a, b| a["kind"] == b["kind"]) {
+            let records: u64 = alike.iter().map(|found| found["records"].as_u64().unwrap()).sum();
+            lines.push(format!("{}{mark} {records}", alike[0]["kind"].as_str().unwrap()));
+        }
+    }
+    lines
+}
+
+fn first_finding(run: Run) -> Value {
+    json!(run.report())["findings"][0].clone()
+}
+
+#[test]
+fn the_last_line_counts_records_without_retries_and_names_faults_that_could_not_act() {
+    let mut run = Run { is_unreplicated: true, ..Run::default() };
+    run.strike(Kind::KillLeader);
+    run.send(&batch(b"ab", 1), -1, Told::Nothing);
+    run.write(&batch(b"ab", 1));
+    let report = run.report();
+    assert!(report.is_covered());
+    assert_eq!(
+        report.to_string(),
+        "No findings.\nChecked 2 records in 1 topic, 0 groups and 0 transactions. \
+         Faults that could not act: kill-leader (topic t has one replica and cannot fail over).\n"
+    );
+}
+
+#[test]
+fn an_empty_or_incomplete_report_is_not_covered() {
+    assert!(!Report::default().is_covered());
+    let mut run = Run::default();
+    run.write(&batch(b"a", 1));
+    let mut report = run.report();
+    report.omit(Omission::TooFast);
+    assert!(!report.is_covered());
 }
 
 #[test]
 fn a_name_is_escaped_in_the_text_and_unchanged_in_json() {
     let mut report = Report::default();
-    report.add(Finding::open_transaction("a\nb"));
+    report.add_open_transaction("a\nb");
     assert!(report.to_string().starts_with("1 finding:\n  open-transaction: transactional id a\\nb\n"));
     assert_eq!(json!(report)["findings"][0]["transactionalId"], "a\nb");
 }
@@ -153,7 +256,7 @@ fn a_name_is_escaped_in_the_text_and_unchanged_in_json() {
 fn a_report_with_too_many_findings_says_so() {
     let mut report = Report::default();
     for id in 0..1001 {
-        report.add(Finding::open_transaction(&id.to_string()));
+        report.add_open_transaction(&id.to_string());
     }
     assert!(!report.is_complete());
     assert!(report.to_string().contains("990 more"));
@@ -164,19 +267,9 @@ fn a_full_ledger_records_nothing_more_and_says_so() {
     let mut run = Run::default();
     assert!(!run.ledger.admits(5_000_000));
     run.write(&batch(b"a", 1));
-    assert!(run.ledger.attempts(&topic()).is_empty());
-    assert!(run.ledger.omissions.contains(&Omission::Full));
-    assert!(!run.ledger.knows_consumers);
-}
-
-#[test]
-fn a_delayed_request_leaves_no_unfinished_transaction() {
-    let mut ledger = Ledger::default();
-    ledger.transaction_aborted("x", Moment(2));
-    ledger.transaction_continued("x", Moment(1));
-    assert!(ledger.unfinished_transactions().is_empty());
-    ledger.transaction_continued("x", Moment(3));
-    assert!(ledger.unfinished_transactions().contains("x"));
+    assert!(run.ledger.history(&topic()).attempts(Moment::END).is_empty());
+    assert!(run.ledger.omissions_since(Moment(0)).contains(&Omission::Full));
+    assert!(run.ledger.has_gaps);
 }
 
 #[test]
@@ -184,32 +277,30 @@ fn the_recorder_keeps_unanswered_requests_and_notes_an_overflow() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let ledger = runtime.block_on(async {
         let recorder = Recorder::new();
-        drop(recorder.request(&frame(13, "p", &produce_request(&batch(b"a", 1), 0))));
+        drop(recorder.request(&frame(13, "p", &produce_request(&batch(b"a", 1), 0)), Source::default()));
 
         // The recorder's task cannot run before this one awaits.
         let large = Bytes::from(vec![0; 1 << 20]);
         for _ in 0..200 {
-            drop(recorder.request(&large));
+            drop(recorder.request(&large, Source::default()));
         }
-        recorder.finish().await.unwrap()
+        recorder.visit(std::mem::take).await.unwrap()
     });
-    assert_eq!(ledger.attempts(&topic())[0].outcome, Outcome::Unanswered);
-    assert!(ledger.omissions.contains(&Omission::TooFast));
+    assert_eq!(ledger.history(&topic()).attempts(Moment::END)[0].outcome, Outcome::Unanswered);
+    assert!(ledger.omissions_since(Moment(0)).contains(&Omission::TooFast));
 }
 
 proptest! {
     #![proptest_config(seeded())]
 
     #[test]
-    fn ranges_behave_like_a_set(steps in vec((0..40i64, 0..8i64, 0..100i64), 0..30)) {
+    fn ranges_behave_like_a_set(steps in vec((0..40i64, 0..8i64), 0..30)) {
         let mut ranges = Ranges::default();
         let mut model = BTreeSet::new();
-        for (start, len, end) in steps {
+        for (start, len) in steps {
             let overlap: BTreeSet<i64> = ranges.insert(start..start + len).into_iter().flatten().collect();
             let known: BTreeSet<i64> = (start..start + len).filter(|offset| !model.insert(*offset)).collect();
             prop_assert_eq!(overlap, known);
-            ranges.truncate(end);
-            model.retain(|offset| *offset < end);
             prop_assert!(ranges.iter().flatten().eq(model.iter().copied()));
             prop_assert!((0..50).all(|offset| ranges.contains(offset) == model.contains(&offset)));
         }
@@ -221,6 +312,6 @@ proptest! {
         let valid = frame(13, "p", &produce_request(&batch(b"a", 1), 1));
         run.exchange(valid.slice(..body.len()), None);
         run.exchange(Bytes::from([vec![0, key, 0, version, 0, 0, 0, 1, 0, 0], body].concat()), None);
-        prop_assert!(run.ledger.attempts(&topic()).is_empty());
+        prop_assert!(run.ledger.history(&topic()).attempts(Moment::END).is_empty());
     }
 }

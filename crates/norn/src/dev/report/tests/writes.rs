@@ -1,6 +1,5 @@
 //! The findings about producers.
 
-use kafka_protocol::messages::DeleteTopicsRequest;
 use norn_protocol::compression::Compression;
 use norn_protocol::{ProducerEpoch, ProducerId, Sequence};
 
@@ -29,8 +28,10 @@ fn a_retry_is_found_in_another_batch_with_compression_and_log_append_time() {
 }
 
 #[test]
-fn a_retry_with_new_timestamps_needs_two_different_records() {
-    for (values, expected) in [("a", vec![]), ("aa", vec![]), ("ab", vec!["duplicated 2"])] {
+fn a_retry_with_new_timestamps_is_a_finding_unless_its_content_repeats() {
+    for (values, expected) in
+        [("a", vec!["duplicated 1"]), ("aa", vec!["duplicated? 2"]), ("ab", vec!["duplicated 2"])]
+    {
         let mut run = Run::default();
         run.write_unanswered(&batch(values.as_bytes(), 1));
         run.write(&batch(values.as_bytes(), 2));
@@ -39,13 +40,13 @@ fn a_retry_with_new_timestamps_needs_two_different_records() {
 }
 
 #[test]
-fn records_that_are_also_repeated_without_a_failure_are_no_duplicates() {
+fn records_that_are_also_repeated_without_a_failure_are_only_a_doubt() {
     let mut run = Run::default();
     let same = batch(b"ab", 1);
     run.write(&same);
     run.write_unanswered(&same);
     run.write(&same);
-    assert_eq!(run.findings(), NOTHING);
+    assert_eq!(run.findings(), ["duplicated? 2"]);
 }
 
 #[test]
@@ -53,7 +54,7 @@ fn equal_records_without_acks_count_separately() {
     let mut run = Run::default();
     let same = batch(b"a", 1);
     for _ in 0..5 {
-        run.send(&same, 0, Outcome::Unanswered);
+        run.send(&same, 0, Told::Nothing);
     }
     run.store(&batch(b"aa", 1));
     assert_eq!(run.findings(), ["unwritten 3"]);
@@ -64,7 +65,7 @@ fn an_offset_that_is_acknowledged_twice_is_a_loss_only_without_idempotence() {
     for (options, expected) in [(BatchOptions::default(), vec!["lost 1"]), (idempotent(false), vec![])] {
         let mut run = Run::default();
         let same = batch_with(b"a", 1, options);
-        run.send(&same, -1, Outcome::Acknowledged { base_offset: 0 });
+        run.send(&same, -1, Told::Offset(0));
         run.write(&same);
         assert_eq!(run.findings(), expected);
     }
@@ -74,7 +75,7 @@ fn an_offset_that_is_acknowledged_twice_is_a_loss_only_without_idempotence() {
 fn a_failed_write_is_a_finding_only_outside_a_transaction() {
     for (is_transactional, expected) in [(false, vec!["unwritten 1"]), (true, vec![])] {
         let mut run = Run::default();
-        run.send(&batch_with(b"a", 1, idempotent(is_transactional)), -1, Outcome::Rejected { code: 19 });
+        run.send(&batch_with(b"a", 1, idempotent(is_transactional)), -1, Told::Error(19));
         assert_eq!(run.findings(), expected);
     }
 }
@@ -91,24 +92,89 @@ fn removed_records_make_the_report_incomplete_and_are_no_finding() {
 }
 
 #[test]
-fn a_topic_that_is_deleted_after_its_use_is_not_checked() {
-    let mut run = Run::default();
-    let delete = DeleteTopicsRequest::default().with_topic_names(vec![topic_name("t")]);
-    run.call(4, "admin", &delete, None);
-    run.write(&batch(b"a", 1));
-    assert!(run.ledger.is_checked(&topic()));
-    run.call(4, "admin", &delete, None);
-    assert!(!run.ledger.is_checked(&topic()));
+fn acknowledged_records_that_are_repeated_only_after_a_failure_are_a_doubt() {
+    for (has_failure, expected) in [(true, vec!["duplicated? 1"]), (false, vec![])] {
+        let mut run = Run::default();
+        run.write(&batch(b"a", 1));
+        if has_failure {
+            run.send(&batch(b"b", 1), -1, Told::Error(6));
+        }
+        run.write(&batch(b"ab", 2));
+        assert_eq!(run.findings(), expected);
+    }
 }
 
 #[test]
-fn a_used_topic_must_be_listed_unless_it_was_deleted() {
+fn an_idempotent_producer_duplicates_only_with_a_new_sequence() {
+    for (is_resent, expected) in [(false, vec![]), (true, vec!["duplicated 1"])] {
+        let mut run = Run::default();
+        let first = batch_with(b"a", 1, idempotent(false));
+        run.write_unanswered(&first);
+        if is_resent {
+            run.write(&batch_with(b"a", 2, BatchOptions { base_sequence: Sequence(1), ..idempotent(false) }));
+        } else {
+            run.send(&first, -1, Told::Offset(0));
+        }
+        assert_eq!(run.findings(), expected);
+    }
+}
+
+#[test]
+fn a_loss_is_blamed_on_acks_only_if_a_fault_replaced_the_leader() {
+    for (kind, words) in
+        [(Kind::KillLeader, "fault 1, kill-leader at 0.000 s on node 0"), (Kind::Throttle, "unknown")]
+    {
+        let mut run = Run::default();
+        run.strike(kind);
+        run.send(&batch(b"a", 1), 1, Told::Offset(0));
+        let finding = first_finding(run);
+        let cause = finding["cause"].as_str().unwrap();
+        assert!(cause.contains(words), "{cause}");
+        assert_eq!(cause.contains("acks=1"), kind == Kind::KillLeader);
+        assert_eq!(finding["evidence"].is_null(), kind != Kind::KillLeader);
+    }
+}
+
+#[test]
+fn a_fault_long_before_a_failure_is_no_evidence() {
+    for (pause, expected) in [(0, json!("lose-response")), (5_000_000, Value::Null)] {
+        let mut run = Run::default();
+        run.strike(Kind::LoseResponse);
+        run.moment += pause;
+        run.write_unanswered(&batch(b"a", 1));
+        run.write(&batch(b"a", 1));
+        assert_eq!(first_finding(run)["evidence"]["fault"], expected);
+    }
+}
+
+#[test]
+fn a_record_that_is_missing_during_a_failover_is_a_doubt() {
+    let mut run = Run::default();
+    run.send(&batch(b"a", 1), -1, Told::Offset(0));
+    let reading = Reading { is_unstable: true, ..run.read() };
+    assert_eq!(summary(&run.report_on(&reading)), ["lost? 1"]);
+}
+
+#[test]
+fn a_write_after_the_reading_is_not_lost() {
+    let mut run = Run::default();
+    let reading = run.read();
+    run.write(&batch(b"a", 1));
+    assert_eq!(summary(&run.report_on(&reading)), NOTHING);
+}
+
+#[test]
+fn a_checkpoint_hides_earlier_findings_and_earlier_uses_of_a_content() {
     let mut run = Run::default();
     run.write(&batch(b"a", 1));
-    assert!(!run.ledger.has_unlisted_topic(&[topic()]));
-    assert!(run.ledger.has_unlisted_topic(&[]));
-    run.ledger.topic_deleted(Some("t"));
-    assert!(!run.ledger.has_unlisted_topic(&[]));
+    run.send(&batch(b"b", 1), -1, Told::Error(19));
+    run.send(&batch(b"c", 1), 1, Told::Offset(9));
+    run.set_checkpoint();
+    run.write_unanswered(&batch(b"a", 2));
+    run.write(&batch(b"a", 3));
+    let report = run.report();
+    assert_eq!(summary(&report), ["duplicated 1"]);
+    assert_eq!(report.coverage.records, 1);
 }
 
 proptest! {
@@ -124,12 +190,12 @@ proptest! {
         let mut lost = 0;
         for (len, is_stored, is_acknowledged) in steps {
             let values: Vec<u8> = (head..head + len).collect();
-            let mut outcome = Outcome::Unanswered;
+            let mut told = Told::Nothing;
             if is_acknowledged {
-                outcome = Outcome::Acknowledged { base_offset: run.log.next };
+                told = Told::Offset(run.log.next);
                 head += len;
             }
-            run.send(&batch(&values, 1), 1, outcome);
+            run.send(&batch(&values, 1), 1, told);
             if is_stored {
                 run.store(&batch(&values, 1));
                 stored.extend_from_slice(&values);
@@ -147,7 +213,9 @@ proptest! {
                 expected.push(format!("{kind} {count}"));
             }
         }
-        prop_assert_eq!(run.findings(), expected);
+        let mut findings = run.findings();
+        findings.retain(|line| !line.starts_with("reordered?"));
+        prop_assert_eq!(findings, expected);
     }
 
     #[test]
@@ -156,10 +224,10 @@ proptest! {
         for (values, timestamp, rejections) in steps {
             let records = batch(&values, timestamp);
             for _ in 0..rejections {
-                run.send(&records, -1, Outcome::Rejected { code: 6 });
+                run.send(&records, -1, Told::Error(6));
             }
             run.write(&records);
         }
-        prop_assert_eq!(run.findings(), NOTHING);
+        prop_assert!(!run.report().has_findings());
     }
 }
