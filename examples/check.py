@@ -34,6 +34,8 @@ class Application:
     symptom: str
     # The arguments of `norn dev fault` for the fault that the correction is meant for.
     fault: str
+    # Whether `norn dev --app` runs and crashes the application, beside a separate test. Such a service exists only in Python.
+    is_service: bool = False
 
 
 APPLICATIONS = [
@@ -43,6 +45,7 @@ APPLICATIONS = [
     Application("ledger", True, r"AssertionError: duplicated", "rebalance --request Fetch"),
     Application("invoices", True, r"begin_transaction|beginTransaction", "fail-transaction --after 5"),
 ]
+SERVICES = [Application("shipping", True, r"AssertionError: lost", "crash-after-request", is_service=True)]
 
 
 @dataclass
@@ -78,8 +81,14 @@ class Case:
         topics = [*names, "invoices-out"] if "invoices" in names else names
         flags = ["--nodes=3", "--strict", "--json", f"--timeout={TIMEOUT_S}", *(f"--topic={topic}:3:3" for topic in topics)]
         program = [*self.program, self.form, self.protocol, *names]
+        is_service = self.applications[0].is_service
+        if is_service:
+            flags.append(f"--app={shlex.join([*self.program, self.form, self.protocol])}")
+            program = [*self.program, "test"]
         if seed is not None:
             flags.append(f"--seed={seed}")
+            if is_service:
+                flags.append("--crash")
             if len(names) > 1:
                 program = self.with_aimed_fault(program, seed)
 
@@ -171,7 +180,11 @@ def cases_of(client: str, options: argparse.Namespace) -> list[Case]:
         # The group protocol makes no difference to a producer.
         singles = [[application] for application in chosen if application.has_group or protocol == options.protocols[0]]
         cases += [Case(norn, client, program, "mistaken", protocol, single) for single in singles]
-        cases += [Case(norn, client, program, "corrected", protocol, some) for some in (singles if options.apart else [chosen])]
+        cases += [Case(norn, client, program, "corrected", protocol, some) for some in (singles if options.apart else [chosen]) if some]
+        for service in SERVICES:
+            if client == "python" and service.name in options.applications:
+                script = [sys.executable, str(EXAMPLES / f"python/{service.name}.py")]
+                cases += [Case(norn, client, script, form, protocol, [service]) for form in ("mistaken", "corrected")]
     return cases
 
 
@@ -181,7 +194,7 @@ def seed_range(text: str) -> range:
 
 
 def main() -> None:
-    names = [application.name for application in APPLICATIONS]
+    names = [application.name for application in APPLICATIONS + SERVICES]
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", type=Path, default=EXAMPLES.parent / "target/release/norn")
     parser.add_argument("--only", choices=["mistaken", "corrected"])

@@ -5,10 +5,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::path::PathBuf;
 
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{value_parser, Args, Subcommand};
 
 use super::control::FaultArgs;
 use super::error::DevError;
+use super::faults::{Choice, Kind, MILLIS_MAX};
+use super::report::FindingKind;
 use super::seeds;
 use crate::topic::initial::{self, InitialTopic};
 
@@ -21,11 +24,14 @@ Examples:
   norn dev                                   one node on 127.0.0.1:9092
   norn dev --nodes 3 --topic orders:6 -- pytest
   norn dev --nodes 3 --faults --seeds 1..51 -- ./my-test
-  norn dev --nodes 3 --faults --seed 7 -- ./my-test";
+  norn dev --nodes 3 --faults --seed 7 -- ./my-test
+  norn dev --nodes 3 --seeds 1..21 --app ./my-service --crash -- ./my-test";
 
 const KAFKA_PORT: u16 = 9092;
 /// A drawn seed is short enough to type.
 const DRAWN_SEEDS: u64 = 1_000_000;
+const MILLIS_PER_SECOND: u64 = 1_000;
+const OUTAGE_SECONDS_MAX: u64 = MILLIS_MAX / MILLIS_PER_SECOND;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_value_name = "SUBCOMMAND")]
@@ -38,7 +44,7 @@ pub(crate) struct DevArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DevCommand {
-    /// Ask a running `norn dev` for a fault
+    /// Inject a fault into a running `norn dev`
     Fault(FaultArgs),
 }
 
@@ -77,19 +83,46 @@ pub(super) struct RunArgs {
     /// Run the command with each seed from FROM up to but without TO, until one fails; implies --faults
     #[arg(long, value_name = "FROM..TO", value_parser = seeds::range, requires = "command")]
     pub seeds: Option<Range<u64>>,
+    /// Continue after a failed seed, and print a summary at the end
+    #[arg(long, requires = "seeds", conflicts_with = "seed")]
+    pub keep_going: bool,
+    /// Remove a kind of fault from each seed; may be repeated
+    #[arg(long = "exclude-fault", value_name = "KIND", value_delimiter = ',')]
+    excluded_faults: Vec<Kind>,
+    /// Add an outage of this length to each seed, up to 600 s. Choose more than your clients' timeouts
+    #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u64).range(1..=OUTAGE_SECONDS_MAX))]
+    outage: Option<u64>,
+    /// Run this shell command as the application under test, while COMMAND checks its results
+    #[arg(long, value_name = "SHELL_COMMAND", value_parser = OsStringValueParser::new().try_map(shell_command))]
+    pub app: Option<OsString>,
+    /// Kill the application at requests that the seed chooses, and restart it
+    #[arg(long, requires = "app")]
+    pub crash: bool,
+    /// Restart the application at most this number of times per run after it exits with an error
+    #[arg(long, value_name = "COUNT", default_value_t = 3, requires = "app")]
+    pub restarts: u32,
+    /// Start COMMAND only after the application has exited with status 0
+    #[arg(long, requires_all = ["app", "command"])]
+    pub wait_for_app: bool,
     /// Fail if the report has a finding
     #[arg(long)]
     pub strict: bool,
+    /// Report findings of this kind without failing --strict; may be repeated
+    #[arg(long = "allow-finding", value_name = "KIND", value_delimiter = ',', requires = "strict")]
+    pub allowed_findings: Vec<FindingKind>,
     /// Fail if the report is incomplete, or has checked nothing
     #[arg(long)]
     pub require_coverage: bool,
+    /// Write the results as JUnit XML, with one test case per seed
+    #[arg(long, value_name = "FILE")]
+    pub junit: Option<PathBuf>,
     /// Print each report to standard output, as a line of JSON
     #[arg(long)]
     pub json: bool,
     /// End each run of the command after this time, and fail
     #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u32).range(1..), requires = "command")]
     pub timeout: Option<u32>,
-    /// A command that lacks its `--`, which gets an error of its own
+    /// Catches a command without `--`, so that the error can name the fix
     #[arg(hide = true, value_name = "COMMAND", value_parser = misplaced_command)]
     _misplaced: Option<String>,
     /// The program to run against the cluster, with its arguments
@@ -105,8 +138,9 @@ impl RunArgs {
         Ok(())
     }
 
-    /// Checks the values that depend on the number of nodes.
+    /// Checks the combinations of flags that clap cannot.
     pub fn check(&self) -> Result<(), DevError> {
+        self.check_choice()?;
         if self.first_port().checked_add(self.nodes - 1).is_none() {
             return Err(DevError::PortRange { nodes: self.nodes });
         }
@@ -117,6 +151,33 @@ impl RunArgs {
             }
         }
         Ok(())
+    }
+
+    fn check_choice(&self) -> Result<(), DevError> {
+        let changes_of_seed = [
+            ("--crash", self.crash),
+            ("--outage", self.outage.is_some()),
+            ("--exclude-fault", !self.excluded_faults.is_empty()),
+        ];
+        for (flag, is_given) in changes_of_seed {
+            if is_given && !self.is_seeded() {
+                return Err(DevError::NoSeed(flag));
+            }
+        }
+
+        let choice = self.choice();
+        if self.crash && !choice.allows_a_crash() {
+            return Err(DevError::AllExcluded("--crash"));
+        }
+        if self.outage.is_some() && !choice.allows_an_outage() {
+            return Err(DevError::AllExcluded("--outage"));
+        }
+        Ok(())
+    }
+
+    pub fn choice(&self) -> Choice {
+        let outage_ms = self.outage.map(|seconds| seconds * MILLIS_PER_SECOND);
+        Choice { excluded: self.excluded_faults.clone(), has_crashes: self.crash, outage_ms }
     }
 
     /// The port of the first node; 0 if all nodes take free ones.
@@ -151,6 +212,13 @@ impl RunArgs {
 
 fn misplaced_command(_word: &str) -> Result<String, &'static str> {
     Err("put -- before the command, as in `norn dev -- pytest`")
+}
+
+fn shell_command(text: OsString) -> Result<OsString, &'static str> {
+    if text.to_string_lossy().trim().is_empty() {
+        return Err("expected a command line, such as --app 'python service.py'");
+    }
+    Ok(text)
 }
 
 fn ip_address(text: &str) -> Result<IpAddr, &'static str> {

@@ -1,7 +1,8 @@
-//! `norn dev`: a throwaway cluster for the tests of an application, with faults and a report on how the application met them.
+//! `norn dev`: a temporary cluster for testing an application, with fault injection and a report.
 //!
-//! The nodes in `cluster` are child processes. Clients and peers reach them through `relay`, where `faults` strike and `report`
-//! observes. `run` is the life of one cluster, and `process` sees to it that nothing outlives the command.
+//! The nodes in `cluster` are child processes. Clients and peers reach them through `relay`, which applies the `faults` and records
+//! traffic for the `report`. A `series` has one `run` per seed, and each run has a new cluster and the user's `workload`.
+//! The `process` module ensures that no process outlives `norn dev`.
 
 mod application;
 mod args;
@@ -9,6 +10,7 @@ mod cluster;
 mod control;
 mod error;
 mod faults;
+mod junit;
 mod outcome;
 mod ports;
 mod process;
@@ -16,6 +18,8 @@ mod relay;
 mod report;
 mod run;
 mod seeds;
+mod series;
+mod workload;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -28,8 +32,7 @@ use process::{Children, Interrupts};
 use run::Runner;
 
 use crate::cli;
-use crate::columns::count;
-use crate::output::{note, print_error, warn};
+use crate::output::{print_error, warn};
 
 /// Runs the command. The process must not have started a thread yet.
 pub(crate) fn main(args: DevArgs) -> ExitCode {
@@ -81,31 +84,9 @@ fn work(args: &RunArgs, scratch: &Path, command_group: i32) -> Result<u8, DevErr
         let runner = Runner { args, scratch, program, command_group, children, interrupts };
         norn_env::select! {
             _ = orphaned.recv() => Ok(outcome::FAILED),
-            status = Box::pin(run_all(runner)) => status,
+            status = Box::pin(series::run(runner)) => status,
         }
     });
     runtime.shutdown_background();
     result
-}
-
-async fn run_all(mut runner: Runner<'_>) -> Result<u8, DevError> {
-    let Some(range) = runner.args.seeds.clone() else {
-        let seed = runner.args.single_seed();
-        return runner.run(seed).await;
-    };
-
-    let mut passed = 0;
-    for seed in range {
-        let status = runner.run(Some(seed)).await?;
-        if status != 0 {
-            return Ok(status);
-        }
-        // A command may answer a signal with status 0, although it has not finished its test.
-        if let Some(signal) = runner.interrupts.received() {
-            return Err(DevError::Interrupted(signal));
-        }
-        passed += 1;
-    }
-    note(&format!("norn dev: {} passed", count(passed, "seed")));
-    Ok(0)
 }

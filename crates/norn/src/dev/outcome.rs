@@ -4,12 +4,13 @@ use std::fmt;
 
 use serde::Serialize;
 
+use super::application::History;
 use super::faults::Fault;
 use super::report::Report;
 use crate::columns::count;
 use crate::output::{note, print, printable};
 
-/// The exit status after a finding with `--strict`, or a failure of the cluster.
+/// The exit status if the report, the application or the cluster fails a run.
 pub(super) const FAILED: u8 = 1;
 
 #[derive(Serialize)]
@@ -19,7 +20,11 @@ pub(super) struct Outcome {
     /// The exit status of `norn dev` for this run.
     pub status: u8,
     pub command_status: Option<u8>,
-    /// The command line that repeats a seed that has failed.
+    /// Why the status is not 0.
+    pub failure: Option<String>,
+    /// `None` without `--app`.
+    pub application: Option<History>,
+    /// The command line that repeats a failed seed.
     pub repeat: Option<String>,
     pub faults: Vec<Fault>,
     pub missed_faults: Vec<Fault>,
@@ -28,17 +33,30 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
+    pub fn fail(&mut self, status: u8, reason: String) {
+        self.status = status;
+        self.failure = Some(reason);
+    }
+
     /// Text goes to standard error, since standard output belongs to the command.
     pub fn print(&self, as_json: bool) {
         if as_json {
-            // The command's last line may lack its end.
-            let separator = if self.command_status.is_some() || self.status != 0 { "\n" } else { "" };
+            // The last line of the user's processes may lack its newline.
+            let may_follow_output =
+                self.command_status.is_some() || self.application.is_some() || self.status != 0;
+            let separator = if may_follow_output { "\n" } else { "" };
             let json = serde_json::to_string(self).expect("all keys of a report are strings");
             print(&format!("{separator}{json}\n"));
         } else {
             note(self.to_string().trim_end());
         }
 
+        if let Some(failure) = &self.failure {
+            // A command has explained its own failure.
+            if self.command_status != Some(self.status) {
+                note(&format!("norn dev: {failure}"));
+            }
+        }
         if let (Some(seed), Some(repeat)) = (self.seed, &self.repeat) {
             note(&format!(
                 "norn dev: seed {seed} failed with status {}. Repeat it with:\n  {repeat}",

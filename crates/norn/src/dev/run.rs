@@ -1,30 +1,29 @@
-//! The life of one cluster: its start, the user's command, the report, and its end.
+//! One run: starts a cluster, runs the user's workload against it, builds the report, and removes the cluster.
 
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use norn_env::clock::{self, Duration};
 
-use super::application::Application;
+use super::application::History;
 use super::args::RunArgs;
 use super::cluster::{DataDir, Launcher, Nodes};
 use super::error::DevError;
-use super::faults::Faults;
+use super::faults::{Faults, Schedule};
 use super::outcome::{Outcome, FAILED};
 use super::ports::{self, Ports};
 use super::process::{Children, Interrupts};
 use super::report::{Report, Reporter};
 use super::seeds;
+use super::workload::{Environment, Workload};
 use crate::client::through_failover;
 use crate::columns::count;
 use crate::output::{note, print, warn};
 use crate::topic::initial;
 
-/// How long a cluster may take to become healthy at its start. That may include the recovery of `--data` on a busy machine.
+/// How long a cluster may take to become healthy at startup. That may include the recovery of `--data` on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Runs clusters, one after the other.
+/// Runs one cluster at a time.
 pub(super) struct Runner<'a> {
     pub args: &'a RunArgs,
     /// The directory for temporary data, which exists only without `--data`.
@@ -37,8 +36,9 @@ pub(super) struct Runner<'a> {
     pub interrupts: Interrupts,
 }
 
-/// The nodes, with all that stands between them and the application.
+/// The nodes with their relays and their control port.
 struct Cluster {
+    seed: Option<u64>,
     nodes: Nodes,
     faults: Faults,
     reporter: Reporter,
@@ -46,8 +46,8 @@ struct Cluster {
 }
 
 impl Runner<'_> {
-    /// Runs a new cluster to its end, prints the outcome, and returns the exit status.
-    pub async fn run(&mut self, seed: Option<u64>) -> Result<u8, DevError> {
+    /// Runs a new cluster to its end, and prints the outcome.
+    pub async fn run(&mut self, seed: Option<u64>) -> Result<Outcome, DevError> {
         let Ports { listeners, addresses, control_url, reserved: _reserved } = ports::bind(self.args)?;
         let data = match &self.args.data {
             Some(path) => DataDir::kept(path, self.args.nodes)?,
@@ -61,23 +61,23 @@ impl Runner<'_> {
         };
         let nodes = Nodes::new(launcher, addresses);
         let (reporter, examiner) = Reporter::start();
-        let faults = Faults::start(listeners, nodes.clone(), seed, reporter.clone());
+        let faults = Faults::start(listeners, nodes.clone(), self.schedule(seed), reporter.clone());
         let examining = Box::pin(examiner.serve(nodes.clone(), faults.board()));
-        let mut cluster = Cluster { nodes: nodes.clone(), faults, reporter, control_url };
+        let mut cluster = Cluster { seed, nodes: nodes.clone(), faults, reporter, control_url };
 
         let result = norn_env::select! {
             error = nodes.unasked_exit() => Err(DevError::Node(error)),
             never = examining => match never {},
-            result = self.test(&mut cluster, seed) => result,
+            result = self.test(&mut cluster, &data) => result,
         };
 
-        if seed.is_some()
-            && matches!(result, Err(DevError::Node(_) | DevError::Fault(_) | DevError::Client(_)))
-        {
-            self.print(cluster.outcome(seed, FAILED, None, Report::of_failed_cluster()));
+        if seed.is_some() && result.as_ref().is_err_and(DevError::is_of_cluster) {
+            let mut outcome = cluster.outcome(Report::of_failed_cluster());
+            outcome.fail(FAILED, "the cluster failed".to_owned());
+            self.print(&mut outcome);
         }
 
-        // Only data that are kept need a clean shutdown, for which the nodes still need their relays.
+        // Only kept data need a clean shutdown, during which the nodes still use their relays.
         if result.is_ok() && self.args.data.is_some() {
             nodes.stop_all().await?;
         }
@@ -86,7 +86,20 @@ impl Runner<'_> {
         result
     }
 
-    async fn test(&mut self, cluster: &mut Cluster, seed: Option<u64>) -> Result<u8, DevError> {
+    /// The command line that runs only this seed.
+    pub fn repeat_command(&self, seed: Option<u64>) -> Option<String> {
+        let arguments = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
+        seed.map(|seed| seeds::repeating(arguments, seed))
+    }
+
+    fn schedule(&self, seed: Option<u64>) -> Schedule {
+        let of_seed = |seed| Schedule::of_seed(seed, self.args.nodes.into(), &self.args.choice());
+        let mut schedule = seed.map(of_seed).unwrap_or_default();
+        schedule.has_app = self.args.app.is_some();
+        schedule
+    }
+
+    async fn test(&mut self, cluster: &mut Cluster, data: &DataDir) -> Result<Outcome, DevError> {
         let args = self.args;
         let began = clock::now();
         norn_env::select! {
@@ -94,59 +107,73 @@ impl Runner<'_> {
             started = cluster.start(args) => started?,
         }
         let seconds = (clock::now() - began).as_secs_f64();
-        let of_seed = seed.map(|seed| format!(", with the faults of seed {seed}")).unwrap_or_default();
+        let of_seed =
+            cluster.seed.map(|seed| format!(", with the faults of seed {seed}")).unwrap_or_default();
         note(&format!("norn dev: {} ready in {seconds:.1} s{of_seed}", count(args.nodes.into(), "node")));
 
-        let command_status = self.serve(cluster).await?;
-        if (seed.is_some() || args.strict) && !cluster.reporter.has_seen_client() {
-            warn("no client has connected, so nothing was tested: read the address from KAFKA_BOOTSTRAP_SERVERS");
+        let mut environment = cluster.environment();
+        if args.app.is_some() {
+            environment.push(("NORN_DEV_DIR", data.create_app_directory()?.into()));
         }
+        if args.command.is_empty() {
+            let servers = cluster.nodes.bootstrap_servers();
+            print(&format!("KAFKA_BOOTSTRAP_SERVERS={servers}\nNORN_DEV_URL={}\n", cluster.control_url));
+        }
+        let workload =
+            Workload::new(args, environment, &self.children, &cluster.nodes, &cluster.faults.board());
+        let command_status = workload.run(self.command_group, &mut self.interrupts).await?;
+
         let report = norn_env::select! {
             signal = self.interrupts.repeated() => return Err(DevError::Interrupted(signal)),
-            finished = cluster.finish() => finished?,
+            finished = cluster.finish(&workload) => finished?,
         };
+        let mut outcome = cluster.outcome(report);
+        outcome.command_status = command_status;
+        outcome.application = workload.application_history();
+        self.warn_of_gaps(cluster, &outcome);
+        apply_failures(args, &mut outcome);
 
-        let mut status = command_status.unwrap_or(0);
-        if status == 0 && args.strict && report.has_findings() {
-            status = FAILED;
-        }
-        if status == 0 && args.require_coverage && !report.is_covered() {
-            warn("the report is incomplete or has checked nothing, which --require-coverage does not allow");
-            status = FAILED;
-        }
-        self.print(cluster.outcome(seed, status, command_status, report));
-        if status != 0 && self.interrupts.received().is_some() {
+        self.print(&mut outcome);
+        if outcome.status != 0 && self.interrupts.received().is_some() {
             note("norn dev: interrupted");
         }
-        Ok(status)
+        Ok(outcome)
     }
 
-    fn print(&self, mut outcome: Outcome) {
+    /// Warns of a run that has tested less than the user has asked for.
+    fn warn_of_gaps(&self, cluster: &Cluster, outcome: &Outcome) {
+        if (cluster.seed.is_some() || self.args.strict) && !cluster.reporter.has_seen_client() {
+            warn("no client has connected, so nothing was tested: read the address from KAFKA_BOOTSTRAP_SERVERS");
+        }
+        if self.args.crash && !outcome.faults.iter().any(|fault| fault.spec.fault.is_crash()) {
+            warn("this seed did not crash the application: the processes of --app sent too few matching requests");
+        }
+    }
+
+    fn print(&self, outcome: &mut Outcome) {
         if outcome.status != 0 && self.interrupts.received().is_none() {
-            let arguments = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
-            outcome.repeat = outcome.seed.map(|seed| seeds::repeating(arguments, seed));
+            outcome.repeat = self.repeat_command(outcome.seed);
         }
         outcome.print(self.args.json);
     }
+}
 
-    /// Runs the command and returns its status. Without a command, waits for a signal.
-    async fn serve(&mut self, cluster: &Cluster) -> Result<Option<u8>, DevError> {
-        let servers = cluster.nodes.bootstrap_servers();
-        let Some((program, arguments)) = self.args.command.split_first() else {
-            print(&format!("KAFKA_BOOTSTRAP_SERVERS={servers}\nNORN_DEV_URL={}\n", cluster.control_url));
-            self.interrupts.next().await;
-            return Ok(None);
-        };
-
-        let mut command = Command::new(program);
-        command.args(arguments).process_group(self.command_group);
-        command.env("KAFKA_BOOTSTRAP_SERVERS", &servers);
-        command.env("NORN_BOOTSTRAP_SERVER", &servers);
-        command.env("NORN_DEV_URL", &cluster.control_url);
-        let failed = |source| DevError::Command { program: program.to_string_lossy().into_owned(), source };
-        let command = self.children.spawn(command).map_err(failed)?;
-        let application = Application { command, children: &self.children, nodes: &cluster.nodes };
-        Ok(Some(application.wait(self.args.timeout, &mut self.interrupts).await))
+/// Fails the outcome for the first reason that applies.
+fn apply_failures(args: &RunArgs, outcome: &mut Outcome) {
+    // A failed application comes first, since it has ended the command.
+    if let Some(History { restarts, status: Some(status @ 1..) }) = outcome.application {
+        let restarts = count(restarts as usize, "restart");
+        outcome.fail(
+            FAILED,
+            format!("the application exited with status {status} after {restarts} (--restarts)"),
+        );
+    } else if let Some(status @ 1..) = outcome.command_status {
+        outcome.fail(status, format!("the command ended with status {status}"));
+    } else if args.strict && outcome.report.has_findings_except(&args.allowed_findings) {
+        outcome.fail(FAILED, "the report has findings (--strict)".to_owned());
+    } else if args.require_coverage && !outcome.report.is_covered() {
+        outcome
+            .fail(FAILED, "the report is incomplete, or has checked nothing (--require-coverage)".to_owned());
     }
 }
 
@@ -170,14 +197,34 @@ impl Cluster {
         Ok(())
     }
 
-    async fn finish(&mut self) -> Result<Report, DevError> {
+    fn environment(&self) -> Environment {
+        let servers = self.nodes.bootstrap_servers();
+        vec![
+            ("KAFKA_BOOTSTRAP_SERVERS", servers.clone().into()),
+            ("NORN_BOOTSTRAP_SERVER", servers.into()),
+            ("NORN_DEV_URL", self.control_url.clone().into()),
+        ]
+    }
+
+    async fn finish(&mut self, workload: &Workload<'_>) -> Result<Report, DevError> {
+        // The application needs a healthy cluster to flush its records and to end its transactions.
         self.faults.finish().await?;
+        workload.stop_application().await;
         Ok(self.reporter.since(0).await)
     }
 
-    fn outcome(&self, seed: Option<u64>, status: u8, command_status: Option<u8>, report: Report) -> Outcome {
-        let faults = self.faults.struck();
-        let missed_faults = self.faults.missed();
-        Outcome { seed, status, command_status, repeat: None, faults, missed_faults, report }
+    /// An outcome that has not failed yet.
+    fn outcome(&self, report: Report) -> Outcome {
+        Outcome {
+            seed: self.seed,
+            status: 0,
+            command_status: None,
+            failure: None,
+            application: None,
+            repeat: None,
+            faults: self.faults.struck(),
+            missed_faults: self.faults.missed(),
+            report,
+        }
     }
 }

@@ -2,6 +2,9 @@
 
 use std::ops::Range;
 
+/// The flags with a value that a repetition omits. With `--junit`, it would replace the results of all seeds.
+const DROPPED_FLAGS: [&str; 3] = ["--seed", "--seeds", "--junit"];
+
 /// Parses `FROM..TO`. As in `norn-sim`, the end is excluded.
 pub(super) fn range(text: &str) -> Result<Range<u64>, &'static str> {
     const FORM: &str = "expected FROM..TO, such as 1..51 for fifty seeds";
@@ -20,8 +23,9 @@ pub(super) fn repeating(mut arguments: impl Iterator<Item = String>, seed: u64) 
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
             "--" => break,
-            "--seed" | "--seeds" => drop(arguments.next()),
-            flag if flag.starts_with("--seed=") || flag.starts_with("--seeds=") => {}
+            "--keep-going" => {}
+            flag if DROPPED_FLAGS.contains(&flag) => drop(arguments.next()),
+            flag if flag.split_once('=').is_some_and(|(name, _)| DROPPED_FLAGS.contains(&name)) => {}
             word => words.push(quoted(word)),
         }
     }
@@ -57,7 +61,9 @@ mod tests {
 
     #[test]
     fn only_the_seeds_before_the_command_are_replaced() {
-        for seeds in ["", "--seed 1", "--seed=1", "--seeds 1..9", "--seeds=1..9"] {
+        for seeds in
+            ["", "--seed 1", "--seed=1", "--seeds 1..9 --keep-going --junit a", "--junit=a --seeds=1..9"]
+        {
             let line = format!("norn dev {seeds} --faults -- test --seed 3 a'b $c");
             let repeated = repeating(line.split_whitespace().map(str::to_owned), 7);
             assert_eq!(repeated, r"norn dev --faults --seed 7 -- test --seed 3 'a'\''b' '$c'");

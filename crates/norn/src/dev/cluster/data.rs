@@ -60,6 +60,13 @@ impl DataDir {
         Ok(DataDir::Kept { path: path.to_owned(), _lock: lock })
     }
 
+    /// Creates the directory for the application's own files. Its path is absolute, since the application may change directory.
+    pub fn create_app_directory(&self) -> Result<PathBuf, DataError> {
+        let path = self.path().join("app");
+        let created = fs::create_dir_all(&path).and_then(|()| std::path::absolute(&path));
+        created.map_err(|source| DataError::Unusable { path, source })
+    }
+
     pub fn path(&self) -> &Path {
         match self {
             DataDir::Temporary(path) | DataDir::Kept { path, .. } => path,

@@ -1,4 +1,4 @@
-//! The control port, on which a test asks for faults with JSON, and its client `norn dev fault`.
+//! The control port, through which a test injects faults and reads reports, and its client `norn dev fault`.
 
 mod command;
 mod guard;
@@ -19,6 +19,7 @@ pub use self::command::{request_fault, FaultArgs};
 use super::cluster::Nodes;
 use super::faults::Board;
 use super::relay;
+use super::report::Reporter;
 
 /// The longest wait for a fault in one request.
 const WAIT_SECONDS_MAX: u64 = 600;
@@ -28,10 +29,16 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 
 /// Serves requests, and owns their connections, until it is dropped.
-pub async fn serve(listener: Listener, advertised_host: String, nodes: Nodes, board: Board) {
+pub async fn serve(
+    listener: Listener,
+    advertised_host: String,
+    nodes: Nodes,
+    board: Board,
+    reporter: Reporter,
+) {
     // A fault must not strike a cluster that is still starting.
     nodes.until_clients_admitted().await;
-    let router = routes::router(Arc::new(routes::Control { advertised_host, nodes, board }));
+    let router = routes::router(Arc::new(routes::Control { advertised_host, nodes, board, reporter }));
     let mut connections = Tasks::new();
     loop {
         let stream = relay::accept(&listener, &mut connections).await;

@@ -15,9 +15,12 @@ use serde_json::{json, Value};
 
 use super::{guard, REQUEST_BYTES_MAX, WAIT_SECONDS_MAX};
 use crate::dev::cluster::Nodes;
-use crate::dev::faults::{self, Board, FaultId, Spec, SpecError, FAULTS_MAX};
+use crate::dev::faults::{self, Board, FaultId, Schedule, Spec, SpecError, FAULTS_MAX};
+use crate::dev::report::Reporter;
 
-const ROUTES: &str = "POST /faults, GET /faults, GET /faults/ID, DELETE /faults/ID or GET /cluster";
+const ROUTES: &str = "POST /faults, GET /faults, GET /faults/ID, DELETE /faults/ID, GET /cluster, GET /checkpoint or GET /report";
+/// How long a report waits for the active faults to heal.
+const HEALING_WAIT: Duration = Duration::from_secs(30);
 
 /// A handler takes the rejection too, since axum would send it as plain text.
 type IdInPath = Result<Path<FaultId>, PathRejection>;
@@ -26,6 +29,7 @@ pub struct Control {
     pub advertised_host: String,
     pub nodes: Nodes,
     pub board: Board,
+    pub reporter: Reporter,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -52,6 +56,10 @@ enum Refusal {
     Query,
     #[error("the cluster is ending, or has had its {FAULTS_MAX} faults: start another")]
     Closed,
+    #[error("the query may have only since=CHECKPOINT, with a number that GET /checkpoint has returned")]
+    Checkpoint,
+    #[error("fault {0} is still active: wait until it has healed, or end it with DELETE /faults/{0}")]
+    ActiveFault(FaultId),
 }
 
 impl IntoResponse for Refusal {
@@ -61,8 +69,10 @@ impl IntoResponse for Refusal {
             Refusal::UnknownPath | Refusal::UnknownFault => StatusCode::NOT_FOUND,
             Refusal::Method => StatusCode::METHOD_NOT_ALLOWED,
             Refusal::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            Refusal::Json(_) | Refusal::Invalid(_) | Refusal::Query => StatusCode::BAD_REQUEST,
-            Refusal::Closed => StatusCode::CONFLICT,
+            Refusal::Json(_) | Refusal::Invalid(_) | Refusal::Query | Refusal::Checkpoint => {
+                StatusCode::BAD_REQUEST
+            }
+            Refusal::Closed | Refusal::ActiveFault(_) => StatusCode::CONFLICT,
         };
         (status, respond(&json!({ "error": self.to_string() }))).into_response()
     }
@@ -73,6 +83,8 @@ pub fn router(control: Arc<Control>) -> Router {
         .route("/faults", get(list).post(arm))
         .route("/faults/{id}", get(show).delete(lift))
         .route("/cluster", get(cluster))
+        .route("/checkpoint", get(checkpoint))
+        .route("/report", get(report))
         .fallback(|| async { Refusal::UnknownPath })
         .method_not_allowed_fallback(|| async { Refusal::Method })
         .layer(middleware::from_fn_with_state(control.clone(), refuse_pages))
@@ -103,6 +115,10 @@ async fn list(control: State<Arc<Control>>) -> Response {
 async fn arm(control: State<Arc<Control>>, uri: Uri, body: bytes::Bytes) -> Result<Response, Refusal> {
     let wait = Wait::in_query(&uri)?;
     let spec = serde_json::from_slice::<Spec>(&body)?.validated(&control.nodes.ids())?;
+    if spec.fault.is_crash() && !control.board.read(|schedule| schedule.has_app) {
+        return Err(SpecError::NoApp(spec.fault).into());
+    }
+
     let mut armed = None;
     control.board.update(|schedule| armed = schedule.arm(spec));
     let id = armed.ok_or(Refusal::Closed)?;
@@ -128,6 +144,42 @@ async fn cluster(control: State<Arc<Control>>) -> Response {
         |id: i32| json!({ "id": id, "address": nodes.advertised_address(id), "pid": nodes.pid(id) });
     let described: Vec<Value> = nodes.ids().into_iter().map(describe).collect();
     respond(&json!({ "bootstrap_servers": nodes.bootstrap_servers(), "nodes": described }))
+}
+
+async fn checkpoint(control: State<Arc<Control>>) -> Response {
+    respond(&json!({ "checkpoint": control.reporter.checkpoint() }))
+}
+
+async fn report(control: State<Arc<Control>>, uri: Uri) -> Result<Response, Refusal> {
+    let since = checkpoint_in_query(&uri, control.reporter.checkpoint())?;
+
+    // The logs of a cluster in the middle of a failover could lack records that are not lost.
+    control.board.wait(HEALING_WAIT, |schedule| active_fault(schedule).is_none()).await;
+    if let Some(id) = control.board.read(active_fault) {
+        return Err(Refusal::ActiveFault(id));
+    }
+
+    let report = control.reporter.since(since).await;
+    let mut body = json!(report);
+    body["covered"] = report.is_covered().into();
+    body["text"] = report.to_string().into();
+    Ok(respond(&body))
+}
+
+fn active_fault(schedule: &Schedule) -> Option<FaultId> {
+    schedule.faults().iter().find(|fault| fault.is_active()).map(|fault| fault.id)
+}
+
+/// The value of `since`. Its default, 0, is the start of the run.
+fn checkpoint_in_query(uri: &Uri, latest: u64) -> Result<u64, Refusal> {
+    let mut since = 0;
+    for (name, value) in form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()) {
+        since = value.parse().map_err(|_| Refusal::Checkpoint)?;
+        if name != "since" || since > latest {
+            return Err(Refusal::Checkpoint);
+        }
+    }
+    Ok(since)
 }
 
 fn respond(body: &Value) -> Response {

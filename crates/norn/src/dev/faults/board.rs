@@ -8,7 +8,8 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::Mutex;
 use tokio::sync::watch;
 
-use super::schedule::{Moment, Schedule, Verdict};
+use super::fault::{Moment, Verdict};
+use super::schedule::Schedule;
 use super::sighting::Sighting;
 use super::Fault;
 

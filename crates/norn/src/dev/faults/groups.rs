@@ -16,10 +16,11 @@ use norn_env::clock::{self, Duration};
 use norn_env::select;
 use norn_protocol::{ErrorCode, StrBytes};
 
-use super::schedule::LastRecords;
+use super::fault::LastRecords;
 use super::strike::{Strike, POLL_INTERVAL};
 use super::{Api, FaultError, Kind, Member};
 use crate::client::{assignment, str_bytes, Client, ClientError};
+use crate::dev::cluster::Nodes;
 
 /// How long a member may take to hear of a fault. By default, heartbeats are at most 5 s apart.
 const REACTION_TIMEOUT: Duration = Duration::from_secs(8);
@@ -40,7 +41,7 @@ const SUBSCRIPTION_VERSION: i16 = 3;
 
 pub async fn expire_member(strike: &Strike) -> Result<(), FaultError> {
     let member = member_at_work(strike).await;
-    let mut group = Group::connect(strike, member).await?;
+    let mut group = Group::connect(&strike.nodes, member).await?;
     group.remove(str_bytes(&member.id)).await?;
     let mut effect = format!("client {} lost its session in group {}", member.client, member.group);
     if strike.fault.spec.fault == Kind::ExpireAfterCommit {
@@ -56,9 +57,18 @@ pub async fn expire_member(strike: &Strike) -> Result<(), FaultError> {
     Ok(())
 }
 
+/// Removes the members of a process that has exited, as their session timeouts would.
+pub async fn remove_members(nodes: &Nodes, members: &[Member]) -> Result<(), ClientError> {
+    for member in members {
+        let mut group = Group::connect(nodes, member).await?;
+        group.remove(str_bytes(&member.id)).await?;
+    }
+    Ok(())
+}
+
 pub async fn rebalance(strike: &Strike) -> Result<(), FaultError> {
     let member = member_at_work(strike).await;
-    let mut group = Group::connect(strike, member).await?;
+    let mut group = Group::connect(&strike.nodes, member).await?;
     let effect = format!("another member joined group {}, and left again", member.group);
     if member.is_classic {
         visit_classic_group(strike, &mut group, effect).await?;
@@ -167,11 +177,11 @@ struct Group {
 }
 
 impl Group {
-    async fn connect(strike: &Strike, member: &Member) -> Result<Group, ClientError> {
+    async fn connect(nodes: &Nodes, member: &Member) -> Result<Group, ClientError> {
         // Another fault may have stopped the only node.
         let deadline = clock::now() + COORDINATOR_TIMEOUT;
         loop {
-            match strike.nodes.client().await {
+            match nodes.client().await {
                 Ok(client) => return Ok(Group { id: GroupId(str_bytes(&member.group)), client }),
                 Err(error) if clock::now() >= deadline => return Err(error),
                 Err(_) => clock::sleep(POLL_INTERVAL).await,

@@ -4,6 +4,7 @@
 //! A task then executes it, with signals and with ordinary requests: the nodes have no hook for faults.
 
 mod board;
+mod fault;
 mod groups;
 mod leaders;
 mod members;
@@ -23,11 +24,14 @@ use norn_env::net::Listener;
 use norn_env::task::Tasks;
 
 pub use self::board::Board;
+pub use self::fault::{Fault, FaultId, Moment, State, Verdict};
+pub use self::groups::remove_members;
 pub use self::members::Member;
+pub use self::plan::Choice;
 pub use self::processes::FAILOVER_NODES_MIN;
-pub use self::schedule::{Fault, FaultId, Moment, Rejection, Schedule, State, Verdict, FAULTS_MAX};
+pub use self::schedule::{AppExit, Rejection, Schedule, FAULTS_MAX};
 pub use self::sighting::{Content, Sighting};
-pub use self::spec::{Api, Kind, Spec, SpecError};
+pub use self::spec::{Api, Kind, Spec, SpecError, MILLIS_MAX};
 use super::cluster::{NodeError, Nodes};
 use super::report::Reporter;
 use super::{control, relay};
@@ -77,8 +81,7 @@ pub struct Faults {
 
 impl Faults {
     /// Call this before the nodes start, since they find each other through the relays.
-    pub fn start(listeners: Listeners, nodes: Nodes, seed: Option<u64>, reporter: Reporter) -> Faults {
-        let schedule = seed.map(|seed| Schedule::of_seed(seed, nodes.ids().len())).unwrap_or_default();
+    pub fn start(listeners: Listeners, nodes: Nodes, schedule: Schedule, reporter: Reporter) -> Faults {
         let board = Board::new(schedule);
 
         let transactions = relay::Transactions::default();
@@ -91,7 +94,13 @@ impl Faults {
         }
         tasks.spawn(
             "control port",
-            control::serve(listeners.control, listeners.advertised_host, nodes.clone(), board.clone()),
+            control::serve(
+                listeners.control,
+                listeners.advertised_host,
+                nodes.clone(),
+                board.clone(),
+                reporter,
+            ),
         );
         tasks.spawn("faults", strike::run(board.clone(), nodes.clone()));
         Faults { board, nodes, _tasks: tasks }

@@ -163,6 +163,6 @@ impl Rotation {
     }
 }
 
-fn in_rotation<T: Copy>(items: &[T], round: u64) -> T {
+pub fn in_rotation<T: Copy>(items: &[T], round: u64) -> T {
     items[(round % items.len() as u64) as usize]
 }

@@ -1,203 +1,33 @@
-//! All faults with their states: counts requests, decides when a fault is due, and says what the relays must do meanwhile. Pure.
-
-use std::fmt;
+//! The faults of one cluster. The schedule counts requests, decides when a fault is due, and directs the relays. Pure.
 
 use norn_env::clock::Duration;
-use serde::{Deserialize, Serialize};
 
+use super::fault::{Fault, FaultId, LastRecords, Moment, Origin, State, Verdict, ACKS_ALL};
 use super::members::{Member, Members};
-use super::plan;
-use super::rotation::{Rotation, Subject};
+use super::plan::{self, Choice};
+use super::rotation::Rotation;
 use super::sighting::{Content, Sighting};
 use super::spec::{Api, Kind, Spec};
-use crate::output::printable;
 
 /// The most faults of one cluster. Each request is compared with all of them.
 pub const FAULTS_MAX: usize = 1_000;
 /// The target of a fault that has neither a node nor a request.
 const FIRST_NODE: i32 = 1;
-const ACKS_ALL: i16 = -1;
-
-/// Faults are numbered from 1.
-pub type FaultId = usize;
-
-/// The states of a fault, in their order. The last three are final.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum State {
-    Armed,
-    Striking,
-    Struck,
-    Healed,
-    Failed,
-    Cancelled,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
-    Request,
-    /// The node has responded without an error, and to a fetch with records.
-    Success,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Origin {
-    Requested,
-    Drawn,
-    Rotating(Subject),
-}
-
-/// The steps by which a member gets its last records before it hears of its group's fault. Only a sudden fault takes the first two.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LastRecords {
-    AwaitHeartbeat,
-    /// The relay keeps back the heartbeat meanwhile.
-    AwaitFetch,
-    Sent,
-    /// The member has reacted, and only the node that sent those records may send more.
-    Repeating,
-}
-
-#[derive(Clone, Debug, Serialize)]
-pub struct Fault {
-    pub id: FaultId,
-    #[serde(flatten)]
-    pub spec: Spec,
-    pub state: State,
-    /// The matching requests up to the one at which the fault struck.
-    pub counted: u64,
-    pub effect: Option<String>,
-    pub error: Option<String>,
-    /// The request at which the fault struck.
-    #[serde(skip)]
-    pub target: Sighting,
-    #[serde(skip)]
-    pub member: Option<Member>,
-    /// Whether the relays apply the fault.
-    #[serde(skip)]
-    pub is_in_force: bool,
-    /// Whether the client has got its acknowledgement, joined again, or ended its transaction.
-    #[serde(skip)]
-    pub has_reached_client: bool,
-    #[serde(skip)]
-    pub last_records: LastRecords,
-    #[serde(skip)]
-    origin: Origin,
-}
-
-impl Fault {
-    pub fn is_active(&self) -> bool {
-        matches!(self.state, State::Striking | State::Struck)
-    }
-
-    fn counts(&self, sighting: &Sighting, moment: Moment) -> bool {
-        let spec = &self.spec;
-        let needs_success = spec.fault.loses_response() || spec.request == Some(Api::Fetch);
-        let suits = match spec.fault {
-            Kind::FailTransaction => sighting.transactional_id().is_some(),
-            Kind::TooFewReplicas => sighting.acks().is_none_or(|acks| acks == ACKS_ALL),
-            _ => true,
-        };
-        let is_of_subject = match &self.origin {
-            Origin::Rotating(subject) => subject.may_have_sent(sighting),
-            Origin::Requested | Origin::Drawn => true,
-        };
-        self.state == State::Armed
-            && is_of_subject
-            && spec.request.is_some()
-            && spec.request == sighting.api
-            && needs_success == (moment == Moment::Success)
-            && suits
-            && spec.covers(sighting.node)
-            && spec.client.as_ref().is_none_or(|client| *client == sighting.client)
-            && spec.producers.is_none_or(|producers| sighting.is_from_any(producers))
-    }
-
-    fn is_aimed_at(&self, sighting: &Sighting) -> bool {
-        self.member.as_ref().is_some_and(|member| sighting.is_from(member))
-    }
-
-    fn withholds_records(&self, sighting: &Sighting) -> bool {
-        let may_repeat = self.last_records == LastRecords::Repeating && sighting.node == self.target.node;
-        self.spec.fault.is_of_group() && self.is_aimed_at(sighting) && !may_repeat
-    }
-
-    fn advance_last_records(&mut self, sighting: &Sighting, moment: Moment, verdict: &mut Verdict) {
-        match (self.last_records, sighting.api, moment) {
-            (LastRecords::AwaitHeartbeat, Some(Api::Heartbeat), Moment::Request) => {
-                self.last_records = LastRecords::AwaitFetch;
-                verdict.awaited.push(self.id);
-            }
-            (LastRecords::AwaitFetch, Some(Api::Fetch), Moment::Success) => {
-                self.last_records = LastRecords::Sent;
-                self.target.node = sighting.node;
-                verdict.shortens_fetch = true;
-            }
-            _ => return,
-        }
-        verdict.has_news = true;
-    }
-
-    fn reaches_client_with(&self, sighting: &Sighting, moment: Moment) -> bool {
-        match (&sighting.content, self.spec.fault) {
-            (Content::Records { .. }, Kind::KillLeader) => {
-                moment == Moment::Success
-                    && sighting.node == self.target.node
-                    && sighting.acks() == self.target.acks()
-            }
-            (Content::TransactionEnd { transactional_id }, Kind::FailTransaction) => {
-                moment == Moment::Request && self.target.transactional_id() == Some(transactional_id.as_str())
-            }
-            (Content::MembershipChange { group, .. }, _) => {
-                self.member.as_ref().is_some_and(|member| member.is_of(group, &sighting.client))
-            }
-            _ => false,
-        }
-    }
-
-    /// Whether the relay must keep back the request until the fault has struck. A fast client would otherwise outrun the fault.
-    fn holds_request(&self) -> bool {
-        match self.spec.fault {
-            // The leader must get the records, and the member must have some to work on.
-            Kind::KillLeader => false,
-            kind if kind.is_of_group() => self.spec.request != Some(Api::Fetch),
-            kind => kind.is_of_cluster(),
-        }
-    }
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}", self.spec.fault)?;
-        if let Some(request) = self.spec.request {
-            write!(formatter, " at {request:?} {}", self.counted)?;
-        }
-        for text in self.effect.iter().chain(&self.error) {
-            write!(formatter, ": {}", printable(text))?;
-        }
-        Ok(())
-    }
-}
-
-/// What a request or a response has set off.
-#[derive(Debug, Default)]
-pub struct Verdict {
-    /// Whether a fault has changed in a way that a task may wait for.
-    pub has_news: bool,
-    /// The message waits until these faults have struck.
-    pub awaited: Vec<FaultId>,
-    pub loses_response: bool,
-    /// The fetch returns only its first records, so that the member has work left when it loses its partitions.
-    pub shortens_fetch: bool,
-    /// The fetch returns no records, since they must wait for the member's heartbeat.
-    pub empties_fetch: bool,
-}
 
 /// Why a relay rejects records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rejection {
     FailedTransaction,
     TooFewReplicas,
+}
+
+/// The schedule's view of an application that has exited.
+#[derive(Default)]
+pub struct AppExit {
+    /// Whether a fault has killed the application.
+    pub is_crash: bool,
+    /// The group members that the application may have left behind.
+    pub members: Vec<Member>,
 }
 
 #[derive(Default)]
@@ -207,6 +37,12 @@ pub struct Schedule {
     due: Vec<FaultId>,
     members: Members,
     rotations: Vec<Rotation>,
+    /// Whether the run has `--app`.
+    pub has_app: bool,
+    /// The application's first process. `None` while it is down, and from the moment when a crash is due.
+    app_pid: Option<i32>,
+    /// The group members that the application has had since its latest start.
+    app_members: Members,
     /// The session timeout of the latest JoinGroup. The nodes may refuse any other.
     pub session_timeout_ms: Option<i32>,
     is_ending: bool,
@@ -217,13 +53,31 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    pub fn of_seed(seed: u64, node_count: usize) -> Schedule {
-        let mut schedule =
-            Schedule { rotations: Rotation::of_seed(seed, node_count).into(), ..Schedule::default() };
-        for spec in plan::of_seed(seed, node_count) {
+    pub fn of_seed(seed: u64, node_count: usize, choice: &Choice) -> Schedule {
+        let mut rotations = Vec::from(Rotation::of_seed(seed, node_count));
+        rotations.retain(|rotation| choice.allows(rotation.spec.fault));
+
+        let mut schedule = Schedule { rotations, ..Schedule::default() };
+        for spec in plan::chosen(seed, node_count, choice) {
             schedule.add(spec, Origin::Drawn);
         }
         schedule
+    }
+
+    pub fn app_pid(&self) -> Option<i32> {
+        self.app_pid
+    }
+
+    pub fn app_started(&mut self, pid: i32) {
+        self.app_pid = Some(pid);
+        self.begin_unconditional();
+    }
+
+    /// Notes that the application has exited.
+    pub fn app_exited(&mut self) -> AppExit {
+        let is_crash = self.app_pid.take().is_none();
+        let members = std::mem::take(&mut self.app_members);
+        AppExit { is_crash, members: members.iter().cloned().collect() }
     }
 
     /// Adds a valid fault. Returns `None` if the schedule is full, or is ending.
@@ -274,7 +128,12 @@ impl Schedule {
     /// Counts a request or its response.
     pub fn observe(&mut self, sighting: &Sighting, moment: Moment) -> Verdict {
         match (&sighting.content, moment) {
-            (Content::Membership(member), Moment::Request) => self.members.insert(member.clone()),
+            (Content::Membership(member), Moment::Request) => {
+                self.members.insert(member.clone());
+                if sighting.app_pid.is_some() {
+                    self.app_members.insert(member.clone());
+                }
+            }
             (Content::MembershipChange { group, session_timeout_ms }, Moment::Request) => {
                 self.members.remove(group, &sighting.client);
                 self.session_timeout_ms = session_timeout_ms.or(self.session_timeout_ms);
@@ -307,6 +166,10 @@ impl Schedule {
     fn count(&mut self, id: FaultId, sighting: &Sighting, verdict: &mut Verdict) {
         let spec = &self.fault(id).spec;
         let kind = spec.fault;
+        // The relays may still have requests of a process that was killed.
+        if kind.is_crash() && sighting.app_pid != self.app_pid {
+            return;
+        }
         let is_selected = |member: &Member| spec.group.as_ref().is_none_or(|group| *group == member.group);
         let member =
             self.members.iter().find(|member| sighting.is_from(member) && is_selected(member)).cloned();
@@ -317,8 +180,9 @@ impl Schedule {
             return;
         }
 
-        // A response that is lost can serve no second fault.
-        let must_wait = self.is_excluded(kind, member.as_ref()) || verdict.loses_response;
+        // A lost message can trigger no second fault.
+        let is_lost = verdict.loses_response || verdict.drops_request;
+        let must_wait = self.is_excluded(kind, member.as_ref()) || is_lost;
         let fault = self.fault_mut(id);
         fault.counted += 1;
         if fault.counted <= fault.spec.after || must_wait {
@@ -332,12 +196,16 @@ impl Schedule {
         }
         verdict.has_news = true;
         verdict.loses_response |= kind.loses_response();
+        verdict.drops_request |= kind == Kind::Crash;
         verdict.empties_fetch |= fault.spec.sudden;
         verdict.shortens_fetch |= kind.is_of_group() && sighting.api == Some(Api::Fetch);
         self.begin(id);
     }
 
     fn is_excluded(&self, kind: Kind, member: Option<&Member>) -> bool {
+        if kind.is_crash() {
+            return self.app_pid.is_none();
+        }
         let group = member.map(|member| &member.group);
         let mut rivals =
             self.faults.iter().filter(|fault| fault.is_active() && fault.spec.fault.excludes(kind));
@@ -362,6 +230,10 @@ impl Schedule {
         fault.state = State::Striking;
         fault.is_in_force = true;
         self.due.push(id);
+
+        if self.fault(id).spec.fault.is_crash() {
+            self.fault_mut(id).target.app_pid = self.app_pid.take();
+        }
 
         if let Origin::Rotating(subject) = &self.faults[id - 1].origin {
             for rotation in &mut self.rotations {

@@ -10,6 +10,8 @@ pub struct Sighting {
     /// `None` for a request that no fault counts.
     pub api: Option<Api>,
     pub content: Content,
+    /// The first process of `--app`, if the request comes from that application.
+    pub app_pid: Option<i32>,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -7,7 +7,7 @@ use norn_env::clock::Duration;
 use serde::{Deserialize, Serialize};
 
 /// The limit of a fault's duration, and of a delay.
-const MILLIS_MAX: u64 = 600_000;
+pub const MILLIS_MAX: u64 = 600_000;
 const DEFAULT_DELAY_MS: u64 = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
@@ -41,6 +41,10 @@ pub enum Kind {
     Throttle,
     /// Records with acks=all get NOT_ENOUGH_REPLICAS
     TooFewReplicas,
+    /// The application of --app is killed, and its request is dropped
+    Crash,
+    /// A request takes effect, and the application of --app is killed before the response
+    CrashAfterRequest,
 }
 
 impl Kind {
@@ -53,8 +57,12 @@ impl Kind {
         matches!(self, Kind::ExpireMember | Kind::ExpireAfterCommit | Kind::Rebalance)
     }
 
+    pub fn is_crash(self) -> bool {
+        matches!(self, Kind::Crash | Kind::CrashAfterRequest)
+    }
+
     pub fn loses_response(self) -> bool {
-        matches!(self, Kind::LoseResponse | Kind::ExpireAfterCommit)
+        matches!(self, Kind::LoseResponse | Kind::ExpireAfterCommit | Kind::CrashAfterRequest)
     }
 
     /// Whether one of two faults must wait for the other to heal. Two nodes down would be an outage, and not a failover.
@@ -85,6 +93,9 @@ impl Kind {
             Kind::KillLeader | Kind::FailTransaction => &[Api::Produce],
             Kind::ExpireMember | Kind::Rebalance => &[Api::Heartbeat, Api::Fetch, Api::OffsetCommit],
             Kind::ExpireAfterCommit => &[Api::OffsetCommit],
+            Kind::CrashAfterRequest => {
+                &[Api::OffsetCommit, Api::Produce, Api::Fetch, Api::EndTxn, Api::Heartbeat]
+            }
             _ => &[],
         }
     }
@@ -182,6 +193,8 @@ pub enum SpecError {
     TooLong,
     #[error("too-few-replicas rejects only records with acks=all: leave `producers` out")]
     UnaffectedProducers,
+    #[error("{0} needs an application to kill: start norn dev with --app COMMAND")]
+    NoApp(Kind),
 }
 
 impl Spec {

@@ -6,6 +6,7 @@ use norn_env::task::Tasks;
 
 use super::{groups, leaders, processes, spacing, Board, Fault, FaultError, Kind};
 use crate::dev::cluster::Nodes;
+use crate::dev::process::app_tree;
 
 /// How long a fault may take to strike and to heal, beside its duration.
 pub const STRIKE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -58,6 +59,10 @@ impl Strike {
             Kind::FreezeNode => processes::freeze(self).await?,
             Kind::ExpireMember | Kind::ExpireAfterCommit => groups::expire_member(self).await?,
             Kind::Rebalance => groups::rebalance(self).await?,
+            Kind::Crash | Kind::CrashAfterRequest => {
+                app_tree::kill(target.app_pid.expect("a crash is due only while the application runs")).await;
+                self.struck("the application was killed".to_owned());
+            }
             Kind::LoseResponse => {
                 self.struck(format!(
                     "the response of node {} to client {} was lost",

@@ -5,7 +5,7 @@ use norn_env::seeded::Stream;
 use super::*;
 
 fn request(api: Api, content: Content) -> Sighting {
-    Sighting { node: 1, client: "app".to_owned(), api: Some(api), content }
+    Sighting { node: 1, client: "app".to_owned(), api: Some(api), content, app_pid: None }
 }
 
 fn records(acks: i16, transactional_id: Option<&str>) -> Sighting {
@@ -64,8 +64,7 @@ fn a_seed_has_the_same_valid_faults_each_time_for_any_number_of_nodes() {
 
 #[test]
 fn any_twenty_seeds_strike_an_application_with_a_single_request() {
-    let commit =
-        request(Api::OffsetCommit, Content::Commit { group: "g".to_owned(), member_id: "m".to_owned() });
+    let commit = commit();
     for (sighting, kind) in [
         (records(-1, None), Kind::LoseResponse),
         (records(1, None), Kind::KillLeader),
@@ -78,7 +77,7 @@ fn any_twenty_seeds_strike_an_application_with_a_single_request() {
         (commit, Kind::ExpireMember),
     ] {
         let strikes = |seed| {
-            let mut schedule = Schedule::of_seed(seed, 3);
+            let mut schedule = Schedule::of_seed(seed, 3, &Choice::default());
             schedule.observe(&heartbeat(), Moment::Request);
             exchange(&mut schedule, &sighting);
             schedule.faults().iter().any(|fault| fault.is_active() && fault.spec.fault == kind)
@@ -165,8 +164,7 @@ fn only_a_later_fault_of_the_cluster_may_move_leaders_back_and_its_end_resumes_t
 
 #[test]
 fn an_expired_member_gets_its_next_fault_only_after_it_has_returned() {
-    let commit =
-        request(Api::OffsetCommit, Content::Commit { group: "g".to_owned(), member_id: "m".to_owned() });
+    let commit = commit();
     let mut schedule = armed(vec![Spec::at(Kind::ExpireMember, Api::OffsetCommit, 0); 2]);
     exchange(&mut schedule, &heartbeat());
     exchange(&mut schedule, &commit);
@@ -186,7 +184,7 @@ fn due_count(schedule: &Schedule, kind: Kind) -> usize {
 
 #[test]
 fn each_group_gets_the_rotating_fault_once_up_to_a_limit() {
-    let mut schedule = Schedule::of_seed(1, 3);
+    let mut schedule = Schedule::of_seed(1, 3, &Choice::default());
     for number in 0..4 * rotation::SUBJECTS_MAX {
         exchange(&mut schedule, &heartbeat_in(&format!("g{}", number / 2)));
     }
@@ -195,7 +193,7 @@ fn each_group_gets_the_rotating_fault_once_up_to_a_limit() {
 }
 
 fn with_rotating_faults_only(seed: u64) -> Schedule {
-    let mut schedule = Schedule::of_seed(seed, 3);
+    let mut schedule = Schedule::of_seed(seed, 3, &Choice::default());
     for id in 1..=schedule.faults().len() {
         schedule.lift(id);
     }
@@ -252,7 +250,7 @@ fn each_transactional_id_loses_a_response_even_if_they_share_a_topic() {
 
 #[test]
 fn a_producer_with_acks_1_waits_for_its_own_fault_after_another_producer() {
-    let mut schedule = Schedule::of_seed(2, 3);
+    let mut schedule = Schedule::of_seed(2, 3, &Choice::default());
     exchange(&mut schedule, &records(-1, None));
     assert!(!schedule.defers(&records(-1, None)));
     assert!(schedule.defers(&records(1, None)));
@@ -285,4 +283,115 @@ fn the_node_of_the_last_records_is_the_first_to_send_again() {
     schedule.repeat_last_records(1);
     assert!(!schedule.withholds_records(&fetch()));
     assert!(schedule.withholds_records(&Sighting { node: 2, ..fetch() }));
+}
+
+fn specs(schedule: &Schedule) -> Vec<Spec> {
+    schedule.faults().iter().map(|fault| fault.spec.clone()).collect()
+}
+
+#[test]
+fn crashes_and_an_outage_are_valid_and_leave_the_other_faults_of_a_seed_alone() {
+    let choice = Choice { has_crashes: true, outage_ms: Some(MILLIS_MAX), ..Choice::default() };
+    for seed in (0..200).chain([u64::MAX]) {
+        let drawn = plan::of_seed(seed, 3);
+        assert_eq!(specs(&Schedule::of_seed(seed, 3, &Choice::default())), drawn);
+
+        let all = specs(&Schedule::of_seed(seed, 3, &choice));
+        let added = all.strip_prefix(&drawn[..]).unwrap();
+        assert_eq!(
+            added.iter().map(|spec| spec.fault.is_crash()).collect::<Vec<_>>(),
+            [true, true, true, false]
+        );
+        assert_eq!(added[3].duration_ms, Some(MILLIS_MAX));
+        for spec in added {
+            assert_eq!(spec.clone().validated(&[1]).as_ref(), Ok(spec));
+        }
+    }
+}
+
+#[test]
+fn an_excluded_kind_is_never_armed_and_the_other_faults_stay() {
+    let armed_by = |seed, choice: &Choice| {
+        let mut schedule = Schedule::of_seed(seed, 3, choice);
+        for sighting in [records(1, None), records(-1, Some("t")), heartbeat()] {
+            exchange(&mut schedule, &sighting);
+        }
+        specs(&schedule)
+    };
+    for &kind in <Kind as clap::ValueEnum>::value_variants() {
+        for seed in 0..40 {
+            let mut choice = Choice { excluded: vec![kind], ..Choice::default() };
+            let mut expected = armed_by(seed, &Choice::default());
+            expected.retain(|spec| spec.fault != kind);
+            assert_eq!(armed_by(seed, &choice), expected);
+
+            choice.has_crashes = true;
+            choice.outage_ms = Some(1);
+            let all = armed_by(seed, &choice);
+            assert_eq!(all.len(), expected.len() + 4);
+            assert!(all.iter().all(|spec| spec.fault != kind));
+        }
+    }
+}
+
+fn of_app(pid: i32, sighting: Sighting) -> Sighting {
+    Sighting { app_pid: Some(pid), ..sighting }
+}
+
+fn commit() -> Sighting {
+    request(Api::OffsetCommit, Content::Commit { group: "g".to_owned(), member_id: "m".to_owned() })
+}
+
+#[test]
+fn any_twenty_seeds_crash_an_application_before_and_after_its_only_commit() {
+    let choice = Choice { has_crashes: true, ..Choice::default() };
+    for kind in [Kind::Crash, Kind::CrashAfterRequest] {
+        let crashes = |seed| {
+            let mut schedule = Schedule::of_seed(seed, 3, &choice);
+            schedule.app_started(7);
+            exchange(&mut schedule, &of_app(7, commit()));
+            due_count(&schedule, kind) == 1
+        };
+        let crashed: Vec<bool> = (0..100).map(crashes).collect();
+        assert!(crashed.windows(20).all(|seeds| seeds.contains(&true)), "{kind}");
+    }
+}
+
+#[test]
+fn a_crash_counts_only_the_requests_of_the_running_application() {
+    let mut schedule = armed(vec![Spec::at(Kind::Crash, Api::OffsetCommit, 0); 2]);
+    schedule.app_started(7);
+    assert!(!schedule.observe(&commit(), Moment::Request).drops_request);
+
+    let verdict = schedule.observe(&of_app(7, commit()), Moment::Request);
+    assert!(verdict.drops_request);
+    assert_eq!(verdict.awaited, [1]);
+    assert_eq!(schedule.fault(1).target.app_pid, Some(7));
+    assert!(schedule.app_exited().is_crash);
+
+    schedule.app_started(8);
+    exchange(&mut schedule, &of_app(7, commit()));
+    assert_eq!(schedule.fault(2).counted, 0);
+    exchange(&mut schedule, &of_app(8, commit()));
+    assert_eq!(schedule.due(), [1, 2]);
+}
+
+#[test]
+fn a_crash_without_a_request_waits_for_the_application_to_run() {
+    let mut schedule = armed(vec![Spec { request: None, ..Spec::at(Kind::Crash, Api::Produce, 0) }; 2]);
+    assert!(schedule.due().is_empty());
+    schedule.app_started(7);
+    assert_eq!(schedule.due(), [1]);
+}
+
+#[test]
+fn an_exit_returns_only_the_members_of_the_application() {
+    let mut schedule = Schedule::default();
+    schedule.app_started(7);
+    exchange(&mut schedule, &heartbeat_in("test"));
+    exchange(&mut schedule, &of_app(7, heartbeat_in("app")));
+
+    let exit = schedule.app_exited();
+    assert!(!exit.is_crash);
+    assert_eq!(exit.members.iter().map(|member| member.group.as_str()).collect::<Vec<_>>(), ["app"]);
 }

@@ -5,12 +5,14 @@
 //!   worker         relays, faults and report, in a group of its own
 //!     nodes        each in a group of its own, so that Ctrl-C does not reach them
 //!     command      in the user's group if that has a terminal, and otherwise in the worker's
+//!     application  the command of `--app`, in a group of its own
 //! ```
 //!
 //! The supervisor and the worker both adopt orphans, and each cleans up if the other is killed.
 
 #![allow(clippy::disallowed_methods, reason = "the simulation does not run this module")]
 
+pub(super) mod app_tree;
 mod children;
 mod interrupts;
 mod supervisor;

@@ -86,7 +86,7 @@ pub(super) fn descendants(spared: &[i32]) -> Vec<i32> {
     found
 }
 
-fn all_processes() -> Vec<i32> {
+pub(super) fn all_processes() -> Vec<i32> {
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
     entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::net::{Stream, WriteHalf};
-use norn_env::select;
+use norn_env::{select, task};
 use norn_protocol::request::RequestHead;
 use norn_protocol::ApiKey;
 use tokio::sync::mpsc;
@@ -18,7 +18,8 @@ use super::gaps::Gaps;
 use super::responses::{self, Format, Kept};
 use super::transactions::Transactions;
 use super::{requests, CONNECT_TIMEOUT, RETRY_PAUSE};
-use crate::dev::faults::{Api, Board, Kind, Moment, Sighting, State, Verdict};
+use crate::dev::faults::{Api, Board, Kind, Moment, Schedule, Sighting, State, Verdict};
+use crate::dev::process::app_tree;
 use crate::dev::report::{Pending, Reporter, Source};
 
 /// With this number of unanswered requests, the relay stops reading from the client.
@@ -42,6 +43,8 @@ pub struct ClientRelay {
     pub board: Board,
     pub reporter: Reporter,
     pub transactions: Transactions,
+    /// The first process of `--app`, if that application has opened this connection.
+    pub app_pid: Option<i32>,
 }
 
 /// What a connection's earlier requests mean for its next one.
@@ -49,10 +52,13 @@ pub struct ClientRelay {
 struct History {
     gaps: Gaps,
     is_librdkafka: bool,
+    /// Whether a crash has dropped the latest request, which ends the connection.
+    has_crashed: bool,
 }
 
 impl ClientRelay {
-    pub async fn serve(self, client: Stream) {
+    pub async fn serve(mut self, client: Stream) {
+        self.app_pid = self.app_behind(client.peer_addr(), client.local_addr()).await;
         let Some(node) = self.connect().await else { return };
         let (from_client, to_client) = client.split();
         let mut from_client = Frames::new(from_client);
@@ -65,6 +71,12 @@ impl ClientRelay {
             let Ok(Some(frame)) = clock::wait_until(deadline, from_client.read()).await else { break };
             let _unanswered = self.reporter.request(&frame, source);
         }
+    }
+
+    async fn app_behind(&self, client: SocketAddr, relay: SocketAddr) -> Option<i32> {
+        let pid = self.board.read(Schedule::app_pid)?;
+        let is_owner = move || app_tree::has_connection(pid, client.port(), relay.port());
+        task::blocking("dev-connection-owner", is_owner).await.then_some(pid)
     }
 
     /// Waits for a node that is starting. Some clients take a connection that closes at once for the sign of an old broker.
@@ -108,6 +120,9 @@ impl ClientRelay {
             let Ok(slot) = queue.reserve().await else { return };
             self.reporter.before_forwarding(&frame).await;
             let exchange = self.admit(&frame, pending, &mut history).await;
+            if history.has_crashed {
+                break;
+            }
             let is_for_node = exchange.rejection.is_none();
             if exchange.sighting.acks() != Some(0) {
                 slot.send(exchange);
@@ -134,7 +149,8 @@ impl ClientRelay {
         let Ok(head) = RequestHead::parse(frame.clone()) else { return exchange };
         history.is_librdkafka |= requests::names_librdkafka(&head);
         exchange.key = ApiKey::try_from(head.key).ok();
-        let Some(sighting) = requests::sighting(self.node, &head) else { return exchange };
+        let Some(mut sighting) = requests::sighting(self.node, &head) else { return exchange };
+        sighting.app_pid = self.app_pid;
 
         if let Some(id) = sighting.transactional_id() {
             exchange.in_flight = Some(self.transactions.track(id));
@@ -146,7 +162,8 @@ impl ClientRelay {
         if self.board.read(|schedule| schedule.defers(&sighting)) {
             self.board.wait(HOLD_TIMEOUT, |schedule| !schedule.defers(&sighting)).await;
         }
-        self.observe(&sighting, Moment::Request, received_at + HOLD_TIMEOUT).await;
+        let verdict = self.observe(&sighting, Moment::Request, received_at + HOLD_TIMEOUT).await;
+        history.has_crashed = verdict.drops_request;
         if sighting.api == Some(Api::Produce) {
             let of_fault = self.board.read(|schedule| schedule.rejection(&sighting));
             let rejection = history.gaps.rejection(&head, of_fault);

@@ -49,6 +49,7 @@ pub async fn serve(
         board: board.clone(),
         reporter,
         transactions,
+        app_pid: None,
     };
     let serving = listen(listeners.client, node, &board, move |stream| relay.clone().serve(stream));
     let clients = async {

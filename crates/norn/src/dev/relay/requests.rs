@@ -25,7 +25,7 @@ pub fn sighting(node: i32, head: &RequestHead) -> Option<Sighting> {
         (ApiKey::Heartbeat | ApiKey::ConsumerGroupHeartbeat, Content::Membership(_)) => Some(Api::Heartbeat),
         _ => None,
     };
-    Some(Sighting { node, client: client.to_owned(), api, content })
+    Some(Sighting { node, client: client.to_owned(), api, content, app_pid: None })
 }
 
 /// The transactional id of a TxnOffsetCommit.
