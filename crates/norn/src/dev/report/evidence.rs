@@ -45,7 +45,7 @@ impl Incident {
     }
 
     fn loses_response_to(&self, api: Api) -> bool {
-        self.kind == Kind::LoseResponse && self.request == Some(api)
+        self.kind.loses_response() && self.request == Some(api)
     }
 
     fn explains(&self, attempt: &Attempt) -> bool {

@@ -99,7 +99,7 @@ fn acknowledged_records_that_are_repeated_only_after_a_failure_are_a_doubt() {
         if has_failure {
             run.send(&batch(b"b", 1), -1, Told::Error(6));
         }
-        run.write(&batch(b"ab", 2));
+        run.write(&batch(b"ba", 2));
         assert_eq!(run.findings(), expected);
     }
 }
