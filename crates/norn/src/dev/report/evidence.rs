@@ -55,7 +55,12 @@ impl Incident {
             Outcome::Unanswered if attempt.acks == 0 => self.moves_leaders() && self.covers(attempt.node),
             Outcome::Unanswered => {
                 let loses_response = self.loses_response_to(Api::Produce) && is_of_client;
-                (loses_response || self.stops_node()) && self.covers(attempt.node)
+                let is_of_node = (loses_response || self.stops_node()) && self.covers(attempt.node);
+
+                // A crash closes the application's connections to all nodes.
+                let has_crashed =
+                    self.kind.is_crash() && is_of_client && self.period.overlaps(attempt.period());
+                is_of_node || has_crashed
             }
             outcome if outcome.is_error(ErrorCode::NotEnoughReplicas) => {
                 self.kind == Kind::TooFewReplicas && self.covers(attempt.node)

@@ -148,6 +148,17 @@ fn a_fault_long_before_a_failure_is_no_evidence() {
 }
 
 #[test]
+fn a_crash_is_the_evidence_for_a_write_in_flight() {
+    for (kind, name) in [(Kind::Crash, "crash"), (Kind::CrashAfterRequest, "crash-after-request")] {
+        let mut run = Run::default();
+        run.strike(kind);
+        run.write_unanswered(&batch(b"a", 1));
+        run.write(&batch(b"a", 2));
+        assert_eq!(first_finding(run)["evidence"]["fault"], name);
+    }
+}
+
+#[test]
 fn a_record_that_is_missing_during_a_failover_is_a_doubt() {
     let mut run = Run::default();
     run.send(&batch(b"a", 1), -1, Told::Offset(0));
