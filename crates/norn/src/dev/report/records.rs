@@ -176,8 +176,8 @@ fn assign_remaining_copies<'a>(sends: &mut [Sent<'a>], logs: &'a Logs) {
     }
 }
 
-/// The failed sends of one content that have no retry yet, by client id and timestamp.
-type Failed<'a> = BTreeMap<(&'a str, i64), VecDeque<Sent<'a>>>;
+/// The failed sends of one content that have no retry yet, by client id, timestamp and partition.
+type Failed<'a> = BTreeMap<(&'a str, i64, i32), VecDeque<Sent<'a>>>;
 
 /// Numbers the records of one content, and sorts its sends by them.
 fn link_retries<'a>(content: &mut [Sent<'a>]) {
@@ -186,20 +186,25 @@ fn link_retries<'a>(content: &mut [Sent<'a>]) {
         sent.record = take_predecessor(&mut failed, sent).map_or(position, |earlier| earlier.record);
         if sent.has_failed() {
             let attempt = sent.attempt;
-            failed.entry((attempt.client.as_str(), sent.fingerprint.timestamp)).or_default().push_back(*sent);
+            let key = (attempt.client.as_str(), sent.fingerprint.timestamp, attempt.partition);
+            failed.entry(key).or_default().push_back(*sent);
         }
     }
     content.sort_by_key(|sent| sent.record);
 }
 
-/// Prefers a failed send with the same timestamp. Some clients set a new timestamp for each retry.
+/// Prefers a failed send with the same timestamp and partition, since a producer may send one content to each partition.
+/// Some clients choose a new timestamp or partition for each retry.
 fn take_predecessor<'a>(failed: &mut Failed<'a>, sent: &Sent<'a>) -> Option<Sent<'a>> {
     let attempt = sent.attempt;
     let client = attempt.client.as_str();
-    let mut key = (client, sent.fingerprint.timestamp);
-    if !failed.contains_key(&key) {
-        key = *failed.range((client, i64::MIN)..=(client, i64::MAX)).next()?.0;
-    }
+    let timestamp = sent.fingerprint.timestamp;
+    let preferences = [
+        (client, timestamp, attempt.partition)..=(client, timestamp, attempt.partition),
+        (client, timestamp, i32::MIN)..=(client, timestamp, i32::MAX),
+        (client, i64::MIN, i32::MIN)..=(client, i64::MAX, i32::MAX),
+    ];
+    let key = preferences.into_iter().find_map(|keys| failed.range(keys).next().map(|(key, _)| *key))?;
 
     let queue = failed.get_mut(&key)?;
     if !sent.can_repeat(queue.front()?) {

@@ -120,6 +120,30 @@ fn an_idempotent_producer_duplicates_only_with_a_new_sequence() {
 }
 
 #[test]
+fn an_idempotent_producer_may_retry_one_content_for_two_partitions_in_any_order() {
+    let records = batch_with(b"a", 1, idempotent(false));
+    let request_for = |indexes: &[i32]| {
+        let mut request = produce_request(&records, -1);
+        let partition = request.topic_data[0].partition_data.remove(0);
+        request.topic_data[0].partition_data =
+            indexes.iter().map(|index| partition.clone().with_index(*index)).collect();
+        request
+    };
+
+    let mut run = Run::default();
+    run.call(13, "p", &request_for(&[0, 1]), None);
+    run.call(13, "p", &request_for(&[1]), None);
+    run.send(&records, -1, Told::Offset(0));
+
+    run.store(&records);
+    let other_log = run.read().logs.remove(&0).unwrap();
+    run.store(&records);
+    let mut reading = run.read();
+    reading.logs.insert(1, other_log);
+    assert!(!run.report_on(&reading).has_findings());
+}
+
+#[test]
 fn a_loss_is_blamed_on_acks_only_if_a_fault_replaced_the_leader() {
     for (kind, words) in
         [(Kind::KillLeader, "fault 1, kill-leader at 0.000 s on node 0"), (Kind::Throttle, "unknown")]
