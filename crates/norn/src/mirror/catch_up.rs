@@ -15,7 +15,7 @@ use crate::output::{printable, warn, Meter};
 
 /// How long the mirror may report errors without making progress. This is longer than a broker restart takes.
 const STALL_MAX: Duration = Duration::from_secs(120);
-/// How long the command waits for group offsets after the records are copied. This covers several sync rounds at the default
+/// How long the command waits for group offsets after the records are copied. This covers several mirror rounds at the default
 /// interval.
 const OFFSETS_WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -49,7 +49,7 @@ pub(super) async fn wait(
 
         // An existing mirror's status may predate this command, and so may not reflect the operator's latest fixes.
         let is_newer = status.last_contact_ms.is_some_and(|ms| Duration::from_millis(ms) <= waited);
-        // A sync round with errors may have missed an incompatibility that the create command found.
+        // A mirror round with errors may have missed an incompatibility that the create command found.
         let replaces_probe = is_newer && status.errors.is_empty();
         let agrees_with_probe = checked.unaccepted() == probed_open && has_all_topics(&checked, probed);
         let mut left = None;
@@ -82,7 +82,7 @@ pub(super) async fn wait(
     }
 }
 
-/// Waits for the sync round that copies the group offsets. The mirror withholds offsets, with a warning, until a round finds that
+/// Waits for the mirror round that copies the group offsets. The mirror withholds offsets, with a warning, until a round finds that
 /// their records are copied.
 async fn wait_for_offsets(
     session: &mut Session,

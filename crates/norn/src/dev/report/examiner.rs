@@ -207,7 +207,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Sets the traffic of topics aside, and keeps their logs in the ledger.
+    /// Detaches the traffic of topics from their names, and keeps their logs in the ledger.
     async fn preserve(&self, keys: &[TopicKey], deadline: Instant) -> Result<(), Omission> {
         // Many tests delete their topics before they begin.
         if !self.visit(|ledger| ledger.has_changes_since(Moment(0))).await? {
@@ -225,14 +225,14 @@ impl Cluster {
             return Err(Omission::TimedOut);
         }
         let window = Window { since: Moment(0), until: self.recorder.now() };
-        let set_aside = move |ledger: &mut Ledger| {
+        let detach = move |ledger: &mut Ledger| {
             let plans = plans(ledger, topics.clone(), window);
             for topic in &topics {
-                ledger.set_aside(topic, window.until);
+                ledger.detach(topic, window.until);
             }
             plans
         };
-        let plans = self.visit(set_aside).await?;
+        let plans = self.visit(detach).await?;
 
         let quotas = Quotas::lift(&mut client).await;
         for (topic, plan) in plans {
@@ -243,7 +243,7 @@ impl Cluster {
             }
         }
 
-        // A read that was cut off may have left a response in the old connections.
+        // A read that has timed out may have left a response in the old connections.
         if quotas.is_lifted {
             quotas.restore(&mut self.nodes.client().await?).await;
         }

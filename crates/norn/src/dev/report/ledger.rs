@@ -1,6 +1,6 @@
 //! The facts that the traffic of a run has shown, within a limit of memory. Pure.
 //!
-//! A request may name a topic that is deleted and created again. So the traffic of a topic is set aside before its
+//! A request may name a topic that is deleted and created again. So the traffic of a topic is detached before its
 //! deletion, together with its logs, and the name starts afresh.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +41,7 @@ pub struct Group {
 pub struct Preserved {
     pub topic: Topic,
     traffic: Vec<Partitions>,
-    set_aside_at: Moment,
+    detached_at: Moment,
     /// `None` if the topic could not be read in time.
     pub reading: Option<Reading>,
 }
@@ -93,13 +93,13 @@ impl Ledger {
         }
     }
 
-    fn has_room_for(&self, bytes: usize) -> bool {
+    fn has_space_for(&self, bytes: usize) -> bool {
         self.bytes + self.transactions.bytes + bytes < BYTES_MAX
     }
 
     /// Whether another entry with this number of records fits. After the first that does not, nothing does.
     pub fn admits(&mut self, records: usize) -> bool {
-        if self.has_room_for(records * size_of::<Fingerprint>()) {
+        if self.has_space_for(records * size_of::<Fingerprint>()) {
             return true;
         }
         self.bytes = self.bytes.max(BYTES_MAX);
@@ -250,27 +250,27 @@ impl Ledger {
     }
 
     /// Separates the traffic of a topic from all later traffic under its name.
-    pub fn set_aside(&mut self, topic: &Topic, at: Moment) {
+    pub fn detach(&mut self, topic: &Topic, at: Moment) {
         let traffic: Vec<Partitions> =
             keys_of(topic).iter().filter_map(|key| self.topics.remove(key)).collect();
         if traffic.is_empty() {
             return;
         }
         let empty =
-            || Preserved { topic: topic.clone(), traffic: Vec::new(), set_aside_at: at, reading: None };
+            || Preserved { topic: topic.clone(), traffic: Vec::new(), detached_at: at, reading: None };
         let preserved = self.preserved.entry(topic.id).or_insert_with(empty);
         if traffic.iter().any(|partitions| last_change(partitions).is_some()) {
             preserved.reading = None;
         }
-        preserved.set_aside_at = at;
+        preserved.detached_at = at;
         preserved.traffic.extend(traffic);
     }
 
-    /// Keeps the logs of a topic that was set aside, if they fit.
+    /// Keeps the logs of a topic that was detached, if they fit.
     pub fn preserve(&mut self, id: Uuid, reading: Reading) {
         let entries = reading.logs.len() + reading.committed.values().map(BTreeMap::len).sum::<usize>();
         let bytes = record_count(&reading.logs) * size_of::<Stored>() + entries * ENTRY_BYTES;
-        if !self.has_room_for(bytes) {
+        if !self.has_space_for(bytes) {
             return;
         }
         if let Some(preserved) = self.preserved.get_mut(&id) {
@@ -279,7 +279,7 @@ impl Ledger {
         }
     }
 
-    /// Drops the traffic under a deleted topic's name that was not set aside, or that under all names if it is unknown.
+    /// Drops the traffic under a deleted topic's name that was not detached, or that under all names if it is unknown.
     pub fn topic_deleted(&mut self, name: Option<&str>, at: Moment) {
         // A full ledger gains no traffic that could be mistaken for that of the old topic.
         if self.admits(0) {
@@ -303,7 +303,7 @@ impl Ledger {
     }
 
     fn was_deleted(&self, preserved: &Preserved) -> bool {
-        self.last_deletion(&preserved.topic.name) > Some(preserved.set_aside_at)
+        self.last_deletion(&preserved.topic.name) > Some(preserved.detached_at)
     }
 
     /// The traffic of a topic that the cluster lists. It includes the traffic before a deletion that was refused.

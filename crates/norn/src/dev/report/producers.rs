@@ -154,10 +154,10 @@ fn find_unwritten(check: &Check<'_>, content: &[Sent<'_>], violations: &mut Viol
     let has_equal_copy = content.iter().any(|sent| sent.copy.is_some());
     for record in records(content) {
         // An acknowledged record that is missing counts as lost.
-        let is_settled = |sent: &Sent<'_>| {
+        let is_accounted_for = |sent: &Sent<'_>| {
             sent.copy.is_some() || sent.attempt.is_acknowledged() || sent.attempt.is_transactional
         };
-        if record.iter().any(is_settled) {
+        if record.iter().any(is_accounted_for) {
             continue;
         }
 

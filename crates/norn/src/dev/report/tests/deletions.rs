@@ -17,8 +17,8 @@ fn send_by_name(run: &mut Run) {
     run.call(9, "p", &request, None);
 }
 
-fn set_aside(run: &mut Run) {
-    run.ledger.set_aside(&topic(), Moment(run.moment + 1));
+fn detach(run: &mut Run) {
+    run.ledger.detach(&topic(), Moment(run.moment + 1));
 }
 
 fn report_on_deleted(run: &Run, listed: &[Topic]) -> Report {
@@ -37,7 +37,7 @@ fn only_a_deletion_names_topics_to_read() {
 fn a_deleted_topic_is_checked_against_its_own_log_and_leaves_nothing_to_its_successor() {
     let mut run = Run::default();
     send_by_name(&mut run);
-    set_aside(&mut run);
+    detach(&mut run);
     let reading = run.read();
     run.ledger.preserve(TOPIC_ID, reading);
     run.call(4, "admin", &request(), None);
@@ -55,7 +55,7 @@ fn a_deleted_topic_is_checked_against_its_own_log_and_leaves_nothing_to_its_succ
 fn a_topic_whose_deletion_is_refused_keeps_its_history() {
     let mut run = Run::default();
     run.write_unanswered(&batch(b"a", 1));
-    set_aside(&mut run);
+    detach(&mut run);
     run.write(&batch(b"a", 1));
     assert_eq!(report_on_deleted(&run, &[topic()]).coverage.topics, 0);
     assert_eq!(run.findings(), ["duplicated 1"]);
@@ -65,7 +65,7 @@ fn a_topic_whose_deletion_is_refused_keeps_its_history() {
 fn a_topic_that_was_not_read_before_its_deletion_makes_the_report_incomplete() {
     let mut run = Run::default();
     send_by_name(&mut run);
-    set_aside(&mut run);
+    detach(&mut run);
     assert!(!report_on_deleted(&run, &[]).is_complete());
 
     send_by_name(&mut run);
