@@ -74,7 +74,8 @@ class Check:
         return None, text
 
 
-def seed_range(text: str) -> range:
+def seed_range(text: str) -> list[int]:
+    """Returns a list, since older versions of pytest-xdist send all options to their workers, and cannot send a range."""
     match = re.fullmatch(r"([0-9]{1,19})(?:\.\.([0-9]{1,19}))?", text)
     if not match:
         raise argparse.ArgumentTypeError("expected SEED or FROM..TO, such as 1..21 for twenty seeds")
@@ -82,7 +83,7 @@ def seed_range(text: str) -> range:
     end = int(match[2] or first + 1)
     if not 0 < end - first <= SEEDS_MAX:
         raise argparse.ArgumentTypeError(f"expected 1 to {SEEDS_MAX} seeds; the end of the range is excluded")
-    return range(first, end)
+    return list(range(first, end))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
