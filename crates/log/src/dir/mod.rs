@@ -126,7 +126,7 @@ pub struct LogDir {
     written: Arc<BTreeMap<Arc<str>, Offset>>,
     /// Logs that were moved here from other directories.
     moved_here: Arc<Mutex<BTreeMap<LogId, MovedLog>>>,
-    /// The names of the stray directories, which are logs that were set aside for the operator.
+    /// The names of the stray directories, which are logs that were quarantined for the operator.
     strays: Arc<Mutex<BTreeSet<String>>>,
     names: Names,
     queue: Arc<Queue>,

@@ -1,4 +1,4 @@
-//! Measures the disk space of stray log directories: logs that were set aside, for example because the metadata does not assign
+//! Measures the disk space of stray log directories: logs that were quarantined, for example because the metadata does not assign
 //! them to this node, or because they have lost records. Only an operator removes them.
 
 use std::io::ErrorKind;
