@@ -18,8 +18,8 @@ pub(crate) struct MirrorHealth {
     /// Whether several rounds in a row have had errors.
     pub is_failing: bool,
     pub lasting_warnings: usize,
-    /// The incompatibilities with the source. Accepted ones are included, so that an acceptance takes effect without another sync
-    /// round.
+    /// The incompatibilities with the source. Accepted ones are included, so that an acceptance takes effect without another
+    /// check of the source.
     pub differences: Arc<Differences>,
     pub problems: Vec<String>,
 }

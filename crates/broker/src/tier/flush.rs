@@ -202,7 +202,7 @@ fn progress(context: &TierContext, id: PartitionId) -> Option<Progress> {
     let (config, _) = context.settings_of(&image, topic);
     // The records after the start of an open transaction are never uploaded. Without a manifest, a restore would not find the
     // partition.
-    let is_settled = view.high_watermark >= view.log_end && !view.is_stable_lowered;
-    let is_uploaded = is_settled && first >= view.last_stable && tier.manifest.is_some();
+    let is_committed = view.high_watermark >= view.log_end && !view.is_stable_lowered;
+    let is_uploaded = is_committed && first >= view.last_stable && tier.manifest.is_some();
     Some(Progress { lacking: first..view.log_end, is_done: is_uploaded || !config.copies })
 }

@@ -34,7 +34,7 @@ pub fn shortage() -> Option<Shortage> {
     real::shortage()
 }
 
-/// Open files use so many descriptors that few are left for connections.
+/// Open files use most descriptors, so few are left for connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "open files use {files} of {limit} file descriptors, which leaves few for connections: raise the limit of open files \
