@@ -16,7 +16,7 @@ use super::workload::{Environment, GRACE};
 use crate::output::{note, warn};
 
 /// The pause before a restart. It also lets the relays finish with the last requests of the former process.
-const RESTART_PAUSE: Duration = Duration::from_millis(200);
+pub(super) const RESTART_PAUSE: Duration = Duration::from_millis(200);
 /// How long the removal of the former process's group members may delay a restart.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -55,6 +55,7 @@ impl Application {
         loop {
             let (status, exit) = self.run_once().await?;
             if !exit.is_crash && !self.restarts_after(status)? {
+                self.board.update(|schedule| schedule.has_app_finished = true);
                 return Ok(());
             }
             clock::sleep(RESTART_PAUSE).await;

@@ -159,7 +159,11 @@ async fn report(control: State<Arc<Control>>, uri: Uri) -> Result<Response, Refu
         return Err(Refusal::ActiveFault(id));
     }
 
-    let report = control.reporter.since(since).await;
+    let is_app_running = control.board.read(|schedule| schedule.has_app && !schedule.has_app_finished);
+    let mut report = control.reporter.since(since).await;
+    if is_app_running {
+        report.doubt_pending_work();
+    }
     let mut body = json!(report);
     body["covered"] = report.is_covered().into();
     body["text"] = report.to_string().into();

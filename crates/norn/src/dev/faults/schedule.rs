@@ -39,6 +39,8 @@ pub struct Schedule {
     rotations: Vec<Rotation>,
     /// Whether the run has `--app`.
     pub has_app: bool,
+    /// Whether the application has exited, and will not be restarted.
+    pub has_app_finished: bool,
     /// The application's first process. `None` while it is down, and from the moment when a crash is due.
     app_pid: Option<i32>,
     /// The group members that the application has had since its latest start.

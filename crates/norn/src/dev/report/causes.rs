@@ -76,6 +76,15 @@ impl Cause {
         }
     }
 
+    /// Whether a current transaction, or a record that awaits its retry, has the same history.
+    pub fn may_be_pending(self) -> bool {
+        match self {
+            Cause::GaveUp(outcome) => !outcome.is_final_error(),
+            Cause::NotEnded => true,
+            _ => false,
+        }
+    }
+
     /// Describes the history. A failure that has neither an error code nor a fault as evidence is called unknown.
     pub fn explanation(self, evidence: Option<Evidence>) -> String {
         let history = self.history();

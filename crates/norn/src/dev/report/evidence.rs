@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::moment::Window;
 use super::traffic::{Attempt, Outcome};
 use super::transactions::Ending;
+use crate::dev::application::RESTART_PAUSE;
 use crate::dev::faults::{Api, FaultId, Kind};
 
 /// How long a client may go on sending into a closed connection, or to a former leader, after a fault has healed.
@@ -154,6 +155,12 @@ impl Incidents {
         self.latest(period, |incident| {
             incident.kind.is_of_group() && incident.group.as_deref() == Some(group)
         })
+    }
+
+    /// The first crash in the period. The relays may see the last requests of a killed process until its restart.
+    pub fn crash_in(&self, period: Window) -> Option<Evidence> {
+        let mut crashes = self.0.iter().filter(|incident| incident.kind.is_crash());
+        crashes.find(|crash| crash.period.extended_by(RESTART_PAUSE).overlaps(period)).map(Incident::evidence)
     }
 
     pub fn any_in(&self, period: Window) -> bool {

@@ -147,8 +147,10 @@ impl Cluster {
         let mut client = self.nodes.client().await?;
         let ongoing =
             retrying(reader::TIMEOUT, async || reader::ongoing_transactions(&mut client).await).await?;
-        for id in unfinished.intersection(&ongoing) {
-            report.add_open_transaction(id);
+        let incidents = self.incidents();
+        for (id, used_at) in unfinished.iter().filter(|(id, _)| ongoing.contains(*id)) {
+            let crash = incidents.crash_in(Window { since: *used_at, until: Moment::END });
+            report.add_open_transaction(id, crash);
             report.coverage.transactions += 1;
         }
         Ok(())

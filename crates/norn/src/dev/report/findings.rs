@@ -146,6 +146,8 @@ struct Finding {
     #[serde(rename = "cure")]
     fix: &'static str,
     evidence: Option<Evidence>,
+    #[serde(skip)]
+    may_be_pending: bool,
 }
 
 impl Finding {
@@ -155,7 +157,15 @@ impl Finding {
             Some(evidence) => format!("{explanation} Evidence: {evidence}."),
             None => explanation.clone(),
         };
-        Finding { kind: cause.kind(), subject, cause: text, explanation, fix: cause.fix(), evidence }
+        Finding {
+            kind: cause.kind(),
+            subject,
+            cause: text,
+            explanation,
+            fix: cause.fix(),
+            evidence,
+            may_be_pending: cause.may_be_pending(),
+        }
     }
 }
 
@@ -206,10 +216,18 @@ impl Report {
         }
     }
 
-    pub(super) fn add_open_transaction(&mut self, id: &str) {
+    /// A crash since the transaction's last request makes it a doubt: the application may have had no time to abort it.
+    pub(super) fn add_open_transaction(&mut self, id: &str, crash: Option<Evidence>) {
         let party = Party { transactional_id: Some(id.to_owned()), ..Party::default() };
-        let is_proven = true;
-        self.add(Finding::new(Cause::NotEnded, None, Subject { party, affected: None }), is_proven);
+        self.add(Finding::new(Cause::NotEnded, crash, Subject { party, affected: None }), crash.is_none());
+    }
+
+    /// Turns the findings that a running application may yet resolve into doubts.
+    pub fn doubt_pending_work(&mut self) {
+        for finding in std::mem::take(&mut self.findings) {
+            let is_proven = !finding.may_be_pending;
+            self.add(finding, is_proven);
+        }
     }
 
     fn add(&mut self, finding: Finding, is_proven: bool) {

@@ -97,6 +97,11 @@ fn find_duplicates(check: &Check<'_>, content: &[Sent<'_>], violations: &mut Vio
                     .ending
                     .and_then(|end| check.incidents.behind_unconfirmed_commit(end, &attempt.client));
                 is_proven &= !check.ledger.has_gaps;
+
+                // A restarted application may have found its commit, and have gone on to an equal record. No request
+                // says from which input a record stems.
+                let between = Window { since: attempt.sent_at, until: retry.attempt.sent_at };
+                is_proven &= check.incidents.crash_in(between).is_none();
                 Cause::RepeatedTransaction
             } else if attempt.batch_id.is_some() {
                 Cause::RetryWithNewSequence(attempt.outcome)

@@ -1,6 +1,6 @@
 //! The transactions of a run: how each one ended, and which attempts and offset commits belong to it. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::ledger::ENTRY_BYTES;
 use super::moment::{Moment, Window};
@@ -145,14 +145,14 @@ impl Transactions {
         self.ended.values().flatten().filter(|ended| window.contains(ended.ending.period.since)).count()
     }
 
-    /// The ids that were last used in the window, after their last confirmed end. Any other open transaction stems from
-    /// an earlier run or from a delayed request (KIP-890).
-    pub fn unfinished(&self, window: Window) -> BTreeSet<String> {
-        let mut ids = BTreeSet::new();
+    /// The ids that were last used in the window, after their last confirmed end, each with that use. Any other open
+    /// transaction stems from an earlier run or from a delayed request (KIP-890).
+    pub fn unfinished(&self, window: Window) -> BTreeMap<String, Moment> {
+        let mut ids = BTreeMap::new();
         for (id, current) in &self.current {
-            let is_in_window = current.continued_at.is_some_and(|at| window.contains(at));
-            if is_in_window && current.continued_at > current.ended_at {
-                ids.insert(id.clone());
+            let Some(used_at) = current.continued_at else { continue };
+            if window.contains(used_at) && Some(used_at) > current.ended_at {
+                ids.insert(id.clone(), used_at);
             }
         }
         ids

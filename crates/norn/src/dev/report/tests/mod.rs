@@ -247,7 +247,7 @@ fn an_empty_or_incomplete_report_is_not_covered() {
 #[test]
 fn a_name_is_escaped_in_the_text_and_unchanged_in_json() {
     let mut report = Report::default();
-    report.add_open_transaction("a\nb");
+    report.add_open_transaction("a\nb", None);
     assert!(report.to_string().starts_with("1 finding:\n  open-transaction: transactional id a\\nb\n"));
     assert_eq!(json!(report)["findings"][0]["transactionalId"], "a\nb");
 }
@@ -256,7 +256,7 @@ fn a_name_is_escaped_in_the_text_and_unchanged_in_json() {
 fn a_report_with_too_many_findings_says_so() {
     let mut report = Report::default();
     for id in 0..1001 {
-        report.add_open_transaction(&id.to_string());
+        report.add_open_transaction(&id.to_string(), None);
     }
     assert!(!report.is_complete());
     assert!(report.to_string().contains("990 more"));

@@ -107,12 +107,65 @@ fn a_repeated_transaction_duplicates_only_if_the_first_committed_unconfirmed() {
 }
 
 #[test]
+fn a_repetition_across_a_crash_is_a_doubt() {
+    for (kind, expected) in [(Kind::LoseResponse, "duplicated 1"), (Kind::CrashAfterRequest, "duplicated? 1")]
+    {
+        let mut run = Run::default();
+        let first = next_batch(&mut run, b"a");
+        run.write(&first);
+        run.strike(kind);
+        end(&mut run, true, None);
+        mark(&mut run, true);
+
+        let second = next_batch(&mut run, b"a");
+        run.write(&second);
+        end(&mut run, true, Some(0));
+        mark(&mut run, true);
+
+        // A later crash explains nothing.
+        run.strike(Kind::Crash);
+        assert_eq!(run.findings(), [expected]);
+    }
+}
+
+#[test]
+fn an_open_transaction_is_a_doubt_only_if_a_crash_follows_its_last_request() {
+    let cases =
+        [(Kind::Crash, 1, "doubts"), (Kind::Crash, 300_000, "findings"), (Kind::KillNode, 1, "findings")];
+    for (kind, used_at, list) in cases {
+        let mut run = Run::default();
+        run.strike(kind);
+        let crash = run.incidents.crash_in(Window { since: Moment(used_at), until: Moment::END });
+        let mut report = Report::default();
+        report.add_open_transaction("x", crash);
+        assert_eq!(json!(report)[list][0]["kind"], "open-transaction");
+    }
+}
+
+#[test]
+fn only_the_work_that_a_running_application_may_finish_becomes_a_doubt() {
+    let mut run = Run::default();
+    run.send(&batch(b"a", 1), -1, Told::Error(TOO_LARGE));
+    run.send(&batch(b"bc", 1), -1, Told::Error(6));
+    let mut report = run.report();
+    assert_eq!(summary(&report), ["unwritten 3"]);
+    report.doubt_pending_work();
+    assert_eq!(summary(&report), ["unwritten 1", "unwritten? 2"]);
+
+    let mut report = Report::default();
+    report.add_open_transaction("x", None);
+    report.doubt_pending_work();
+    assert!(!report.has_findings());
+    assert_eq!(json!(report)["doubts"][0]["kind"], "open-transaction");
+}
+
+#[test]
 fn a_delayed_request_leaves_no_unfinished_transaction() {
     let mut transactions = Ledger::default().transactions;
     transactions.closed("x", Moment(2));
     transactions.continued("x", Moment(1));
     assert!(transactions.unfinished(WHOLE_RUN).is_empty());
     transactions.continued("x", Moment(3));
-    assert!(transactions.unfinished(WHOLE_RUN).contains("x"));
+    assert!(transactions.unfinished(WHOLE_RUN).contains_key("x"));
     assert!(transactions.unfinished(Window { since: Moment(4), until: Moment::END }).is_empty());
 }
