@@ -44,8 +44,22 @@ def test_a_seed_keeps_its_released_faults_unless_they_are_excluded():
 
 
 def test_an_outage_outlasts_the_timeout_of_a_producer_and_ends_with_the_run():
-    impatient = [word.replace("30000", "4000") for word in PRODUCE]
-    done = run_dev("--topic=t", "--seed=0", "--outage=600", "--json", "--", *impatient)
+    # A producer without a timeout begins the outage, however long its first request takes.
+    program = """
+import json, os, urllib.request
+from confluent_kafka import Producer
+def get(path):
+    return json.load(urllib.request.urlopen(os.environ["NORN_DEV_URL"] + path))
+def send(timeout_ms):
+    producer = Producer({"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"], "message.timeout.ms": timeout_ms})
+    producer.produce("t", "record", on_delivery=lambda error, record: print(error.name() if error else record.offset()))
+    return producer
+[outage] = [fault["id"] for fault in get("/faults") if fault["duration_ms"] == 600_000]
+patient = send(0)
+assert get(f"/faults/{outage}?wait=120")["state"] == "struck"
+send(4000).flush()
+"""
+    done = run_dev("--topic=t", "--seed=0", "--outage=600", "--json", "--", sys.executable, "-c", program)
     assert done.returncode == 0, done.stderr
     assert done.stdout.startswith("_MSG_TIMED_OUT")
     [outcome] = reports_in(done.stdout)
