@@ -7,7 +7,7 @@ import argparse
 import os
 import re
 import shlex
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, fields
 from typing import Any, get_args
@@ -141,7 +141,7 @@ def norn_cluster(request: pytest.FixtureRequest, norn_seed: int | None) -> Itera
         elif options.flags:
             check = Check(stack.enter_context(_started(request.config, options.flags)), options)
         else:
-            shared: Cluster = request.getfixturevalue("_norn_shared_cluster")
+            shared: Cluster = request.getfixturevalue("_norn_shared_cluster")()
             check = Check(shared, options, shared.checkpoint(), len(shared.faults()))
             # A later fixture may fail, or arm a fault in its teardown.
             stack.callback(check.end_faults)
@@ -151,29 +151,52 @@ def norn_cluster(request: pytest.FixtureRequest, norn_seed: int | None) -> Itera
 
 
 @pytest.fixture(scope="session")
-def _norn_shared_cluster(pytestconfig: pytest.Config) -> Iterator[Cluster]:
-    """The cluster of an enclosing `norn dev`, or else one for the session."""
+def _norn_shared_cluster(pytestconfig: pytest.Config) -> Iterator[Callable[[], Cluster]]:
+    """A function that returns the cluster of an enclosing `norn dev`, or else one for the session."""
     url = os.environ.get("NORN_DEV_URL")
     # A checkpoint cannot tell the traffic of parallel pytest-xdist workers apart.
     if url and not hasattr(pytestconfig, "workerinput"):
-        yield Cluster(url, lambda: find_binary(pytestconfig.getoption("norn_binary")))
-    else:
-        with _started(pytestconfig, []) as cluster:
-            yield cluster
+        yield lambda: Cluster(url, lambda: find_binary(pytestconfig.getoption("norn_binary")))
+        return
+
+    with ExitStack() as stack:
+        cluster = stack.enter_context(_started(pytestconfig, []))
+
+        def usable_cluster() -> Cluster:
+            nonlocal cluster
+            # If even the report on no requests is incomplete, as with a full recording, all later ones are too.
+            if cluster.report(cluster.checkpoint()).incomplete:
+                stack.close()
+                cluster = stack.enter_context(_started(pytestconfig, []))
+            return cluster
+
+        yield usable_cluster
 
 
 @contextmanager
 def _started(config: pytest.Config, own_flags: Sequence[str]) -> Iterator[Cluster]:
-    flags = [*config.getoption("norn_flags"), *own_flags]
-    if not any(flag.partition("=")[0] == "--nodes" for flag in flags):
-        flags.append("--nodes=3")
-
+    flags = _with_last_nodes(["--nodes=3", *config.getoption("norn_flags"), *own_flags])
     with ExitStack() as stack:
         try:
             cluster = stack.enter_context(run_cluster(find_binary(config.getoption("norn_binary")), flags))
         except NornError as error:
             raise pytest.fail.Exception(str(error), pytrace=False) from None
         yield cluster
+
+
+def _with_last_nodes(flags: Sequence[str]) -> list[str]:
+    """Keeps only the last `--nodes`, since `norn dev` rejects a second one."""
+    nodes: list[str] = []
+    others: list[str] = []
+    words = iter(flags)
+    for word in words:
+        if word == "--nodes":
+            nodes = [f"--nodes={next(words, '')}"]
+        elif word.startswith("--nodes="):
+            nodes = [word]
+        else:
+            others.append(word)
+    return [*nodes, *others]
 
 
 def _options(item: pytest.Item) -> Options:

@@ -1,5 +1,6 @@
 """`norn dev --app` runs an application beside its test, crashes it, and restarts it."""
 
+import json
 import shlex
 import sys
 from pathlib import Path
@@ -19,6 +20,18 @@ print(sys.argv[1], "found", max(0, consumer.committed([partition])[0].offset), f
 consumer.commit(offsets=[partition], asynchronous=False)
 print(sys.argv[1], "committed", flush=True)
 """])
+# Leaves a transaction open.
+BEGIN = shlex.join([sys.executable, "-c", """
+import os
+from confluent_kafka import Producer
+producer = Producer({"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"], "transactional.id": "x", "transaction.timeout.ms": 600000})
+producer.init_transactions()
+producer.begin_transaction()
+producer.produce("t", "record")
+producer.flush()
+os._exit(0)
+"""])
+PRINT_REPORT = "curl -sS --noproxy '*' $NORN_DEV_URL/report"
 AWAIT_APP = "until [ -s $NORN_DEV_DIR/pids ]; do sleep 0.05; done"
 
 
@@ -75,6 +88,23 @@ def test_a_crash_kills_all_processes_of_the_application_and_sigterm_ends_the_las
     done, _ = run_app(app, test)
     assert done.returncode == 0, done.stderr
     assert done.stdout.split()[:4] == ["gone", "gone", "gone", "stopped"]
+
+
+def kinds_in(report):
+    return {name: [found["kind"] for found in report[name]] for name in ("findings", "doubts") if report[name]}
+
+
+def test_an_open_transaction_is_a_doubt_while_the_application_runs_and_after_a_crash():
+    app = f"[ -e $NORN_DEV_DIR/pids ] || {BEGIN}; echo $$ > $NORN_DEV_DIR/pids; exec sleep 1000"
+    done, outcome = run_app(app, f"{AWAIT_APP}; {PRINT_REPORT}; {NORN} dev fault crash --wait 30 >&2", "--topic=t", "--strict")
+    assert done.returncode == 0, done.stderr
+    assert kinds_in(json.loads(done.stdout.splitlines()[0])) == kinds_in(outcome) == {"doubts": ["open-transaction"]}
+    assert outcome["doubts"][0]["evidence"]["fault"] == "crash"
+
+
+def test_an_open_transaction_is_a_finding_once_the_application_has_finished():
+    done, outcome = run_app(BEGIN, PRINT_REPORT, "--topic=t", "--wait-for-app")
+    assert kinds_in(json.loads(done.stdout.splitlines()[0])) == kinds_in(outcome) == {"findings": ["open-transaction"]}
 
 
 def test_an_application_that_keeps_failing_ends_its_test():

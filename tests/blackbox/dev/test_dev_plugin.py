@@ -116,6 +116,41 @@ def test_wrong_flag(norn_cluster):
     assert re.search("(?s)Captured norn report call.*1 record of c-0", done.stdout)
 
 
+def test_the_nodes_of_a_marker_override_those_of_the_option(tmp_path):
+    done = run_pytest(tmp_path, """
+@pytest.mark.norn(flags=["--nodes=1"], require_coverage=False)
+def test_nodes(norn_cluster):
+    assert "," not in norn_cluster.bootstrap_servers
+""", "--norn-flags=--nodes 2")
+    assert results_in(tmp_path) == {"test_nodes": "passed"}, done.stdout
+
+
+def test_a_shared_cluster_with_a_full_recording_is_replaced(tmp_path):
+    done = run_pytest(tmp_path, """
+import socket, struct
+from kafka.record.util import calc_crc32c
+
+def test_fill(norn_cluster):
+    norn_cluster.create_topic("old")
+    # The recording believes the count in a batch's header, which saves sending five million records.
+    count = 5_000_000
+    checked = struct.pack(">hiqqqhii", 0, count - 1, 0, 0, -1, -1, -1, count) + bytes(8)
+    batch = struct.pack(">qiibI", 0, len(checked) + 9, 0, 2, calc_crc32c(checked)) + checked
+    request = struct.pack(">hhihhhiih3siii", 0, 3, 1, -1, -1, 1, 30_000, 1, 3, b"old", 1, 0, len(batch)) + batch
+    host, port = norn_cluster.bootstrap_servers.split(":")
+    with socket.create_connection((host, int(port))) as connection:
+        connection.sendall(struct.pack(">i", len(request)) + request)
+        assert connection.recv(1)
+
+def test_next(norn_cluster):
+    write(norn_cluster, norn_cluster.create_topic("old"))
+    assert len(os.listdir("scratch")) == 1
+""")
+    full, following = results_in(tmp_path).values()
+    assert "reached its memory limit" in full, done.stdout
+    assert following == "passed", done.stdout
+
+
 def test_seeds_repeat_only_the_tests_of_the_fixture_each_on_a_new_cluster(tmp_path):
     done = run_pytest(tmp_path, """
 def test_other():
