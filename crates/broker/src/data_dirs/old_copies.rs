@@ -15,7 +15,10 @@
 //! lost majority.
 
 use futures::future::join_all;
-use norn_core::metadata::{Broker, FeatureLevel, Image};
+use norn_core::{
+    format1,
+    metadata::{Broker, FeatureLevel, Image},
+};
 use norn_env::clock::{self, Duration};
 use norn_log::{
     dir::{DirError, LastRun, LogDir},
@@ -79,7 +82,9 @@ pub(crate) fn is_outdated(image: &Image, node: NodeId, log: &LogId, dirs: &[LogD
     let Some(topic) = image.topic(log.topic_id) else { return false };
     let Some(partition) = topic.partition(PartitionIndex(log.partition)) else { return false };
     let Some(assigned) = partition.directory_on(node) else { return false };
-    let is_missing = !assigned.is_nil() && dirs.iter().all(|open| open.meta().directory_id != assigned);
+    // A directory that was away during the migration from format 1 is still assigned under its id of that format.
+    let is_assigned = |id: Uuid| id == assigned || format1::registered_id(id) == assigned;
+    let is_missing = !assigned.is_nil() && !dirs.iter().any(|open| is_assigned(open.meta().directory_id));
     // A recovery from a lost majority chooses the ISR by the logs that it finds, and its metadata may name former directories.
     let is_recovered = partition.leader.is_none() && partition.leader_epoch == partition.last_unclean_epoch;
     is_missing && !is_recovered && partition.isr.contains(&node) && dirs[dir].has_hosted(log)

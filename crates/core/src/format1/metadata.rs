@@ -135,7 +135,8 @@ impl Metadata {
 }
 
 /// The id under which format 1 registered a data directory: the text of its real id, folded into 16 bytes.
-pub(super) fn registered_id(directory: Uuid) -> Uuid {
+#[doc(hidden)]
+pub fn registered_id(directory: Uuid) -> Uuid {
     let mut bytes = [0_u8; 16];
     for (at, byte) in format_uuid(directory).bytes().enumerate() {
         bytes[at % 16] = bytes[at % 16].rotate_left(3) ^ byte;
