@@ -55,7 +55,10 @@ pub fn start_reclaims(
 /// Whether the cluster needs its store, and the store has recorded only addresses that no running broker has.
 fn has_moved(image: &Image) -> bool {
     let is_used = image.topics().any(|topic| topic.uses_store()) || image.deleted_tiers().next().is_some();
-    let Some(store) = image.tier_store().filter(|_| is_used) else { return false };
+    if !is_used {
+        return false;
+    }
+    let Some(store) = image.tier_store() else { return false };
     let folder = store_folder(image.cluster_id().unwrap_or_default(), store.id);
     let mut recorded = tier::store().names(&folder);
     recorded.retain(|name| is_endpoints_name(name));
