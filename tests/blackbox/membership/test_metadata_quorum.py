@@ -150,7 +150,7 @@ def test_a_leader_replaces_its_corrupt_snapshot_and_does_not_send_it(tmp_path):
         flip(newest(leader, "snapshot-*"), -50)
         start(follower)
         wait_for(lambda: leader.metric("norn_metadata_snapshot_repairs_total") >= 1)
-        wait_for(lambda: "writes a new snapshot" in leader.logs())
+        wait_for(lambda: "so this node writes a new one" in leader.logs())
         assert f"topic-{topics - 1}" in norn("topic", "list", "-b", follower.bootstrap).stdout
         stop(leader)
         start(leader)

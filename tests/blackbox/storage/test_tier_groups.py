@@ -98,7 +98,7 @@ def test_a_group_with_members_is_named_and_a_repetition_overwrites_no_offset(tmp
         commit(cluster, "moved", 1)
 
         repeated = cli.run("tier", "restore", "t")
-        assert repeated.returncode == 0 and "have here: moved" in repeated.stderr, repeated.stderr
+        assert repeated.returncode == 0 and "existing offsets in this cluster: moved" in repeated.stderr, repeated.stderr
         assert [cli.committed(group, "t") for group in ("busy", "moved")] == [[4], [1]]
         assert not bucket.names("/restored-")
 
