@@ -97,7 +97,7 @@ build-old: ## build earlier releases from git's history, for the tests of upgrad
 test: ## run the Rust tests, with a cluster of real processes; needs only Rust and a C compiler
 	@tests/all.sh test
 
-test-sim: ## run the simulator's tests, 40 seeds and the regression tapes; needs only Rust and a C compiler
+test-sim: ## run the simulator's tests, 52 seeds and most regression tapes; needs only Rust and a C compiler
 	@tests/all.sh test-sim
 
 test-ci: ## run the other checks that every change must pass: lints, the manual, real Kafka clients, the two deadlocks

@@ -79,7 +79,11 @@ part_seeds() {
 }
 # Beside `make test`, a tape gets a fraction of a core. At the usual limit, the longest would start again.
 # A search for a rare probe can take 20 runs of a tape, so only the nightly `make mutants` does that.
-part_corpus() { $SIM corpus run --quick --jobs "$JOBS" --wall-limit 900; }
+part_corpus() {
+  local tapes
+  mapfile -t tapes < <(basename -s .json sim/corpus/*.json | grep -vxFf tests/slow-tapes.txt)
+  $SIM corpus run --quick --jobs "$JOBS" --wall-limit 900 "${tapes[@]}"
+}
 
 part_prerequisites-ci() { tests/prerequisites.sh test-ci; }
 part_format() { tests/format.sh; }

@@ -10,8 +10,13 @@ from group_of_two import PARTITIONS, assert_complete_and_in_order, read_by_two
 COUNT = 10_000 if FULL else 2_000
 
 
-@pytest.mark.parametrize("client_type", CLIENTS, ids=lambda c: c.name)
-@pytest.mark.parametrize("compression", COMPRESSIONS)
+def round_trip(client_type, compression):
+    """Each Java case starts several JVMs, so only one runs by default."""
+    marks = pytest.mark.full if client_type.name == "java" and compression != "zstd" else ()
+    return pytest.param(client_type, compression, id=f"{compression}-{client_type.name}", marks=marks)
+
+
+@pytest.mark.parametrize("client_type, compression", [round_trip(client, codec) for codec in COMPRESSIONS for client in CLIENTS])
 def test_records_of_every_compression_are_read_by_a_group_of_two(broker_four_partitions, client_type, compression):
     client = client_type(broker_four_partitions.bootstrap)
     topic, half = f"round-{client.name}-{compression}", COUNT // 2
