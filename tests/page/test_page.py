@@ -182,7 +182,8 @@ def test_the_loss_of_the_failover_check_is_shown_and_each_replica_has_its_flushe
     timeline = data_of(page)["timeline"]
     began, ended, lane, what = timeline["losses"][-1]
     assert what.startswith(timeline["lanes"][lane] + " is ") and "by the check `failover`" in what
-    assert timeline["phases"][-2][0] < began < ended < timeline["end"]
+    phases = {name: at for at, name in timeline["phases"]}
+    assert phases["ReadBack"] < began < ended < timeline["end"]
     assert len({lane for _, lane, name, _ in timeline["partitions"]["failover-0"] if name == "flushed"}) == 3
 
 
