@@ -22,7 +22,8 @@ use crate::faults::Fault;
 use crate::tape::{Tape, Timed};
 use crate::world::{on_host, tier};
 
-const HOST: u8 = 31;
+/// The last byte of the host's address, which no other caller of `on_host` may use.
+const HOST: u8 = 35;
 /// The command is repeated, because a broker forgets it in a restart.
 const INTERVAL: Duration = Duration::from_secs(1);
 
