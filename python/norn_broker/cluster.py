@@ -39,7 +39,7 @@ FindingKind = Literal["duplicated", "lost", "open-transaction", "partial-transac
 
 
 class FaultOptions(TypedDict, total=False):
-    """When a fault strikes, and for how long. `norn dev fault --help` explains each field."""
+    """When a fault is injected, and for how long. `norn dev fault --help` explains each field."""
 
     request: Literal["Produce", "Fetch", "OffsetCommit", "EndTxn", "Heartbeat"]
     after: int

@@ -1,6 +1,6 @@
 //! `lasting-fault`: a minority of the nodes stays faulty, and the others serve clients by a deadline.
 //!
-//! The faults of a tape end within seconds, and excuse the delays of their partitions meanwhile. So no other check notices a node that
+//! The faults of a tape end within seconds, and checks tolerate their partitions' delays meanwhile. So no other check notices a node that
 //! blocks a partition for as long as its fault lasts. This phase runs after the checkers, on a cluster that has recovered:
 //!
 //! 1. `load` creates topics that roll, expire, are trimmed and are cleaned all the time. Each client completes a round.

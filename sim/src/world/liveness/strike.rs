@@ -154,7 +154,7 @@ fn draw_place(host: &BrokerHost, fault: LastingFault, rng: &Stream) -> Place {
     place_of(host, &rng.pick(&files).path).unwrap_or(any_dir)
 }
 
-/// The one data directory that the fault strikes; `None` if it strikes all, or no disk.
+/// The one data directory that the fault affects; `None` if it affects all, or no disk.
 fn struck_dir(fault: LastingFault, place: &Place) -> Option<usize> {
     match fault {
         LastingFault::DiskStall { extent: Extent::Directory | Extent::Log }

@@ -58,11 +58,11 @@ pub struct Fault {
     #[serde(flatten)]
     pub spec: Spec,
     pub state: State,
-    /// The matching requests up to the one at which the fault struck.
+    /// The matching requests up to the one that triggered the fault.
     pub counted: u64,
     pub effect: Option<String>,
     pub error: Option<String>,
-    /// The request at which the fault struck.
+    /// The request that triggered the fault.
     #[serde(skip)]
     pub target: Sighting,
     #[serde(skip)]
@@ -155,7 +155,7 @@ impl Fault {
         }
     }
 
-    /// Whether the relay must hold the request until the fault has struck. A fast client would otherwise outrun the fault.
+    /// Whether the relay must hold the request until the fault is injected. A fast client would otherwise outrun the fault.
     pub(super) fn holds_request(&self) -> bool {
         match self.spec.fault {
             // The leader must get the records, and the member must have some to work on.
@@ -184,7 +184,7 @@ impl fmt::Display for Fault {
 pub struct Verdict {
     /// Whether a fault has changed in a way that a task may wait for.
     pub has_news: bool,
-    /// The message waits until these faults have struck.
+    /// The message waits until these faults are injected.
     pub awaited: Vec<FaultId>,
     /// The connection closes before the request reaches its node.
     pub drops_request: bool,

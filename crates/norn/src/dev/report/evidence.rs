@@ -17,7 +17,7 @@ const AFTERMATH: Duration = Duration::from_secs(1);
 /// How long a leader may be alone with a record that it has acknowledged.
 const REPLICATION_LAG: Duration = Duration::from_secs(1);
 
-/// A fault that has struck.
+/// A fault that was injected.
 #[derive(Clone)]
 pub struct Incident {
     pub id: FaultId,
@@ -25,7 +25,7 @@ pub struct Incident {
     pub request: Option<Api>,
     /// `None` if the fault affects all nodes.
     pub node: Option<i32>,
-    /// The sender of the request at which the fault struck.
+    /// The sender of the request that triggered the fault.
     pub client: String,
     pub group: Option<String>,
     pub period: Window,
@@ -121,7 +121,7 @@ impl fmt::Display for Evidence {
     }
 }
 
-/// The faults that have struck, in the order of their beginnings.
+/// The injected faults, in the order of their beginnings.
 #[derive(Clone, Default)]
 pub struct Incidents(pub Vec<Incident>);
 

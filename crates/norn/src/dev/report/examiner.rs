@@ -280,7 +280,7 @@ impl Cluster {
         Ok(reading)
     }
 
-    /// The faults that are striking or have struck.
+    /// The faults whose injection has begun.
     fn incidents(&self) -> Incidents {
         let mut incidents = Vec::new();
         for (fault, period) in self.board.timeline() {
@@ -305,7 +305,7 @@ impl Cluster {
         Incidents(incidents)
     }
 
-    /// Adds the faults that became due but could not strike, and at the end of a run the requested ones that never did.
+    /// Adds the faults that became due but could not be injected, and at the end of a run the requested ones that never were.
     fn add_missed_faults(&self, since: Moment, report: &mut Report) {
         let timeline = self.board.timeline();
         let is_earlier = |id| {
