@@ -44,8 +44,8 @@ struct Thread {
 
 impl Thread {
     fn register() -> Arc<Thread> {
-        // SAFETY: a call without arguments.
-        let id = unsafe { libc::gettid() };
+        // SAFETY: a call without arguments. glibc has a function for it only since 2.30.
+        let id = unsafe { libc::syscall(libc::SYS_gettid) } as libc::pid_t;
         let thread = Arc::new(Thread { id, count: 0.into(), checked: 0.into(), unchanged: 0.into() });
         let mut threads = THREADS.lock();
         threads.retain(|thread| thread.strong_count() > 0);
