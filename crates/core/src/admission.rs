@@ -82,8 +82,8 @@ impl Admission<'_> {
     }
 
     fn check(&self, batch: &Batch, producers: &ProducerTable) -> Verdict {
-        // Coordinators are exempt from the size limit, since they limit their own requests. They must be able to write every
-        // record that an accepted request needs later, such as the end of a transaction.
+        // A coordinator's own batches are exempt from the size limit, since it limits the requests that it accepts. It must be
+        // able to write every record that an accepted request needs later, such as the end of a transaction.
         let is_too_large = !matches!(self.sender, Sender::Coordinator)
             && batch.bytes.len() > self.config.max_message_bytes.max(0) as usize;
         match self.accepts_writes() {

@@ -197,7 +197,7 @@ enum Remaining {
     Named(VecDeque<Partitions>),
 }
 
-/// A chunk of offsets, and the metadata image that maps their topic ids to names.
+/// A chunk of offsets, and the metadata image with which their topic names were resolved to topic ids.
 type ChunkResult = Result<(FetchedPart, Arc<Image>), ErrorCode>;
 type ChunkResponse = Result<oneshot::Receiver<Result<ChunkResult, ErrorCode>>, ErrorCode>;
 

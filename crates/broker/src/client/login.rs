@@ -55,7 +55,7 @@ pub enum Login {
     OAuthBearer { source: Box<Tokens>, extensions: Vec<(String, String)> },
 }
 
-/// The state of a SASL exchange, named after the message that it waits for.
+/// The state of a SASL exchange, which determines the message that it expects next.
 pub enum Exchange<'a> {
     /// The broker's last message, which is empty.
     Done,

@@ -8,8 +8,8 @@ use crate::config::Secret;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The pauses after failed fetches.
 const AFTER_FAILURE: Backoff = Backoff::new(PAUSE_MIN, Duration::from_secs(30));
-/// The backoff before a rejected token is replaced. The token is used until then, since the rejection may be the broker's
-/// mistake.
+/// The age at which a rejected token is replaced, counted from its fetch. The token is used until then, since the rejection may
+/// be the broker's mistake.
 const AFTER_REJECTION: Backoff = Backoff::new(PAUSE_MIN, Duration::from_secs(300));
 
 /// The last token of a provider, and the time of the next fetch.

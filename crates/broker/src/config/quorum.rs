@@ -15,8 +15,8 @@ pub(super) const BOOTSTRAP_SERVERS: &str = "controller.quorum.bootstrap.servers"
 const CONTROLLER_LISTENERS: &str = "controller.listener.names";
 /// The bootstrap server in the files that come with Kafka.
 const KAFKAS_BOOTSTRAP_SERVER: &str = "localhost:9093";
-/// The upper limit of the default replication factor, which is the number of initial voters. All but one replica must be in sync
-/// by default.
+/// The default replication factor is the number of initial voters, but at most this limit. By default, all but one replica must
+/// be in sync.
 const REPLICAS_MAX: usize = 3;
 
 /// The other nodes of a cluster, and where they find this one.

@@ -225,7 +225,8 @@ fn outdating_records(image: &Image) -> Vec<Record> {
     records
 }
 
-/// Returns the record for a changed owner, or `None` below feature level 7, since older builds could not read it.
+/// Returns the record for `owner`, or `None` if the owner is unchanged. It never changes below feature level 7, whose builds
+/// could not read the record.
 fn owner_record(image: &Image, owner: TierOwner) -> Option<Record> {
     (owner != image.tier_owner()).then_some(Record::TierOwner(owner))
 }

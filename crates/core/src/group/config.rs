@@ -85,7 +85,7 @@ pub const NEW_MEMBER_JOIN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// The length that a generated member id adds to a client id is subtracted.
 pub const NAME_LEN_MAX: usize = i16::MAX as usize - 37;
 
-/// The maximum size of the metadata that a member may send with its protocols. It equals the default size limit of a record.
+/// The maximum size of the metadata that a member may send with its protocols. It is about the default `max.message.bytes`.
 pub const METADATA_BYTES_MAX: usize = 1 << 20;
 
 impl Default for GroupConfig {

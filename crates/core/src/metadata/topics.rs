@@ -31,7 +31,7 @@ pub struct Topic {
     /// The topic's own settings.
     pub configs: ConfigMap,
     pub(super) origin: Option<Arc<Mirrored>>,
-    /// The settings that the topic's mirror has set. Empty if the topic has no origin.
+    /// Records where the settings of a mirrored topic come from. Empty if the topic has no origin.
     copied_settings: Arc<CopiedSettings>,
 }
 

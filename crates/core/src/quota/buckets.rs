@@ -3,8 +3,8 @@
 //! Kafka measures a rate in samples, and forgets what a client exceeded once a sample expires. A bucket forgets nothing, so the
 //! rate holds over any longer time.
 //!
-//! A Produce request is appended before it is charged, so producers can build up a large debt. Connected producers share the rate
-//! meanwhile, and a producer's part of the debt is dropped when it disconnects ([`Buckets::take_turn`]).
+//! A Produce request is appended before its debt is paid, so producers can build up a large debt. Connected producers share the
+//! rate meanwhile, and a producer's part of the debt is dropped when it disconnects ([`Buckets::take_turn`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -30,7 +30,7 @@ struct Pending {
 
 impl PendingAcks {
     pub fn push(&mut self, slot: Slot, first: Offset, last: Offset, deadline: Instant) {
-        // An idle partition has one request at a time, and the default growth would allocate space for four.
+        // A partition with little traffic has one request at a time, and the default growth would allocate space for four.
         if self.by_last.capacity() == 0 {
             self.by_last.reserve_exact(1);
             self.by_deadline.reserve_exact(1);

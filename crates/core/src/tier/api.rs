@@ -77,8 +77,8 @@ pub struct Described {
     pub is_own: bool,
 }
 
-/// The leases of other clusters with the same cluster id. While such a cluster runs, one lease name changes in each of its
-/// intervals.
+/// The leases under the requested cluster id, except those of the answering cluster. While a cluster with that id runs, one lease
+/// name changes in each of its intervals.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Claims {
     pub names: Vec<String>,

@@ -326,7 +326,7 @@ impl Stored<'_> {
     }
 }
 
-/// Reserves memory for a message of `len` bytes. Returns `None` on timeout.
+/// Reserves memory for a message of `len` bytes. Returns `None` on timeout, or while responses are far over their budget.
 async fn permit_for_message(responses: &Budget, len: usize) -> Option<Permit> {
     // Check the total usage, not just for a free permit: a connection charges its response over the limit if others are waiting
     // for memory.
