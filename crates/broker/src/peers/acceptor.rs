@@ -24,8 +24,8 @@ use crate::{
     security::{pending::LoginSlot, tls::OpenConnection},
 };
 
-/// The maximum number of concurrent connections. Each node has a few to every other node, plus one per parallel replication
-/// connection.
+/// The maximum number of concurrent connections. Each node opens a few to every other node, plus `num.replica.fetchers` for
+/// replication.
 const CONNECTIONS_MAX: usize = 4096;
 /// How long a new connection waits until this node's service for its purpose has started.
 const PURPOSE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -35,7 +35,7 @@ impl Levels {
     }
 
     /// Returns the protocol versions that this node speaks now. A build that does not support the cluster's level shares none of
-    /// them, and so cannot become a voter.
+    /// them, so its Raft messages are rejected and it gets no vote.
     pub(super) fn protocol(&self) -> ProtocolVersions {
         ProtocolVersions { min: self.own.min.max(self.image.borrow().feature_level().0), ..self.own }
     }

@@ -221,7 +221,7 @@ async fn carry(
                     context.liveness.answered(raft_id, question);
                 }
                 // Acknowledgements also count as a sign of life: while a large frame crosses a slow link, the peer's own pings
-                // may be stuck waiting for theirs.
+                // may stall, because this node's acknowledgements of them are delayed by that frame.
                 if next_report <= clock::now() {
                     next_report = clock::now() + SESSION_TICK;
                     context.check_present(member, incarnation)?;

@@ -203,7 +203,8 @@ async fn complete_deletion(led: &LedPartition, now: Snapshot) {
     led.commit(&tier, TierChange::Start(start)).await;
 }
 
-/// Applies total retention as far as the metadata allows. A higher start offset triggers a new manifest, which does the rest.
+/// Applies total retention as far as the sizes and timestamps in the metadata show it. A higher start offset triggers a new
+/// manifest, which does the rest.
 async fn expire(led: &LedPartition, now: Snapshot) {
     let Snapshot { view, tier, total, .. } = now;
     let mut spans = tier.spans();

@@ -45,7 +45,8 @@ pub struct Shortage {
     limit: u64,
 }
 
-/// Sockets have nearly used up the clients' share of descriptors. Connections that are not yet in use should be closed first.
+/// Sockets have nearly used up the clients' share of descriptors. Connections that are still pending, such as those before a
+/// login, should be closed first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{taken} of {limit} file descriptors are taken; raise the limit of open files (ulimit -n)")]
 pub struct Scarcity {
@@ -54,7 +55,7 @@ pub struct Scarcity {
 }
 
 impl Scarcity {
-    /// Returns how many connections that are not yet in use a port may keep open. The rest of the share is enough for four ports.
+    /// Returns how many pending connections a port may keep open. The rest of the share is enough for four ports.
     pub fn spare(&self) -> usize {
         (self.limit / 64).max(1) as usize
     }

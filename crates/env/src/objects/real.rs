@@ -256,7 +256,8 @@ impl Backend {
         let mut items = vec![];
         for object in page.result.objects {
             let full_name = String::from(object.location);
-            // Skip the placeholder object that cloud consoles create for the store's own folder: its relative name is empty.
+            // Skip the placeholder object that cloud consoles create for the store's own folder: it has no name
+            // within that folder.
             if let Some(name) = full_name.strip_prefix(root.as_str()) {
                 items.push(Listed { name: name.to_owned(), len: object.size });
             }

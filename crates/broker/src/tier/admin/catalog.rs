@@ -321,7 +321,7 @@ pub(super) async fn claims(context: &TierContext, cluster: &str) -> Result<Claim
 }
 
 /// Returns whether a lease belongs to this cluster. A clone shares its folder with the original, and possibly its fencing token
-/// (claim), so only the process ids tell them apart.
+/// (claim), so only the brokers' incarnation ids tell them apart.
 fn is_own_lease(context: &TierContext, image: &Image, name: &str) -> bool {
     let Some(own) = image.tier_store() else { return false };
     if !name.starts_with(&store_folder(&context.cluster, own.id)) || Claim::of_name(name) > Some(own.claim) {

@@ -189,7 +189,7 @@ impl Copier<'_> {
         // Neither a failed put nor a failed deletion may prevent the commit of earlier objects.
         let uploaded = self.uploader.step(&mut self.draft, is_manifest_due).await;
         let is_flushing = self.draft.led.is_flushing();
-        // A flush skips sweeps and merges, except for the listing that must precede any manifest.
+        // A flush never merges. It causes an early sweep only for the listing that must precede any manifest.
         if is_manifest_due || (is_flushing && !self.draft.base.is_inspected) {
             let may_merge = !is_flushing && matches!(uploaded, Ok(Uploaded::Nothing | Uploaded::All));
             self.keep_up(may_merge).await;

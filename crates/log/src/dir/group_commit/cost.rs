@@ -16,8 +16,9 @@ pub(super) const JOURNAL_FILES_MIN: usize = 3;
 /// With more dirty bytes than this, writing them twice costs as much as a second fdatasync: 64 KiB took 0.07 ms
 /// either way.
 pub(super) const JOURNAL_FILE_BYTES_MAX: u64 = 64 << 10;
-/// The size limit for copying when there are only a few dirty files. Copying still pays off, because an fdatasync after an append
-/// also commits the file system's own journal, including unrelated changes. An fdatasync of preallocated space does not.
+/// With fewer than [`JOURNAL_FILES_MIN`] dirty files, a file is copied only if it has at most this many dirty bytes. Copying
+/// still pays off, because an fdatasync after an append also commits the file system's own journal, including unrelated
+/// changes. An fdatasync of preallocated space does not.
 pub(super) const FEW_FILES_BYTES_MAX: u64 = 16 << 10;
 
 /// Selects the files whose ranges are copied into the journal, at most `bytes_max` in all. The others are synced in
