@@ -8,7 +8,7 @@ use pkcs8::der::asn1::{Any, AnyRef, ObjectIdentifier};
 use pkcs8::der::{self, Decode, Encode, Tag, TagNumber};
 use rustls::pki_types::pem::PemObject;
 
-/// The platform-specific decoders that this program passes to a broker or a client.
+/// The decoders for key and trust stores that this program passes to a broker or a client.
 pub const PLATFORM: Platform = Platform::new(&DECODERS);
 
 static DECODERS: Decoders = Decoders { pkcs12, encrypted_key, system_roots };

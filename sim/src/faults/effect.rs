@@ -147,7 +147,7 @@ impl Effect {
             Fault::FailPoint { point, delay_ms, .. } if point != NO_HIGH_WATERMARK => {
                 effect.fail_point = Some((point.clone(), Duration::from_millis(*delay_ms)));
             }
-            // Replicas compare their disk latencies over the stall timeout, and move away from a much slower disk.
+            // Replicas compare their disk latencies over the stall timeout, and one with a much slower disk leaves the ISR.
             Fault::DiskSlow { .. } => {
                 effect.is_rough = true;
                 effect.echo += hosts.iter().map(BrokerHost::stall_timeout).max().unwrap_or_default();

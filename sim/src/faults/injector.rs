@@ -320,8 +320,8 @@ impl FaultInjector {
     /// Applies a fault, and records when it was active.
     pub async fn inject(&self, fault: Fault) {
         let Some(fault) = self.aim(fault).await else { return };
-        // A host that is not a member affects nothing, so its faults are not tolerated as causes. It may join while a link is
-        // slow or cut.
+        // Faults of a host that is not a member are skipped, because they would only relax the checks. Faults of peer links still
+        // apply, because the host may join while a link is slow or cut.
         let is_absent = fault.broker().is_some_and(|broker| !self.brokers[broker].is_member());
         if is_absent && !fault.kind().starts_with("peer-") {
             return;

@@ -17,7 +17,8 @@ const BEFORE_MS: u64 = 300;
 const AFTER_MS: u64 = 600;
 /// How long a burst goes on during a fault.
 const DURING_MS: u64 = 1_000;
-/// The longest time between the starts of two bursts. Clients must also race each other while no fault is tolerated.
+/// The longest time between the starts of two bursts. Clients should also race each other in quiet periods, when the checks are
+/// strict.
 const EVERY_MS: u64 = 11_000;
 /// The length of the parts of a burst, each of which a client joins or skips.
 const PART_MS: u64 = 1_500;

@@ -251,8 +251,8 @@ fn partitions_out_of_sync(image: &Image) -> Vec<(TopicName, i32)> {
     image.topics().flat_map(of_topic).collect()
 }
 
-/// Describes an under-replicated partition that no fault explains. After a bit flip, no replica may have the records that another
-/// one needs.
+/// Describes an under-replicated partition that no fault explains. After a bit flip, the records that a replica needs may be
+/// missing on all others.
 fn under_replicated(logs: &[StoredLog], fault_log: &FaultLog) -> Option<String> {
     let lacking = logs.first()?.under_replicated.iter();
     let mut found = lacking.filter(|(topic, index)| !fault_log.has_flipped(topic, *index));

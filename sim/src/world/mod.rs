@@ -307,7 +307,8 @@ async fn conclude(
         findings.extend(liveness::check(tape, brokers, injector, &mut waits).await);
     }
     if tape.liveness.is_some() {
-        // The permanent fault explains errors. It does not affect the healthy nodes, whose shutdown is checked as usual.
+        // The permanent fault explains errors. It does not count as a fault of the healthy nodes, whose shutdown is checked as
+        // usual.
         fault_log = FaultLog { applied: fault_log.applied, ..injector.fault_log() };
     }
     if !ending.at_first_finding || findings.is_empty() {

@@ -107,7 +107,8 @@ impl Readers<'_> {
                 continue;
             }
 
-            // The old message formats have no header to identify a tombstone, so old clients skip tombstones.
+            // The old message formats have no header to identify a tombstone, so an old client's reads never record one. Its gap
+            // here does not show that the tombstone was removed.
             if !self.log.has_epochs(client) {
                 continue;
             }

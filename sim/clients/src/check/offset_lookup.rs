@@ -4,9 +4,9 @@
 //! still has them if the request was not acknowledged.
 //!
 //! Retention in a cluster behaves in the same way, as in Kafka. A leader deletes by its own clock and its own segments, and its
-//! successor may still have those records. No client may have seen that log start offset, so only the records from the returned
-//! offset on are compared. Each replica compacts its own log, so in a compacted topic only the last value of each key is
-//! compared.
+//! successor may still have those records. It is possible that no client has seen that log start offset, so only the records from
+//! the returned offset on are compared. Each replica compacts its own log, so in a compacted topic only the last value of each
+//! key is compared.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,7 +2,8 @@
 //! `message.timestamp.type=LogAppendTime` it has the broker's timestamp, the same for each client. Values are not
 //! checked here, since they identify the records.
 //!
-//! The broker assigns an arbitrary timestamp to a record of message format v0. A reader of that format sees no timestamp.
+//! The broker assigns the timestamp of a record of message format v0, and the check accepts any value that is not negative. A
+//! reader of that format sees no timestamp.
 
 use std::collections::BTreeMap;
 

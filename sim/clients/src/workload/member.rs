@@ -138,7 +138,7 @@ impl<'a> Generation<'a> {
                 return Ok(GenerationEnd::Rejoin);
             }
 
-            // Small segments need many fetches. A member that is catching up skips other requests until it has read everything.
+            // Small segments need many fetches, so a member that is catching up does not commit and heartbeat after each one.
             let has_read_all = last && self.idle;
             // A member that catches up mostly reads: each commit waits for the disks of several brokers.
             let commits = if last { 0.05 } else { 0.3 };

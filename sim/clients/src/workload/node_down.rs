@@ -1,6 +1,6 @@
 //! The administrator of the check `failover` while a broker is down. It creates and grows a topic with a replica on every broker,
-//! and fills it. The running brokers must share the leaderships evenly, and the broker that is down must catch up when it
-//! returns.
+//! and fills it. The running brokers must share the preferred leaderships evenly, and the broker that is down must catch up when
+//! it returns.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

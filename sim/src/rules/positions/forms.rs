@@ -1,5 +1,5 @@
-//! Finds response errors that are wrong in any state of the broker: items that were not requested, an error code that the version
-//! lacks, or batches that some consumers cannot read. This module performs no I/O.
+//! Finds response errors that are wrong in any state of the broker: partitions that differ from those of the request, an error
+//! code that the version lacks, or batches that some consumers cannot read. This module performs no I/O.
 
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{

@@ -1,5 +1,5 @@
 //! `positions`: each current offset, leader, epoch and feature in a response is a value that the broker had between the request
-//! and the response. Faults are not tolerated here, because a broker is compared only with itself.
+//! and the response. The rule also holds during faults, because a broker is compared only with itself.
 //!
 //! The rule does not cover committed offsets, the start offsets of share groups, or the base offset of a retry, which are not
 //! current positions.

@@ -185,7 +185,8 @@ impl Rule {
         self.suspects.push_back(Suspect { host, work, kind, terms, span, controller: self.controller });
     }
 
-    /// Returns the scopes whose disruptions can explain a stall. `None` if the work waited for a node that is not running.
+    /// Returns the scopes whose disruptions can explain a stall. `None` if the work waited for a node that is down, starting,
+    /// stopping or not a member.
     fn scopes(&self, suspect: &Suspect) -> Option<Vec<Scope>> {
         let own = suspect.host;
         let peer = |node| self.host_of(node).filter(|host| self.takes_part(*host));

@@ -1,7 +1,7 @@
 //! Checks that a cluster without clients becomes idle: it writes nothing, and does only periodic work and peer traffic.
 //!
-//! Sessions, transactions and segments still expire for a while, so each measurement must stay within its bound in only one
-//! window. An internal topic that grows shows in the disk writes.
+//! Sessions, transactions and segments still expire for a while, so it is enough if each measurement stays within its bound for
+//! one window. An internal topic that grows shows in the disk writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

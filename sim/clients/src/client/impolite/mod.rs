@@ -190,7 +190,7 @@ impl Impolite {
         }
         let (index, duty) = *self.rng.pick(&candidates);
         self.next_repeat = next.sent.at + REPEATS_APART;
-        // A fenced request stays stored, so that it can be tried again in a later epoch or on another broker.
+        // A request that an epoch can fence stays stored, so that it can be tried again in a later epoch or on another broker.
         let of = if self.kept[index].fence.is_some() {
             self.kept[index].clone()
         } else {
