@@ -1,4 +1,4 @@
-//! Replaces the broker's `partition/message.rs`.
+//! Replaces the broker's `partition/mailbox/message.rs`.
 
 use std::sync::Arc;
 

@@ -11,11 +11,11 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "base",
         "config effective_config security::keys security::oauth security::tls security::pending metrics status ports budgets \
-         error levels observation queue component backoff objects",
+         error levels observation queue component backoff tier::objects",
     ),
     ("network", "peers rpc"),
     ("metadata", "controller client security::sasl security::quotas security::authorizer security::audit"),
-    ("logs", "coordinator partition remote replication data_dirs migration"),
+    ("logs", "coordinator partition tier::remote replication data_dirs migration"),
     ("features", "groups transactions share cleaner tier mirror nodes handover health"),
     ("clients", "server api"),
     ("process", "lifecycle lost_majority"),

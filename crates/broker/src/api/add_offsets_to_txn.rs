@@ -9,7 +9,7 @@ use norn_env::clock::Duration;
 use norn_protocol::ErrorCode;
 
 use super::{
-    common::txn::{ask_coordinator, code_of, producer},
+    common::coordinators::txn::{ask_coordinator, code_of, producer},
     Call, TopicCreator,
 };
 use crate::{controller::Controller, groups::OFFSETS_TOPIC, server::Reply, transactions::TxnCoordinators};

@@ -26,10 +26,12 @@ use norn_protocol::{types::PartitionIndex, ErrorCode};
 
 use super::{
     common::{
-        access::Need,
-        group::COORDINATOR_TIMEOUT,
-        strings::shared_str,
-        txn::{ask_coordinator, code_of, producer},
+        authorization::access::Need,
+        coordinators::{
+            group::COORDINATOR_TIMEOUT,
+            txn::{ask_coordinator, code_of, producer},
+        },
+        request::strings::shared_str,
     },
     Call, Yielder,
 };

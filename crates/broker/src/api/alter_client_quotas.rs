@@ -14,8 +14,8 @@ use norn_env::clock::Instant;
 
 use super::{
     common::{
-        item_results::{duplicates, ItemResults},
-        strings::str_bytes,
+        admin::item_results::{duplicates, ItemResults},
+        request::strings::str_bytes,
     },
     Call, Yielder, REQUEST_TIMEOUT,
 };

@@ -14,7 +14,7 @@ use norn_core::{
 use norn_protocol::types::{NodeId, PartitionIndex};
 
 use super::{
-    common::{item_results::ItemResults, listing::Messages, strings::str_bytes},
+    common::{admin::item_results::ItemResults, limits::listing::Messages, request::strings::str_bytes},
     Call, Change, Yielder,
 };
 use crate::{controller::Controller, server::Reply, tier::confirm_reach};

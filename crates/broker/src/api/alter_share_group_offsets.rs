@@ -26,8 +26,10 @@ use norn_protocol::{
 
 use super::{
     common::{
-        share_group::{change_offsets, denial, error_fields, prepare_state_topic, require_level},
-        strings::shared_str,
+        coordinators::share_group::{
+            change_offsets, denial, error_fields, prepare_state_topic, require_level,
+        },
+        request::strings::shared_str,
     },
     Call, Responder, TopicCreator, Yielder,
 };

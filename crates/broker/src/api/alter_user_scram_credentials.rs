@@ -14,7 +14,7 @@ use norn_core::{
 };
 
 use super::{
-    common::{item_results::ItemResults, strings::str_bytes},
+    common::{admin::item_results::ItemResults, request::strings::str_bytes},
     Call, Yielder, REQUEST_TIMEOUT,
 };
 use crate::{

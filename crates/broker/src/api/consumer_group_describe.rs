@@ -17,9 +17,9 @@ use norn_protocol::ErrorCode;
 
 use super::{
     common::{
-        group::{query_group, COORDINATOR_TIMEOUT},
-        listing::{response_full_message, Listing, RESPONSE_FULL},
-        strings::{borrowed_str_bytes, nullable_str_bytes, str_bytes},
+        coordinators::group::{query_group, COORDINATOR_TIMEOUT},
+        limits::listing::{response_full_message, Listing, RESPONSE_FULL},
+        request::strings::{borrowed_str_bytes, nullable_str_bytes, str_bytes},
     },
     Access, Call, Yielder,
 };

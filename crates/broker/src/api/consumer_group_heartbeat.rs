@@ -19,9 +19,9 @@ use uuid::Uuid;
 
 use super::{
     common::{
-        access::failure,
-        group::{ask_coordinator, client_host, client_id, require_level, COORDINATOR_TIMEOUT},
-        strings::{nullable_shared_str, shared_str, str_bytes},
+        authorization::access::failure,
+        coordinators::group::{ask_coordinator, client_host, client_id, require_level, COORDINATOR_TIMEOUT},
+        request::strings::{nullable_shared_str, shared_str, str_bytes},
     },
     Call, Responder, Yielder,
 };

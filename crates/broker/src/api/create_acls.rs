@@ -11,8 +11,8 @@ use norn_core::{
 
 use super::{
     common::{
-        acl_fields::{invalid, known, no_authorizer},
-        strings::str_bytes,
+        admin::acl_fields::{invalid, known, no_authorizer},
+        request::strings::str_bytes,
     },
     Call, Yielder, REQUEST_TIMEOUT,
 };

@@ -13,11 +13,13 @@ use norn_protocol::{types::NodeId, ErrorCode};
 
 use super::{
     common::{
-        access::{failure, Need},
-        change::{end_next, word},
-        item_results::{duplicates, ItemResults},
-        strings::str_bytes,
-        topics::{open_deadline, warn_if_limited},
+        admin::{
+            change::{end_next, word},
+            item_results::{duplicates, ItemResults},
+            topics::{open_deadline, warn_if_limited},
+        },
+        authorization::access::{failure, Need},
+        request::strings::str_bytes,
     },
     Call, Change, TopicCreator, Yielder,
 };

@@ -18,12 +18,14 @@ use norn_protocol::{
 
 use super::{
     common::{
-        access::{Alternative, Need},
-        change::{end_next, word},
-        item_results::{duplicates, ItemResults},
-        listing::{Listing, RESPONSE_FULL},
-        strings::str_bytes,
-        topics::{new_topic_id, open_deadline, CreateOptions},
+        admin::{
+            change::{end_next, word},
+            item_results::{duplicates, ItemResults},
+            topics::{new_topic_id, open_deadline, CreateOptions},
+        },
+        authorization::access::{Alternative, Need},
+        limits::listing::{Listing, RESPONSE_FULL},
+        request::strings::str_bytes,
     },
     Call, Change, TopicCreator, Yielder,
 };

@@ -16,9 +16,11 @@ use norn_protocol::ErrorCode;
 
 use super::{
     common::{
-        acl_fields::{invalid, no_authorizer, FilterFields},
-        item_results::ItemResults,
-        strings::str_bytes,
+        admin::{
+            acl_fields::{invalid, no_authorizer, FilterFields},
+            item_results::ItemResults,
+        },
+        request::strings::str_bytes,
     },
     Call, Yielder, REQUEST_TIMEOUT,
 };

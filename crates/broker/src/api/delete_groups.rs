@@ -10,7 +10,7 @@ use norn_core::{
 use norn_protocol::ErrorCode;
 
 use super::{
-    common::{change::word, group::COORDINATOR_TIMEOUT, strings::shared_str},
+    common::{admin::change::word, coordinators::group::COORDINATOR_TIMEOUT, request::strings::shared_str},
     error_code, Call, Change, Yielder,
 };
 use crate::{

@@ -12,7 +12,7 @@ use norn_protocol::{
 };
 
 use super::{
-    common::{access::Need, partition_lookup::PartitionLookup},
+    common::{authorization::access::Need, partitions::lookup::PartitionLookup},
     Call, Change, Replicas,
 };
 use crate::server::Reply;

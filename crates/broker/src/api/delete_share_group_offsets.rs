@@ -20,8 +20,8 @@ use norn_protocol::{
 
 use super::{
     common::{
-        share_group::{change_offsets, denial, error_fields, require_level},
-        strings::{shared_str, str_bytes},
+        coordinators::share_group::{change_offsets, denial, error_fields, require_level},
+        request::strings::{shared_str, str_bytes},
     },
     Call, Responder, Yielder,
 };

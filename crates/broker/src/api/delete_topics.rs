@@ -17,10 +17,9 @@ use norn_protocol::{types::TopicId, ErrorCode};
 
 use super::{
     common::{
-        access::{failure, Alternative, Need},
-        change::end_next,
-        item_results::ItemResults,
-        strings::str_bytes,
+        admin::{change::end_next, item_results::ItemResults},
+        authorization::access::{failure, Alternative, Need},
+        request::strings::str_bytes,
     },
     Call, Change, Yielder,
 };

@@ -11,7 +11,7 @@ use norn_env::task;
 use norn_protocol::ErrorCode;
 
 use super::{
-    common::{acl_fields::FilterFields, strings::str_bytes},
+    common::{admin::acl_fields::FilterFields, request::strings::str_bytes},
     Call,
 };
 use crate::{security::authorizer::Authorizer, server::Reply};

@@ -10,7 +10,7 @@ use norn_core::{
 };
 use norn_env::task;
 
-use super::{common::strings::str_bytes, Call};
+use super::{common::request::strings::str_bytes, Call};
 use crate::{controller::Controller, server::Reply};
 
 /// The number of entities that are handled in one step, which takes well below a millisecond.

@@ -11,7 +11,7 @@ use norn_core::acl::{Operation, Resource};
 use norn_protocol::ErrorCode;
 
 use super::{
-    common::{access::failure, strings::str_bytes},
+    common::{authorization::access::failure, request::strings::str_bytes},
     Call,
 };
 use crate::{controller::Controller, health::Problems, server::Reply, CONTROLLERS_TAG, TROUBLES_TAG};

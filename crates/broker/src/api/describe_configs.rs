@@ -18,11 +18,13 @@ use norn_protocol::ErrorCode;
 
 use super::{
     common::{
-        access::failure,
-        alter_resources::{acl_resource, BROKER, BROKER_LOGGER, GROUP, TOPIC},
-        listing::{response_full_message, Listing, RESPONSE_FULL},
-        loggers::check_broker,
-        strings::str_bytes,
+        admin::{
+            alter_resources::{acl_resource, BROKER, BROKER_LOGGER, GROUP, TOPIC},
+            loggers::check_broker,
+        },
+        authorization::access::failure,
+        limits::listing::{response_full_message, Listing, RESPONSE_FULL},
+        request::strings::str_bytes,
     },
     Call, Loggers,
 };

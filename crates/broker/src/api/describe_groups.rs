@@ -14,9 +14,9 @@ use norn_protocol::ErrorCode;
 
 use super::{
     common::{
-        group::{query_group, COORDINATOR_TIMEOUT},
-        listing::{response_full_message, Listing, RESPONSE_FULL},
-        strings::{nullable_str_bytes, str_bytes},
+        coordinators::group::{query_group, COORDINATOR_TIMEOUT},
+        limits::listing::{response_full_message, Listing, RESPONSE_FULL},
+        request::strings::{nullable_str_bytes, str_bytes},
     },
     Call,
 };

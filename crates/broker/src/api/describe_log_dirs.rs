@@ -14,7 +14,7 @@ use norn_core::replica::offset_lag;
 use norn_env::{clock::Duration, disk::Space};
 use norn_protocol::{types::TopicId, ErrorCode};
 
-use super::{common::strings::str_bytes, Call, Replicas, Yielder};
+use super::{common::request::strings::str_bytes, Call, Replicas, Yielder};
 use crate::{
     data_dirs::{DataDir, DataDirs},
     partition::{Partition, PartitionTable},

@@ -14,9 +14,9 @@ use norn_protocol::{layout::ELEMENTS_MAX, topic, types::TopicId, ErrorCode};
 
 use super::{
     common::{
-        access::{failure, Denied, Need},
-        listing::Messages,
-        partition_lookup::PartitionLookup,
+        authorization::access::{failure, Denied, Need},
+        limits::listing::Messages,
+        partitions::lookup::PartitionLookup,
     },
     Call, Replicas, Yielder, REQUEST_TIMEOUT,
 };

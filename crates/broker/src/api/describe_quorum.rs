@@ -15,7 +15,7 @@ use norn_protocol::ErrorCode;
 use norn_quorum::Member;
 use uuid::Uuid;
 
-use super::{common::strings::str_bytes, Call};
+use super::{common::request::strings::str_bytes, Call};
 use crate::{config::Config, controller::Controller, data_dirs::DataDirs, server::Reply};
 
 /// Kafka's name for the metadata log, and its only partition.

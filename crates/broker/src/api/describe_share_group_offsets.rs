@@ -26,10 +26,12 @@ use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 use super::{
     common::{
-        group::{query_group, COORDINATOR_TIMEOUT},
-        listing::{response_full_message, Listing, RESPONSE_FULL},
-        share_group::{denial, error_fields, require_level},
-        strings::{shared_str, str_bytes},
+        coordinators::{
+            group::{query_group, COORDINATOR_TIMEOUT},
+            share_group::{denial, error_fields, require_level},
+        },
+        limits::listing::{response_full_message, Listing, RESPONSE_FULL},
+        request::strings::{shared_str, str_bytes},
     },
     Access, Call, Yielder,
 };

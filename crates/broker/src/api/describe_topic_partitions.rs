@@ -17,7 +17,7 @@ use norn_core::{
 use norn_protocol::{topic, types::PartitionIndex, ErrorCode};
 
 use super::{
-    common::{listener_view::ListenerView, strings::str_bytes},
+    common::{partitions::listener_view::ListenerView, request::strings::str_bytes},
     Call, Yielder,
 };
 use crate::{controller::Controller, server::Reply};

@@ -15,9 +15,9 @@ use norn_protocol::ErrorCode;
 
 use super::{
     common::{
-        group::COORDINATOR_TIMEOUT,
-        listing::{Listing, RESPONSE_FULL},
-        strings::{shared_str, str_bytes},
+        coordinators::group::COORDINATOR_TIMEOUT,
+        limits::listing::{Listing, RESPONSE_FULL},
+        request::strings::{shared_str, str_bytes},
     },
     Access, Call,
 };

@@ -6,7 +6,7 @@ use kafka_protocol::messages::{
 };
 use norn_core::{admin::described_users, metadata::ScramMechanism};
 
-use super::{common::strings::str_bytes, Call, Yielder};
+use super::{common::request::strings::str_bytes, Call, Yielder};
 use crate::{controller::Controller, server::Reply};
 
 pub(super) async fn handle(

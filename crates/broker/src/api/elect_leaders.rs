@@ -15,7 +15,11 @@ use norn_protocol::{
 };
 
 use super::{
-    common::{change::end_next, item_results::ItemResults, listing::Messages, strings::str_bytes},
+    common::{
+        admin::{change::end_next, item_results::ItemResults},
+        limits::listing::Messages,
+        request::strings::str_bytes,
+    },
     Call, Change, Yielder,
 };
 use crate::{controller::Controller, handover, server::Reply};

@@ -4,7 +4,7 @@ use kafka_protocol::messages::{EndTxnRequest, EndTxnResponse, ProducerId};
 use norn_core::txn::{Producer, Request};
 
 use super::{
-    common::txn::{ask_coordinator, code_of, producer, NO_PRODUCER},
+    common::coordinators::txn::{ask_coordinator, code_of, producer, NO_PRODUCER},
     Call,
 };
 use crate::{server::Reply, transactions::TxnCoordinators};

@@ -17,7 +17,7 @@ use norn_env::clock::Duration;
 use norn_protocol::{types::NodeId, ErrorCode};
 
 use super::{
-    common::access::{self, Denied, Need},
+    common::authorization::access::{self, Denied, Need},
     Call, TopicCreator, Yielder,
 };
 use crate::{

@@ -5,7 +5,7 @@ use norn_core::group::{self as core, Event, Response};
 use norn_protocol::ErrorCode;
 
 use super::{
-    common::{group, strings},
+    common::{coordinators::group, request::strings},
     error_code, Call,
 };
 use crate::{coordinator::Coordinators, server::Reply};

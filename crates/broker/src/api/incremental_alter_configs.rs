@@ -9,8 +9,8 @@ use norn_core::controller::{ConfigEdit, ConfigOp, Failure, Wanted};
 
 use super::{
     common::{
-        alter_resources::{alter_resources, Resource},
-        strings::str_bytes,
+        admin::alter_resources::{alter_resources, Resource},
+        request::strings::str_bytes,
     },
     error_code, Call, Loggers,
 };

@@ -11,8 +11,8 @@ use norn_protocol::{types::ProducerEpoch, ErrorCode};
 
 use super::{
     common::{
-        access::{Alternative, Need},
-        txn::{ask_coordinator, code_of, producer, NO_PRODUCER},
+        authorization::access::{Alternative, Need},
+        coordinators::txn::{ask_coordinator, code_of, producer, NO_PRODUCER},
     },
     Call,
 };

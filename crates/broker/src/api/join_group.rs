@@ -9,7 +9,7 @@ use norn_protocol::ErrorCode;
 use uuid::Uuid;
 
 use super::{
-    common::{group, strings},
+    common::{coordinators::group, request::strings},
     error_code, Call, Responder,
 };
 use crate::{

@@ -5,7 +5,7 @@ use norn_core::group::{Event, LeaveRequest, LeavingMember, Response};
 use norn_protocol::ErrorCode;
 
 use super::{
-    common::{change::word, group, strings},
+    common::{admin::change::word, coordinators::group, request::strings},
     error_code, Call, Change,
 };
 use crate::{coordinator::Coordinators, server::Reply};

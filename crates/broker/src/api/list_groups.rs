@@ -14,8 +14,8 @@ use norn_protocol::ErrorCode;
 
 use super::{
     common::{
-        group::COORDINATOR_TIMEOUT,
-        strings::{borrowed_str_bytes, str_bytes},
+        coordinators::group::COORDINATOR_TIMEOUT,
+        request::strings::{borrowed_str_bytes, str_bytes},
     },
     Call, Yielder,
 };

@@ -25,8 +25,8 @@ use norn_protocol::{
 
 use super::{
     common::{
-        access::{Denied, Need},
-        partition_lookup::PartitionLookup,
+        authorization::access::{Denied, Need},
+        partitions::lookup::PartitionLookup,
     },
     Call, Replicas, Yielder, READ_COMMITTED, REQUEST_TIMEOUT,
 };

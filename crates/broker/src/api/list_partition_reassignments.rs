@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
 use norn_core::metadata::Partition;
 use norn_protocol::types::{NodeId, PartitionIndex};
 
-use super::{common::strings::str_bytes, Call, Yielder};
+use super::{common::request::strings::str_bytes, Call, Yielder};
 use crate::{controller::Controller, server::Reply};
 
 pub(super) async fn handle(

@@ -19,10 +19,10 @@ use norn_protocol::{topic, types::TopicId, ErrorCode};
 
 use super::{
     common::{
-        access::{Alternative, Need},
-        listener_view::ListenerView,
-        listing::Listing,
-        strings::str_bytes,
+        authorization::access::{Alternative, Need},
+        limits::listing::Listing,
+        partitions::listener_view::ListenerView,
+        request::strings::str_bytes,
     },
     error_code, Call, Replicas, TopicCreator, Yielder,
 };

@@ -6,7 +6,7 @@
 //! rule.
 //!
 //! Handlers need not guard against request amplification: [`large`] bounds the entries and names of a request, and [`repeats`]
-//! merges duplicates. A handler whose response grows with the broker's state builds it in a [`common::listing`].
+//! merges duplicates. A handler whose response grows with the broker's state builds it in a [`common::limits::listing`].
 //!
 //! A handler that makes an administrative change tells the audit log through a [`Change`].
 //!
@@ -100,17 +100,22 @@ use norn_protocol::{
     ErrorCode,
 };
 
-pub use common::loggers::Loggers;
-pub(crate) use common::{
-    access::Access,
-    call::{Call, FrameMemory, Responder},
-    client::Client,
-    context::Context,
-    replicas::Replicas,
-    sessions::Sessions,
-    topics::TopicCreator,
+pub use common::admin::loggers::Loggers;
+use common::{
+    admin::change::Change,
+    authorization::{recheck, rules},
+    limits::{charged, large, repeats, yielder::Yielder},
 };
-use common::{change::Change, charged, large, recheck, repeats, rules, yielder::Yielder};
+pub(crate) use common::{
+    admin::topics::TopicCreator,
+    authorization::access::Access,
+    partitions::{replicas::Replicas, sessions::Sessions},
+    request::{
+        call::{Call, FrameMemory, Responder},
+        client::Client,
+        context::Context,
+    },
+};
 
 use crate::{budgets::Budgets, partition::PartitionTable, security::quotas::Account, server::Reply};
 

@@ -23,9 +23,10 @@ use tokio::sync::oneshot;
 
 use super::{
     common::{
-        access::{Denied, Need},
-        change::word,
-        group, strings,
+        admin::change::word,
+        authorization::access::{Denied, Need},
+        coordinators::group,
+        request::strings,
     },
     Call, Change, Responder, Yielder,
 };

@@ -15,9 +15,10 @@ use norn_protocol::{types::PartitionIndex, ErrorCode};
 
 use super::{
     common::{
-        access::{Denied, Need},
-        change::word,
-        group, strings,
+        admin::change::word,
+        authorization::access::{Denied, Need},
+        coordinators::group,
+        request::strings,
     },
     Call, Change, Responder, Yielder,
 };

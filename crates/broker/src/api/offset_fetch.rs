@@ -30,9 +30,9 @@ use tokio::sync::oneshot;
 
 use super::{
     common::{
-        group::{CHUNK_PARTITIONS_MAX, COORDINATOR_TIMEOUT},
-        listing::{Listing, RESPONSE_FULL},
-        strings::{borrowed_str_bytes, shared_str, str_bytes},
+        coordinators::group::{CHUNK_PARTITIONS_MAX, COORDINATOR_TIMEOUT},
+        limits::listing::{Listing, RESPONSE_FULL},
+        request::strings::{borrowed_str_bytes, shared_str, str_bytes},
     },
     error_code, Access, Call, Responder, Yielder,
 };

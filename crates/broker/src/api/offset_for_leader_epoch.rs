@@ -17,8 +17,8 @@ use norn_protocol::{
 
 use super::{
     common::{
-        access::{Alternative, Denied, Need},
-        partition_lookup::PartitionLookup,
+        authorization::access::{Alternative, Denied, Need},
+        partitions::lookup::PartitionLookup,
     },
     Call, Replicas, Yielder,
 };

@@ -13,7 +13,10 @@ use norn_env::clock::{self, Duration};
 use norn_protocol::{private, ErrorCode};
 
 use super::{
-    common::{access::failure, change::end_next, recheck},
+    common::{
+        admin::change::end_next,
+        authorization::{access::failure, recheck},
+    },
     private_mirror, private_tier, Access, Change, Client, Context,
 };
 use crate::{

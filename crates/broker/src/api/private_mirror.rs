@@ -10,7 +10,7 @@ use norn_core::{
 use norn_env::clock::{self, Duration};
 
 use super::{
-    common::change::{end_next, word},
+    common::admin::change::{end_next, word},
     Change, Client,
 };
 use crate::mirror::control::{Executed, Mirrors};

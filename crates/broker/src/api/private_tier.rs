@@ -9,7 +9,7 @@ use norn_core::{
 use serde_json::Value;
 
 use super::{
-    common::change::{end_next, word},
+    common::admin::change::{end_next, word},
     Change, Client,
 };
 use crate::tier::TierAdmin;

@@ -7,7 +7,7 @@ use norn_protocol::ErrorCode;
 use norn_quorum::Change;
 
 use super::{
-    common::{strings::str_bytes, voter_key::VoterKey},
+    common::{admin::voter_key::VoterKey, request::strings::str_bytes},
     Call, REQUEST_TIMEOUT,
 };
 use crate::{controller::Controller, server::Reply};

@@ -3,7 +3,7 @@
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use norn_protocol::ErrorCode;
 
-use super::{common::strings::str_bytes, Call};
+use super::{common::request::strings::str_bytes, Call};
 use crate::server::Reply;
 
 pub(super) async fn handle(call: Call, _: SaslAuthenticateRequest) -> Reply {

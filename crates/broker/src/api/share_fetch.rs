@@ -19,7 +19,7 @@ use norn_protocol::{
 
 use super::{
     common::{
-        sessions::Lease,
+        partitions::sessions::Lease,
         share::{
             acknowledge::{acknowledge_all, parse, PartitionAcks},
             acquire::LongPoll,

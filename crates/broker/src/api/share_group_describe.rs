@@ -19,10 +19,12 @@ use norn_protocol::ErrorCode;
 
 use super::{
     common::{
-        group::{query_group, COORDINATOR_TIMEOUT},
-        listing::{response_full_message, Listing, RESPONSE_FULL},
-        share_group::require_level,
-        strings::{borrowed_str_bytes, nullable_str_bytes, str_bytes},
+        coordinators::{
+            group::{query_group, COORDINATOR_TIMEOUT},
+            share_group::require_level,
+        },
+        limits::listing::{response_full_message, Listing, RESPONSE_FULL},
+        request::strings::{borrowed_str_bytes, nullable_str_bytes, str_bytes},
     },
     Access, Call, Yielder,
 };

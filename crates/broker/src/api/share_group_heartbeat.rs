@@ -19,9 +19,11 @@ use norn_protocol::ErrorCode;
 
 use super::{
     common::{
-        group::{ask_coordinator, client_host, client_id, COORDINATOR_TIMEOUT},
-        share_group::{denial, error_fields, prepare_state_topic, require_level},
-        strings::{nullable_shared_str, shared_str, str_bytes},
+        coordinators::{
+            group::{ask_coordinator, client_host, client_id, COORDINATOR_TIMEOUT},
+            share_group::{denial, error_fields, prepare_state_topic, require_level},
+        },
+        request::strings::{nullable_shared_str, shared_str, str_bytes},
     },
     Call, Responder, TopicCreator, Yielder,
 };

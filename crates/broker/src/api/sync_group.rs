@@ -5,7 +5,7 @@ use norn_core::group::{Event, Response, SyncRequest, SyncResponse};
 use norn_protocol::ErrorCode;
 
 use super::{
-    common::{group, strings},
+    common::{coordinators::group, request::strings},
     error_code, Call,
 };
 use crate::{config::Config, coordinator::Coordinators, server::Reply};

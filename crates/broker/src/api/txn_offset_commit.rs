@@ -23,7 +23,7 @@ use norn_protocol::{
 };
 
 use super::{
-    common::{access::Need, group, strings},
+    common::{authorization::access::Need, coordinators::group, request::strings},
     offset_commit, Call, Replicas, Responder, Yielder,
 };
 use crate::{

@@ -4,7 +4,7 @@
 use kafka_protocol::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use norn_protocol::types::NodeId;
 
-use super::{common::strings::str_bytes, Call, Change, REQUEST_TIMEOUT};
+use super::{common::request::strings::str_bytes, Call, Change, REQUEST_TIMEOUT};
 use crate::{controller::Controller, nodes, server::Reply};
 
 pub(super) async fn handle(call: Call, request: UnregisterBrokerRequest, controller: &Controller) -> Reply {

@@ -19,7 +19,7 @@ use norn_protocol::{types::NodeId, ErrorCode};
 use tracing::info;
 
 use super::{
-    common::{change::end_next, strings::str_bytes},
+    common::{admin::change::end_next, request::strings::str_bytes},
     Call, Change, Client,
 };
 use crate::{config::Config, controller::Controller, server::Reply, EXEMPT_TAG};

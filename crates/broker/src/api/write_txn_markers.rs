@@ -26,9 +26,11 @@ use tracing::warn;
 
 use super::{
     common::{
-        access::{Alternative, Need},
-        partition_lookup::PartitionLookup,
-        rules::refuse_without,
+        authorization::{
+            access::{Alternative, Need},
+            rules::refuse_without,
+        },
+        partitions::lookup::PartitionLookup,
     },
     error_code, Call, Change, Client, Replicas, Yielder, REQUEST_TIMEOUT,
 };

@@ -18,9 +18,9 @@ use crate::{
     controller::Controller,
     data_dirs::{OpenDirs, UnavailableDirs},
     metrics::Metrics,
-    objects::Objects,
     security::tls::NodeTls,
     status::Board,
+    tier::objects::Objects,
 };
 
 /// Reads what the components publish, and keeps none of them alive. Each problem is one line.

@@ -46,7 +46,6 @@ use crate::{
     },
     peers::PeerContext,
     ports,
-    remote::RemoteCache,
     replication::{run_senders, Connections, Identity, Links, Receiver, TailMemory},
     rpc::{
         AwaitLeadersRequest, CommittedEnds, DrainRequest, HighWatermarks, ReadRecordsRequest, Service,
@@ -62,7 +61,7 @@ use crate::{
     server,
     share::Shares,
     status::Board,
-    tier::{self, TierContext},
+    tier::{self, remote::RemoteCache, TierContext},
     transactions::HangingTransactions,
 };
 

@@ -7,7 +7,7 @@ use norn_log::LogId;
 use norn_protocol::types::NodeId;
 use tokio::sync::Notify;
 
-use super::{cleaner_inbox::CleanerInbox, settings::ReplicaLimits};
+use super::{cleanup::cleaner_inbox::CleanerInbox, settings::ReplicaLimits};
 use crate::{
     controller::Controller, data_dirs::FreeSpace, metrics::Metrics, replication::Links, status::Board,
     DerivedObservation, Observation, ReplicaObservation,

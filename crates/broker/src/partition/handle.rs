@@ -28,19 +28,23 @@ use tokio::sync::{mpsc::error::TrySendError, oneshot};
 use tracing::error;
 
 use super::{
-    control_mailbox::{Announcement, ControlMailbox},
-    inbox::Inbox,
-    message::{
-        CleanerRequest, CoordinatorIncarnation, LeaderQuestion, LeaderRequest, Message, MirroredAppend,
-        Origin, Produce, ReceivedAppend,
+    actor::missed_wakeups::awaits_partition,
+    leadership::status::Drain,
+    mailbox::{
+        control::{Announcement, ControlMailbox},
+        inbox::Inbox,
+        message::{
+            CleanerRequest, CoordinatorIncarnation, LeaderQuestion, LeaderRequest, Message, MirroredAppend,
+            Origin, Produce, ReceivedAppend,
+        },
     },
-    read_errors::{LogLine, ReadErrors},
-    ready_set::ReadySet,
-    refetch::Refetches,
-    rescues::awaits_partition,
-    standing::Drain,
+    read::{
+        errors::{LogLine, ReadErrors},
+        ready_set::ReadySet,
+        view::{PublishedView, View},
+    },
+    repair::refetch::Refetches,
     traffic::TrafficCounter,
-    view::{PublishedView, View},
 };
 
 /// A partition whose log is open. If it has stopped, each message gets NOT_LEADER_OR_FOLLOWER.

@@ -8,86 +8,65 @@
 //!
 //! | layer | job |
 //! | --- | --- |
-//! | `shard` | visits the partitions that have an event or a deadline |
-//! | `loan`, `stop` | run a rare operation in a task of its own |
-//! | `actor` | takes messages from the queue, and has the log or its `write` |
+//! | `shard` | visits the partitions that have an event or a deadline, and offloads a rare operation to a task of its own |
+//! | `actor` | takes messages from the `mailbox`, and owns the log or the write in progress |
 //! | `operations` | change the log, one at a time |
-//! | `events` | routes all other events, also during an operation |
+//! | `actor::events` | routes all other events, also during an operation |
 //! | `state` | passes the results of one component to the next |
-//! | components, such as `appender`, `replication`, `repair` and `availability` | each own a part of the state |
+//! | components | each own a part of the state, and read the `context` |
+//!
+//! The components are grouped by subject:
+//!
+//! | folder | subject |
+//! | --- | --- |
+//! | `write` | offsets and acknowledgements of Produce requests |
+//! | `read` | the published view, and its readers |
+//! | `producers` | idempotent and transactional producers |
+//! | `leadership` | elections, resignations, and messages to the other replicas |
+//! | `repair` | corrupt records |
+//! | `disk` | failed and stalled disks |
+//! | `cleanup` | compaction and tiered storage |
 
 mod actor;
-mod appender;
-mod availability;
-mod cleaner_inbox;
-mod committed;
-mod compaction;
+mod cleanup;
 mod context;
-mod control_mailbox;
-mod current_view;
-mod disk_health;
-mod events;
-mod follower_reads;
+mod disk;
 mod handle;
-mod inbox;
-mod invariants;
 mod leadership;
-mod loan;
-mod log_state;
+mod mailbox;
 mod manager;
-mod message;
 mod operations;
-mod pending_acks;
-mod producer_expiry;
-mod producer_query;
-mod producer_replay;
+mod producers;
 mod progress;
-mod publisher;
-mod read_errors;
-mod readable;
-mod readiness;
-mod ready_set;
-mod refetch;
+mod read;
 mod repair;
-mod repair_search;
-mod replication;
-mod rescues;
 mod service;
 mod settings;
 mod shard;
-mod shared_dir;
-mod stall;
-mod standing;
 mod state;
-mod stop;
 mod table;
 #[cfg(test)]
 mod tests;
-mod throttling;
-mod tiering;
 mod traffic;
-mod verifications;
-mod verify;
-mod view;
 mod write;
 
-pub(crate) use cleaner_inbox::CleanerInbox;
-pub(crate) use compaction::{internal_active_bytes, segment_facts};
-pub(crate) use control_mailbox::ControlMailbox;
+pub(crate) use actor::missed_wakeups::awaits_partition;
+pub(crate) use cleanup::cleaner_inbox::CleanerInbox;
+pub(crate) use cleanup::compaction::{internal_active_bytes, segment_facts};
 pub(crate) use handle::Partition;
-pub(crate) use manager::{identify_logs, CloseReport, ManagerSetup, PartitionManager};
-pub(crate) use message::{
+pub(crate) use mailbox::control::ControlMailbox;
+pub(crate) use mailbox::message::{
     Claim, CleanerRequest, CoordinatorIncarnation, LeaderQuestion, MirroredAppend, Origin, PassStart,
     Produce, Produced, ReceivedAppend,
 };
+pub(crate) use manager::readiness::{wait_until_all_open, wait_until_led};
+pub(crate) use manager::{identify_logs, CloseReport, ManagerSetup, PartitionManager};
 pub(crate) use norn_core::replica::Acks;
+pub(crate) use producers::coordinator_call::{require_transactions, verify};
 pub use progress::{ReplicaProgress, ShownReplica};
-pub(crate) use readable::readable_offsets;
-pub(crate) use readiness::{wait_until_all_open, wait_until_led};
-pub(crate) use ready_set::ReadySet;
-pub(crate) use rescues::awaits_partition;
+pub(crate) use read::offset_query::readable_offsets;
+pub(crate) use read::ready_set::ReadySet;
+pub(crate) use read::view::View;
 pub(crate) use service::PartitionService;
 pub(crate) use table::PartitionTable;
 pub(crate) use traffic::Traffic;
-pub(crate) use verify::{require_transactions, verify};
-pub(crate) use view::View;

@@ -6,8 +6,7 @@ use norn_env::duty::Duty;
 use norn_log::{LogId, LogView};
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionId};
 
-use super::compaction::internal_active_bytes;
-use super::view::PublishedView;
+use super::{cleanup::compaction::internal_active_bytes, read::view::PublishedView};
 
 /// The data that each partition's duty (a background task that the simulator watches) exposes.
 #[derive(Debug)]

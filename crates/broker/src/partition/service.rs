@@ -19,8 +19,8 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::{
-    compaction::segment_facts, readiness::wait_until_topics_led, LeaderQuestion, Partition, PartitionTable,
-    View,
+    cleanup::compaction::segment_facts, manager::readiness::wait_until_topics_led, LeaderQuestion, Partition,
+    PartitionTable, View,
 };
 use crate::{
     controller::Controller,

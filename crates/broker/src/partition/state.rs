@@ -21,30 +21,29 @@ use norn_protocol::{
 use tracing::{debug, warn};
 
 use super::{
-    appender::{Appender, Conditions, Write},
-    availability::{Availability, Failure},
-    compaction::{stored_cleaned, Compaction},
+    actor::log_state::{opened_log, LogOrder, LogState},
+    cleanup::{
+        compaction::{stored_cleaned, Compaction},
+        tiering::Tiering,
+    },
     context::PartitionContext,
-    control_mailbox::ControlMailbox,
-    current_view::current_view,
-    leadership::Leadership,
-    log_state::{opened_log, LogOrder, LogState},
-    message::Produce,
-    pending_acks::{DeletionReply, PendingAcks, DELETION_TIMEOUT},
-    producer_expiry::ProducerExpiry,
-    producer_query::ProducerQuery,
-    producer_replay::forget_aborted,
+    disk::{
+        availability::{Availability, Failure},
+        stall::StallDetector,
+    },
+    leadership::{changes::Leadership, replication::Replication, status::Standing},
+    mailbox::{control::ControlMailbox, message::Produce},
+    producers::{
+        expiry::ProducerExpiry, query::ProducerQuery, replay::forget_aborted, verifications::Verifications,
+    },
     progress::ShownReplica,
-    publisher::Publisher,
-    repair::{Consequence, Repairs},
-    repair_search::SearchEnd,
-    replication::Replication,
+    read::{current_view::current_view, publisher::Publisher, view::PublishedView},
+    repair::{search::SearchEnd, Consequence, Repairs},
     settings::replica_settings,
-    stall::StallDetector,
-    standing::Standing,
-    tiering::Tiering,
-    verifications::Verifications,
-    view::PublishedView,
+    write::{
+        appender::{Appender, Conditions, Write},
+        pending_acks::{DeletionReply, PendingAcks, DELETION_TIMEOUT},
+    },
 };
 use crate::{data_dirs::DirStalls, metrics::PartitionCount, DerivedObservation, ReplicaObservation};
 

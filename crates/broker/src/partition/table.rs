@@ -164,7 +164,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::partition::view::{PublishedView, View};
+    use crate::partition::read::view::{PublishedView, View};
 
     async fn partition(dir: &LogDir, topic_id: TopicId, index: i32) -> Arc<Partition> {
         let id = LogId { topic: "t".into(), partition: index, topic_id };

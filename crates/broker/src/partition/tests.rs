@@ -33,22 +33,20 @@ use tokio::sync::{mpsc, oneshot, watch};
 use uuid::Uuid;
 
 use super::{
-    actor::{Actor, ActorSetup},
-    appender::Write,
+    actor::{events::serve_during, log_state::LogOrder, Actor, ActorSetup},
     context::PartitionContext,
-    control_mailbox::{ControlMailbox, StopReason},
-    events::serve_during,
-    inbox::{Inbox, Messages},
-    log_state::LogOrder,
-    message::{CoordinatorIncarnation, Message, Origin, Produce, Produced},
+    mailbox::{
+        control::{ControlMailbox, StopReason},
+        inbox::{Inbox, Messages},
+        message::{CoordinatorIncarnation, Message, Origin, Produce, Produced},
+    },
     operations::{append::append, orders::execute_orders},
-    producer_replay::forget_aborted,
+    producers::replay::forget_aborted,
+    read::view::{PublishedView, View},
     settings::{log_config, ReplicaLimits},
-    shard::Shards,
+    shard::{stop::PartitionExit, Shards},
     state::{PartitionState, StateSetup},
-    stop::PartitionExit,
-    view::{PublishedView, View},
-    write::LogWrite,
+    write::{appender::Write, log_write::LogWrite},
     Acks, Partition, PartitionService, PartitionTable,
 };
 use crate::{
@@ -195,7 +193,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
     };
     let setup = ActorSetup {
         log,
-        dir: super::shared_dir::SharedDir::new(dir),
+        dir: super::disk::shared_dir::SharedDir::new(dir),
         queue: Messages::of(queue.clone()),
         retention: retention.subscribe(),
         assignment,

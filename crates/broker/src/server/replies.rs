@@ -21,7 +21,7 @@ use super::{admission::ResponsePermits, response::Unsent, write_buffer::WriteBuf
 use crate::{
     budgets::{charged, Reservation},
     metrics::RequestTimer,
-    remote::Shortage,
+    tier::remote::Shortage,
 };
 
 /// A handler's reply to one request, which is already queued for the tasks that execute it.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use norn_env::disk::File;
 use norn_protocol::fetch::Part;
 
-use crate::{budgets::Reservation, remote::Shortage};
+use crate::{budgets::Reservation, tier::remote::Shortage};
 
 /// An encoded response with its size prefix, or the reason why there is none. The records of a Fetch remain file
 /// ranges until they are sent.

@@ -11,8 +11,8 @@ use crate::{
     metrics::Metrics,
     observation::{Observation, ShareObservation},
     partition::{Partition, View},
-    remote::{RemoteCache, RemoteLog},
     status::Board,
+    tier::remote::{RemoteCache, RemoteLog},
 };
 
 /// The services that the tasks of all share-partitions use.

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     partition::View,
-    remote::{is_remote, OnMiss, Records},
+    tier::remote::{is_remote, OnMiss, Records},
 };
 
 /// The bounds of one read. A longer batch is read as a whole.

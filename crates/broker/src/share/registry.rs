@@ -32,8 +32,8 @@ use crate::{
     controller::Controller,
     metrics::{Metrics, ShareGauges},
     partition::Partition,
-    remote::RemoteCache,
     status::Board,
+    tier::remote::RemoteCache,
 };
 
 /// Each session has one message in a queue at a time, and a task takes them without waiting for anything.

@@ -19,14 +19,13 @@ use tokio::sync::{watch, Notify};
 use tracing::info;
 use uuid::Uuid;
 
-use super::{error::TierError, owner::Standing, store::Store, waiting::WaitingDeletions};
+use super::{error::TierError, objects::Objects, owner::Standing, store::Store, waiting::WaitingDeletions};
 use crate::{
     backoff::Backoff,
     config::{Config, TierSettings},
     controller::Controller,
     effective_config::EffectiveConfig,
     metrics::Metrics,
-    objects::Objects,
     partition::PartitionService,
     status::Board,
 };

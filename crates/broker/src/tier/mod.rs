@@ -1,4 +1,7 @@
-//! Tiered storage: everything that changes the object store. `remote` reads it for clients, and [`norn_core::tier`] has the rules.
+//! Tiered storage: the broker's use of the object store. [`norn_core::tier`] has the rules.
+//!
+//! [`objects`] sends all requests to the store, and [`remote`] reads tiered records for clients. Both are in lower layers, so that
+//! partitions can use them. All other modules here change the store or check it.
 //!
 //! The `supervisor` starts the tasks. The `probe` runs before a topic becomes tiered, and the `flush` before it is deleted.
 //! `admin` serves `norn tier`.
@@ -23,10 +26,12 @@ mod footers;
 mod forks;
 mod groups;
 mod led;
+pub(crate) mod objects;
 mod owner;
 mod probe;
 mod producers;
 mod reach;
+pub(crate) mod remote;
 mod reporter;
 mod retired;
 mod sealed;

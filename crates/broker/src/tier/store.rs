@@ -17,10 +17,11 @@ use prometheus_client::metrics::counter::Counter;
 
 use super::{
     error::TierError,
+    objects::Objects,
     probe::{put_while_mounted, while_mounted},
     TierContext,
 };
-use crate::{config::TierSettings, metrics::Metrics, objects::Objects};
+use crate::{config::TierSettings, metrics::Metrics};
 
 /// The maximum number of names per delete request, so that the request completes within its deadline.
 const DELETED_AT_ONCE: usize = 1000;

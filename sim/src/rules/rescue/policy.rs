@@ -60,7 +60,7 @@ const SITES: &[(&str, Clause)] = &[
     // The provider of tokens has outages of its own.
     ("broker/src/security/oauth/", Clause::Exempt),
     // The repair of corrupt records that no replica has is retried for as long as they exist.
-    ("broker/src/partition/repair.rs", Clause::Exempt),
+    ("broker/src/partition/repair/mod.rs", Clause::Exempt),
     // A JoinGroup waits for the other members.
     ("broker/src/coordinator/handle.rs", Clause::MayLast),
     // An idle connection waits for the next ping, and a mirror's Fetch for records.
@@ -79,9 +79,9 @@ const SITES: &[(&str, Clause)] = &[
     ("broker/src/peers/context.rs", Clause::MayLast),
     ("/norn.Quorum/ChangeMembers", Clause::MayLast),
     // The world's latency leaves the object store out, and a read takes several requests.
-    ("src/objects/", Clause::Takes(500)),
-    ("src/objects/", Clause::Only(Needs::Store)),
-    ("broker/src/remote/", Clause::Takes(1_000)),
+    ("/objects/", Clause::Takes(500)),
+    ("/objects/", Clause::Only(Needs::Store)),
+    ("broker/src/tier/remote/", Clause::Takes(1_000)),
     // These loops learn of a race only by a failure, and their first pauses are long.
     ("change the ISR", Clause::Takes(500)),
     ("broker/src/nodes/supervisor.rs", Clause::Takes(1_000)),

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     api::{
-        common::{new_leader::new_leader, partition_lookup::missing_here},
+        common::partitions::{lookup::missing_here, new_leader::new_leader},
         Replicas, Yielder,
     },
     partition::Partition,

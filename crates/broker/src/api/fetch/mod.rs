@@ -48,7 +48,7 @@ use self::{
     subscription::{PartitionKey, PartitionRequest, Subscriptions},
 };
 use super::{
-    common::{new_leader::client_endpoint, sessions::Lease},
+    common::partitions::{new_leader::client_endpoint, sessions::Lease},
     Access, Call, Client, Replicas, Responder, Yielder, READ_COMMITTED,
 };
 use crate::{

@@ -17,9 +17,9 @@ use super::{
     tiered::{Loads, TierReader, Tiered},
 };
 use crate::{
-    api::{common::new_leader::new_leader, Replicas},
+    api::{common::partitions::new_leader::new_leader, Replicas},
     partition::{Partition, View},
-    remote::{is_remote, RemoteLog},
+    tier::remote::{is_remote, RemoteLog},
 };
 
 /// The space that is left in a response for one partition.

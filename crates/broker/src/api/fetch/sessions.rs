@@ -8,7 +8,7 @@ use norn_protocol::ErrorCode;
 
 use super::subscription::Subscriptions;
 use crate::api::{
-    common::sessions::{Kind, Lease, Sessions},
+    common::partitions::sessions::{Kind, Lease, Sessions},
     Client,
 };
 

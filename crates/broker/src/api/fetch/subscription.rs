@@ -17,7 +17,7 @@ use norn_protocol::{
 };
 
 use crate::{
-    api::common::access::Rules,
+    api::common::authorization::access::Rules,
     partition::{Partition, PartitionTable, ReadySet},
 };
 

@@ -17,7 +17,7 @@ use norn_protocol::{
 use super::{gaps::end_marker, read::Space, subscription::PartitionRequest};
 use crate::{
     partition::ReadySet,
-    remote::{is_remote, OnMiss, OpenRequest, Records, RemoteLog, WAITING_MAX},
+    tier::remote::{is_remote, OnMiss, OpenRequest, Records, RemoteLog, WAITING_MAX},
 };
 
 /// The limits on the chunks, and approximately on the bytes, that one partition adds to a response.

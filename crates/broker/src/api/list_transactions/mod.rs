@@ -23,8 +23,8 @@ use norn_protocol::ErrorCode;
 use self::pattern::Pattern;
 use super::{
     common::{
-        group::COORDINATOR_TIMEOUT,
-        strings::{borrowed_str_bytes, str_bytes},
+        coordinators::group::COORDINATOR_TIMEOUT,
+        request::strings::{borrowed_str_bytes, str_bytes},
     },
     Access, Call, Yielder,
 };

@@ -38,7 +38,9 @@ use rejection::Rejection;
 use tokio::sync::oneshot;
 
 pub(crate) use self::arrivals::Arrivals;
-use super::{common::partition_lookup::missing_here, Call, FrameMemory, Replicas, Yielder, REQUEST_TIMEOUT};
+use super::{
+    common::partitions::lookup::missing_here, Call, FrameMemory, Replicas, Yielder, REQUEST_TIMEOUT,
+};
 use crate::{
     budgets::Budgets,
     config::Config,

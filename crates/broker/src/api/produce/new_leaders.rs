@@ -13,8 +13,8 @@ use norn_protocol::{
 
 use crate::api::{
     common::{
-        new_leader::{client_endpoint, new_leader},
-        strings::str_bytes,
+        partitions::new_leader::{client_endpoint, new_leader},
+        request::strings::str_bytes,
     },
     Replicas,
 };

@@ -4,7 +4,7 @@ use kafka_protocol::messages::produce_response::{BatchIndexAndErrorMessage, Part
 use norn_core::record_rules::{Invalid, RecordFault};
 use norn_protocol::{batch::BatchError, ErrorCode};
 
-use crate::{api::common::strings::str_bytes, partition::Partition};
+use crate::{api::common::request::strings::str_bytes, partition::Partition};
 
 /// Why a batch is rejected.
 pub(super) struct Rejection {

@@ -13,8 +13,8 @@ use norn_protocol::types::PartitionId;
 
 use super::{assigned_to, OpenOutcome, PartitionManager};
 use crate::partition::{
-    control_mailbox::StopReason,
-    stop::{CloseError, PartitionExit},
+    mailbox::control::StopReason,
+    shard::stop::{CloseError, PartitionExit},
 };
 
 /// How long the shutdown waits for the next partition to close. The next startup recovers those that did not close.

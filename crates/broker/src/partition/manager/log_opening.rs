@@ -24,7 +24,7 @@ use super::{
     lost_records::{Origin, ReplicaToOpen},
     strays::quarantine,
 };
-use crate::partition::{producer_replay::visit_producers, settings::log_config};
+use crate::partition::{producers::replay::visit_producers, settings::log_config};
 
 /// An open log, and the states of the producers that wrote its records.
 pub(super) struct OpenedLog {

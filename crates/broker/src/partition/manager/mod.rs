@@ -9,6 +9,7 @@
 //!   startup.
 
 mod close;
+pub(super) mod committed;
 mod deletion;
 mod disk_space;
 mod invariants;
@@ -18,6 +19,7 @@ mod name_reservations;
 mod offline;
 mod open_queue;
 mod placement;
+pub(super) mod readiness;
 mod reconcile;
 mod start;
 mod strays;
@@ -58,7 +60,9 @@ use tracing::error;
 use unopened::UnopenedLeaders;
 
 use super::{
-    ready_set::ReadySet, shard::Shards, shared_dir::SharedDir, stop::PartitionExit, view::PublishedView,
+    disk::shared_dir::SharedDir,
+    read::{ready_set::ReadySet, view::PublishedView},
+    shard::{stop::PartitionExit, Shards},
     CleanerInbox, Partition, PartitionTable,
 };
 use crate::{

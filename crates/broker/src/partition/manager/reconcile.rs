@@ -10,7 +10,7 @@ use norn_protocol::types::{PartitionId, PartitionIndex};
 use tracing::info;
 
 use super::{assigned, assigned_to, deletion::RenamedLog, offline::OfflineCause, tier_of, PartitionManager};
-use crate::{metrics::PartitionCount, partition::control_mailbox::StopReason};
+use crate::{metrics::PartitionCount, partition::mailbox::control::StopReason};
 
 impl PartitionManager {
     /// Reconciles all partitions that changed between the last image and this one.

@@ -19,16 +19,20 @@ use super::{
     reconcile::log_id,
     tier_of, OpenPartition, PartitionManager,
 };
-use crate::data_dirs::is_outdated;
-use crate::partition::{
-    actor::ActorSetup,
-    context::PartitionContext,
-    control_mailbox::ControlMailbox,
-    inbox::{Inbox, Messages},
-    settings::ReplicaLimits,
-    state::StateSetup,
-    view::{PublishedView, View},
-    Partition,
+use crate::{
+    data_dirs::is_outdated,
+    partition::{
+        actor::ActorSetup,
+        context::PartitionContext,
+        mailbox::{
+            control::ControlMailbox,
+            inbox::{Inbox, Messages},
+        },
+        read::view::{PublishedView, View},
+        settings::ReplicaLimits,
+        state::StateSetup,
+        Partition,
+    },
 };
 
 impl PartitionManager {

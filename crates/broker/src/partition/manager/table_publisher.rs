@@ -71,7 +71,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::partition::view::{PublishedView, View};
+    use crate::partition::read::view::{PublishedView, View};
 
     async fn partition(dir: &LogDir, index: i32, rules: Option<Rules>) -> Arc<Partition> {
         let id = LogId { topic: "t".into(), partition: index, topic_id: TopicId(Uuid::from_u128(1)) };

@@ -15,8 +15,10 @@ use norn_protocol::{
 };
 
 use super::mirror::answer_unwritten;
-use crate::partition::{appender::Write, message::Produce, state::PartitionState};
-use crate::DerivedObservation;
+use crate::{
+    partition::{mailbox::message::Produce, state::PartitionState, write::appender::Write},
+    DerivedObservation,
+};
 
 /// Prepares the write of the batches of `requests`, in their order. Each request is rejected, or waits for its acknowledgement.
 pub(in crate::partition) fn append(

@@ -4,13 +4,15 @@ use norn_core::replica::{Cleaned, Event};
 use norn_log::{Applied, CleaningStep, LogError, LogView, PartitionLog, ReplicaNotes};
 use norn_protocol::types::Offset;
 
-use crate::partition::{
-    compaction::stored_cleaned,
-    events::serve_during,
-    message::{CleanerRequest, PassStart},
-    state::PartitionState,
+use crate::{
+    partition::{
+        actor::events::serve_during,
+        cleanup::compaction::stored_cleaned,
+        mailbox::message::{CleanerRequest, PassStart},
+        state::PartitionState,
+    },
+    ReplicaObservation,
 };
-use crate::ReplicaObservation;
 
 /// Executes a request. Its reply channel closes if the log cannot be cleaned now.
 pub(in crate::partition) async fn serve_cleaner(

@@ -18,7 +18,7 @@ use norn_protocol::{
 use tracing::{trace, warn};
 
 use super::compact::unsaved_notes;
-use crate::partition::{message::ReceivedAppend, state::PartitionState};
+use crate::partition::{mailbox::message::ReceivedAppend, state::PartitionState};
 
 /// A write of the leader's batches.
 pub(in crate::partition) struct FollowerWrite {

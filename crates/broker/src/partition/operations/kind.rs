@@ -4,10 +4,12 @@ use norn_protocol::types::Offset;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::partition::{
-    control_mailbox::StopReason,
-    log_state::LogOrder,
-    message::{CleanerRequest, ReceivedAppend},
-    pending_acks::DeletionReply,
+    actor::log_state::LogOrder,
+    mailbox::{
+        control::StopReason,
+        message::{CleanerRequest, ReceivedAppend},
+    },
+    write::pending_acks::DeletionReply,
 };
 
 /// An operation that a partition must offload to a temporary task.

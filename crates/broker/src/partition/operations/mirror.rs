@@ -8,10 +8,12 @@ use norn_protocol::{types::Offset, ErrorCode};
 
 use super::{append::LeaderWrite, retention::delete_records};
 use crate::partition::{
-    appender::Write,
-    message::{MirroredAppend, Origin, Produce},
-    pending_acks::{reject, DeletionReply, PendingResponse, WritingRequest},
+    mailbox::message::{MirroredAppend, Origin, Produce},
     state::PartitionState,
+    write::{
+        appender::Write,
+        pending_acks::{reject, DeletionReply, PendingResponse, WritingRequest},
+    },
 };
 
 /// Appends a run of batches at their source offsets, and answers as for `acks=all`. The source has already enforced the rules

@@ -10,8 +10,10 @@ use super::{
     truncate::{restart, truncate},
 };
 use crate::partition::{
-    events::serve_during,
-    log_state::{LogOrder, LogUpdates},
+    actor::{
+        events::serve_during,
+        log_state::{LogOrder, LogUpdates},
+    },
     state::PartitionState,
 };
 

@@ -3,11 +3,13 @@
 use norn_log::PartitionLog;
 
 use super::tier::inherit_producers;
-use crate::partition::{
-    message::{LeaderQuestion, LeaderRequest},
-    state::PartitionState,
+use crate::{
+    partition::{
+        mailbox::message::{LeaderQuestion, LeaderRequest},
+        state::PartitionState,
+    },
+    DerivedObservation,
 };
-use crate::DerivedObservation;
 
 /// Answers a question for the leader. The reply channel closes unless this replica leads in the request's epoch.
 pub(in crate::partition) fn serve_leader_request(

@@ -11,9 +11,9 @@ use super::{
     tier::{earlier_producers, keep_producers},
 };
 use crate::partition::{
-    events::serve_during,
-    producer_replay::replay,
-    repair_search::{Repair, Rewrite},
+    actor::events::serve_during,
+    producers::replay::replay,
+    repair::search::{Repair, Rewrite},
     state::PartitionState,
 };
 

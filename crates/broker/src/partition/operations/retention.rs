@@ -9,8 +9,10 @@ use norn_protocol::{types::Offset, ErrorCode};
 use tracing::info;
 
 use super::tier::{discard, renew_snapshot};
-use crate::partition::{events::serve_during, pending_acks::DeletionReply, state::PartitionState};
-use crate::DerivedObservation;
+use crate::{
+    partition::{actor::events::serve_during, state::PartitionState, write::pending_acks::DeletionReply},
+    DerivedObservation,
+};
 
 /// Advances the log start offset. The reply waits until all replicas in sync have done so.
 pub(in crate::partition) async fn delete_records(

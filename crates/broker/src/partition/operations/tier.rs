@@ -14,8 +14,8 @@ use tracing::debug;
 
 use crate::{
     partition::{
-        events::{serve_during, serve_next},
-        message::ReceivedAppend,
+        actor::events::{serve_during, serve_next},
+        mailbox::message::ReceivedAppend,
         state::PartitionState,
     },
     rpc::ReadProducersRequest,

@@ -8,7 +8,7 @@ use norn_protocol::types::Offset;
 use tracing::{error, info, warn};
 
 use super::tier::{complete_producers, earlier_producers, keep_producers, renew_snapshot};
-use crate::partition::{events::serve_during, producer_replay::replay, state::PartitionState};
+use crate::partition::{actor::events::serve_during, producers::replay::replay, state::PartitionState};
 
 /// Removes the records from `end` on, of which `lost` were committed.
 pub(super) async fn truncate(

@@ -34,17 +34,19 @@
 
 mod deadlines;
 mod gathering;
+pub(super) mod offload;
 mod ready;
 mod spread;
+pub(super) mod stop;
 mod task;
 
 use norn_env::{clock::Duration, task::Tasks};
 use norn_protocol::types::PartitionId;
 use tokio::sync::{mpsc, watch};
 
-use self::spread::Spread;
 pub(super) use self::task::Shard;
-use super::{actor::ActorSetup, stop::PartitionExit};
+use self::{spread::Spread, stop::PartitionExit};
+use super::actor::ActorSetup;
 
 /// The capacity of the channels between the manager and the shards. They have at most one message for each partition, and their
 /// unused capacity takes no memory.

@@ -24,12 +24,12 @@ use tokio::sync::{mpsc, watch};
 use super::{
     deadlines::Deadlines,
     gathering::{gather, yield_to_others, READY_PER_YIELD},
+    offload,
     ready::{ReadyQueue, SlotWaker},
     Exit,
 };
 use crate::partition::{
     actor::{Actor, ActorSetup, Next},
-    loan,
     operations::kind::Operation,
 };
 
@@ -182,7 +182,7 @@ impl Shard {
     fn lend(&mut self, index: usize, actor: Box<Actor>, operation: Operation) {
         let id = actor.state.context.id.partition_id();
         self.loans.spawn(actor.name(), async move {
-            let returned = loan::run(actor, operation).await;
+            let returned = offload::run(actor, operation).await;
             (index, returned.map_err(|exit| (id, exit)))
         });
     }

@@ -4,7 +4,7 @@ use norn_core::replica::{Event, Handover};
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::*;
-use crate::partition::standing::Drain;
+use crate::partition::leadership::status::Drain;
 
 #[test]
 fn settings_that_change_while_a_log_is_opened_apply_to_the_log() {

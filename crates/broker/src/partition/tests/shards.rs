@@ -6,7 +6,12 @@ use futures::{stream::FuturesUnordered, StreamExt};
 use norn_core::replica::Event;
 
 use super::*;
-use crate::partition::{actor::Next, loan, message::QUEUE_LEN, operations::kind::Operation, shard::Shard};
+use crate::partition::{
+    actor::Next,
+    mailbox::message::QUEUE_LEN,
+    operations::kind::Operation,
+    shard::{offload, Shard},
+};
 
 #[test]
 fn a_partition_with_a_full_queue_lets_another_of_its_shard_answer_first() {
@@ -121,7 +126,7 @@ fn a_deadline_that_has_passed_is_handled_between_two_loans() {
         let first = Operation::SourceStart { start: Offset(0), reply: oneshot::channel().0 };
         let second = Message::SourceStart { start: Offset(0), reply: oneshot::channel().0 };
         senders.queue.try_send(second).unwrap();
-        let mut actor = loan::run(actor, first).await.unwrap();
+        let mut actor = offload::run(actor, first).await.unwrap();
         assert!(answer.try_recv().is_err(), "the request still waits");
 
         actor.advance(&mut Context::from_waker(Waker::noop()), clock::now());

@@ -20,10 +20,10 @@ use super::{
     session::{Session, Slot},
 };
 use crate::{
-    api::{common::sessions::Lease, Yielder},
-    remote::WAITING_MAX,
+    api::{common::partitions::sessions::Lease, Yielder},
     security::quotas::Account,
     share::{LinkError, Offer, Waker, Want},
+    tier::remote::WAITING_MAX,
 };
 
 /// The time for all reads of a request, in addition to its `max_wait_ms`.

@@ -11,7 +11,7 @@ use norn_protocol::{
 
 use super::request::ShareRequest;
 use crate::{
-    api::common::new_leader::{client_endpoint, new_leader},
+    api::common::partitions::new_leader::{client_endpoint, new_leader},
     share::Delivery,
 };
 

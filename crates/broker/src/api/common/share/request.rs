@@ -15,7 +15,7 @@ use norn_protocol::{
 
 use super::{session::ShareSessions, sessions::SessionId};
 use crate::{
-    api::{common::partition_lookup::PartitionLookup, Access, Call, Client, Replicas},
+    api::{common::partitions::lookup::PartitionLookup, Access, Call, Client, Replicas},
     partition::Partition,
     share::Shares,
 };

@@ -18,7 +18,7 @@ use norn_protocol::{types::PartitionId, ErrorCode};
 
 use super::sessions::SessionId;
 use crate::{
-    api::common::sessions::{Kind, Sessions},
+    api::common::partitions::sessions::{Kind, Sessions},
     partition::ReadySet,
     share::{Link, Waker},
 };

@@ -6,7 +6,7 @@ use norn_core::controller::Failure;
 use norn_protocol::ErrorCode;
 
 use super::{request::ShareRequest, session::Session};
-use crate::api::common::sessions::Lease;
+use crate::api::common::partitions::sessions::Lease;
 
 /// The epoch of a request that opens a session, and of one that closes it.
 pub(in crate::api) const INITIAL_EPOCH: i32 = 0;

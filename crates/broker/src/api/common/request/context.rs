@@ -1,0 +1,69 @@
+//! The components that serve clients. No handler sees all of them: the table in [`api`](crate::api) passes each one those it uses.
+
+use std::sync::Arc;
+
+use norn_env::task::Shutdown;
+
+use crate::{
+    api::{
+        common::share::session::ShareSessions, fetch::sessions::FetchSessions, Loggers, Replicas,
+        TopicCreator,
+    },
+    budgets::Budgets,
+    config::Config,
+    controller::Controller,
+    coordinator::Coordinators,
+    data_dirs::{DataDirs, DirStalls},
+    effective_config::EffectiveConfig,
+    health::Problems,
+    metrics::Metrics,
+    mirror::control::Mirrors,
+    nodes::Meter,
+    security::{audit::Audit, authorizer::Authorizer, quotas::Quotas, sasl::Logins, tls::NodeTls},
+    share::Shares,
+    status::Board,
+    tier::TierAdmin,
+    transactions::{ProducerIds, TxnCoordinators},
+};
+
+/// The components that all connections share. A handler clones the `Arc` of a component that its pending response needs.
+pub(crate) struct Context {
+    pub cluster_id: String,
+    /// The settings that this broker was started with.
+    pub config: Config,
+    /// The startup settings, overridden by the dynamic settings in the metadata image.
+    pub effective_config: Arc<EffectiveConfig>,
+
+    /// Publishes the metadata image, and takes requests to change it.
+    pub controller: Controller,
+    pub board: Arc<Board>,
+    pub problems: Arc<Problems>,
+    pub topic_creator: TopicCreator,
+    pub replicas: Arc<Replicas>,
+    pub coordinators: Arc<Coordinators>,
+    pub transactions: Arc<TxnCoordinators>,
+    pub shares: Arc<Shares>,
+    pub fetch_sessions: Arc<FetchSessions>,
+    pub share_sessions: Arc<ShareSessions>,
+    pub data_dirs: Arc<DataDirs>,
+    pub meter: Arc<Meter>,
+    pub mirrors: Arc<Mirrors>,
+    pub tier_admin: Arc<TierAdmin>,
+    pub producer_ids: Arc<ProducerIds>,
+    pub authorizer: Arc<Authorizer>,
+    pub audit: Arc<Audit>,
+    /// The log levels, or `None` if the program does not let clients change them.
+    pub loggers: Option<Loggers>,
+    /// The memory for requests and responses.
+    pub budgets: Budgets,
+
+    // The remaining fields are used only by acceptors and connections.
+    pub logins: Logins,
+    pub quotas: Arc<Quotas>,
+    pub tls: Arc<NodeTls>,
+    pub metrics: Arc<Metrics>,
+    /// The stalled partitions in the data directory of the metadata log.
+    pub metadata_dir_stalls: DirStalls,
+    /// Signaled when the broker stops serving clients.
+    pub stopping: Shutdown,
+}

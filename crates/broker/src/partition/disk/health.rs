@@ -1,0 +1,68 @@
+//! Reports the disk's behaviour to a partition's replica and its stall detector. Every operation on the log is timed here.
+
+use norn_core::replica::Headroom;
+use norn_env::clock;
+use tracing::debug;
+
+use crate::partition::state::PartitionState;
+
+impl PartitionState {
+    /// Must be called before each operation that occupies the log.
+    pub fn operation_began(&mut self) {
+        let now = clock::now();
+        self.availability.operation_began(now);
+        self.replica.operation_began(now);
+    }
+
+    pub fn operation_ended(&mut self) {
+        self.availability.operation_ended();
+        self.replica.operation_ended(clock::now(), &mut self.actions);
+        if !self.actions.is_empty() {
+            self.execute_actions();
+        }
+        self.check_stall();
+    }
+
+    pub fn check_stall(&mut self) {
+        let has_changed = self.availability.check_stall(&self.context.id);
+        self.publisher.invalidate_if(has_changed);
+    }
+
+    /// Passes the latest measurement of the free space to the replica.
+    pub fn follow_headroom(&mut self) {
+        let headroom = self.context.free_space.headroom();
+        self.replica.set_headroom(headroom, clock::now(), &mut self.actions);
+        if !self.actions.is_empty() {
+            self.execute_actions();
+        }
+    }
+
+    /// Records a failed disk read, so that a healthy replica can take over serving the consumers.
+    pub fn note_failed_read(&mut self) {
+        self.replica.read_failed(clock::now(), &mut self.actions);
+        if !self.actions.is_empty() {
+            self.execute_actions();
+        }
+    }
+
+    /// Resigns from a leader epoch that cannot start, because the operation that it waits for hangs.
+    pub fn decline_election_if_stalled(&mut self) {
+        if self.availability.is_stalled() && self.leadership.decline_election(&self.context, &self.replica) {
+            norn_env::sometimes!("replica elected during a hanging operation resigns");
+            self.publisher.invalidate();
+        }
+    }
+
+    /// Records why the replica resigns.
+    pub fn note_resignation(&self) {
+        if self.availability.is_offline() {
+            return;
+        }
+        if self.context.free_space.headroom() != Headroom::Enough {
+            norn_env::sometimes!("leader hands over for want of disk space");
+            debug!(log = %self.context.id, "handing the partition to a replica with more free space");
+        } else if self.availability.is_busy() && !self.replica.is_writing() {
+            norn_env::sometimes!("leader resigns during an operation that is not a write");
+        }
+    }
+}
