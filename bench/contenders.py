@@ -17,6 +17,8 @@ from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
 
 START_SECONDS = 120
+# In the value of a setting, this text stands for the id of each node.
+NODE_ID = "{node}"
 # The options of Kafka's own start script.
 JAVA = ["java", "-Xms1g", "-Xmx1g", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35"]
 
@@ -29,6 +31,16 @@ class Contender:
     bootstrap: str
     processes: list[subprocess.Popen[bytes]]
     admin: AdminClient
+    # The command of each node, by the file with its settings.
+    commands: dict[Path, list[str]]
+
+    def kill(self, node: int) -> None:
+        self.processes[node - 1].kill()
+        self.processes[node - 1].wait()
+
+    def start(self, node: int) -> None:
+        """Starts a node that was killed, without waiting for it."""
+        self.processes[node - 1] = launch(*list(self.commands.items())[node - 1])
 
     def cpu_s(self) -> float:
         return sum(Broker(self.bootstrap, process.pid).usage().cpu_s for process in self.processes)
@@ -101,7 +113,7 @@ def write_settings(nodes: int, directory: Path, own: dict[str, str]) -> tuple[st
             "offsets.topic.replication.factor": nodes,
             # Otherwise Kafka keeps the files of deleted topics for a minute, and writes them to the disk during other runs.
             "log.segment.delete.delay.ms": 0,
-            **own,
+            **{name: str(value).replace(NODE_ID, str(node)) for name, value in own.items()},
             "listeners": ",".join(filter(None, [f"PLAINTEXT://{client},CONTROLLER://{peer}", own.get("listeners")])),
         }
         files.append(directory / f"{node}.properties")
@@ -115,19 +127,23 @@ def running(name: str, bootstrap: str, commands: dict[Path, list[str]]) -> Itera
     processes: list[subprocess.Popen[bytes]] = []
     try:
         for file, command in commands.items():
-            with open(file.with_suffix(".log"), "w") as log:
-                processes.append(subprocess.Popen(command, stdout=log, stderr=log))
+            processes.append(launch(file, command))
         admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
         deadline = time.monotonic() + START_SECONDS
         while brokers_of(admin) < len(commands):
             if time.monotonic() > deadline or any(process.poll() is not None for process in processes):
                 raise SystemExit(f"{name} did not start:\n" + "".join(file.with_suffix(".log").read_text() for file in commands))
             time.sleep(0.2)
-        yield Contender(name, bootstrap, processes, admin)
+        yield Contender(name, bootstrap, processes, admin, commands)
     finally:
         for process in processes:
             process.kill()
             process.wait()
+
+
+def launch(settings: Path, command: list[str]) -> subprocess.Popen[bytes]:
+    with open(settings.with_suffix(".log"), "a") as log:
+        return subprocess.Popen(command, stdout=log, stderr=log)
 
 
 def brokers_of(admin: AdminClient) -> int:

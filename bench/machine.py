@@ -11,10 +11,14 @@ UNKNOWN = "unknown"
 
 def print_machine(data: Path) -> None:
     """Prints the processor, the memory, the kernel, and the disk of the directory `data`, which need not exist yet."""
+    print(f"machine: {describe_machine()}")
+    print(f"data: {disk_of(data)}\n", flush=True)
+
+
+def describe_machine() -> str:
     cores = len(os.sched_getaffinity(0))
     memory_gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
-    print(f"machine: {cores} cores of {cpu_model()}, {memory_gib:.1f} GiB of memory, Linux {platform.release()}")
-    print(f"data: {disk_of(data)}\n", flush=True)
+    return f"{cores} cores of {cpu_model()}, {memory_gib:.1f} GiB of memory, Linux {platform.release()}"
 
 
 def cpu_model() -> str:
