@@ -59,7 +59,9 @@ pub fn judge_exit(exit: &Exit, fault_log: &FaultLog) -> Option<Finding> {
         file: exit.file.clone(),
         ..Logged::default()
     };
-    if exit.explained || is_explained(&error, fault_log) {
+    // An unclean exit also needs a reason to stop, which only the host's state shows.
+    let is_caused_by_fault = exit.code != Exit::UNCLEAN && is_explained(&error, fault_log);
+    if exit.explained || is_caused_by_fault {
         return None;
     }
     let detail =

@@ -21,6 +21,8 @@ pub(super) fn of(code: &str) -> &'static [Cause] {
     match code {
         "directory-open-failed" | "directory-offline" | "log-open-failed" | "log-offline" => &[BAD_DISK],
         "read-failed" | "segment-sync-failed" | "write-back-failed" => &[BAD_DISK],
+        // A broker that is stopped during its startup logs this error, instead of exiting with it.
+        Exit::UNCLEAN => &[BAD_DISK],
         "directory-missing" | "log-directory-missing" => &[BAD_DISK, WipedNodes],
         "coordinator-load-failed" => &[BAD_DISK, CorruptRecords],
 

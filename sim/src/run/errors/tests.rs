@@ -33,6 +33,24 @@ fn a_disk_fault_explains_errors_of_its_node_for_a_fixed_time() {
 }
 
 #[test]
+fn a_full_disk_explains_the_log_line_of_an_unclean_shutdown_but_not_an_exit() {
+    assert!(is_explained(&error(Exit::UNCLEAN, 12), &full_disk()));
+    assert!(!is_explained(&error(Exit::UNCLEAN, 9), &full_disk()));
+
+    let exit = Exit {
+        broker: 0,
+        incarnation: 1,
+        served: true,
+        at: secs(12),
+        error: Some(String::new()),
+        code: Exit::UNCLEAN,
+        file: None,
+        explained: false,
+    };
+    assert!(judge_exit(&exit, &full_disk()).is_some());
+}
+
+#[test]
 fn each_foreign_or_unknown_code_is_reported_once() {
     let errors = ["log-offline", "segment-corrupt", "new", "new", ""].map(|code| error(code, 12));
     let found = unexplained(&errors, &full_disk());
