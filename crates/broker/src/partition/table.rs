@@ -97,6 +97,11 @@ impl PartitionTable {
         self.by_id.get(&id).map(Arc::as_ref)
     }
 
+    /// Whether the partition's log could not be opened, or has failed and is closed.
+    pub fn is_offline(&self, id: PartitionId) -> bool {
+        self.offline.contains(&id)
+    }
+
     /// The name of a topic that has open partitions here.
     pub fn name_of(&self, id: TopicId) -> Option<Arc<str>> {
         self.of_topic(id).next().map(|partition| partition.topic().clone())

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use norn_core::replica::Body;
+use norn_core::replica::{Body, Message};
 use norn_env::{budget::Budget, clock, select, task};
 use norn_protocol::types::NodeId;
 use tokio::sync::mpsc;
@@ -113,7 +113,7 @@ impl Receiver {
     /// Delivers a message to its partition. Returns the message if it is an Open and its partition is not open yet.
     fn pass(&self, from: NodeId, received: Received, table: &PartitionTable) -> Option<Received> {
         let Some(partition) = table.find(received.partition) else {
-            return matches!(received.message.body, Body::Open { .. }).then_some(received);
+            return self.pass_without_task(from, received, table);
         };
         let Received { message, batches, .. } = received;
         if !matches!(message.body, Body::Append(_)) {
@@ -129,6 +129,28 @@ impl Receiver {
         if bytes == 0 || permit.is_some() {
             partition.append(ReceivedAppend { from, message, batches, permit });
         }
+        None
+    }
+
+    /// Answers an Open for an offline partition, which has no task that could. Otherwise the leader would keep this replica in
+    /// the ISR for `replica.lag.time.max.ms`. Returns an Open whose partition may still open.
+    fn pass_without_task(
+        &self,
+        from: NodeId,
+        received: Received,
+        table: &PartitionTable,
+    ) -> Option<Received> {
+        if !matches!(received.message.body, Body::Open { .. }) {
+            return None;
+        }
+        let partition = received.partition;
+        if !table.is_offline(partition) {
+            return Some(received);
+        }
+
+        norn_env::sometimes!("rare: follower without a log answers that it is offline");
+        let message = Message { id: received.message.id, body: Body::Offline };
+        self.connections.links.send(from, ToReplica { partition, message, records: None, pace: None });
         None
     }
 }
