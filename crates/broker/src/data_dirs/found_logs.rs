@@ -18,6 +18,8 @@ pub(crate) struct LogsOnDisk {
     pub identified: BTreeMap<LogId, usize>,
     /// Logs whose topic is unknown: their `partition.metadata` is missing or corrupt, and no partition lacks its log.
     pub unidentified: Vec<(LogId, usize)>,
+    /// Logs that the broker does not use, because another data directory has a log of the same partition.
+    pub duplicates: Vec<(LogId, usize)>,
 }
 
 /// Whether this node had a metadata log before. A new, empty log must not replace it, since all topics would seem deleted.
@@ -50,6 +52,7 @@ pub(crate) async fn find_logs(
     let mut identified = BTreeMap::new();
     let mut unidentified = vec![];
     let mut unfinished = vec![];
+    let mut duplicates = vec![];
     for (index, logs) in logs.into_iter().enumerate() {
         unidentified.extend(logs.unidentified.into_iter().map(|log| (log, index)));
         unfinished.extend(logs.unfinished.into_iter().map(|log| (log, index)));
@@ -60,6 +63,7 @@ pub(crate) async fn find_logs(
             let used = if is_other_assigned { other } else { index };
             let unused = if is_other_assigned { index } else { other };
             identified.insert(log.clone(), used);
+            duplicates.push((log.clone(), unused));
             let used = dirs[used].disk().root().display();
             let unused = dirs[unused].disk().root().display();
             warn!("two data directories contain a log of {log}: the broker uses {used}/{log}, not {unused}/{log}");
@@ -70,7 +74,7 @@ pub(crate) async fn find_logs(
     let unidentified = identify_logs(&image, node, &mut identified, unidentified);
     discard_unfinished(dirs, unfinished).await;
     pass_on_states(dirs, &identified).await;
-    LogsOnDisk { identified, unidentified }
+    LogsOnDisk { identified, unidentified, duplicates }
 }
 
 /// Removes the leftovers of interrupted log creations. Either the topic has been deleted since, or its log is created again.

@@ -256,7 +256,7 @@ async fn start_partitions(
 
     // If a shutdown signal interrupts the cleanup, the next startup continues it.
     let image = controller.image();
-    let cleaning_up = manager.clean_up(&image, logs.unidentified);
+    let cleaning_up = manager.clean_up(&image, logs.unidentified, logs.duplicates);
     progress.step_or_stop(StartStep::OpenPartitions, cleaning_up).await;
     let setup = CleanerSetup {
         controller: controller.clone(),

@@ -187,8 +187,16 @@ impl PartitionManager {
         (manager, receiver)
     }
 
-    /// Quarantines strays and `unidentified` logs. Continues the removals that the previous process did not finish.
-    pub async fn clean_up(&mut self, image: &Arc<Image>, unidentified: Vec<(LogId, usize)>) {
+    /// Quarantines strays, `unidentified` logs and `duplicates`. Continues the removals that the previous process did not finish.
+    pub async fn clean_up(
+        &mut self,
+        image: &Arc<Image>,
+        unidentified: Vec<(LogId, usize)>,
+        duplicates: Vec<(LogId, usize)>,
+    ) {
+        for (log, dir) in duplicates {
+            strays::quarantine_duplicate(&self.setup.dirs[dir], &log).await;
+        }
         if self.setup.controller.members().recovery() > 0 {
             for (log, dir) in strays::unassigned(image, self.setup.node, &self.logs_on_disk) {
                 self.logs_on_disk.remove(&log);

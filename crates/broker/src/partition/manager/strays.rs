@@ -36,6 +36,14 @@ pub(super) async fn quarantine_unassigned(dir: &LogDir, log: &LogId) {
     rename_stray(dir, log, explanation, "which is not assigned to this node").await;
 }
 
+/// Keeps a partition's second log as a stray. Under its own name, it would take space unnoticed, and a later startup could
+/// mistake it for the replica once the first log is gone.
+pub(super) async fn quarantine_duplicate(dir: &LogDir, log: &LogId) {
+    norn_env::sometimes!("rare: second log of a partition becomes a stray");
+    let explanation = "whose replica uses a log in another data directory";
+    rename_stray(dir, log, explanation, explanation).await;
+}
+
 /// Identifies logs without a readable `partition.metadata` by their names. If the log of a partition of this node is missing,
 /// an unidentified log with the same name is assumed to be that log, and is added to `on_disk`. Returns the others.
 pub(crate) fn identify_logs(
