@@ -34,7 +34,7 @@ pub(super) struct DiskSpeed {
 }
 
 /// A series of flushes in which at least three quarters were slow at every point. A series is needed because single flushes of
-/// healthy disks vary too much.
+/// healthy disks vary too much. It ends when the log has been idle for [`Settings::write_time_max`].
 #[derive(Clone, Copy, Debug)]
 struct Series {
     began: Instant,
@@ -61,6 +61,18 @@ impl DiskSpeed {
         }
     }
 
+    /// Records the duration of an operation other than a write, such as a deletion.
+    ///
+    /// On a very slow disk, these operations keep the log so busy that flushes become too rare for a series. A slow one therefore
+    /// counts like a slow flush. It may also be slow because it had much to do, so it neither begins a series nor brings a verdict.
+    pub fn operated(&mut self, took: Duration, settings: &Settings, now: Instant) {
+        let is_slow = self.others.is_some_and(|others| took >= slow_from(others, settings));
+        let Some(series) = self.series_before(took, settings, now) else { return };
+        if is_slow {
+            self.series = Some(Series { last: now, all: series.all + 1, slow: series.slow + 1, ..series });
+        }
+    }
+
     pub fn is_slow(&self, now: Instant) -> bool {
         self.slow_until.is_some_and(|until| now < until)
     }
@@ -78,6 +90,11 @@ impl DiskSpeed {
         }
     }
 
+    /// The series that still lasted when the work began that has just ended after `took`.
+    fn series_before(&self, took: Duration, settings: &Settings, now: Instant) -> Option<Series> {
+        self.series.filter(|series| now < series.last + settings.write_time_max + took)
+    }
+
     fn compare(&mut self, time: Duration, settings: &Settings, now: Instant, actions: &mut Vec<Action>) {
         self.time = Some(time);
         let others = if settings.slow_disk_factor > 0 { self.others } else { None };
@@ -85,8 +102,8 @@ impl DiskSpeed {
             self.series = None;
             return;
         };
-        let is_slow = time >= SLOW_FROM.max(others.saturating_mul(settings.slow_disk_factor));
-        let series = self.series.filter(|series| now < series.last + settings.write_time_max);
+        let is_slow = time >= slow_from(others, settings);
+        let series = self.series_before(time, settings, now);
         let Series { began, all, slow, .. } =
             series.unwrap_or(Series { began: now, last: now, all: 0, slow: 0 });
         let series = Series { began, last: now, all: all + 1, slow: slow + u64::from(is_slow) };
@@ -107,4 +124,9 @@ impl DiskSpeed {
         }
         self.slow_until = Some(now + settings.write_time_max * VERDICT_LASTS);
     }
+}
+
+/// The shortest time that counts as slow beside the disk time of the `others`.
+fn slow_from(others: Duration, settings: &Settings) -> Duration {
+    SLOW_FROM.max(others.saturating_mul(settings.slow_disk_factor))
 }

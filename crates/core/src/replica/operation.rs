@@ -28,6 +28,10 @@ impl Replica {
     pub fn operation_ended(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let Some(began) = self.shared.busy_since.take() else { return };
         let took = now - began;
+        // A write is timed together with its flush.
+        if !self.is_writing() {
+            self.shared.disk.operated(took, &self.shared.settings, now);
+        }
         if took >= self.shared.settings.write_time_max {
             self.shared.disk.check_stall(took, &self.shared.settings, now);
             self.advance(now, actions);

@@ -220,6 +220,26 @@ fn rare_flushes_bring_no_verdict_by_chance_and_renew_one() {
 }
 
 #[test]
+fn slow_operations_between_rare_flushes_count_only_if_the_flushes_are_slow_too() {
+    let leader_after = |before, after| {
+        let mut all = Replicas::new(sync());
+        all.produce(1, [FAST; 3]);
+        all.produce(1, [before, FAST, FAST]);
+        for _ in 0..3 {
+            all.nodes[0].operation_began(all.now);
+            all.wait(sync().write_time_max / 2);
+            all.nodes[0].operation_ended(all.now, &mut vec![]);
+        }
+        all.produce(1, [after, FAST, FAST]);
+        all.leader
+    };
+    let second = Duration::from_secs(1);
+    assert_eq!(leader_after(second, second), 2);
+    assert_eq!(leader_after(FAST, second), 1);
+    assert_eq!(leader_after(second, FAST), 1);
+}
+
+#[test]
 fn without_syncs_the_time_of_writes_counts() {
     let mut all = Replicas::new(settings(FlushMode::Async, 1));
     all.produce(11, [SLOW, FAST, FAST]);
