@@ -265,8 +265,19 @@ impl Controller {
     pub async fn alter_isr(&self, change: IsrChange) -> AlterOutcome {
         let this = self.clone();
         let may_batch = self.image().has_level(FeatureLevel::GROUPS);
-        let send = move |request, deadline| async move { this.request(request, deadline).await };
+        let send = move |request, deadline| this.send_isr_changes(request, deadline);
         self.inner.isr_batches.alter(change, may_batch, send).await
+    }
+
+    /// Sends ISR changes once a read of the metadata has shown that this node receives messages.
+    ///
+    /// To a leader that can only send, all followers seem to lag. If it removed them, no replica could be elected once it is fenced.
+    async fn send_isr_changes(self, request: Request, deadline: Instant) -> Result<Response, RequestError> {
+        if let Err(error) = self.current_image(deadline).await {
+            norn_env::sometimes!("rare: ISR change is withheld because the quorum does not answer");
+            return Err(error);
+        }
+        self.request(request, deadline).await
     }
 
     /// Requests a change to the tier of a partition that this broker leads. The changes of many partitions share one request.
