@@ -21,6 +21,8 @@ pub mod log_limit;
 pub mod memory;
 pub mod net;
 pub mod objects;
+#[cfg(not(madsim))]
+mod os;
 pub mod pending;
 pub mod probe;
 pub mod rand;

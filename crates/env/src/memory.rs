@@ -6,16 +6,7 @@ pub fn limit() -> Option<u64> {
     #[cfg(madsim)]
     return None;
     #[cfg(not(madsim))]
-    control_group_limit().into_iter().chain(machine_bytes()).min()
-}
-
-#[cfg(not(madsim))]
-fn machine_bytes() -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let digits = total.trim().strip_suffix(" kB")?;
-    let kibibytes: u64 = digits.parse().ok()?;
-    kibibytes.checked_mul(1024)
+    control_group_limit().into_iter().chain(crate::os::memory_bytes()).min()
 }
 
 /// The lowest limit of the process's control group and its ancestors.

@@ -7,17 +7,8 @@ pub fn fill(buf: &mut [u8]) {
     crate::sim::world().random_of(crate::sim::node::current()).fill(buf);
     #[cfg(not(madsim))]
     {
-        let mut filled = 0;
-        while filled < buf.len() {
-            let rest = &mut buf[filled..];
-            // SAFETY: the pointer and the length are of one slice.
-            let n = unsafe { libc::getrandom(rest.as_mut_ptr().cast(), rest.len(), 0) };
-            if n < 0 {
-                let error = std::io::Error::last_os_error();
-                assert!(error.kind() == std::io::ErrorKind::Interrupted, "getrandom(2) failed: {error}");
-            }
-            filled += usize::try_from(n).unwrap_or(0);
-        }
+        use ring::rand::{SecureRandom, SystemRandom};
+        SystemRandom::new().fill(buf).expect("the operating system provides random bytes");
     }
 }
 

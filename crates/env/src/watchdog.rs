@@ -11,6 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use crate::log_limit::LogLimit;
+use crate::os;
 use crate::sync::Mutex;
 
 /// The pause between two checks.
@@ -34,7 +35,7 @@ thread_local! {
 
 /// A thread that polls tasks.
 struct Thread {
-    id: libc::pid_t,
+    id: os::ThreadId,
     /// Odd during a poll.
     count: AtomicU64,
     /// The count at the last check, and for how many checks it has not changed. Only the watchdog uses them.
@@ -44,8 +45,7 @@ struct Thread {
 
 impl Thread {
     fn register() -> Arc<Thread> {
-        // SAFETY: a call without arguments. glibc has a function for it only since 2.30.
-        let id = unsafe { libc::syscall(libc::SYS_gettid) } as libc::pid_t;
+        let id = os::current_thread();
         let thread = Arc::new(Thread { id, count: 0.into(), checked: 0.into(), unchanged: 0.into() });
         let mut threads = THREADS.lock();
         threads.retain(|thread| thread.strong_count() > 0);
@@ -104,7 +104,7 @@ pub fn start(report: impl Fn(Duration, String) + Send + 'static) -> io::Result<(
 
 extern "C" fn store_frames(_: libc::c_int) {
     let mut count = 0;
-    // SAFETY: the unwinder of Linux may be used by several threads at once.
+    // SAFETY: the unwinders of Linux and macOS may be used by several threads at once.
     unsafe {
         backtrace::trace_unsynchronized(|frame| {
             FRAMES[count].store(frame.ip() as usize, Ordering::Relaxed);
@@ -118,8 +118,7 @@ extern "C" fn store_frames(_: libc::c_int) {
 /// The functions that a thread is in, one per line, from the innermost to the task's poll.
 fn stack_of(thread: &Thread) -> String {
     FRAME_COUNT.store(0, Ordering::Relaxed);
-    // SAFETY: a call without pointers, which fails if the thread has ended.
-    unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), thread.id, SIGNAL) };
+    os::signal_thread(thread.id, SIGNAL);
     std::thread::sleep(CHECK_INTERVAL);
     let mut stack = String::new();
     for frame in &FRAMES[..FRAME_COUNT.load(Ordering::Acquire)] {

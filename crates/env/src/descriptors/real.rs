@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use tokio::sync::Notify;
 
 use super::{Scarcity, Share, Shortage};
+use crate::os;
 
 /// The open files of all disks.
 static FILES: AtomicU64 = AtomicU64::new(0);
@@ -55,10 +56,10 @@ pub struct Raised {
 pub fn raise_limit() -> io::Result<Raised> {
     let mut limits = limits()?;
     let from = limits.rlim_cur;
-    limits.rlim_cur = limits.rlim_max;
+    limits.rlim_cur = os::open_files_max(&limits);
     // SAFETY: a valid pointer to a local.
     match unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limits) } {
-        0 => Ok(Raised { from, to: limits.rlim_max }),
+        0 => Ok(Raised { from, to: limits.rlim_cur }),
         _ => Err(io::Error::last_os_error()),
     }
 }

@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// The id for the disk with this root.
+/// The id for the disk with this root. macOS has none, so each startup there counts as one after a reboot.
 pub(super) fn of(root: &Path) -> Option<String> {
-    let device = fs::metadata(root).ok()?.dev();
+    let device = fs::metadata(root).ok()?.dev() as libc::dev_t;
     let in_sysfs = format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device));
     attachment_id(Path::new(&in_sysfs))
 }

@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::Resolver;
 use crate::descriptors::{self, Scarcity, Share};
-use crate::disk;
+use crate::{disk, os};
 
 /// Connections that the kernel queues until they are accepted.
 const BACKLOG: u32 = 1024;
@@ -176,7 +176,7 @@ impl ReadHalf {
 
     pub(super) fn has_ended(&self) -> bool {
         let socket: &TcpStream = self.0.as_ref();
-        let mut asked = libc::pollfd { fd: socket.as_raw_fd(), events: libc::POLLRDHUP, revents: 0 };
+        let mut asked = libc::pollfd { fd: socket.as_raw_fd(), events: os::POLL_PEER_CLOSED, revents: 0 };
         // SAFETY: the descriptor is borrowed from its owner, and the one entry is a local. The call does not wait.
         unsafe { libc::poll(&mut asked, 1, 0) > 0 }
     }
@@ -293,16 +293,11 @@ fn take(bufs: &mut VecDeque<Bytes>, mut n: usize) {
 }
 
 fn send_file_once(to: RawFd, from: RawFd, at: u64, count: u64) -> io::Result<u64> {
-    let mut at = libc::off_t::try_from(at).map_err(|_| io::ErrorKind::InvalidInput)?;
+    let at = libc::off_t::try_from(at).map_err(|_| io::ErrorKind::InvalidInput)?;
     loop {
-        // SAFETY: both descriptors are borrowed from owners that outlive the call; `at` is a local.
-        let sent = unsafe { libc::sendfile(to, from, &mut at, count as usize) };
-        if let Ok(sent) = u64::try_from(sent) {
-            return Ok(sent);
-        }
-        let error = io::Error::last_os_error();
-        if error.kind() != io::ErrorKind::Interrupted {
-            return Err(error);
+        match os::send_file(to, from, at, count) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => return result,
         }
     }
 }

@@ -37,7 +37,7 @@ use super::{
 use crate::{
     clock::Instant,
     disk::{calls, Space},
-    task,
+    os, task,
 };
 
 /// Threads that start with their first request.
@@ -66,11 +66,7 @@ impl Pool {
         if self.runtime.get().is_none() {
             let mut builder = Builder::new_multi_thread();
             builder.worker_threads(task::threads().min(THREADS_MAX)).thread_name(self.name).enable_all();
-            // SAFETY: the calls take no pointers. On Linux, the first reads the main thread's value, and the second sets this one's.
-            builder.on_thread_start(move || unsafe {
-                let of_process = libc::getpriority(libc::PRIO_PROCESS, std::process::id());
-                libc::setpriority(libc::PRIO_PROCESS, 0, of_process + self.nice);
-            });
+            builder.on_thread_start(move || os::lower_thread_priority(self.nice));
             if let Err(second) = self.runtime.set(builder.build()?) {
                 second.shutdown_background();
             }

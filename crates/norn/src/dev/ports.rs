@@ -8,6 +8,7 @@ use super::args::RunArgs;
 use super::cluster::Addresses;
 use super::error::DevError;
 use super::faults::{Listeners, NodeListeners};
+use super::process::CAN_RESERVE_PORTS;
 use crate::client::host_port;
 
 pub(super) struct Ports {
@@ -15,7 +16,7 @@ pub(super) struct Ports {
     pub addresses: Vec<Addresses>,
     pub control_url: String,
     /// The nodes' own ports, bound without listening. A node can bind such a port too, but the kernel gives it to nobody as a
-    /// free one, even while that node is down.
+    /// free one, even while that node is down. Empty on macOS.
     pub reserved: Vec<Port>,
 }
 
@@ -44,6 +45,10 @@ pub(super) fn bind(args: &RunArgs) -> Result<Ports, DevError> {
             peer_relay: peer.local_addr(),
         });
         relays.push(NodeListeners { id, client, peer });
+    }
+
+    if !CAN_RESERVE_PORTS {
+        reserved.clear();
     }
 
     let control_url = url(control.local_addr());

@@ -14,12 +14,12 @@ use norn_env::task::{self, Handle};
 use tokio::signal::unix::{signal, Signal, SignalKind};
 use tokio::sync::watch;
 
-use super::{system, KILL_PAUSE, KILL_TIMEOUT};
+use super::{os, system, KILL_PAUSE, KILL_TIMEOUT};
 
 /// The pause between two checks whether signalled processes have ended.
 const END_PAUSE: Duration = Duration::from_millis(50);
-/// How long a signal goes to no process whose parent still runs.
-const PARENTS_FIRST_FOR: Duration = Duration::from_secs(2);
+/// How long a signal goes to no process whose parent still runs. Without adoption, such a process could not be found later.
+const PARENTS_FIRST_FOR: Duration = Duration::from_secs(if os::CAN_ADOPT_ORPHANS { 2 } else { 0 });
 
 type Exit = watch::Sender<Option<ExitStatus>>;
 
@@ -50,7 +50,7 @@ impl Children {
         }
     }
 
-    /// Starts a process that the kernel kills when the worker ends.
+    /// Starts a process that Linux kills when the worker ends.
     pub fn spawn(&self, mut command: Command) -> io::Result<Child> {
         let worker = std::process::id();
         let descriptor_limit = self.descriptor_limit;
@@ -59,7 +59,7 @@ impl Children {
                 system::set_descriptor_limit(limit)?;
             }
             system::set_ignored(libc::SIGTTOU, false);
-            system::signal_at_end_of(worker, libc::SIGKILL)
+            os::kill_at_end_of(worker)
         };
         // SAFETY: the closure only makes system calls, and allocates nothing.
         unsafe { command.pre_exec(prepare) };

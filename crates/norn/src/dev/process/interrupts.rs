@@ -8,7 +8,7 @@ use tokio::signal::unix::{signal, Signal, SignalKind};
 
 /// Stands for Ctrl-C, which the terminal has sent to the command too.
 pub(super) const KEYBOARD: i32 = libc::SIGUSR1;
-/// The kernel sends this signal when the supervisor has ended.
+/// The worker gets this signal when the supervisor has ended.
 pub(super) const ORPHANED: i32 = libc::SIGUSR2;
 /// Signals within this time count as one request: `timeout` signals its child and then the whole group.
 const REPEAT_PERIOD: Duration = Duration::from_secs(1);

@@ -8,13 +8,14 @@
 //!     application  the command of `--app`, in a group of its own
 //! ```
 //!
-//! The supervisor and the worker both adopt orphans, and each cleans up if the other is killed.
+//! The supervisor and the worker both adopt orphans, and each cleans up if the other is killed. `os::macos` lists the exceptions.
 
 #![allow(clippy::disallowed_methods, reason = "the simulation does not run this module")]
 
 pub(super) mod app_tree;
 mod children;
 mod interrupts;
+mod os;
 mod supervisor;
 mod system;
 
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 pub(super) use children::{Child, Children};
 pub(super) use interrupts::{catch_orphaning, Interrupts};
+pub(super) use os::CAN_RESERVE_PORTS;
 pub(super) use supervisor::supervise;
 
 /// How long killed processes may take to end, and the pause between two checks.

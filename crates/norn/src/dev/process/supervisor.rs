@@ -10,7 +10,7 @@ use norn_env::clock;
 
 use super::interrupts::{KEYBOARD, ORPHANED};
 use super::system::{self, Blocked};
-use super::{shell_status, KILL_PAUSE, KILL_TIMEOUT};
+use super::{os, shell_status, KILL_PAUSE, KILL_TIMEOUT};
 use crate::output::{print_error, warn};
 
 /// Runs `work` in a new process, and passes it the command's process group. Returns its status in both processes, once its
@@ -19,7 +19,7 @@ pub fn supervise(scratch: &Path, work: impl FnOnce(i32) -> u8) -> io::Result<u8>
     // A shell may have started children before it became this program, as for `> >(tee log)`.
     let inherited = system::children();
     let supervisor = std::process::id();
-    system::adopt_orphans();
+    os::adopt_orphans();
     let blocked = block_signals();
 
     // SAFETY: the process has no other thread, so the child finds no lock held.
@@ -44,8 +44,8 @@ pub fn supervise(scratch: &Path, work: impl FnOnce(i32) -> u8) -> io::Result<u8>
 }
 
 fn block_signals() -> Blocked {
-    // While SIGCHLD is ignored, the kernel discards the statuses of children.
-    system::set_ignored(SIGCHLD, false);
+    // While SIGCHLD is ignored, the kernel discards the statuses of children. Without a handler, macOS discards the signal.
+    system::set_empty_handler(SIGCHLD);
     let mut signals = vec![SIGCHLD, SIGINT, SIGQUIT, SIGTERM];
 
     let is_under_nohup = system::set_ignored(SIGHUP, true);
@@ -74,8 +74,8 @@ fn become_worker(supervisor: u32) -> io::Result<()> {
     system::checked(unsafe { libc::setpgid(0, 0) })?;
     // A terminal may otherwise stop a process that prints from outside its foreground group.
     system::set_ignored(SIGTTOU, true);
-    system::adopt_orphans();
-    system::signal_at_end_of(supervisor, ORPHANED)
+    os::adopt_orphans();
+    os::signal_at_end_of(supervisor, ORPHANED)
 }
 
 /// Passes signals on to the worker until it ends.
@@ -87,10 +87,10 @@ fn forward_signals(blocked: &Blocked, worker: i32) -> ExitStatus {
             }
         }
 
-        let Some(info) = blocked.take() else { continue };
-        let forwarded = match info.si_signo {
+        let Some(taken) = blocked.take() else { continue };
+        let forwarded = match taken.signal {
             SIGCHLD => continue,
-            SIGINT | SIGQUIT if info.si_code == libc::SI_KERNEL => KEYBOARD,
+            SIGINT | SIGQUIT if taken.is_from_terminal => KEYBOARD,
             SIGINT => SIGINT,
             _ => SIGTERM,
         };

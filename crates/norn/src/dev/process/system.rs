@@ -1,9 +1,11 @@
-//! Linux's calls for processes and signals that the standard library lacks.
+//! The POSIX calls for processes and signals that the standard library lacks.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::os::unix::process::{parent_id, ExitStatusExt};
+use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
+
+use super::os::{self, Taken};
 
 pub(super) fn checked(result: i32) -> io::Result<i32> {
     if result < 0 {
@@ -19,21 +21,11 @@ pub(super) fn send(pid: i32, signal: i32) -> bool {
     unsafe { libc::kill(pid, signal) == 0 }
 }
 
-/// Makes this process the parent of each descendant that loses its own. An emulator may not offer that, which is no reason to fail.
-pub(super) fn adopt_orphans() {
-    let enabled: libc::c_ulong = 1;
-    // SAFETY: a call without pointers.
-    unsafe { libc::prctl(libc::PR_SET_CHILD_SUBREAPER, enabled) };
-}
-
-/// Asks for a signal at the end of `parent`, and fails if it has ended already. Safe between fork and exec.
-pub(super) fn signal_at_end_of(parent: u32, signal: i32) -> io::Result<()> {
-    // SAFETY: a call without pointers.
-    checked(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, signal as libc::c_ulong) })?;
-    if parent_id() != parent {
-        return Err(io::Error::from_raw_os_error(libc::ESRCH));
-    }
-    Ok(())
+/// Gives a signal a handler that does nothing. Unlike an ignored signal, it has its default action again after exec.
+pub(super) fn set_empty_handler(signal: i32) {
+    extern "C" fn handler(_: libc::c_int) {}
+    // SAFETY: the handler has the right type. `signal` of the C library restarts interrupted calls.
+    unsafe { libc::signal(signal, handler as extern "C" fn(libc::c_int) as usize) };
 }
 
 /// Ignores a signal, or gives it its default action. Returns whether it was ignored before. Safe between fork and exec.
@@ -64,16 +56,14 @@ pub(super) fn reap() -> Option<(i32, ExitStatus)> {
 
 /// The children of this process, with those that were not reaped yet.
 pub(super) fn children() -> Vec<i32> {
-    all_processes().into_iter().filter(|pid| is_child(*pid)).collect()
+    os::all_pids().into_iter().filter(|pid| is_child(*pid)).collect()
 }
 
 /// The children that are not spared, with all their descendants. Parents come first.
 pub(super) fn descendants(spared: &[i32]) -> Vec<i32> {
     let mut children_of: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
-    for pid in all_processes() {
-        if let Some(parent) = parent_of(pid) {
-            children_of.entry(parent).or_default().push(pid);
-        }
+    for process in os::all_pids().into_iter().filter_map(os::process) {
+        children_of.entry(process.parent).or_default().push(process.pid);
     }
 
     let mut found = children();
@@ -86,18 +76,6 @@ pub(super) fn descendants(spared: &[i32]) -> Vec<i32> {
     found
 }
 
-pub(super) fn all_processes() -> Vec<i32> {
-    let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
-    entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
-}
-
-fn parent_of(pid: i32) -> Option<i32> {
-    // The name of a process need not be UTF-8.
-    let status = std::fs::read(format!("/proc/{pid}/status")).ok()?;
-    let status = String::from_utf8_lossy(&status);
-    status.lines().find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok())
-}
-
 fn is_child(pid: i32) -> bool {
     let options = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT;
     // SAFETY: zeros are a valid `siginfo_t`, and the pointer is to a local. With these options the call changes nothing.
@@ -108,10 +86,11 @@ fn is_child(pid: i32) -> bool {
 }
 
 /// Kills the children that are not spared, and returns whether there were any. This process then adopts their children,
-/// so repeated calls end a whole tree.
+/// so repeated calls end a whole tree. Without adoption, one call kills the whole tree.
 pub(super) fn kill_children(spared: &[i32]) -> bool {
+    let victims = if os::CAN_ADOPT_ORPHANS { children() } else { descendants(spared) };
     let mut has_killed = false;
-    for pid in children() {
+    for pid in victims {
         if !spared.contains(&pid) {
             has_killed |= send(pid, libc::SIGKILL);
         }
@@ -140,13 +119,8 @@ impl Blocked {
     }
 
     /// Waits for one of the signals. Returns `None` if the wait was interrupted, as by Ctrl-Z.
-    pub fn take(&self) -> Option<libc::siginfo_t> {
-        // SAFETY: zeros are a valid `siginfo_t`, and both pointers outlive the call.
-        unsafe {
-            let mut info = std::mem::zeroed();
-            let signal = libc::sigwaitinfo(&self.signals, &mut info);
-            (signal > 0).then_some(info)
-        }
+    pub fn take(&self) -> Option<Taken> {
+        os::take_signal(&self.signals)
     }
 }
 

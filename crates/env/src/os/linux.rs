@@ -1,0 +1,49 @@
+//! The back end for Linux.
+
+use std::io;
+use std::os::fd::RawFd;
+
+/// The event with which poll(2) reports that the peer has closed its half of a connection.
+pub(crate) const POLL_PEER_CLOSED: libc::c_short = libc::POLLRDHUP;
+
+pub(crate) type ThreadId = libc::pid_t;
+
+pub(crate) fn current_thread() -> ThreadId {
+    // SAFETY: a call without arguments. glibc has a function for it only since 2.30.
+    unsafe { libc::syscall(libc::SYS_gettid) as ThreadId }
+}
+
+/// Does nothing if the thread has ended.
+pub(crate) fn signal_thread(thread: ThreadId, signal: libc::c_int) {
+    // SAFETY: a call without pointers.
+    unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), thread, signal) };
+}
+
+/// Sets the nice value of this thread to that of the main thread plus `increment`.
+pub(crate) fn lower_thread_priority(increment: i32) {
+    // SAFETY: calls without pointers. On Linux, each thread has its own value.
+    unsafe {
+        let of_process = libc::getpriority(libc::PRIO_PROCESS, std::process::id());
+        libc::setpriority(libc::PRIO_PROCESS, 0, of_process + increment);
+    }
+}
+
+/// Sends up to `count` bytes of a file to a socket, and returns their number.
+pub(crate) fn send_file(socket: RawFd, file: RawFd, mut at: libc::off_t, count: u64) -> io::Result<u64> {
+    // SAFETY: the only pointer is to a local.
+    let sent = unsafe { libc::sendfile(socket, file, &mut at, count as usize) };
+    u64::try_from(sent).map_err(|_| io::Error::last_os_error())
+}
+
+/// The highest limit of open files that this process may set.
+pub(crate) fn open_files_max(limits: &libc::rlimit) -> u64 {
+    limits.rlim_max
+}
+
+pub(crate) fn memory_bytes() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let digits = total.trim().strip_suffix(" kB")?;
+    let kibibytes: u64 = digits.parse().ok()?;
+    kibibytes.checked_mul(1024)
+}
