@@ -14,6 +14,7 @@ SIM   := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim $(CARGO)
 # Commands that select these packages and a test get the same features, and so share their libraries.
 BROKER := --locked --workspace --exclude norn-sim
 QUICK := target/debug/norn
+PORTABLE := $(or $(CARGO_TARGET_DIR),target)/$(shell uname -m)-unknown-linux-gnu/release/norn
 # `make seed` uses `dev`, which is incremental, and tests/all.sh uses `checks`. See sim/profiles.toml.
 SEED_PROFILE := $(or $(SIM_PROFILE),dev)
 SIM_PROFILE ?= release
@@ -55,13 +56,24 @@ demo: chart ## put two deadlocks back; see the simulator find, replay, shrink an
 	@sim/demo.sh $(DEADLOCKS)
 
 ##@ Build
-.PHONY: build build-pgo build-quick build-sim build-seed chart build-drive build-old package book
+.PHONY: build build-pgo build-quick build-sim build-seed chart build-drive build-old build-portable package wheel dist book
 build: ## build the fully optimised broker: target/release/norn
 	$(STAMP) $(CARGO) build --release --locked -p norn
 
 package: ## build it with line tables, and pack it as a tarball and a .deb in target/package
 	$(LINE_TABLES) $(MAKE) build
 	deploy/package.sh target/release/norn target/package
+
+build-portable: ## build the fully optimised broker for glibc 2.28: target/ARCH-unknown-linux-gnu/release/norn
+	$(STAMP) deploy/release/build.sh
+
+wheel: build-portable ## pack the portable build and the pytest plugin as the wheel norn-broker in target/wheels
+	deploy/release/wheel.sh $(PORTABLE) target/wheels
+
+dist: build-portable ## pack the portable build as the wheel, a tarball and a .deb in an emptied target/dist
+	rm -rf target/dist
+	deploy/release/wheel.sh $(PORTABLE) target/dist
+	deploy/package.sh $(PORTABLE) target/dist
 
 build-pgo: tools kafka-libs ## build the broker with profile-guided optimisation: target/pgo/norn
 	$(LINE_TABLES) $(STAMP) $(VENV)/bin/python bench/pgo.py --kafka target/kafka
@@ -93,7 +105,7 @@ build-old: ## build earlier releases from git's history, for the tests of upgrad
 	done
 
 ##@ Test
-.PHONY: test test-sim test-ci test-all unit-full race-test kafka-tools-test check fmt clippy lint-standalone lint-docs lint-python semver deny unit unit-sim tools blackbox blackbox-full kafka-libs old-kafka-libs mirror-test monitoring-test minio-test image-test examples-test page-test sweep-short corpus deadlocks
+.PHONY: test test-sim test-ci test-all unit-full race-test kafka-tools-test check check-macos wheel-test fmt clippy lint-standalone lint-docs lint-python semver deny unit unit-sim tools blackbox blackbox-full kafka-libs old-kafka-libs mirror-test monitoring-test minio-test image-test examples-test page-test sweep-short corpus deadlocks
 test: ## run the Rust tests, with a cluster of real processes; needs only Rust and a C compiler
 	@tests/all.sh test
 
@@ -117,6 +129,7 @@ test-all: ## run these three, then the API check, fresh seeds, all known bugs, c
 	$(MAKE) monitoring-test
 	$(MAKE) minio-test
 	$(MAKE) image-test
+	$(MAKE) wheel-test
 	$(MAKE) examples-test
 	$(MAKE) chaos-real
 	$(MAKE) model-mutants
@@ -126,6 +139,9 @@ test-all: ## run these three, then the API check, fresh seeds, all known bugs, c
 check: ## type-check the broker and the simulator
 	$(CARGO) check --locked --workspace --all-targets
 	$(SIM) check --locked --workspace --all-targets
+
+check-macos: ## type-check the broker for macOS on ARM (needs: rustup target add aarch64-apple-darwin)
+	deploy/release/zig.sh cargo-zigbuild check --locked -p norn --bin norn --target aarch64-apple-darwin
 
 fmt: ## format the Rust code
 	$(CARGO) fmt --all
@@ -199,6 +215,9 @@ minio-test: build tools ## read and restore a tiered topic of MB=2000 from MinIO
 
 image-test: build-quick tools ## build the image, and run it with podman and Testcontainers (needs Go, and root or sudo)
 	tests/image/run.sh $(QUICK) $(ARGS)
+
+wheel-test: wheel ## install the wheel in an empty virtual environment, and run the manual's pytest example
+	tests/release/wheel.sh target/wheels/*.whl
 
 examples-test: build tools ## check that seeds of `norn dev` expose five mistakes, and pass their corrections (needs Go)
 	$(VENV)/bin/python examples/check.py $(ARGS)

@@ -185,6 +185,21 @@ jobs:
           go-version-file: tests/image/go/go.mod
           cache-dependency-path: tests/image/go/go.sum
       - run: make image-test
+  wheel:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/toolchain
+      - run: make wheel-test
+  check-macos:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/toolchain
+      - run: rustup target add aarch64-apple-darwin
+      - run: make check-macos
   real-processes:
     runs-on: ubuntu-24.04
     timeout-minutes: 300

@@ -1,0 +1,9 @@
+#!/usr/bin/env bash
+# Builds the optimised program for this machine's architecture and glibc 2.28, whichever glibc this machine has.
+set -euo pipefail
+[[ $(uname -s) == Linux ]] || { echo 'The packages are only for Linux. Use: cargo install --locked --path crates/norn' >&2; exit 1; }
+cd "$(dirname "$0")/../.."
+
+target=$(uname -m)-unknown-linux-gnu
+deploy/release/zig.sh "${CARGO:-cargo}" zigbuild --release --locked -p norn --bin norn --target "$target.2.28"
+deploy/release/check-glibc.sh "${CARGO_TARGET_DIR:-target}/$target/release/norn"
