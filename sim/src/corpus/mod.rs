@@ -43,6 +43,7 @@ pub struct RunArgs {
     /// Only the entries with these names.
     #[arg(value_name = "NAME")]
     only: Vec<String>,
+    /// The directory of the regression tapes.
     #[arg(long, default_value = "sim/corpus")]
     dir: PathBuf,
     /// Also reintroduce the known bugs that the tapes detect, and check that they still do. Builds the mutants first.
@@ -86,6 +87,7 @@ pub struct AddArgs {
     /// Keep the tape as a smoke test, although nothing shows whether it still reaches the code that it was written for.
     #[arg(long, conflicts_with = "probe")]
     smoke: bool,
+    /// The directory of the regression tapes.
     #[arg(long, default_value = "sim/corpus")]
     dir: PathBuf,
     /// The limit on real time without progress of virtual time, in seconds.

@@ -19,6 +19,7 @@ pub struct RescheduleArgs {
     /// Only the entries with these names.
     #[arg(value_name = "NAME")]
     only: Vec<String>,
+    /// The directory of the regression tapes.
     #[arg(long, default_value = "sim/corpus")]
     dir: PathBuf,
     /// The number of other schedules to try for each tape.

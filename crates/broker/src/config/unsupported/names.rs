@@ -234,18 +234,25 @@ const STORAGE: UnsupportedGroup = UnsupportedGroup {
     ],
 };
 
-const REQUESTS: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn has no such queue or cache",
+const COMPRESSION: UnsupportedGroup = UnsupportedGroup {
+    reason: "Norn leaves codecs to producers",
     is_error: false,
     names: &[
         ("compression.gzip.level", Int, Some("-1")),
         ("compression.lz4.level", Int, Some("9")),
         ("compression.zstd.level", Int, Some("3")),
+        ("offsets.topic.compression.codec", Int, Some("0")),
+    ],
+};
+
+const REQUESTS: UnsupportedGroup = UnsupportedGroup {
+    reason: "Norn has no such queue or cache",
+    is_error: false,
+    names: &[
         ("delete.records.purgatory.purge.interval.requests", Int, Some("1")),
         ("fetch.purgatory.purge.interval.requests", Int, Some("1000")),
         ("max.request.partition.size.limit", Int, Some("2000")),
         ("offsets.load.buffer.size", Int, Some("5242880")),
-        ("offsets.topic.compression.codec", Int, Some("0")),
         ("producer.purgatory.purge.interval.requests", Int, Some("1000")),
         ("share.fetch.purgatory.purge.interval.requests", Int, Some("1000")),
     ],
@@ -271,5 +278,6 @@ pub(in crate::config) const UNSUPPORTED: &[UnsupportedGroup] = &[
     METRICS,
     SOCKETS,
     STORAGE,
+    COMPRESSION,
     REQUESTS,
 ];
