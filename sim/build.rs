@@ -1,6 +1,9 @@
 //! Collects facts about the source tree for the simulator: the names of all `sometimes!` probes in the broker's
 //! crates, to report those never reached; the commit, to reproduce a failure; and the lines where functions begin.
 //! The debug information of builds has line tables only, which name an `async fn` `{async_fn#0}`.
+//!
+//! The script scans lines instead of parsing with `syn`. It runs again after each edit, unoptimised, over the whole tree, so a full
+//! parse would delay each build. A scan suffices because rustfmt starts each function and `impl` block on a line of its own.
 
 #![allow(clippy::disallowed_methods, reason = "runs when the simulator is built, not in it")]
 

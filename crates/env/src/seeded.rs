@@ -1,5 +1,9 @@
 //! Deterministic random streams, derived from a seed and a name, in both builds. The simulator and its clients use them; the
 //! broker uses [`crate::rand`].
+//!
+//! The generator and the mapping of its output to ranges are written here, and not taken from `rand` and `rand_xoshiro`. A seed must
+//! draw the same values in every build, and `rand` may change its sampling in a new version. That would invalidate each recorded
+//! seed and regression tape.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Decides whether a JWT (RFC 7519) is valid at a given time, and for whom. Its claims are only read once its signature is verified.
+//!
+//! Norn does not use the `jsonwebtoken` crate. That crate reads the system clock, whereas a token must expire by the node's clock,
+//! which the simulator controls. This module only parses a token and compares its claims. `norn_env::crypto` verifies the signature.
 
 use serde_json::Value;
 
