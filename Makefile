@@ -152,19 +152,19 @@ clippy: ## run clippy on the broker and the simulator
 	$(SIM) clippy --locked --workspace --all-targets -- -D warnings
 
 lint-standalone: ## run clippy on the fuzz targets and on sim/build.rs
-	set -o pipefail; $(STAMP) $(CARGO) build $(BROKER) --lib --tests --message-format json-render-diagnostics | tests/lint-standalone.sh
+	set -o pipefail; $(STAMP) $(CARGO) build $(BROKER) --lib --tests --message-format json-render-diagnostics | tests/scripts/lint-standalone.sh
 
 lint-docs: ## build the libraries' documentation in target/lint-docs, and fail on a warning
-	RUSTDOC=$(CURDIR)/tests/rustdoc.sh $(STAMP) $(CARGO) test $(BROKER) --doc --no-fail-fast
+	RUSTDOC=$(CURDIR)/tests/scripts/rustdoc.sh $(STAMP) $(CARGO) test $(BROKER) --doc --no-fail-fast
 
 semver: ## check that the libraries keep their released Rust API and add nothing to it; ARGS=norn-log checks one
-	tests/semver.sh $(API_COMMIT) $(ARGS)
+	tests/scripts/semver.sh $(API_COMMIT) $(ARGS)
 
 deny: ## check the dependencies' advisories and licences; ARGS=licenses skips the download of advisories
-	program=$$(tests/install-tool.sh cargo-deny 0.19.0 --debug) && "$$program" --locked check $(or $(ARGS),advisories licenses)
+	program=$$(tests/scripts/install-tool.sh cargo-deny 0.19.0 --debug) && "$$program" --locked check $(or $(ARGS),advisories licenses)
 
 lint-python: tools ## run ruff and mypy
-	tests/lint-python.sh
+	tests/scripts/lint-python.sh
 
 unit: ## run the unit and property tests
 	$(STAMP) $(CARGO) test $(BROKER) $(ARGS)
@@ -180,7 +180,7 @@ race-test: ## check the hand-written queues of partitions for races between thre
 	RUSTC_WORKSPACE_WRAPPER=clippy-driver $(CARGO) run $(RACES)
 
 tools: ## install the test tools: Kafka clients, Python linters, a browser, the chart library
-	@tests/tools.sh
+	@tests/scripts/tools.sh
 
 blackbox: build build-sim build-drive tools ## test the optimised broker with real clients
 	$(PYTEST) -n 3 --dist worksteal -m "not timed" --ignore tests/page tests
@@ -207,11 +207,11 @@ mirror-test: build-quick tools kafka-libs old-kafka-libs ## move from Apache Kaf
 	  $(PYTEST) $(addprefix tests/blackbox/mirrors/,test_mirror_kafka.py test_mirror_old_kafka.py test_mirror_running_consumers.py)
 
 monitoring-test: build-quick tools ## let Debian's Prometheus scrape three nodes, and check the dashboard and the alerts
-	program=$$(tests/prometheus.sh target/prometheus) && \
+	program=$$(tests/scripts/prometheus.sh target/prometheus) && \
 	  PROMETHEUS=$$program NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/blackbox/operations/test_monitoring.py
 
 minio-test: build tools ## read and restore a tiered topic of MB=2000 from MinIO, while nodes and the store are killed
-	program=$$(tests/minio.sh target/minio) && MINIO=$$program NORN_TEST_TIERED_MB=$(MB) $(PYTEST) tests/blackbox/storage/test_tier_s3*.py
+	program=$$(tests/scripts/minio.sh target/minio) && MINIO=$$program NORN_TEST_TIERED_MB=$(MB) $(PYTEST) tests/blackbox/storage/test_tier_s3*.py
 
 image-test: build-quick tools ## build the image, and run it with podman and Testcontainers (needs Go, and root or sudo)
 	tests/image/run.sh $(QUICK) $(ARGS)
@@ -226,7 +226,7 @@ page-test: build-quick build-sim tools ## test the status page and the simulator
 	NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/page
 
 sweep-short: build-sim ## run 100 fixed seeds and 100 that depend on the commit
-	@tests/sweep-short.sh
+	@tests/scripts/sweep-short.sh
 
 corpus: build-sim ## replay the regression tapes in sim/corpus
 	$(NSIM) corpus run --jobs $(JOBS)
@@ -290,8 +290,8 @@ mutants-random: build-sim ## draw 100 bugs at random, and report which lines the
 	$(NSIM) mutants --profile $(SIM_PROFILE) --random 100 --jobs $(JOBS) $(ARGS)
 
 model-mutants: ## put known bugs into the state machines, and check that their model tests fail
-	tests/model-mutants.sh core
-	tests/model-mutants.sh quorum
+	tests/scripts/model-mutants.sh core
+	tests/scripts/model-mutants.sh quorum
 
 FUZZ  ?= frame_decoder
 fuzz: ## fuzz FUZZ=frame_decoder|record_batch|message_set|mirror_source|log_recovery|commands|compaction|config_file|group_record|keys|producer_snapshot|format1|recovery_report|sasl|share_record|tier_object|transaction_record (needs cargo-fuzz and nightly)

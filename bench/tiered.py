@@ -72,7 +72,7 @@ def main() -> None:
 
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--minio", required=True, metavar="PROGRAM", help="`tests/minio.sh target/minio` prints one")
+    parser.add_argument("--minio", required=True, metavar="PROGRAM", help="`tests/scripts/minio.sh target/minio` prints one")
     parser.add_argument("--norn", type=Path, default=BINARY, metavar="PROGRAM")
     parser.add_argument("--mb", type=int, default=1200, help="the size of the partition; a round of producing has a quarter of it")
     parser.add_argument("--rounds", type=int, default=5)

@@ -60,7 +60,7 @@ run_pytest() {
     .venv/bin/python -m pytest -q -p no:cacheprovider --durations 5 --cpu-times "${CPU_TIMES:-15}" "$@"
 }
 
-part_prerequisites() { tests/prerequisites.sh test; }
+part_prerequisites() { tests/scripts/prerequisites.sh test; }
 # The tests come first: they need nearly all that the binaries do, and give cargo more to compile side by side.
 # In the gate the simulator's build runs beside this one, mostly in one thread. Unless that gets a whole core, it ends last and alone.
 part_build() (
@@ -85,11 +85,11 @@ part_corpus() {
   $SIM corpus run --quick --jobs "$JOBS" --wall-limit 900 "${tapes[@]}"
 }
 
-part_prerequisites-ci() { tests/prerequisites.sh test-ci; }
-part_format() { tests/format.sh; }
-part_patches() { tests/patches.sh; }
-part_tools() { tests/tools.sh; }
-part_python() { tests/lint-python.sh; }
+part_prerequisites-ci() { tests/scripts/prerequisites.sh test-ci; }
+part_format() { tests/scripts/format.sh; }
+part_patches() { tests/scripts/patches.sh; }
+part_tools() { tests/scripts/tools.sh; }
+part_python() { tests/scripts/lint-python.sh; }
 part_book() { make book; }
 part_lints() {
   if [[ ${NORN_TEST_GATE:-} ]]; then

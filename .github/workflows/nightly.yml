@@ -52,7 +52,7 @@ jobs:
           ./norn-sim sweep --seeds "$first..$((first + SEEDS))" --shard ${{ matrix.shard }}/8 --json sweep-${{ matrix.shard }}.json
       - name: commands, tapes and pages of failed seeds
         if: failure()
-        run: tests/failure-pages.sh --minutes 30 ./norn-sim failures sweep-*.json | tee -a "$GITHUB_STEP_SUMMARY"
+        run: tests/scripts/failure-pages.sh --minutes 30 ./norn-sim failures sweep-*.json | tee -a "$GITHUB_STEP_SUMMARY"
         shell: bash
       - uses: actions/upload-artifact@v6
         if: always()
@@ -165,7 +165,7 @@ jobs:
       - uses: actions/cache@v5
         with:
           path: target/cargo-semver-checks
-          key: cargo-semver-checks-${{ hashFiles('tests/semver.sh') }}
+          key: cargo-semver-checks-${{ hashFiles('tests/scripts/semver.sh') }}
       - run: make semver
   demo:
     runs-on: ubuntu-24.04
@@ -247,7 +247,7 @@ jobs:
       - run: rustup toolchain install nightly --profile minimal
       - name: install cargo-fuzz
         run: |
-          program=$(tests/install-tool.sh cargo-fuzz 0.13.2 --debug)
+          program=$(tests/scripts/install-tool.sh cargo-fuzz 0.13.2 --debug)
           dirname "$program" >> "$GITHUB_PATH"
       - run: make fuzz-all SECONDS_EACH=120
       - uses: actions/upload-artifact@v6

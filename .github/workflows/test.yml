@@ -24,7 +24,7 @@ jobs:
           path: target/book
       - name: commands, tapes and pages of failed seeds
         if: failure() && hashFiles('target/sweep/*.json') != ''
-        run: tests/failure-pages.sh --minutes 15 target/sim/checks/norn-sim target/sweep/failures target/sweep/*.json | tee -a "$GITHUB_STEP_SUMMARY"
+        run: tests/scripts/failure-pages.sh --minutes 15 target/sim/checks/norn-sim target/sweep/failures target/sweep/*.json | tee -a "$GITHUB_STEP_SUMMARY"
         shell: bash
       - uses: actions/upload-artifact@v6
         if: failure()

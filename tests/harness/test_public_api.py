@@ -29,7 +29,7 @@ VARIANTS = "toy::log::Closed has exactly the variants Clean, Killed"
 
 
 def describe(directory, source):
-    """Runs rustdoc with the options of tests/semver.sh."""
+    """Runs rustdoc with the options of tests/scripts/semver.sh."""
     options = "-Z unstable-options --output-format json --document-private-items --document-hidden-items --cap-lints allow".split()
     command = ["rustdoc", "-", "--crate-name=toy", "--crate-type=lib", "--edition=2021", "--out-dir", directory, *options]
     subprocess.run(command, input=source, text=True, env=os.environ | {"RUSTC_BOOTSTRAP": "1"}, timeout=120, check=True)

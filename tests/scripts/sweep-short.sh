@@ -2,7 +2,7 @@
 # A hundred fixed seeds, then a hundred that depend on the commit. Both must pass. A failure is
 # printed with the command that reproduces it.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 sim=target/sim/release/norn-sim
 jobs=${JOBS:-$(nproc)}

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Prints the path of a Rust tool in the given version. Installs the tool in target/NAME if PATH does not have that version.
 #
-# usage: tests/install-tool.sh NAME VERSION [OPTIONS OF CARGO INSTALL...]
+# usage: tests/scripts/install-tool.sh NAME VERSION [OPTIONS OF CARGO INSTALL...]
 set -euo pipefail
-(($# >= 2)) || { echo 'usage: tests/install-tool.sh NAME VERSION [OPTIONS OF CARGO INSTALL...]' >&2; exit 2; }
-cd "$(dirname "$0")/.."
+(($# >= 2)) || { echo 'usage: tests/scripts/install-tool.sh NAME VERSION [OPTIONS OF CARGO INSTALL...]' >&2; exit 2; }
+cd "$(dirname "$0")/../.."
 
 name=$1
 version=$2

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs ruff and mypy on the Python files that ruff.toml does not exclude. Outside of tests/, functions need type annotations.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 bin=${VENV:-.venv}/bin
 
 blackbox=$(printf '%s:' tests/blackbox/[a-z]*/)

@@ -12,4 +12,4 @@ while (($#)); do
   esac
   shift
 done
-exec rustdoc "${arguments[@]}" -D warnings --out-dir "$(dirname "$0")/../target/lint-docs"
+exec rustdoc "${arguments[@]}" -D warnings --out-dir "$(dirname "$0")/../../target/lint-docs"

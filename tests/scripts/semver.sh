@@ -3,11 +3,11 @@
 # tests/public_api.py finds added, removed and hidden items, and new variants. cargo-semver-checks finds other incompatible changes,
 # such as a new private field or another number of parameters. Neither compares types, nor sees items that need `--cfg madsim`.
 #
-# usage: tests/semver.sh COMMIT [PACKAGE...]
+# usage: tests/scripts/semver.sh COMMIT [PACKAGE...]
 set -euo pipefail
-(($#)) || { echo 'usage: tests/semver.sh COMMIT [PACKAGE...]' >&2; exit 2; }
+(($#)) || { echo 'usage: tests/scripts/semver.sh COMMIT [PACKAGE...]' >&2; exit 2; }
 command -v python3 > /dev/null || { echo 'python3 is missing: install Python 3' >&2; exit 1; }
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 commit=$(git rev-parse --verify --quiet "$1^{commit}") || { echo "this clone lacks the commit $1: git fetch --unshallow" >&2; exit 1; }
 packages=("${@:2}")
@@ -60,7 +60,7 @@ done
 # This tool comes last, since its first installation compiles for a long time.
 # Its manifest optimises 400 dependencies even with --debug.
 unoptimised=(--debug --config profile.dev.debug=false --config 'profile.dev.package."*".opt-level=0')
-checker=$(tests/install-tool.sh cargo-semver-checks 0.51.0 "${unoptimised[@]}")
+checker=$(tests/scripts/install-tool.sh cargo-semver-checks 0.51.0 "${unoptimised[@]}")
 for package in "${packages[@]}"; do
   echo "== compatibility of $package"
   # Given JSON files, the tool does not skip unpublished crates. Given a release type, it ignores version numbers.

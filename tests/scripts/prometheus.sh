@@ -2,7 +2,7 @@
 # Prints the path of Debian's Prometheus, after unpacking it into DIRECTORY if it is not there yet. Installing the package would start
 # a service.
 set -euo pipefail
-directory=$(realpath -m "${1:?usage: tests/prometheus.sh DIRECTORY}")
+directory=$(realpath -m "${1:?usage: tests/scripts/prometheus.sh DIRECTORY}")
 program=$directory/usr/bin/prometheus
 
 if [ ! -x "$program" ]; then

@@ -1,8 +1,8 @@
 #!/bin/bash
 # Puts the known bugs of a crate back one at a time, and prints how many histories its model tests need to find each.
 #
-# usage: tests/model-mutants.sh core|quorum [NAMES...]
-#        tests/model-mutants.sh --check    only checks that the patches of both crates apply
+# usage: tests/scripts/model-mutants.sh core|quorum [NAMES...]
+#        tests/scripts/model-mutants.sh --check    only checks that the patches of both crates apply
 #
 # crates/CRATE/mutants/ contains the bugs as patches. NAMES are patterns of these (default: *). One copy of the tree is
 # compiled incrementally for each patch. The tests print the first failed history as "history of seed N: what", or as
@@ -10,9 +10,9 @@
 # A patch whose bug no history finds names the unit test that does, in a line "test: NAME".
 # The run fails if the tests fail without a patch, or if a mutant does not apply, does not compile, or survives.
 set -uo pipefail
-crate=${1:?usage: tests/model-mutants.sh core|quorum [NAMES...]}
+crate=${1:?usage: tests/scripts/model-mutants.sh core|quorum [NAMES...]}
 names=("${@:2}")
-root=$(cd "$(dirname "$0")/.." && pwd)
+root=$(cd "$(dirname "$0")/../.." && pwd)
 export CARGO_TARGET_DIR=$root/target/model-mutants CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=1 RUST_BACKTRACE=0
 export NORN_TEST_SIZE=full
 tree=$CARGO_TARGET_DIR/tree

@@ -2,7 +2,7 @@
 # Runs clippy on the fuzz targets and on sim/build.rs, which no build of the tests lints.
 # Standard input has cargo's JSON messages from the build of the tests. The fuzz targets use its libraries, and so need no build of their own.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 messages=$(cat)
 library() {

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Names all programs that a half of the checks needs and cannot install. tests/tools.sh installs the others.
+# Names all programs that a half of the checks needs and cannot install. tests/scripts/tools.sh installs the others.
 #
-# usage: tests/prerequisites.sh [test|test-ci]
+# usage: tests/scripts/prerequisites.sh [test|test-ci]
 set -uo pipefail
 
 missing=()
@@ -43,7 +43,7 @@ for_test_ci() {
 case ${1:-test-ci} in
   test) for_test ;;
   test-ci) for_test_ci ;;
-  *) echo 'usage: tests/prerequisites.sh [test|test-ci]' >&2; exit 2 ;;
+  *) echo 'usage: tests/scripts/prerequisites.sh [test|test-ci]' >&2; exit 2 ;;
 esac
 
 if ((${#missing[@]})); then

@@ -2,7 +2,7 @@
 # Installs what the tests drive: Python clients into .venv, the Java client by Maven, the chart library by npm, and by apt kcat, curl, a browser
 # and the tools for link faults. Installs only what is missing.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 stamp=.venv/requirements.sum
 want=$(sha256sum tests/requirements.txt | cut -d' ' -f1)
