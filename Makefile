@@ -79,7 +79,7 @@ build-pgo: tools kafka-libs ## build the broker with profile-guided optimisation
 	$(LINE_TABLES) $(STAMP) $(VENV)/bin/python bench/pgo.py --kafka target/kafka
 
 book: ## build the manual as a site with search in target/book, and check its links
-	@book/build.sh
+	@docs/book/build.sh
 
 build-quick: ## build the broker without optimisation: target/debug/norn
 	$(STAMP) $(CARGO) build $(BROKER) --bin norn --test watchdog

@@ -16,7 +16,7 @@ jobs:
       - uses: actions/cache@v5
         with:
           path: target/mdbook
-          key: mdbook-${{ hashFiles('book/build.sh') }}
+          key: mdbook-${{ hashFiles('docs/book/build.sh') }}
       - run: .ci/run
       - uses: actions/upload-artifact@v6
         with:

@@ -138,6 +138,6 @@ def test_the_link_check_names_each_broken_link_and_no_other(tmp_path):
     broken = ["#gone", "../index.html#top", "index.html", "../../outside.html"]
     (site / "docs/page.html").write_text('<h1 id="top"></h1>' + "".join(f'<a href="{link}"></a>' for link in valid + broken))
 
-    checked = subprocess.run([sys.executable, ROOT / "book/check_links.py", site], capture_output=True, text=True, timeout=60)
+    checked = subprocess.run([sys.executable, ROOT / "docs/book/check_links.py", site], capture_output=True, text=True, timeout=60)
     assert checked.returncode == 1
     assert {line.split(": ")[1] for line in checked.stderr.splitlines()} == {"gone.svg", *broken}

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Violation;
 
-/// Where `book/build.sh` puts the table of contents: beside the README, so its links start at the root.
+/// Where `docs/book/build.sh` puts the table of contents: beside the README, so its links start at the root.
 const SUMMARY_IN_SITE: &str = "SUMMARY.md";
 
 /// A link to a file of the tree.
@@ -36,7 +36,7 @@ pub fn check_targets(pages: &BTreeMap<String, String>, exists: impl Fn(&str) -> 
 }
 
 /// Finds the pages among `files` that `summary` does not list, and the other files that no page uses.
-/// `summary` is the text of `book/SUMMARY.md`.
+/// `summary` is the text of `docs/book/SUMMARY.md`.
 pub fn check_unlinked(summary: &str, pages: &BTreeMap<String, String>, files: &[String]) -> Vec<Violation> {
     let mut linked: BTreeSet<String> = links(SUMMARY_IN_SITE, summary).map(|link| link.file).collect();
     for (path, text) in pages {
@@ -44,7 +44,7 @@ pub fn check_unlinked(summary: &str, pages: &BTreeMap<String, String>, files: &[
         linked.extend(targets.filter(|file| !pages.contains_key(file)));
     }
     let report = |file: &String| {
-        let what = if pages.contains_key(file) { "book/SUMMARY.md omits it" } else { "no page uses it" };
+        let what = if pages.contains_key(file) { "docs/book/SUMMARY.md omits it" } else { "no page uses it" };
         Violation::new(file.as_str(), what)
     };
     files.iter().filter(|file| !linked.contains(*file)).map(report).collect()
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(
             check_unlinked(summary, &pages, &files),
             [
-                Violation::new("docs/b.md", "book/SUMMARY.md omits it"),
+                Violation::new("docs/b.md", "docs/book/SUMMARY.md omits it"),
                 Violation::new("docs/old.png", "no page uses it")
             ]
         );

@@ -78,13 +78,14 @@ pub fn read_tree(root: &Path) -> io::Result<Vec<Source>> {
     paths.into_iter().map(read).collect()
 }
 
-/// The paths of the manual: the Markdown files in the root, and all files in `docs`.
+/// The paths of the manual: the Markdown files in the root, and all files in `docs` except those that build the site.
 pub fn manual(root: &Path) -> io::Result<Vec<String>> {
     let mut paths = vec![];
     for entry in fs::read_dir(root)? {
         paths.extend(Some(entry?.path()).filter(|path| path.extension().is_some_and(|end| end == "md")));
     }
     walk(&root.join("docs"), "", &mut paths)?;
+    paths.retain(|path| !path.starts_with(root.join("docs/book")));
     Ok(paths.iter().map(|path| relative(root, path)).collect())
 }
 

@@ -126,5 +126,5 @@ fn links_lead_to_files_and_headings_that_exist() {
 
 #[test]
 fn the_summary_lists_every_page_and_a_page_uses_every_picture() {
-    nothing(links::check_unlinked(&text_of("book/SUMMARY.md"), &pages(), &manual()));
+    nothing(links::check_unlinked(&text_of("docs/book/SUMMARY.md"), &pages(), &manual()));
 }

@@ -40,7 +40,7 @@ def problems(site: Path) -> Iterator[str]:
                 continue
             target = (path.parent / unquote(url.path)).resolve() if url.path else path
             if not (target.is_relative_to(site) and target.is_file()):
-                yield f"{path.relative_to(site)}: {link}: not in the site, whose pages are listed in book/SUMMARY.md"
+                yield f"{path.relative_to(site)}: {link}: not in the site, whose pages are listed in docs/book/SUMMARY.md"
             elif url.fragment and target in pages and unquote(url.fragment) not in pages[target].anchors:
                 yield f"{path.relative_to(site)}: {link}: no such anchor"
 
