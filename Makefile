@@ -1,4 +1,4 @@
-# Norn's commands. `make help` lists them.
+# Norn's commands. `make help` lists the everyday ones, and `make help-all` lists all.
 #
 # Two builds share this tree: the broker (target/) and its simulation (target/sim/, `--cfg madsim`). Each has a target
 # directory of its own, so that switching between them rebuilds nothing.
@@ -40,8 +40,12 @@ PYTEST := $(VENV)/bin/python -m pytest -q -p no:cacheprovider
 DEADLOCKS := propose-in-handler forward-write-blocks
 
 ##@ Start
-.PHONY: help run seed demo
-help: ## list the targets
+.PHONY: help help-all run seed demo
+EVERYDAY := run build cluster test test-sim check fmt seed sweep demo
+help: ## list the everyday targets
+	@for target in $(EVERYDAY) help-all; do sed -nE "s/^($$target):.*## /  \1\t/p" $(MAKEFILE_LIST); done | expand -t 12
+
+help-all: ## list all targets
 	@sed -nE 's/^##@ /\n/p; s/^([a-z-]+):.*## /  \1\t/p' $(MAKEFILE_LIST) | expand -t 18
 
 run: build-quick ## build without optimisation and start a broker on 127.0.0.1:9092, with data in ./norn-data

@@ -14,7 +14,7 @@ fn targets(makefile: &str) -> impl Iterator<Item = (usize, &str, bool)> {
     })
 }
 
-/// Finds targets without a description for `make help`.
+/// Finds targets without a description for `make help-all`.
 pub fn check_makefile(makefile: &str) -> Vec<Violation> {
     let silent = targets(makefile).filter(|(_, _, has_help)| !has_help);
     let what = |name| format!("{name} has no help: `{name}: ... ## what it does`");
