@@ -46,7 +46,7 @@ struct Side {
 
 impl Side {
     /// Interprets an argument. `which` is for a build.
-    fn of(text: &str, which: &Which) -> Result<Side> {
+    fn load(text: &str, which: &Which) -> Result<Side> {
         let own = Job::own(0, WALL_LIMIT_S, STALL_LIMIT_S)?;
         let path = Path::new(text);
         let job = match text.parse() {
@@ -54,7 +54,7 @@ impl Side {
             Err(_) if is_program(path) => {
                 Job { exe: path.into(), seed: which.tape()?.seed, ..own }.args(which.args())
             }
-            Err(_) if path.is_file() => own.of_tape(Tape::load(path)?.seed, path),
+            Err(_) if path.is_file() => own.for_tape(Tape::load(path)?.seed, path),
             Err(_) => bail!("{text} is neither a seed nor a file"),
         };
         Ok(Side { name: text.to_owned(), job })
@@ -86,7 +86,7 @@ pub fn run(args: &DiffArgs) -> ExitCode {
 }
 
 fn compare(args: &DiffArgs) -> Result<bool> {
-    let sides = [Side::of(&args.a, &args.which)?, Side::of(&args.b, &args.which)?];
+    let sides = [Side::load(&args.a, &args.which)?, Side::load(&args.b, &args.which)?];
     let reports = sides.each_ref().map(|side| side.job.clone().arg("--chain").run());
     for (side, report) in sides.iter().zip(&reports) {
         println!("{}: {}", side.name, report.line());

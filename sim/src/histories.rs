@@ -58,8 +58,8 @@ pub fn check(args: &CheckArgs) -> Result<Verdict> {
     let found = violations(&file.events, &file.run.context).into_iter();
     let stats = Stats::of(&file.events);
     let outcome = Outcome {
-        judged: file.events.contains(&Event::ReadBackEnded) && stats.acked_records > 0,
-        findings: found.map(Finding::of_violation).collect(),
+        checked: file.events.contains(&Event::ReadBackEnded) && stats.acked_records > 0,
+        findings: found.map(Finding::from_violation).collect(),
         stats,
         waits: file.events.iter().find_map(Event::waits_when_overdue).unwrap_or_default(),
         ..Outcome::default()
@@ -78,7 +78,7 @@ pub fn check(args: &CheckArgs) -> Result<Verdict> {
     print_findings(&report);
     println!("{line}");
     if let Some(path) = &args.report {
-        report.timeline = Some(Box::new(Timeline::of_file(file)));
+        report.timeline = Some(Box::new(Timeline::from_file(file)));
         timeline::write_page(path, &report, line)?;
     }
     Ok(report.verdict)

@@ -8,7 +8,7 @@
 //! - `faults` injects the tape's faults at their times, and contains the simulated operator.
 //! - `invariants` checks the nodes' state at each change, and `rules` bounds the waits, lag and gauges of
 //!   every feature.
-//! - `world` also decides what faults excuse, and runs the final checks of the disks and the cluster.
+//! - `world` also decides which effects of faults are tolerated, and runs the final checks of the disks and the cluster.
 //! - `timeline` writes a run as an HTML page.
 //! - The crate `norn-clients` has the Kafka clients, and the checkers of their history.
 //! - `norn_env::sim` has the simulated clocks, TCP, disks, object stores and processes.

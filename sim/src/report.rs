@@ -94,7 +94,7 @@ impl Finding {
     }
 
     /// A finding in the clients' history. Its time is the last one that it names.
-    pub fn of_violation(violation: Violation) -> Self {
+    pub fn from_violation(violation: Violation) -> Self {
         let Violation { checker, detail } = violation;
         let times =
             detail.split("at ").skip(1).filter_map(|rest| rest.split_once(" s")?.0.parse::<f64>().ok());
@@ -270,7 +270,7 @@ mod tests {
     #[test]
     fn a_violation_has_the_last_time_and_the_first_broker_that_it_names() {
         let detail = "sent at 7.500 s to broker-2, known at 3.000 s, took 9.0 s\nmore".to_owned();
-        let shown = Finding::of_violation(Violation { checker: "order", detail }).to_string();
+        let shown = Finding::from_violation(Violation { checker: "order", detail }).to_string();
         assert!(shown.ends_with("took 9.0 s (at 7.500 s on broker-2)\nmore"), "{shown}");
     }
 }

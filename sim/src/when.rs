@@ -64,7 +64,7 @@ pub fn find(args: &WhenArgs) -> Result<Verdict> {
     let job = Job::own(tape.seed, WALL_LIMIT_S, STALL_LIMIT_S)?.args(args.which.args());
     interrupt::watch();
     let first = job.run();
-    let symptom = if first.virtual_s > 0.0 { Symptom::of(&first, false) } else { None };
+    let symptom = if first.virtual_s > 0.0 { Symptom::from_report(&first, false) } else { None };
     let symptom =
         symptom.ok_or_else(|| anyhow!("this run does not fail, or did not finish: {}", first.line()))?;
     println!(

@@ -69,11 +69,11 @@ fn in_no_time(tape: &mut Value) {
 fn a_diff_shows_where_two_runs_part() {
     let dir = Dir::new("diff");
     let fault = json!({ "at_ms": 500, "kind": "restart", "broker": 0 });
-    let calm = dir.tape("calm.json", |tape| tape["faults"] = json!([]));
+    let quiet = dir.tape("calm.json", |tape| tape["faults"] = json!([]));
     let faulty = dir.tape("faulty.json", |tape| tape["faults"] = json!([fault]));
-    let (code, output) = norn_sim(&["diff", &calm, &calm]);
+    let (code, output) = norn_sim(&["diff", &quiet, &quiet]);
     assert_eq!(code, 0, "{output}");
-    let (code, output) = norn_sim(&["diff", &calm, &faulty]);
+    let (code, output) = norn_sim(&["diff", &quiet, &faulty]);
     assert_eq!(code, 1, "{output}");
     let (_, after) = output.split_once(&format!("then {faulty}:")).unwrap_or_else(|| panic!("{output}"));
     assert!(after.contains("norn_sim::fault: restart broker-1"), "{output}");
@@ -204,9 +204,12 @@ fn removing_a_fault_changes_nothing_before_it() {
     let at_s: f64 = at.trim_end_matches('s').parse().unwrap_or_default();
     let tape = read(Path::new(&both)).expect("it was just written");
     let phases = &tape["world"]["phases"];
-    let calm_ms =
+    let quiet_ms =
         phases["start_ms"].as_u64().unwrap_or_default() + phases["steady_ms"].as_u64().unwrap_or_default();
-    assert!(at_s * 1e3 >= (calm_ms + 2_500) as f64, "{at} is before the fault, after {calm_ms} ms and 2.5 s");
+    assert!(
+        at_s * 1e3 >= (quiet_ms + 2_500) as f64,
+        "{at} is before the fault, after {quiet_ms} ms and 2.5 s"
+    );
 }
 
 #[test]

@@ -43,7 +43,7 @@ impl RecordRules {
         named_max: usize,
         limit: u64,
     ) -> Option<Result<Batch, Invalid>> {
-        let check = Check::of(self, &batch.header, now);
+        let check = Check::new(self, &batch.header, now);
         let mut found = InvalidRecords::default();
         let validated = validate_records(batch, limit, |record| {
             if let Some(fault) = check.fault(record) {
@@ -61,7 +61,7 @@ impl RecordRules {
     /// offsets and counts are not checked.
     pub fn trust(&self, batch: Batch, now: Millis) -> Result<Batch, Invalid> {
         let header = batch.header;
-        let check = Check::of(self, &header, now);
+        let check = Check::new(self, &header, now);
         let at = |index, timestamp| RecordInfo { index, offset_delta: index, timestamp, has_key: true };
         let mut found = InvalidRecords::default();
         if let Some(fault) = check.fault(&at(0, header.base_timestamp)) {
@@ -179,7 +179,7 @@ struct Check {
 }
 
 impl Check {
-    fn of(rules: &RecordRules, header: &BatchHeader, now: Millis) -> Check {
+    fn new(rules: &RecordRules, header: &BatchHeader, now: Millis) -> Check {
         let range = |(before, after)| (now.0.saturating_sub(before), now.0.saturating_add(after));
         Check {
             range: rules.timestamps.map(range),

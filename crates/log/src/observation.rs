@@ -49,7 +49,7 @@ pub struct Located {
 }
 
 impl LogObservation {
-    pub(crate) fn of(self, log: &LogId) -> Observation {
+    pub(crate) fn for_log(self, log: &LogId) -> Observation {
         Observation::Log(log.topic_id, log.partition, self)
     }
 }

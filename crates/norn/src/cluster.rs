@@ -268,7 +268,7 @@ async fn health_report(client: &mut Client, format: Format) -> Result<(String, V
     let cluster = Cluster::read(client).await?;
     let brokers = cluster.brokers.brokers.len();
     let partitions = cluster.partitions.len();
-    let troubles::Troubles { lines, silent } = troubles::of_all(&cluster.brokers, client.settings()).await;
+    let troubles::Troubles { lines, silent } = troubles::query_all(&cluster.brokers, client.settings()).await;
     let problems = [cluster.problems(), lines].concat();
     let is_healthy = problems.is_empty();
     let json = || json!({ "healthy": is_healthy, "brokers": brokers, "partitions": partitions, "problems": problems, "notAsked": silent });

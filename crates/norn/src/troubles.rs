@@ -34,7 +34,7 @@ pub struct Troubles {
 
 /// Collects the health issues from the `first` response and from all other brokers that it lists. Returns none if the brokers do
 /// not support the tagged field.
-pub async fn of_all(first: &DescribeClusterResponse, settings: &Arc<ClientSettings>) -> Troubles {
+pub async fn query_all(first: &DescribeClusterResponse, settings: &Arc<ClientSettings>) -> Troubles {
     let mut troubles = Troubles::default();
     if !first.unknown_tagged_fields.contains_key(&TROUBLES_TAG) {
         return troubles;

@@ -50,7 +50,7 @@ impl Entry {
         let text = fs::read(path).and_then(|bytes| Ok(norn_env::text::decode(&bytes)?));
         let parsed = serde_json::from_str::<Self>(&text.map_err(in_file(path))?);
         let entry = parsed.map_err(|error| anyhow!("{shown} is not a kept tape: {error}"))?;
-        Tape::of_json(entry.tape.clone(), &shown)?;
+        Tape::from_json(entry.tape.clone(), &shown)?;
         Ok(entry)
     }
 

@@ -118,7 +118,7 @@ impl Case {
     fn new(path: &Path, entry: &Entry, job: &Job) -> Self {
         let seed = entry.tape.get("seed").and_then(serde_json::Value::as_u64).unwrap_or_default();
         let Entry { about, expect, probe, .. } = entry.clone();
-        Self { name: stem(path), about, expect, probe, job: Job { mutant: None, ..job.of_tape(seed, path) } }
+        Self { name: stem(path), about, expect, probe, job: Job { mutant: None, ..job.for_tape(seed, path) } }
     }
 
     /// This run with a reintroduced bug, which may have removed the probe with the fix.
@@ -243,7 +243,7 @@ fn run_all(args: &RunArgs) -> Result<Verdict> {
             entries.iter().filter_map(|(entry, _)| Some(entry.finds.as_ref()?.mutant.as_str())).collect();
         let builds = mutants::build(&ids, &args.profile)?;
         let finding = entries.iter().filter_map(|entry| Some((entry, entry.0.finds.as_ref()?)));
-        cases.extend(finding.map(|(entry, finds)| case(entry).with(finds, builds.of(&finds.mutant))));
+        cases.extend(finding.map(|(entry, finds)| case(entry).with(finds, builds.for_mutant(&finds.mutant))));
     }
 
     let results = pool::each(jobs(args.jobs), cases.len(), |i| {

@@ -13,7 +13,7 @@ use super::{DiskVerb, Fault};
 /// The fault that is injected into a broker when it hits a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Strike {
+pub enum ProbeFault {
     Kill,
     PowerLoss,
     Pause,
@@ -43,13 +43,13 @@ impl FaultInjector {
 
         let error = |op| Fault::DiskError { broker, op, count: 1, for_ms, stays_ms: 0 };
         Some(match strike {
-            Strike::Kill => Fault::Kill { broker, down_ms: for_ms },
-            Strike::PowerLoss => Fault::PowerLoss { broker, down_ms: for_ms },
-            Strike::Pause => Fault::Pause { broker, for_ms },
-            Strike::DiskStall => Fault::DiskStall { broker, dir: None, for_ms },
-            Strike::DiskFull => Fault::DiskFull { broker, room_bytes: 0, for_ms },
-            Strike::SyncError => error(DiskVerb::Sync),
-            Strike::MetaError => error(DiskVerb::Meta),
+            ProbeFault::Kill => Fault::Kill { broker, down_ms: for_ms },
+            ProbeFault::PowerLoss => Fault::PowerLoss { broker, down_ms: for_ms },
+            ProbeFault::Pause => Fault::Pause { broker, for_ms },
+            ProbeFault::DiskStall => Fault::DiskStall { broker, dir: None, for_ms },
+            ProbeFault::DiskFull => Fault::DiskFull { broker, room_bytes: 0, for_ms },
+            ProbeFault::SyncError => error(DiskVerb::Sync),
+            ProbeFault::MetaError => error(DiskVerb::Meta),
         })
     }
 }

@@ -38,7 +38,7 @@ impl FaultInjector {
         let Fault::Copies { broker, count, is_stopped, for_ms } = *fault else { return };
         let all = self.brokers.iter().cycle().skip(broker).take(self.brokers.len());
         let originals: Vec<_> = all.filter(|host| host.is_broker()).take(count).collect();
-        if !self.comes_true(self.after_ms(for_ms), || self.is_calm()).await {
+        if !self.comes_true(self.after_ms(for_ms), || self.is_quiet()).await {
             return;
         }
 
@@ -61,9 +61,9 @@ impl FaultInjector {
         let (disks, _) = futures::join!(copy, join_all(stopped.iter().map(stop)));
 
         // A clone that starts while its original is down counts as that node at a new address.
-        let is_calm = self.comes_true(self.after_ms(for_ms), || self.is_calm()).await;
+        let is_quiet = self.comes_true(self.after_ms(for_ms), || self.is_quiet()).await;
         let first = FIRST_HOST + self.log(|log| log.copies.len());
-        if !is_calm || first > FIRST_HOST + COPIES_MAX {
+        if !is_quiet || first > FIRST_HOST + COPIES_MAX {
             return;
         }
         self.note(fault);
@@ -96,7 +96,7 @@ impl FaultInjector {
             // Below feature level 7, fencing tokens protect the store only if the originals have restarted since they were
             // cloned.
             let may_see_silence =
-                Duration::from_millis(for_ms) >= Times::of(&host).lease_interval * SILENT_CHECKS;
+                Duration::from_millis(for_ms) >= Times::new(&host).lease_interval * SILENT_CHECKS;
             if is_guarded && !may_see_silence {
                 self.log(|log| log.tiers.admit_clone(host.key));
             } else if is_guarded || !is_stopped {

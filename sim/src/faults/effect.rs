@@ -127,7 +127,7 @@ impl Effect {
         Self { is_rough: true, ..Self::outage(vec![], felt) }
     }
 
-    pub fn of(fault: &Fault, world: &World, hosts: &[BrokerHost]) -> Self {
+    pub fn new(fault: &Fault, world: &World, hosts: &[BrokerHost]) -> Self {
         let client = fault.client().map(|client| client as u32);
         let felt = match (fault.affected_client(), client) {
             (Some(_), _) => Felt::Delays,
@@ -136,8 +136,8 @@ impl Effect {
         };
         let delay = delay(fault, world, hosts);
         let parts = parts(fault, hosts.len());
-        let strikes_node = parts.iter().any(|part| matches!(part, Part::Node(_) | Part::Peers(..)));
-        let is_rough = (strikes_node && delay == OUTAGE) || operator::is_change(fault.kind());
+        let affects_node = parts.iter().any(|part| matches!(part, Part::Node(_) | Part::Peers(..)));
+        let is_rough = (affects_node && delay == OUTAGE) || operator::is_change(fault.kind());
         let outlasts = outlasts(fault, world, delay);
 
         let mut effect = Self { delay, outlasts, client, is_rough, ..Self::outage(parts, felt) };
@@ -226,14 +226,14 @@ fn outlasts(fault: &Fault, world: &World, delay: Duration) -> Duration {
 fn parts(fault: &Fault, host_count: usize) -> Vec<Part> {
     let broker = fault.broker();
     let client = fault.client().map(|client| client as u32);
-    let struck = broker.map_or(0..host_count, |broker| broker..broker + 1);
+    let affected = broker.map_or(0..host_count, |broker| broker..broker + 1);
     match (fault, &fault.isolated()[..]) {
         _ if client.is_some() || fault.kind().starts_with("link-") => vec![Part::Link(broker, client)],
-        _ if fault.needs_store() => struck.map(Part::Store).collect(),
-        (Fault::ClockJump { .. } | Fault::ClockDrift { .. }, _) => struck.map(Part::Clock).collect(),
+        _ if fault.needs_store() => affected.map(Part::Store).collect(),
+        (Fault::ClockJump { .. } | Fault::ClockDrift { .. }, _) => affected.map(Part::Clock).collect(),
         (Fault::Copies { .. }, _) => (0..host_count).map(Part::Background).collect(),
-        (Fault::TlsStall { .. } | Fault::TlsStranger { .. }, _) => struck.map(Part::Background).collect(),
-        (Fault::FailPoint { point, .. }, _) if point == LATE_SWAP => struck.map(Part::Background).collect(),
+        (Fault::TlsStall { .. } | Fault::TlsStranger { .. }, _) => affected.map(Part::Background).collect(),
+        (Fault::FailPoint { point, .. }, _) if point == LATE_SWAP => affected.map(Part::Background).collect(),
         (Fault::FailPoint { .. }, _) if fault.affected_client().is_none() => vec![Part::Source],
         _ if fault.affected_client().is_none() => vec![],
         (_, &[one, other]) => vec![Part::peers(one, other)],

@@ -55,7 +55,7 @@ pub struct FaultLog {
     /// When the cluster had recovered from the faults.
     pub aftermath: crate::world::Aftermath,
     /// The disruptions that the checks tolerate. Clones of this log share the value.
-    pub troubles: crate::world::TroubleLog,
+    pub disruptions: crate::world::DisruptionLog,
     /// The records that the replicas have offloaded to the object store.
     pub tiers: crate::world::tier::TierLog,
     /// The periods in which partitions legitimately waited for the object store.
@@ -249,9 +249,9 @@ impl FaultInjector {
     }
 
     /// Returns whether all members are serving, and none is disrupted.
-    pub(super) fn is_calm(&self) -> bool {
+    pub(super) fn is_quiet(&self) -> bool {
         let mut members = self.brokers.iter().filter(|host| host.is_member());
-        members.all(|host| host.monitor().is_some()) && self.log(|log| log.troubles.is_calm())
+        members.all(|host| host.monitor().is_some()) && self.log(|log| log.disruptions.is_quiet())
     }
 
     /// Returns whether the cluster's membership changes allow this host to lose its metadata log. A node that is being removed
@@ -338,9 +338,9 @@ impl FaultInjector {
         // A stall ends on its own, after the call.
         let is_stall =
             matches!(fault, Fault::DiskStall { .. } | Fault::LogStall { .. } | Fault::WriteStall { .. });
-        self.log(|log| log.troubles.set_applying(index, true));
+        self.log(|log| log.disruptions.set_applying(index, true));
         self.apply(&fault).await;
-        self.log(|log| log.troubles.set_applying(index, false));
+        self.log(|log| log.disruptions.set_applying(index, false));
         let ended = if is_stall { ends } else { sim::world().elapsed() };
         self.log(|log| log.periods[index].span = began..=ended);
     }

@@ -125,9 +125,9 @@ impl FaultInjector {
             // Two of these faults at once could not undo their flips.
             let since =
                 norn_env::sim::world().elapsed().saturating_sub(Duration::from_millis(FLIPPED_FOR_MS));
-            let is_struck =
+            let is_affected =
                 self.log(|log| log.damaged_metadata.iter().any(|(key, at)| *key == host.key && *at >= since));
-            if last.is_none() && is_struck {
+            if last.is_none() && is_affected {
                 return false;
             }
 

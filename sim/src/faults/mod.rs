@@ -34,7 +34,7 @@ use std::collections::BTreeMap;
 use norn_clients::broker_name;
 use serde::{Deserialize, Serialize};
 
-pub use self::aimed::Strike;
+pub use self::aimed::ProbeFault;
 pub use self::directories::Mistake;
 pub use self::disk::DiskVerb;
 pub use self::files::FileKind;
@@ -42,10 +42,10 @@ pub use self::links::Direction;
 use self::log_damage::{Harm, Scope};
 pub use self::metadata::MetadataHarm;
 pub use self::operation::Operation;
-use self::operator::{Blunder, TierMode};
+use self::operator::{OperatorError, TierMode};
 pub use self::role::Role;
 use self::store::ObjectHarm;
-use self::tls::{KeyHarm, Stranger};
+use self::tls::{KeyHarm, UnknownPeer};
 
 /// A fault of a tape. Brokers and clients are counted from 0. Faults of clients that the world does not have are
 /// ignored.
@@ -178,7 +178,7 @@ pub enum Fault {
     /// A client's process is suspended, and then resumes with its stale state.
     ClientPause { client: usize, for_ms: u64 },
     /// The first broker that hits this probe within `within_ms` gets a fault `after_us` later, in the middle of its operation.
-    AtProbe { probe: String, within_ms: u64, after_us: u64, strike: Strike, for_ms: u64 },
+    AtProbe { probe: String, within_ms: u64, after_us: u64, strike: ProbeFault, for_ms: u64 },
     /// The first broker that leaves a directory change unsynced for `after_us` loses power, if that happens within `within_ms`.
     /// `choice` selects the kinds of changes that count.
     AtUnsynced { choice: u64, within_ms: u64, after_us: u64, down_ms: u64 },
@@ -209,7 +209,7 @@ pub enum Fault {
     /// The topic is deleted, and created again.
     Recreate { topic: String },
     /// The operator sends an unsafe request that the cluster must reject.
-    Blunder { broker: usize, blunder: Blunder },
+    Blunder { broker: usize, blunder: OperatorError },
     /// The operator sends `count` rounds of a few administrative requests, with pauses of `every_ms`. `choice` selects them.
     Requests { choice: u64, count: u64, every_ms: u64 },
     /// The followers of the partition are down for `lag_ms`, and then its leader is. Meanwhile the operator asks for unclean elections.
@@ -228,7 +228,7 @@ pub enum Fault {
     /// Another host begins `count` TLS handshakes, and never completes them.
     TlsStall { broker: usize, at_peer_port: bool, count: u64, for_ms: u64 },
     /// Another host tries a port with wrong credentials.
-    TlsStranger { broker: usize, at_peer_port: bool, stranger: Stranger },
+    TlsStranger { broker: usize, at_peer_port: bool, stranger: UnknownPeer },
     /// The cluster starts without security, and enables it in two rolling restarts.
     SecureCluster,
     /// Each request of the broker to the object store takes up to `delay_ms` longer.

@@ -28,7 +28,7 @@ pub enum Operation {
 
 impl Operation {
     /// The operation to which a call on this path belongs.
-    fn of(call: DiskCall, path: &str) -> Option<Self> {
+    fn from_call(call: DiskCall, path: &str) -> Option<Self> {
         let name = path.rsplit('/').next().unwrap_or_default();
         let operation = match call {
             _ if name.starts_with("cleaned-") || name.starts_with("cleaner-checkpoint") => Self::Cleaning,
@@ -52,7 +52,7 @@ impl Operation {
     /// Waits until the node begins a call of this kind, after `skipped` others. Returns the call's path.
     pub async fn next_call(self, node: u64, mut skipped: u64) -> Option<String> {
         let selects = move |call, path: &str| {
-            if Self::of(call, path) != Some(self) {
+            if Self::from_call(call, path) != Some(self) {
                 return false;
             }
             let is_due = skipped == 0;
@@ -82,7 +82,7 @@ mod tests {
             (DiskCall::Rename, "t-0", Some(Operation::Lifecycle)),
             (DiskCall::Write, "t-0/00.index", None),
         ] {
-            assert_eq!(Operation::of(call, &format!("/data/0/{path}")), expected, "{call:?} {path}");
+            assert_eq!(Operation::from_call(call, &format!("/data/0/{path}")), expected, "{call:?} {path}");
         }
     }
 }

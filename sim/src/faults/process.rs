@@ -103,7 +103,7 @@ impl FaultInjector {
 
     /// Reports a shutdown that takes too long, unless a disk fault or a pause explains it.
     async fn stop_overdue(&self, broker: usize, requested_at: Duration) {
-        let excuses = |period: &FaultPeriod| {
+        let tolerates = |period: &FaultPeriod| {
             let kind = period.fault.kind();
             let holds_up =
                 ["disk-stall", "write-stall", "log-stall", "disk-slow", "disk-error", "disk-full", "pause"]
@@ -112,7 +112,7 @@ impl FaultInjector {
             let here = period.fault.broker() == Some(broker);
             holds_up && here && period.meets(requested_at, world().elapsed())
         };
-        if !self.fault_log().periods.iter().any(excuses) {
+        if !self.fault_log().periods.iter().any(tolerates) {
             let overdue = clean_shutdown::overdue(&self.brokers[broker]).await;
             self.log(|log| log.findings.push(overdue));
         }

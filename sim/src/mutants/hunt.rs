@@ -18,7 +18,7 @@ use crate::sweep::child::Job;
 use crate::sweep::determinism;
 
 /// The seeds to run without faults, besides the detecting seed. The mutant must pass one of them.
-const CALM_SEEDS: std::ops::Range<u64> = 1..9;
+const QUIET_SEEDS: std::ops::Range<u64> = 1..9;
 
 /// The state that all searches share.
 pub struct Hunter {
@@ -30,7 +30,7 @@ pub struct Hunter {
     /// The results of such runs.
     pub controls: Mutex<BTreeMap<RunId, Report>>,
     /// The mutants that have passed a seed without faults.
-    pub passed_calm: Mutex<BTreeSet<String>>,
+    pub passed_quiet: Mutex<BTreeSet<String>>,
 }
 
 impl Hunter {
@@ -61,7 +61,11 @@ impl Hunter {
     }
 
     fn job(&self, mutant: &Mutant, id: &RunId) -> Job {
-        Job { exe: self.builds.of(&mutant.id).to_owned(), mutant: Some(mutant.id.clone()), ..self.job.of(id) }
+        Job {
+            exe: self.builds.for_mutant(&mutant.id).to_owned(),
+            mutant: Some(mutant.id.clone()),
+            ..self.job.for_run(id)
+        }
     }
 
     fn control(&self, id: &RunId) -> Option<Report> {
@@ -79,7 +83,7 @@ impl Hunter {
         let Some(check) = check(mutant, report) else {
             return Outcome::Unlisted { check: report.signature() };
         };
-        if !mutant.at_boot && !self.passes_calm(mutant, id.seed) {
+        if !mutant.at_boot && !self.passes_quiet(mutant, id.seed) {
             return Outcome::Blunt { check };
         }
 
@@ -90,36 +94,36 @@ impl Hunter {
 
     fn passes_without(&self, mutant: &Mutant, id: &RunId) -> bool {
         let known = if mutant.lists(Verdict::Nondeterminism.name()) { None } else { self.control(id) };
-        let control = known.unwrap_or_else(|| run(mutant, &self.job.of(id)));
+        let control = known.unwrap_or_else(|| run(mutant, &self.job.for_run(id)));
         let passes = control.verdict == Verdict::Pass;
         self.controls.lock().entry(id.clone()).or_insert(control);
         passes
     }
 
     /// Whether the broker with the mutant works without faults. One run suffices, since nondeterminism does not depend on faults.
-    fn passes_calm(&self, mutant: &Mutant, seed: u64) -> bool {
-        let passed = || self.passed_calm.lock();
+    fn passes_quiet(&self, mutant: &Mutant, seed: u64) -> bool {
+        let passed = || self.passed_quiet.lock();
         let passes = |seed: u64| {
             self.job(mutant, &seed.into()).arg("--no-faults").run_confirmed().verdict == Verdict::Pass
         };
         let is_known = passed().contains(&mutant.id);
-        let mut seeds = calm_seeds(mutant, seed);
+        let mut seeds = quiet_seeds(mutant, seed);
 
         // Any of them suffices, so the cheapest comes first.
         seeds.sort_by_cached_key(|seed| {
             self.control(&(*seed).into()).map_or(u64::MAX, |control| control.events)
         });
-        let is_calm = is_known || seeds.into_iter().any(passes);
-        if is_calm {
+        let is_quiet = is_known || seeds.into_iter().any(passes);
+        if is_quiet {
             passed().insert(mutant.id.clone());
         }
-        is_calm
+        is_quiet
     }
 }
 
 /// The seeds of which the mutant must pass one without faults, if `detecting` has detected it.
-fn calm_seeds(mutant: &Mutant, detecting: u64) -> Vec<u64> {
-    std::iter::once(detecting).chain(CALM_SEEDS).filter(|seed| mutant.suits(*seed)).collect()
+fn quiet_seeds(mutant: &Mutant, detecting: u64) -> Vec<u64> {
+    std::iter::once(detecting).chain(QUIET_SEEDS).filter(|seed| mutant.suits(*seed)).collect()
 }
 
 /// Whether the mutant may change this run. A run that has failed may have ended before it got there.
@@ -159,7 +163,7 @@ pub struct Builds {
 
 impl Builds {
     /// The build that contains this mutant.
-    pub fn of(&self, mutant: &str) -> &Path {
+    pub fn for_mutant(&self, mutant: &str) -> &Path {
         self.alone.get(mutant).unwrap_or(&self.together)
     }
 }
@@ -185,7 +189,7 @@ mod tests {
             build: String::new(),
             job: Job::new(exe, 0, 1, 1),
             controls: Mutex::new([control(1, "other"), control(2, "m")].into()),
-            passed_calm: Mutex::default(),
+            passed_quiet: Mutex::default(),
         }
     }
 
@@ -223,7 +227,7 @@ mod tests {
     fn a_bug_of_a_cluster_must_pass_without_faults_in_a_cluster() {
         let single = (1..100).find(|seed| crate::tape::broker_count(*seed) == 1).unwrap();
         let has_single = |needs_cluster| {
-            let seeds = calm_seeds(&Mutant { needs_cluster, ..mutant(&["order"]) }, single);
+            let seeds = quiet_seeds(&Mutant { needs_cluster, ..mutant(&["order"]) }, single);
             seeds.into_iter().any(|seed| crate::tape::broker_count(seed) == 1)
         };
         assert!(has_single(false) && !has_single(true));

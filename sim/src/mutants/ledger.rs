@@ -64,7 +64,7 @@ pub fn read(path: &Path) -> io::Result<Vec<Trial>> {
 }
 
 /// Leaves out the trials of earlier builds, in which a seed may have meant another run.
-pub fn of_last_build(mut trials: Vec<Trial>) -> Vec<Trial> {
+pub fn keep_last_build(mut trials: Vec<Trial>) -> Vec<Trial> {
     let last = trials.last().map(|trial| trial.build.clone());
     trials.retain(|trial| Some(&trial.build) == last.as_ref());
     trials
@@ -91,7 +91,7 @@ pub(super) mod tests {
     #[test]
     fn the_trials_of_earlier_builds_do_not_count() {
         let earlier = Trial { build: "a".to_owned(), ..trial(1, true) };
-        assert_eq!(of_last_build(vec![earlier, trial(2, true)]), [trial(2, true)]);
+        assert_eq!(keep_last_build(vec![earlier, trial(2, true)]), [trial(2, true)]);
     }
 
     #[test]

@@ -170,7 +170,7 @@ fn load_all<'a>(ids: impl Iterator<Item = &'a str>) -> Result<Vec<Mutant>> {
 
 /// Prints the result table of a results file, or compares it with a second file.
 fn print_table(first: &Path, second: Option<&PathBuf>) -> Result<Verdict> {
-    let read = |path: &Path| ledger::read(path).map(ledger::of_last_build).map_err(in_file(path));
+    let read = |path: &Path| ledger::read(path).map(ledger::keep_last_build).map_err(in_file(path));
     let first = read(first)?;
     match second {
         Some(second) => print!("{}", table::comparison(&first, &read(second)?)),
@@ -232,7 +232,7 @@ fn prepare<'a>(
         build,
         job: Job { mutant: None, ..job },
         controls: Mutex::new(controls.into_iter().flatten().map(|report| (report.id(), report)).collect()),
-        passed_calm: Mutex::new(detected.map(|trial| trial.mutant.clone()).collect()),
+        passed_quiet: Mutex::new(detected.map(|trial| trial.mutant.clone()).collect()),
     };
     Ok((hunter, searches))
 }
@@ -358,13 +358,13 @@ mod tests {
 
     #[test]
     fn only_a_quick_run_spares_a_mutant_and_only_a_rare_one() {
-        let is_spared = |flags: &[&str], budget, quick| {
+        let is_exempt = |flags: &[&str], budget, quick| {
             is_too_rare(&parsed(flags), &Mutant { budget, quick, ..search::tests::mutant("") })
         };
-        assert!(is_spared(&["--quick"], QUICK_BUDGET_MAX + 1, false));
-        assert!(!is_spared(&["--quick"], QUICK_BUDGET_MAX, false));
-        assert!(!is_spared(&["--quick"], QUICK_BUDGET_MAX + 1, true));
-        assert!(!is_spared(&[], QUICK_BUDGET_MAX + 1, false));
+        assert!(is_exempt(&["--quick"], QUICK_BUDGET_MAX + 1, false));
+        assert!(!is_exempt(&["--quick"], QUICK_BUDGET_MAX, false));
+        assert!(!is_exempt(&["--quick"], QUICK_BUDGET_MAX + 1, true));
+        assert!(!is_exempt(&[], QUICK_BUDGET_MAX + 1, false));
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl Tree {
     }
 
     /// A copy in `dir`, in which only these crates can have mutants.
-    pub fn of_crates(dir: &Path, crates: &BTreeSet<&str>, is_lean: bool) -> Result<Self> {
+    pub fn for_crates(dir: &Path, crates: &BTreeSet<&str>, is_lean: bool) -> Result<Self> {
         let tree = Self { dir: dir.to_owned(), root: root()?, is_lean };
         tree.copy(&crates.iter().copied().collect::<Vec<_>>())?;
         Ok(tree)

@@ -2,7 +2,7 @@
 //! own.
 //!
 //! Several rules compare a wait with an *allowance*: the world's latency limit, plus the delay that faults
-//! excuse for whatever the work depends on. A run reports only the first finding for each site or job. Add an
+//! explain for whatever the work depends on. A run reports only the first finding for each site or job. Add an
 //! exception to a rule only once you know why the behaviour is correct.
 //!
 //! # Not covered

@@ -28,9 +28,9 @@ const CHECK: &str = "no-error-log-unexplained";
 const UNEXPLAINED: &str = "an error was logged that no fault explains";
 
 /// The findings for the first unexplained error of each code.
-pub fn judge(errors: &[Logged], fault_log: &FaultLog) -> Vec<Finding> {
+pub fn check(errors: &[Logged], fault_log: &FaultLog) -> Vec<Finding> {
     let finding = |error: &Logged| {
-        let causes = causes::of(&error.code);
+        let causes = causes::for_code(&error.code);
         let detail = format!("{UNEXPLAINED}: {} (accepted causes: {causes:?})", error.line);
         let at_ms = Some(error.at.as_millis() as u64);
         Finding { at_ms, node: Some(node::name(error.node)), ..Finding::new(CHECK, detail) }
@@ -39,17 +39,17 @@ pub fn judge(errors: &[Logged], fault_log: &FaultLog) -> Vec<Finding> {
 }
 
 /// Checks all errors again at the end of a run, when the actual end times of its faults are known.
-pub fn judge_all(outcome: &mut Outcome) {
-    if outcome.judged {
+pub fn check_all(outcome: &mut Outcome) {
+    if outcome.checked {
         let is_early = |finding: &Finding| finding.detail.starts_with(UNEXPLAINED);
         let at = outcome.findings.iter().position(is_early).unwrap_or(outcome.findings.len());
         outcome.findings.retain(|finding| !is_early(finding));
-        outcome.findings.splice(at..at, judge(&logs::errors(0), &outcome.fault_log));
+        outcome.findings.splice(at..at, check(&logs::errors(0), &outcome.fault_log));
     }
 }
 
 /// The finding for an exit that neither its host's state nor a fault explains.
-pub fn judge_exit(exit: &Exit, fault_log: &FaultLog) -> Option<Finding> {
+pub fn check_exit(exit: &Exit, fault_log: &FaultLog) -> Option<Finding> {
     let Exit { broker, at, .. } = *exit;
     let error = Logged {
         at,
@@ -84,5 +84,5 @@ fn is_explained(error: &Logged, fault_log: &FaultLog) -> bool {
     let source = fault_log.source.as_ref().map(|source| source.lock());
     let fault_log =
         source.as_deref().filter(|source| source.host_keys.contains(&error.node)).unwrap_or(fault_log);
-    causes::of(&error.code).iter().any(|cause| cause.explains(error, fault_log))
+    causes::for_code(&error.code).iter().any(|cause| cause.explains(error, fault_log))
 }

@@ -23,7 +23,7 @@ pub type Moments = Arc<Mutex<BTreeMap<String, u64>>>;
 pub async fn run(tape: Tape, pulse: Pulse, moments: Moments, fault_log: Arc<Mutex<FaultLog>>) {
     let chaos_ms = tape.world.phases.chaos();
     let mut reseeds = tape.reseeds;
-    let mut judged = 0;
+    let mut checked = 0;
     loop {
         pulse.beat();
         let now_ms = sim::world().elapsed().as_millis() as u64;
@@ -33,9 +33,9 @@ pub async fn run(tape: Tape, pulse: Pulse, moments: Moments, fault_log: Arc<Mute
 
         let before = chaos_ms.contains(&now_ms).then(sim::probes);
         clock::sleep(BEAT).await;
-        let lines = logs::errors(judged);
-        judged += lines.len();
-        let found = errors::judge(&lines, &fault_log.lock());
+        let lines = logs::errors(checked);
+        checked += lines.len();
+        let found = errors::check(&lines, &fault_log.lock());
         for finding in &found {
             sim::probes::observe(finding);
         }

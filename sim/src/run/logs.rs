@@ -118,15 +118,15 @@ thread_local! {
 /// Installs the subscriber of this process. An invalid filter lets all lines through. `records` keeps lines for [`lines`].
 pub fn install(filter: Option<&str>, records: bool) {
     let is_error = |metadata: &Metadata<'_>| metadata.is_event() && *metadata.level() == Level::ERROR;
-    let judged = filter_fn(move |metadata| is_error(metadata) || secrets::reads(metadata));
-    let judged = judged.with_max_level_hint(LevelFilter::DEBUG);
+    let checked = filter_fn(move |metadata| is_error(metadata) || secrets::reads(metadata));
+    let checked = checked.with_max_level_hint(LevelFilter::DEBUG);
     if filter.is_none() && !records {
         // madsim enters a span at each poll, which is expensive. Only a filter of the whole subscriber disables spans.
-        let _is_second_run = tracing_subscriber::registry().with(Keep).with(Search).with(judged).try_init();
+        let _is_second_run = tracing_subscriber::registry().with(Keep).with(Search).with(checked).try_init();
         return;
     }
 
-    let keep = Keep.and_then(Search).with_filter(judged);
+    let keep = Keep.and_then(Search).with_filter(checked);
     let printed = filter.map(|filter| {
         // madsim's span would name the node a second time. A later directive of the user replaces this one.
         let with_default = |filter| EnvFilter::try_new(format!("madsim=off,{filter}"));

@@ -132,7 +132,7 @@ fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWor
             let heartbeat = task::spawn("watchdog's beat", heartbeat);
             let mut outcome = task::supervised("world", world::execute(tape, ending, history, faults)).await;
             drop(heartbeat);
-            outcome.iter_mut().for_each(errors::judge_all);
+            outcome.iter_mut().for_each(errors::check_all);
             let chain = if chain { trace::chain() } else { vec![] };
             let captured =
                 trace::captured().into_iter().map(|(index, at, event)| format!("#{index} {at:?} {event:?}"));
@@ -142,9 +142,9 @@ fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWor
     let started = shared.lock().take();
     let mut report = match result {
         Ok((outcome, probes, chain, captured)) => {
-            let judged = outcome.as_ref().ok().filter(|outcome| outcome.judged && run_options.exports);
+            let checked = outcome.as_ref().ok().filter(|outcome| outcome.checked && run_options.exports);
             let exported =
-                judged.zip(started.as_ref()).map(|(outcome, started)| started.export(seed, outcome));
+                checked.zip(started.as_ref()).map(|(outcome, started)| started.export(seed, outcome));
             let probes = probes.into_iter().map(|(name, hits)| (name.to_owned(), hits)).collect();
             Report { exported, probes, chain, captured, ..report_of(seed, outcome) }
         }
@@ -234,7 +234,7 @@ impl Started {
             report.timeline = run_options.records.then(|| {
                 let world = &*world;
                 let lines = std::mem::take(&mut *lines.lock());
-                Box::new(Timeline::of(Recording { world, lines, faults, history, history_began }))
+                Box::new(Timeline::new(Recording { world, lines, faults, history, history_began }))
             });
         });
     }
@@ -249,7 +249,7 @@ pub fn report_of(seed: u64, outcome: Result<Outcome, ConfigRejected>) -> Report 
         }
     };
     let verdict = match outcome.findings.iter().map(|finding| finding.checker.as_str()).next() {
-        None if !outcome.judged => Verdict::NotJudged,
+        None if !outcome.checked => Verdict::NotJudged,
         None => Verdict::Pass,
         Some("liveness" | world::liveness::CHECK) => Verdict::Liveness,
         Some(_) => Verdict::Correctness,
@@ -258,7 +258,7 @@ pub fn report_of(seed: u64, outcome: Result<Outcome, ConfigRejected>) -> Report 
     let rename = |finding: Finding| Finding { detail: with_names(&finding.detail), ..finding };
     report.findings = outcome.findings.into_iter().map(rename).collect();
     report.faults = outcome.fault_log.counts();
-    report.judged_percent = outcome.fault_log.troubles.judged_percent();
+    report.judged_percent = outcome.fault_log.disruptions.judged_percent();
     report.acked_records = outcome.stats.acked_records;
     report.acks = outcome.stats.acks;
     report.fetched_records = outcome.stats.fetched_records;

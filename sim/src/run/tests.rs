@@ -38,7 +38,7 @@ fn passes(tape: Tape) -> Report {
 }
 
 #[test]
-fn a_cluster_is_judged_while_a_node_is_down_but_not_while_all_are() {
+fn a_cluster_is_checked_while_a_node_is_down_but_not_while_all_are() {
     let is_plain = |tape: &Tape| {
         tape.world.brokers.len() == 3 && tape.world.latency_max().as_millis() < 500 && !tape.world.buggify
     };
@@ -52,9 +52,10 @@ fn a_cluster_is_judged_while_a_node_is_down_but_not_while_all_are() {
     }
 
     let kill = |broker| Timed::new(0, Fault::Kill { broker, down_ms: 60_000 });
-    let judged = |down| passes(Tape { faults: (0..down).map(kill).collect(), ..tape.clone() }).judged_percent;
-    let one = judged(1);
-    let all = judged(3);
+    let checked =
+        |down| passes(Tape { faults: (0..down).map(kill).collect(), ..tape.clone() }).judged_percent;
+    let one = checked(1);
+    let all = checked(3);
     assert!(one > 70 && all == 0, "{one} % with one node down, {all} % with all");
 }
 
@@ -202,7 +203,7 @@ fn removing_parts_of_a_tape_does_not_change_other_random_streams() {
 }
 
 #[test]
-fn a_fork_at_the_moment_of_a_probe_strikes_there() {
+fn a_fork_at_the_moment_of_a_probe_is_injected_there() {
     let mut tape = with_faults(empty(5), vec![Fault::Kill { broker: 0, down_ms: 500 }]);
     tape.world.phases.chaos_ms = 10_000;
     let parent = passes(tape.clone());

@@ -70,7 +70,7 @@ pub fn run(args: &ShrinkArgs) -> Result<Verdict> {
     let limit = args.minutes.map(|minutes| Duration::from_secs(minutes * 60));
     let mut search = Search::new(job, jobs(args.jobs), limit, out)?;
     let first = search.run(&tape);
-    let Some(symptom) = Symptom::of(&first, !args.any_message) else {
+    let Some(symptom) = Symptom::from_report(&first, !args.any_message) else {
         let why = first.findings.first().map_or("", |finding| finding.detail.as_str());
         bail!("there is nothing to shrink: {} {why}", first.line());
     };

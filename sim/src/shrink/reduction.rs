@@ -7,7 +7,7 @@ use crate::faults::Fault;
 use crate::tape::Tape;
 
 /// The tried durations from the last fault to the end of chaos, in milliseconds.
-const CALM_MS: [u64; 4] = [1_000, 3_000, 10_000, 25_000];
+const QUIET_MS: [u64; 4] = [1_000, 3_000, 10_000, 25_000];
 
 /// The parts of a tape whose items can be removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl Part {
             Self::Topics => left.clients = tape.clients.with_topics(kept),
             Self::Operations => operations::keep(&mut left, kept),
         }
-        strike_aimless(&mut left);
+        untarget_faults(&mut left);
         left
     }
 
@@ -83,7 +83,7 @@ fn kinds(tape: &Tape) -> Vec<&'static str> {
 }
 
 /// Removes faults whose targets have been removed.
-fn strike_aimless(tape: &mut Tape) {
+fn untarget_faults(tape: &mut Tape) {
     let clients: BTreeSet<usize> = tape.clients.clients.iter().map(|client| client.number).collect();
     let others: Vec<_> = tape.mirrored_topics().cloned().chain(tape.clients.txn_topics()).collect();
     let topics: BTreeSet<&str> =
@@ -118,7 +118,7 @@ pub fn shortened(tape: &Tape, found_ms: u64) -> Vec<Tape> {
         tape
     };
 
-    CALM_MS.iter().map(|calm| last + calm).filter(|end| *end < phases.chaos_ms).map(with_end).collect()
+    QUIET_MS.iter().map(|quiet| last + quiet).filter(|end| *end < phases.chaos_ms).map(with_end).collect()
 }
 
 #[cfg(test)]

@@ -208,7 +208,7 @@ impl Search {
         if let Err(error) = tape.save(&path) {
             return Report::bare(tape.seed, Verdict::Harness, Finding::new("harness", error.to_string()));
         }
-        let job = self.job.of_tape(tape.seed, &path);
+        let job = self.job.for_tape(tape.seed, &path);
         let report = if self.ends_early { job.arg("--first-finding").run() } else { job.run() };
         // The whole directory is removed with the search.
         let _ = fs::remove_file(&path);
@@ -217,7 +217,7 @@ impl Search {
 
     /// The command that reproduces the reduced failure.
     pub fn again(&self, tape: &Tape, verdict: Verdict) -> String {
-        self.job.of_tape(tape.seed, &self.out).again_with_binary(verdict)
+        self.job.for_tape(tape.seed, &self.out).again_with_binary(verdict)
     }
 
     /// Whether the search must end.

@@ -72,7 +72,7 @@ impl Simplification {
             step("no mirror", |tape| tape.remove_mirrored(crate::tape::mirror::PREFIX)),
             step("no operator actions on the mirror", |tape| {
                 if let Some(mirror) = &mut tape.mirror {
-                    mirror.acts = crate::tape::mirror::Acts::default();
+                    mirror.acts = crate::tape::mirror::MirrorScenarios::default();
                 }
             }),
             step("no tiering", Tape::remove_tiering),

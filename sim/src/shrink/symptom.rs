@@ -18,7 +18,7 @@ pub struct Symptom {
 impl Symptom {
     /// The symptom of a failed run. `None` if the run passed or did not complete. With `exact`, the message matters
     /// too.
-    pub fn of(report: &Report, exact: bool) -> Option<Self> {
+    pub fn from_report(report: &Report, exact: bool) -> Option<Self> {
         let placed = match report.verdict {
             Verdict::Pass | Verdict::NotJudged | Verdict::Harness => return None,
             Verdict::Crash | Verdict::Hang => true,
@@ -63,21 +63,21 @@ mod tests {
     #[test]
     fn only_panics_and_hangs_are_distinguished_by_location() {
         let lost = report(Verdict::Correctness, "acked-durable", "is missing");
-        let symptom = Symptom::of(&lost, false).unwrap();
+        let symptom = Symptom::from_report(&lost, false).unwrap();
         assert!(symptom.shows_in(&report(Verdict::Correctness, "acked-durable", "is elsewhere")));
         assert!(!symptom.shows_in(&report(Verdict::Correctness, "order", "is missing")));
         assert!(!symptom.shows_in(&report(Verdict::Crash, "acked-durable", "is missing")));
-        let exact = Symptom::of(&lost, true).unwrap();
+        let exact = Symptom::from_report(&lost, true).unwrap();
         assert!(!exact.shows_in(&report(Verdict::Correctness, "acked-durable", "is elsewhere")));
         let panic = report(Verdict::Crash, "no-panic", "index out of range at a.rs");
-        let symptom = Symptom::of(&panic, false).unwrap();
+        let symptom = Symptom::from_report(&panic, false).unwrap();
         assert!(symptom.shows_in(&panic));
         assert!(!symptom.shows_in(&report(Verdict::Crash, "no-panic", "overflow at b.rs")));
     }
 
     #[test]
     fn a_check_counts_beside_another_failure() {
-        let symptom = Symptom::of(&report(Verdict::Correctness, "order", "offset 1"), true).unwrap();
+        let symptom = Symptom::from_report(&report(Verdict::Correctness, "order", "offset 1"), true).unwrap();
         let mut both = report(Verdict::Correctness, "acked-durable", "y");
         both.findings.push(Finding::new("order", "offset 2"));
         assert!(symptom.shows_in(&both));
@@ -86,7 +86,7 @@ mod tests {
     #[test]
     fn a_passed_run_has_no_symptom() {
         for verdict in [Verdict::Pass, Verdict::NotJudged, Verdict::Harness] {
-            assert_eq!(Symptom::of(&report(verdict, "x", "y"), false), None);
+            assert_eq!(Symptom::from_report(&report(verdict, "x", "y"), false), None);
         }
     }
 }

@@ -98,9 +98,9 @@ mod tests {
     fn the_reproducing_command_has_the_original_options() {
         let again = |job: Job, verdict| origin(false).command(&job, verdict);
         assert_eq!(again(job(), Verdict::Hang), "norn-sim replay --seed 7  # commit abc");
-        let calm = job().arg("--no-faults");
-        assert_eq!(again(calm, Verdict::Crash), "norn-sim replay --seed 7 --no-faults  # commit abc");
-        let forked = job().of(&RunId { seed: 8, fork: "9000/3".parse().ok() });
+        let quiet = job().arg("--no-faults");
+        assert_eq!(again(quiet, Verdict::Crash), "norn-sim replay --seed 7 --no-faults  # commit abc");
+        let forked = job().for_run(&RunId { seed: 8, fork: "9000/3".parse().ok() });
         assert_eq!(again(forked, Verdict::Hang), "norn-sim replay --seed 8 --fork 9000/3  # commit abc");
         let mutant = Job { mutant: Some("canary".to_owned()), ..job() };
         assert_eq!(
@@ -111,9 +111,10 @@ mod tests {
 
     #[test]
     fn in_ci_the_command_fetches_the_commit_and_has_the_original_options() {
-        let forked = job().arg("--no-faults").of(&RunId { seed: 8, fork: "0/0/kill+light".parse().ok() });
+        let forked =
+            job().arg("--no-faults").for_run(&RunId { seed: 8, fork: "0/0/kill+light".parse().ok() });
         let with = |mutant: &str| Job { mutant: Some(mutant.to_owned()), ..job() };
-        let of_corpus = job().of_tape(9, Path::new("sim/corpus/a.json"));
+        let of_corpus = job().for_tape(9, Path::new("sim/corpus/a.json"));
         for (job, verdict, variables) in [
             (job(), Verdict::Hang, "SEED=7"),
             (with(""), Verdict::Hang, "SEED=7"),

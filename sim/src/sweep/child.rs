@@ -93,12 +93,12 @@ impl Job {
     }
 
     /// The same job for another seed or fork.
-    pub fn of(&self, id: &RunId) -> Self {
+    pub fn for_run(&self, id: &RunId) -> Self {
         Self { seed: id.seed, fork: id.fork.clone(), ..self.clone() }
     }
 
     /// The same job for the tape in this file, which has this seed.
-    pub fn of_tape(&self, seed: u64, path: &Path) -> Self {
+    pub fn for_tape(&self, seed: u64, path: &Path) -> Self {
         Self { seed, ..self.clone() }.arg("--tape").arg(path.display().to_string())
     }
 

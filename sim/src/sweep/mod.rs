@@ -157,7 +157,7 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
     } else {
         (own_build.clone(), own.clone())
     };
-    let again = |report: &Report| job.of(&report.id()).again(report.verdict);
+    let again = |report: &Report| job.for_run(&report.id()).again(report.verdict);
     let mut earlier = vec![];
     let mut json = None;
     if let Some(path) = &args.json {
@@ -196,13 +196,13 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
 
     let (mut idle, idle_again) = idle_world(own);
     idle.build = own_build;
-    let mut summary = Summary::of(&done, !args.no_faults, again);
+    let mut summary = Summary::new(&done, !args.no_faults, again);
     summary.add_idle(&idle, &idle_again);
     summary.commit = COMMIT.to_owned();
     summary.twice = twice;
     summary.wall_s = began.elapsed().as_secs_f64();
     if let Some((path, file)) = &mut json {
-        let end = End::of((idle.clone(), idle_again.clone()), args.shard, &summary);
+        let end = End::format((idle.clone(), idle_again.clone()), args.shard, &summary);
         let line = serde_json::json!({ "summary": summary, "verdict": summary.verdict() });
         writeln!(file, "{end}\n{line}").map_err(in_file(path))?;
     }
@@ -284,7 +284,7 @@ fn each_run(
         while !stops.load(Relaxed) && until.is_none_or(|until| Instant::now() < until) {
             let Some(id) = runs().next() else { break };
             let is_twice = is_twice(args, &id, is_first.swap(false, Relaxed));
-            let job = job.of(&id);
+            let job = job.for_run(&id);
             let report = if is_twice { determinism::run(&job) } else { job.run_confirmed() };
             if let Some(guide) = &mut runs().guide {
                 guide.learn(&report);

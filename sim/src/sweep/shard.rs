@@ -84,7 +84,7 @@ pub(super) struct End {
 
 impl End {
     /// The line of a sweep's file.
-    pub fn of(idle: (Report, String), shard: Shard, summary: &Summary) -> String {
+    pub fn format(idle: (Report, String), shard: Shard, summary: &Summary) -> String {
         let Summary { commit, twice, wall_s, .. } = summary;
         let full_commit = Origin::own().full_commit;
         let end = End { idle, commit: commit.clone(), full_commit, shard, twice: *twice, wall_s: *wall_s };
@@ -137,13 +137,14 @@ fn summary_of(files: &[PathBuf], is_ci: bool) -> Result<Summary> {
     // The commands name the commit and the mutant of the sweeps, which this process need not share.
     let origin = Origin { commit: commit.clone(), full_commit: ends[0].full_commit.clone(), is_ci };
     let again = |report: &Report| {
-        let job = Job { mutant: build::mutant(&report.build).map(str::to_owned), ..own.of(&report.id()) };
+        let job =
+            Job { mutant: build::mutant(&report.build).map(str::to_owned), ..own.for_run(&report.id()) };
         let job = if report.build.ends_with(NO_FAULTS) { job.arg("--no-faults") } else { job };
         let job = if report.build.ends_with(build::NO_LIVENESS) { job.arg("--no-liveness") } else { job };
         origin.command(&job, report.verdict)
     };
     let has_faults = !reports.iter().any(|report| report.build.ends_with(NO_FAULTS));
-    let mut summary = Summary::of(&reports, has_faults, again);
+    let mut summary = Summary::new(&reports, has_faults, again);
     let worst = ends.iter().find(|end| end.idle.0.verdict != Verdict::Pass).unwrap_or(&ends[0]);
     summary.add_idle(&worst.idle.0, &worst.idle.1);
     summary.commit.clone_from(commit);

@@ -45,7 +45,7 @@ pub struct TermsSpent {
 }
 
 impl TermsSpent {
-    fn of(reports: &[Report]) -> Self {
+    fn new(reports: &[Report]) -> Self {
         let terms = || reports.iter().filter_map(|report| report.terms);
         let mut first_leader = BTreeMap::new();
         for terms in terms() {
@@ -111,8 +111,8 @@ pub struct Summary {
 impl Summary {
     /// Summarises `reports`. `default_seeds`: the worlds were complete, so the minimum requirements apply. `again`
     /// returns the command that reproduces a failure.
-    pub fn of(reports: &[Report], default_seeds: bool, again: impl Fn(&Report) -> String) -> Self {
-        let Tally { faults, probes, probe_seeds, .. } = Tally::of(reports.iter());
+    pub fn new(reports: &[Report], default_seeds: bool, again: impl Fn(&Report) -> String) -> Self {
+        let Tally { faults, probes, probe_seeds, .. } = Tally::new(reports.iter());
         let mut groups: BTreeMap<String, Vec<&Report>> = BTreeMap::new();
         for report in reports {
             if report.verdict != Verdict::Pass {
@@ -145,9 +145,9 @@ impl Summary {
             cpu_s,
             virtual_per_cpu: virtual_s / cpu_s.max(1e-9),
             virtual_per_cpu_median: median(whole().map(|report| report.virtual_s / report.cpu_s.max(1e-9))),
-            worlds: costs(reports, |seed| Class::of(seed).name),
+            worlds: costs(reports, |seed| Class::for_seed(seed).name),
             kinds: costs(reports, |seed| if is_dense(seed) { "dense" } else { "broad" }),
-            terms: TermsSpent::of(reports),
+            terms: TermsSpent::new(reports),
             faults,
             probes,
             probe_seeds,
@@ -156,7 +156,7 @@ impl Summary {
         if default_seeds {
             let is_broad = |report: &&Report| !is_dense(report.seed);
             let unforked: Vec<_> = whole().filter(is_broad).collect();
-            summary.harness = too_little(Tally::of(reports.iter().filter(is_broad)), &unforked);
+            summary.harness = too_little(Tally::new(reports.iter().filter(is_broad)), &unforked);
         }
         summary
     }
@@ -375,10 +375,10 @@ mod tests {
     #[test]
     fn a_sweep_that_does_too_little_fails_as_harness() {
         let idle: Vec<Report> = (0..100).map(|seed| passed(seed, 10)).collect();
-        assert_eq!(Summary::of(&idle, true, again).verdict(), Verdict::Harness);
-        assert_eq!(Summary::of(&idle, false, again).verdict(), Verdict::Pass);
+        assert_eq!(Summary::new(&idle, true, again).verdict(), Verdict::Harness);
+        assert_eq!(Summary::new(&idle, false, again).verdict(), Verdict::Pass);
         let busy: Vec<Report> = (0..100).map(|seed| passed(seed, 5_000)).collect();
-        assert_eq!(Summary::of(&busy, true, again).verdict(), Verdict::Pass);
+        assert_eq!(Summary::new(&busy, true, again).verdict(), Verdict::Pass);
     }
 
     #[test]
@@ -386,7 +386,7 @@ mod tests {
         let fork = || "0/0/kill+light".parse().ok();
         let light = |seed| Report { fork: fork(), faults: BTreeMap::new(), ..passed(seed, 10) };
         let reports: Vec<_> = (0..20).map(|seed| passed(seed, 5_000)).chain((20..3_000).map(light)).collect();
-        assert_eq!(Summary::of(&reports, true, again).verdict(), Verdict::Pass);
+        assert_eq!(Summary::new(&reports, true, again).verdict(), Verdict::Pass);
     }
 
     #[test]
@@ -395,7 +395,7 @@ mod tests {
         let summary = |broad_acked, dense_acked| {
             let broad = (0..100).map(|seed| passed(seed, broad_acked));
             let reports: Vec<_> = broad.chain(dense().map(|seed| passed(seed, dense_acked))).collect();
-            Summary::of(&reports, true, again)
+            Summary::new(&reports, true, again)
         };
         assert_eq!(summary(10, 5_000).verdict(), Verdict::Harness);
 
@@ -410,7 +410,7 @@ mod tests {
         let verdict = |probe: &str| {
             let mut reports = vec![passed(1, 5_000); 6_000];
             reports[0].probes.insert(probe.to_owned(), 1);
-            Summary::of(&reports, true, again).verdict()
+            Summary::new(&reports, true, again).verdict()
         };
         assert_eq!(verdict("rare: a race"), Verdict::Pass);
         assert_eq!(verdict("a race"), Verdict::Harness);
@@ -419,7 +419,7 @@ mod tests {
     #[test]
     fn a_few_idle_seeds_are_chance() {
         let reports: Vec<_> = (0..20).map(|seed| passed(seed, if seed < 12 { 10 } else { 5_000 })).collect();
-        assert_eq!(Summary::of(&reports, true, again).verdict(), Verdict::Pass);
+        assert_eq!(Summary::new(&reports, true, again).verdict(), Verdict::Pass);
     }
 
     #[test]
@@ -428,7 +428,7 @@ mod tests {
         for report in reports.iter_mut().skip(3) {
             report.faults.remove("disk-restore");
         }
-        assert_eq!(Summary::of(&reports, true, again).verdict(), Verdict::Pass);
+        assert_eq!(Summary::new(&reports, true, again).verdict(), Verdict::Pass);
     }
 
     #[test]
@@ -437,7 +437,8 @@ mod tests {
         let probe = crate::probes::KNOWN[0];
         report.faults.remove("bit-flip");
         report.probes.remove(probe);
-        let [small, large] = [200, 2_000].map(|seeds| Summary::of(&vec![report.clone(); seeds], true, again));
+        let [small, large] =
+            [200, 2_000].map(|seeds| Summary::new(&vec![report.clone(); seeds], true, again));
         assert_eq!((small.verdict(), small.unreached()), (Verdict::Pass, vec!["bit-flip", probe]));
         let unmet = format!("the probe {probe:?} was never hit");
         assert_eq!(large.harness, ["bit-flip was injected in only 0 of 2000 seeds", unmet.as_str()]);
@@ -450,7 +451,7 @@ mod tests {
             terms: terms.map(|(first, last)| crate::report::Terms { first, last }),
             ..passed(1, 5_000)
         });
-        let TermsSpent { first_leader, median, most } = TermsSpent::of(&reports);
+        let TermsSpent { first_leader, median, most } = TermsSpent::new(&reports);
         assert_eq!(
             (first_leader.into_iter().collect::<Vec<_>>(), median, most),
             (vec![(2, 2), (3, 1)], 5.0, 9)
@@ -458,9 +459,9 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_world_is_timed_and_judged() {
+    fn an_idle_world_is_timed_and_checked() {
         let mut idle = passed(1, 0);
-        let mut summary = Summary::of(&[], false, again);
+        let mut summary = Summary::new(&[], false, again);
         summary.add_idle(&idle, "run --idle");
         assert_eq!(summary.idle, Idle { virtual_s: 80.0, cpu_s: 0.5, virtual_per_cpu: 160.0 });
         assert_eq!(summary.verdict(), Verdict::Pass);
@@ -476,7 +477,7 @@ mod tests {
         {
             reports.push(Report::bare(seed, verdict, Finding::new("x", format!("at {seed}"))));
         }
-        let summary = Summary::of(&reports, true, again);
+        let summary = Summary::new(&reports, true, again);
         assert_eq!(summary.failures.len(), 2);
         assert_eq!(summary.failures[0].seeds, [10, 12]);
         assert_eq!(summary.failures[0].finding, "x: at 10");

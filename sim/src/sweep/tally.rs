@@ -26,7 +26,7 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    pub fn of<'a>(reports: impl Iterator<Item = &'a Report>) -> Self {
+    pub fn new<'a>(reports: impl Iterator<Item = &'a Report>) -> Self {
         let mut tally = Self {
             runs: 0,
             faults: Fault::KINDS.iter().map(|kind| ((*kind).to_owned(), FaultCount::default())).collect(),

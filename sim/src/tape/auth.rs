@@ -7,7 +7,7 @@ use norn_clients::workload::access_plan::{AccessPlan, AccessRole};
 use norn_clients::workload::{ClientPlan, Role};
 use norn_env::sim::Stream;
 
-use super::schedule::CALM_MS;
+use super::schedule::QUIET_MS;
 use super::Tape;
 
 /// Each client with the share of these worlds that have it, and its longest pause.
@@ -25,7 +25,7 @@ const REQUEST_TIMEOUT_MS: u64 = 10_000;
 pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     let may_lack_level = tape.world.may_lack_level();
     let session_ms = if rng.chance(0.6) { rng.range(10_000..25_000) } else { 0 };
-    let provider = provider(rng, tape.world.phases.chaos().end - CALM_MS);
+    let provider = provider(rng, tape.world.phases.chaos().end - QUIET_MS);
     let mut mechanisms = vec![Mechanism::Plain];
     if !may_lack_level {
         mechanisms.extend([*rng.pick(&[Mechanism::ScramSha256, Mechanism::ScramSha512]); 2]);

@@ -7,7 +7,7 @@ use norn_clients::workload::access_plan::AccessRole;
 use norn_clients::workload::{ClientPlan, Role};
 use norn_env::sim::Stream;
 
-use super::calm::{merged, total_ms};
+use super::quiet::{merged, total_ms};
 use super::Tape;
 
 /// How long all clients work at full pace once the cluster has started. The first producer goes on filling its logs.
@@ -58,15 +58,15 @@ impl Tape {
                 _ => PAUSE_MS,
             };
 
-            let mut calm_from = if client.number == MAIN_PRODUCER { chaos.start } else { opened_ms };
+            let mut quiet_from = if client.number == MAIN_PRODUCER { chaos.start } else { opened_ms };
             for part in bursts.iter().flat_map(parts) {
                 if client.number == MAIN_PRODUCER || rng.chance(share) {
-                    client.idle_ms.extend(pauses(rng, calm_from..chaos.start + part.start, &pause_ms));
-                    calm_from = chaos.start + part.end;
+                    client.idle_ms.extend(pauses(rng, quiet_from..chaos.start + part.start, &pause_ms));
+                    quiet_from = chaos.start + part.end;
                 }
             }
             // Requests should be in flight when the phase ends.
-            client.idle_ms.extend(pauses(rng, calm_from..chaos.end - BEFORE_MS, &pause_ms));
+            client.idle_ms.extend(pauses(rng, quiet_from..chaos.end - BEFORE_MS, &pause_ms));
         }
     }
 
@@ -104,11 +104,11 @@ fn parts(burst: &Range<u64>) -> Vec<Range<u64>> {
 }
 
 /// Fills a quiet period with pauses, between which the client wakes.
-fn pauses(rng: &Stream, calm_ms: Range<u64>, pause_ms: &Range<u64>) -> Vec<Range<u64>> {
+fn pauses(rng: &Stream, quiet_ms: Range<u64>, pause_ms: &Range<u64>) -> Vec<Range<u64>> {
     let mut pauses = vec![];
-    let mut start = calm_ms.start;
-    while start < calm_ms.end {
-        let end = calm_ms.end.min(start + rng.range(pause_ms.clone()));
+    let mut start = quiet_ms.start;
+    while start < quiet_ms.end {
+        let end = quiet_ms.end.min(start + rng.range(pause_ms.clone()));
         pauses.push(start..end);
         start = end + AWAKE_MS;
     }

@@ -7,7 +7,7 @@ use norn_clients::workload::tools::ALL_THROTTLED;
 use norn_env::sim::Stream;
 
 use super::features::Feature;
-use super::schedule::CALM_MS;
+use super::schedule::QUIET_MS;
 use super::subject::Subject;
 use super::{broker_ip, levels, BrokerNode, Tape, Timed, World};
 use crate::faults::Fault;
@@ -97,7 +97,7 @@ impl Shape {
 
         let mut changes = vec![];
         let mut at_ms = if self.is_old { levels::roll(rng, &mut tape.world, &mut changes) } else { 0 };
-        let end = tape.world.phases.chaos_ms - CALM_MS;
+        let end = tape.world.phases.chaos_ms - QUIET_MS;
         if self.is_old && rng.chance(RAISED) {
             changes.push(Timed::new(at_ms, Fault::Upgrade));
         }
@@ -205,7 +205,7 @@ pub(super) fn add_requests(rng: &Stream, tape: &mut Tape) {
     if tape.clients.idle_partitions > 0 || !rng.chance(WITH_REQUESTS) {
         return;
     }
-    let mut times = vec![rng.below(tape.world.phases.chaos_ms - CALM_MS)];
+    let mut times = vec![rng.below(tape.world.phases.chaos_ms - QUIET_MS)];
     if !tape.faults.is_empty() {
         times.push(rng.pick(&tape.faults).at_ms.saturating_sub(rng.below(300)));
     }

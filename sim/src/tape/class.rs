@@ -93,7 +93,7 @@ const TURNOVER: [(&str, u64); 16] = [
 ];
 
 impl Class {
-    pub fn of(seed: u64) -> &'static Self {
+    pub fn for_seed(seed: u64) -> &'static Self {
         if super::is_dense(seed) {
             return &DENSE;
         }

@@ -12,9 +12,9 @@ use strum::VariantArray;
 
 use super::changes::Shape;
 use super::features::Feature;
-use super::schedule::CALM_MS;
+use super::schedule::QUIET_MS;
 use super::subject::Subject;
-use super::{class, compaction, groups, limits, manners, mirror, racks, sequence, shares, strikes};
+use super::{class, compaction, groups, limits, manners, mirror, racks, sequence, shares, single_faults};
 use super::{tiering, transactions, Tape};
 
 /// All lower seeds are broad. The gate, the demonstration and the searches for mutants begin at seed 1, and rely on those worlds.
@@ -65,7 +65,7 @@ pub fn is_dense(seed: u64) -> bool {
 
 impl DenseFeature {
     /// The feature of a dense seed.
-    pub fn of(seed: u64) -> Option<Self> {
+    pub fn for_seed(seed: u64) -> Option<Self> {
         let rng = Stream::detached(seed, "tape/dense/feature");
         rng.chance(WITH_FEATURE).then(|| *rng.pick(Self::VARIANTS))
     }
@@ -116,7 +116,7 @@ impl Tape {
     /// The dense world of a seed.
     pub(super) fn dense(seed: u64) -> Self {
         let stream = |name: &str| Stream::detached(seed, &format!("tape/dense/{name}"));
-        let feature = DenseFeature::of(seed);
+        let feature = DenseFeature::for_seed(seed);
         let shape = if feature == Some(DenseFeature::Changes) {
             Shape::draw(&stream("changing"), class::DENSE.broker_count(seed), &[Feature::Changes])
         } else {
@@ -132,15 +132,15 @@ impl Tape {
         tape.hasten_turnover();
         shorten_cycles(&stream("settings"), &mut tape);
 
-        let end_ms = tape.world.phases.chaos_ms - CALM_MS;
+        let end_ms = tape.world.phases.chaos_ms - QUIET_MS;
         let kinds = draw_kinds(&stream("kinds"), &tape);
         add_steps(&stream("faults"), &mut tape, &kinds, FAULT_EVERY_MS);
         if let Some((kinds, every_ms)) = feature.map(DenseFeature::operations) {
             let kinds: Vec<_> = kinds.split(' ').collect();
             add_steps(&stream("operations"), &mut tape, &kinds, every_ms);
         }
-        strikes::arm(&mut tape, 0..end_ms / 2);
-        strikes::arm(&mut tape, end_ms / 2..end_ms);
+        single_faults::arm(&mut tape, 0..end_ms / 2);
+        single_faults::arm(&mut tape, end_ms / 2..end_ms);
         tape.faults.retain(|timed| timed.at_ms < end_ms);
         tape.faults.sort_by_key(|timed| timed.at_ms);
 
@@ -149,7 +149,7 @@ impl Tape {
         racks::complete(&mut tape.world.brokers);
         limits::draw(&stream("small-limits"), &mut tape);
         limits::draw_open_files(&stream("open-files"), &mut tape);
-        mirror::draw_acts(&stream("mirror-acts"), &mut tape);
+        mirror::draw_scenarios(&stream("mirror-acts"), &mut tape);
         manners::draw(&stream("manners"), &mut tape);
         tape.draw_liveness();
         tape
@@ -236,7 +236,7 @@ fn draw_kinds(rng: &Stream, tape: &Tape) -> Vec<&'static str> {
 /// Adds steps of these kinds throughout the chaos phase. None waits for the end of another.
 fn add_steps(rng: &Stream, tape: &mut Tape, kinds: &[&'static str], every_ms: u64) {
     let mut at_ms = rng.below(every_ms);
-    while at_ms < tape.world.phases.chaos_ms - CALM_MS {
+    while at_ms < tape.world.phases.chaos_ms - QUIET_MS {
         let kind = *rng.pick(kinds);
         let subject = (0..SUBJECTS_TRIED)
             .map(|_| Subject::draw_unlimited(rng, tape))
@@ -288,7 +288,7 @@ mod tests {
     fn most_dense_worlds_have_no_feature_and_the_others_one() {
         let mut plain = 0;
         for tape in dense_tapes() {
-            let expected = usize::from(DenseFeature::of(tape.seed).is_some());
+            let expected = usize::from(DenseFeature::for_seed(tape.seed).is_some());
             assert_eq!(feature_count(&tape), expected, "seed {}", tape.seed);
             plain += 1 - expected;
         }

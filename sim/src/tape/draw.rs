@@ -15,7 +15,9 @@ use super::changes::Shape;
 use super::dense::{is_dense, DenseFeature};
 use super::features::{self, Feature};
 use super::sequence::Weather;
-use super::{config, limits, replication_factor, strikes, BrokerNode, Class, DiskSpeed, Phases, Tape, World};
+use super::{
+    config, limits, replication_factor, single_faults, BrokerNode, Class, DiskSpeed, Phases, Tape, World,
+};
 use crate::faults::Fault;
 
 impl Tape {
@@ -24,11 +26,11 @@ impl Tape {
         if is_dense(seed) {
             Self::dense(seed)
         } else {
-            Self::of_class(seed, Class::of(seed))
+            Self::from_class(seed, Class::for_seed(seed))
         }
     }
 
-    pub(super) fn of_class(seed: u64, class: &Class) -> Self {
+    pub(super) fn from_class(seed: u64, class: &Class) -> Self {
         let stream = |name: &str| Stream::detached(seed, name);
         let count = class.broker_count(seed);
         let mut features = features::draw(&stream("tape/features"), class, count);
@@ -74,7 +76,7 @@ impl Tape {
         }
         let weather = weather(&stream("tape/storm"), &tape.world, only_delays);
         if has_faults {
-            strikes::draw(&stream("tape/sequences"), &mut tape, weather);
+            single_faults::draw(&stream("tape/sequences"), &mut tape, weather);
         }
         tape.fit_unclean_elections(&stream("tape/unclean"));
         tape.fit_timeouts(only_delays);
@@ -86,8 +88,8 @@ impl Tape {
         if has_faults {
             super::tiering::draw_mishaps(&stream("tape/mishaps"), &mut tape, only_delays);
         }
-        super::mirror::draw_acts(&stream("tape/mirror-acts"), &mut tape);
-        tape.add_calm(weather);
+        super::mirror::draw_scenarios(&stream("tape/mirror-acts"), &mut tape);
+        tape.add_quiet(weather);
         tape.draw_bursts(&stream("tape/bursts"));
         super::changes::add_requests(&stream("tape/requests"), &mut tape);
         super::manners::draw(&stream("tape/manners"), &mut tape);
@@ -212,16 +214,16 @@ const RACKS: f64 = 0.5;
 
 /// The number of brokers with which the world of a seed begins.
 pub fn broker_count(seed: u64) -> usize {
-    Class::of(seed).broker_count(seed)
+    Class::for_seed(seed).broker_count(seed)
 }
 
 /// Whether the world of a seed has a mirror.
 pub fn has_mirror(seed: u64) -> bool {
     if is_dense(seed) {
-        return DenseFeature::of(seed) == Some(DenseFeature::Mirror);
+        return DenseFeature::for_seed(seed) == Some(DenseFeature::Mirror);
     }
     let stream = |name: &str| Stream::detached(seed, name);
-    let others = features::draw(&stream("tape/features"), Class::of(seed), broker_count(seed));
+    let others = features::draw(&stream("tape/features"), Class::for_seed(seed), broker_count(seed));
     features::has_mirror(&stream("tape/has-mirror"), &others)
 }
 

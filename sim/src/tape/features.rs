@@ -55,7 +55,7 @@ const FOUNDERS_MAX: usize = 5;
 /// Whether the world of a seed has tiered storage. That comes on top of its other features, since it changes where their records are.
 pub fn is_tiered(seed: u64) -> bool {
     if is_dense(seed) {
-        return DenseFeature::of(seed) == Some(DenseFeature::Tiering);
+        return DenseFeature::for_seed(seed) == Some(DenseFeature::Tiering);
     }
     Stream::detached(seed, "tape/tier").chance(TIERED)
 }
@@ -140,7 +140,7 @@ mod tests {
         for feature in features {
             assert!(tapes.iter().any(|tape| has(tape, Tiering) && has(tape, feature)), "{feature:?}");
         }
-        let is_calm = |feature| tapes.iter().any(|tape| has(tape, feature) && tape.faults.is_empty());
-        assert!([Cleaner, Transactions, ShareGroups, ConsumerGroups, Logins, Tls].into_iter().all(is_calm));
+        let is_quiet = |feature| tapes.iter().any(|tape| has(tape, feature) && tape.faults.is_empty());
+        assert!([Cleaner, Transactions, ShareGroups, ConsumerGroups, Logins, Tls].into_iter().all(is_quiet));
     }
 }

@@ -8,16 +8,16 @@ use std::str::FromStr;
 use norn_env::sim::Stream;
 use serde::{Deserialize, Serialize};
 
-use super::schedule::{self, CALM_MS};
+use super::schedule::{self, QUIET_MS};
 use super::subject::Subject;
 use super::{focus, Reseed, Tape, Timed};
 use crate::faults::Fault;
 use crate::probes;
 
 /// The time for which each fault of a fork waits for its probe. The next one begins then.
-const STRIKE_EVERY_MS: u64 = 4_000;
+const INJECT_EVERY_MS: u64 = 4_000;
 /// The longest effect of such a fault, so that the broker is back before the next.
-const STRIKE_LASTS_MS_MAX: u64 = 2_000;
+const INJECT_LASTS_MS_MAX: u64 = 2_000;
 
 /// The mean time between two faults of the kinds that a fork adds.
 const MORE_EVERY_MS: u64 = 1_200;
@@ -79,10 +79,10 @@ impl Fork {
         let rng = Stream::detached(tape.seed, &format!("tape/fork/{self}"));
         let phases = &tape.world.phases;
         let span_ms =
-            self.reseed.at_ms.saturating_sub(phases.chaos().start)..phases.chaos_ms.saturating_sub(CALM_MS);
+            self.reseed.at_ms.saturating_sub(phases.chaos().start)..phases.chaos_ms.saturating_sub(QUIET_MS);
         match &self.aim {
             None => {}
-            Some(Aim::Probe(probe)) => add_strikes(&rng, tape, span_ms, probe),
+            Some(Aim::Probe(probe)) => add_injections(&rng, tape, span_ms, probe),
             Some(Aim::More(more)) => more.apply(&rng, tape, span_ms),
         }
         tape.faults.sort_by_key(|timed| timed.at_ms);
@@ -96,11 +96,11 @@ impl Fork {
     }
 }
 
-fn add_strikes(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, probe: &str) {
-    for at_ms in span_ms.step_by(STRIKE_EVERY_MS as usize) {
-        let for_ms = rng.range(50..STRIKE_LASTS_MS_MAX);
+fn add_injections(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, probe: &str) {
+    for at_ms in span_ms.step_by(INJECT_EVERY_MS as usize) {
+        let for_ms = rng.range(50..INJECT_LASTS_MS_MAX);
         let fault =
-            schedule::at_probe(probe.to_owned(), STRIKE_EVERY_MS, rng, &tape.world.brokers[0], for_ms);
+            schedule::at_probe(probe.to_owned(), INJECT_EVERY_MS, rng, &tape.world.brokers[0], for_ms);
         tape.faults.push(Timed::new(at_ms, fault));
     }
 }

@@ -52,7 +52,7 @@ impl Tape {
         Self {
             seed,
             focus: None,
-            world: calm_world(broker, phases),
+            world: quiet_world(broker, phases),
             faults: vec![],
             manners: Default::default(),
             mirror: None,
@@ -79,7 +79,7 @@ impl Tape {
 }
 
 /// Returns a world with one broker on the default network, without `buggify!` branches or small limits.
-fn calm_world(broker: BrokerNode, phases: Phases) -> World {
+fn quiet_world(broker: BrokerNode, phases: Phases) -> World {
     World {
         brokers: vec![broker],
         net: NetConfig::default(),

@@ -194,6 +194,6 @@ mod tests {
         let tape = (1..).map(Tape::draw).find(|tape| tape.liveness.is_some()).unwrap();
         let mut json = serde_json::to_value(tape).unwrap();
         json.as_object_mut().unwrap().remove("liveness");
-        assert_eq!(Tape::of_json(json, "old").unwrap().liveness, None);
+        assert_eq!(Tape::from_json(json, "old").unwrap().liveness, None);
     }
 }

@@ -10,8 +10,8 @@ use norn_env::sim::Stream;
 use super::Tape;
 
 /// The share of the worlds with duplicates and lost responses: of those with transactions, consumer or share groups, and of the others.
-const IMPOLITE_WITH_EPOCHS: f64 = 0.7;
-const IMPOLITE: f64 = 0.35;
+const MISBEHAVING_WITH_EPOCHS: f64 = 0.7;
+const MISBEHAVING: f64 = 0.35;
 /// The share of the worlds with consumer groups whose members stay.
 const STEADY_GROUPS: f64 = 0.2;
 /// The share of the worlds with groups that also have misbehaving members.
@@ -26,7 +26,7 @@ const FORGETFUL: [&str; 7] =
 pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     let plan = &tape.clients;
     let has_epochs = plan.transactions.is_some() || plan.groups.is_some() || !plan.share_groups().is_empty();
-    if rng.chance(if has_epochs { IMPOLITE_WITH_EPOCHS } else { IMPOLITE }) {
+    if rng.chance(if has_epochs { MISBEHAVING_WITH_EPOCHS } else { MISBEHAVING }) {
         tape.manners.repeat_percent = *rng.pick(&[10, 30]);
         tape.manners.loss_percent = *rng.pick(&[3, 10, 20]);
     }

@@ -49,7 +49,7 @@ pub struct Mirror {
     pub rate: Option<u64>,
     pub topics: Vec<MirroredTopic>,
     #[serde(default)]
-    pub acts: Acts,
+    pub acts: MirrorScenarios,
     #[serde(default)]
     pub dialect: Dialect,
 }
@@ -69,7 +69,7 @@ pub enum Dialect {
 /// The events that occur in addition to the migration of the topics.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Acts {
+pub struct MirrorScenarios {
     /// Whether the source gets a topic whose name the mirroring cluster already has.
     pub has_taken_name: bool,
     /// Whether the source gets a topic that the mirror excludes.
@@ -110,7 +110,7 @@ pub fn at_source(text: &str) -> String {
     text.replace("broker-", "source-")
 }
 
-pub(super) fn strikes_source(kind: &str) -> bool {
+pub(super) fn affects_source(kind: &str) -> bool {
     SOURCE_KINDS.split(' ').any(|known| known == kind)
 }
 
@@ -146,7 +146,7 @@ impl Mirror {
         found.extend(
             kinds
                 .iter()
-                .filter(|kind| !strikes_source(kind))
+                .filter(|kind| !affects_source(kind))
                 .map(|kind| format!("{kind} cannot be injected into a mirror's source")),
         );
         let misnamed =
@@ -219,7 +219,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
         has_login: rng.chance(0.4),
         rate: rng.chance(0.2).then(|| rng.range(10_000..40_000)),
         topics,
-        acts: Acts::default(),
+        acts: MirrorScenarios::default(),
         dialect: Dialect::Norn,
     };
     let diverges = has_faults && count > 1 && rng.chance(DIVERGING);
@@ -303,10 +303,10 @@ fn draw_dialect(rng: &Stream, mirror: &mut Mirror) {
 }
 
 /// Generates the additional events and the source's dialect, if the world has a mirror.
-pub(super) fn draw_acts(rng: &Stream, tape: &mut Tape) {
+pub(super) fn draw_scenarios(rng: &Stream, tape: &mut Tape) {
     let Some(mirror) = &mut tape.mirror else { return };
     let end_ms = tape.world.phases.chaos().end;
-    mirror.acts = Acts {
+    mirror.acts = MirrorScenarios {
         has_taken_name: rng.chance(0.35),
         has_excluded_topic: rng.chance(0.25),
         retire_ms: rng.chance(0.3).then(|| rng.range(end_ms / 3..end_ms * 2 / 3)),
@@ -403,7 +403,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_eighth_of_the_seeds_have_a_mirror_and_each_kind_strikes_some_source() {
+    fn an_eighth_of_the_seeds_have_a_mirror_and_each_kind_is_injected_some_source() {
         let tapes: Vec<_> = (0..9_000).map(Tape::draw).filter(|tape| tape.mirror.is_some()).collect();
         assert!((950..1_300).contains(&tapes.len()), "{}", tapes.len());
         for tape in &tapes {
@@ -428,12 +428,12 @@ mod tests {
     }
 
     #[test]
-    fn a_tape_that_names_no_acts_has_none() {
+    fn a_tape_that_names_no_scenarios_has_none() {
         let drawn =
             (0..).filter_map(|seed| Tape::draw(seed).mirror).find(|mirror| mirror.acts.has_taken_name);
         let mut json = serde_json::to_value(drawn.unwrap()).unwrap();
         json.as_object_mut().unwrap().remove("acts");
-        assert_eq!(serde_json::from_value::<Mirror>(json).unwrap().acts, Acts::default());
+        assert_eq!(serde_json::from_value::<Mirror>(json).unwrap().acts, MirrorScenarios::default());
     }
 
     #[test]

@@ -5,7 +5,6 @@
 
 mod auth;
 mod bursts;
-mod calm;
 mod changes;
 mod class;
 mod compaction;
@@ -23,12 +22,13 @@ mod limits;
 mod liveness;
 mod manners;
 pub mod mirror;
+mod quiet;
 mod racks;
 mod schedule;
 mod security;
 mod sequence;
 mod shares;
-mod strikes;
+mod single_faults;
 mod subject;
 mod tiering;
 mod tls;
@@ -56,7 +56,7 @@ use norn_env::sim::net::NetConfig;
 pub use security::Security;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-pub use tiering::{Act, Store, DELETE_DELAY, DELETE_DELAY_MS_MAX, STORE_URL};
+pub use tiering::{Store, StoreScenario, DELETE_DELAY, DELETE_DELAY_MS_MAX, STORE_URL};
 pub use tls::{ClientAuth, Tls};
 
 use crate::faults::{Fault, Role};
@@ -325,11 +325,11 @@ impl Tape {
         let mut json: Value = parsed.map_err(|source| TapeError::Parse { path: shown.clone(), source })?;
         // A file of the corpus contains the tape beside its expected result.
         let kept = json.get_mut("tape").map(Value::take);
-        Self::of_json(kept.unwrap_or(json), &shown)
+        Self::from_json(kept.unwrap_or(json), &shown)
     }
 
     /// Parses the JSON of a file at `path`.
-    pub fn of_json(json: Value, path: &str) -> Result<Self, TapeError> {
+    pub fn from_json(json: Value, path: &str) -> Result<Self, TapeError> {
         let path = path.to_owned();
         let parsed = serde_json::from_value(json.clone());
         let tape: Self = parsed.map_err(|source| TapeError::Parse { path: path.clone(), source })?;
@@ -355,7 +355,7 @@ impl Tape {
     /// The world that a seed would have if it were large, without a mirror and with clients that are never idle.
     #[cfg(test)]
     pub fn large(seed: u64) -> Self {
-        let mut tape = Self::of_class(seed, &class::LARGE);
+        let mut tape = Self::from_class(seed, &class::LARGE);
         for client in &mut tape.clients.clients {
             client.idle_ms.clear();
         }

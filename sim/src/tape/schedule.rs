@@ -5,11 +5,11 @@ use norn_env::sim::Stream;
 use super::{config, BrokerNode, World};
 use crate::faults::{
     fail_points, log_damage, operator, slow_network, store, tls, Direction, DiskVerb, Fault, FileKind,
-    MetadataHarm, Mistake, Strike,
+    MetadataHarm, Mistake, ProbeFault,
 };
 
 /// The time from the last fault to the end of chaos, so that clients are still active after it.
-pub(super) const CALM_MS: u64 = 2_000;
+pub(super) const QUIET_MS: u64 = 2_000;
 /// The longest time that a process continues after a disk fault.
 const STAYS_MS_MAX: u64 = 6_000;
 /// The longest duration of a fault.
@@ -228,10 +228,16 @@ pub(super) fn fault(
 pub(super) fn at_probe(probe: String, within_ms: u64, rng: &Stream, node: &BrokerNode, for_ms: u64) -> Fault {
     let after_us_max = *rng.pick(&[0, 3 * node.disk.meta_us.end, 2 * node.disk.sync_us.end]);
     let after_us = rng.range(0..after_us_max);
-    let strikes: &[Strike] = if rng.chance(0.75) {
-        &[Strike::Kill, Strike::PowerLoss, Strike::PowerLoss, Strike::Pause, Strike::DiskStall]
+    let faults: &[ProbeFault] = if rng.chance(0.75) {
+        &[
+            ProbeFault::Kill,
+            ProbeFault::PowerLoss,
+            ProbeFault::PowerLoss,
+            ProbeFault::Pause,
+            ProbeFault::DiskStall,
+        ]
     } else {
-        &[Strike::DiskFull, Strike::DiskFull, Strike::SyncError, Strike::MetaError]
+        &[ProbeFault::DiskFull, ProbeFault::DiskFull, ProbeFault::SyncError, ProbeFault::MetaError]
     };
-    Fault::AtProbe { probe, within_ms, after_us, strike: *rng.pick(strikes), for_ms }
+    Fault::AtProbe { probe, within_ms, after_us, strike: *rng.pick(faults), for_ms }
 }

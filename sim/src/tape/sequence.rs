@@ -14,7 +14,7 @@ use std::ops::Range;
 
 use norn_env::sim::Stream;
 
-use super::schedule::{lasts_ms, CALM_MS};
+use super::schedule::{lasts_ms, QUIET_MS};
 use super::subject::Subject;
 use super::{Tape, Timed};
 use crate::faults::{operator, store, Direction, Fault, Role};
@@ -144,10 +144,10 @@ fn draw_kind(rng: &Stream, tape: &Tape, subject: &Subject) -> &'static str {
 
 impl Step {
     fn draw(rng: &Stream, tape: &Tape, subject: &Subject) -> Self {
-        Self::of_kind(draw_kind(rng, tape, subject), rng, tape, subject)
+        Self::for_kind(draw_kind(rng, tape, subject), rng, tape, subject)
     }
 
-    fn of_kind(kind: &'static str, rng: &Stream, tape: &Tape, subject: &Subject) -> Self {
+    fn for_kind(kind: &'static str, rng: &Stream, tape: &Tape, subject: &Subject) -> Self {
         use {Next::*, Target::*};
         let is_single = operator::is_change(kind)
             || ["at-probe", "at-unsynced", "copies", "tls-rotation"].contains(&kind);
@@ -222,7 +222,7 @@ impl Step {
     }
 
     /// Adds the faults of one injection that begins at `at_ms`, and returns its end time.
-    fn strike(&self, rng: &Stream, tape: &mut Tape, subject: &Subject, mut at_ms: u64, for_ms: u64) -> u64 {
+    fn inject(&self, rng: &Stream, tape: &mut Tape, subject: &Subject, mut at_ms: u64, for_ms: u64) -> u64 {
         let count = tape.world.brokers.len();
         let log = subject.log();
         let rack = |broker: usize| tape.world.brokers[broker].config.get("broker.rack");
@@ -270,7 +270,7 @@ fn play(rng: &Stream, tape: &mut Tape, subject: &Subject, steps: &[Step], mut at
         for _ in 0..step.times {
             let for_ms = step.lasts_ms(rng, tape);
             began_ms = at_ms;
-            end_ms = step.strike(rng, tape, subject, at_ms, for_ms);
+            end_ms = step.inject(rng, tape, subject, at_ms, for_ms);
             at_ms = end_ms + rng.range(50..700);
         }
         last_ms = last_ms.max(end_ms);
@@ -285,10 +285,10 @@ fn play(rng: &Stream, tape: &mut Tape, subject: &Subject, steps: &[Step], mut at
 
 /// Adds one step of this kind at a random time, if the world permits it.
 pub(super) fn add_step(rng: &Stream, tape: &mut Tape, kind: &'static str) {
-    let end_ms = tape.world.phases.chaos_ms - CALM_MS;
+    let end_ms = tape.world.phases.chaos_ms - QUIET_MS;
     let subject = Subject::draw_unlimited(rng, tape);
     if tape.world.permits(kind) && subject.permits(kind, tape) {
-        let step = Step::of_kind(kind, rng, tape, &subject);
+        let step = Step::for_kind(kind, rng, tape, &subject);
         play(rng, tape, &subject, &[step], rng.below(end_ms));
         tape.faults.retain(|timed| timed.at_ms < end_ms);
         tape.faults.sort_by_key(|timed| timed.at_ms);
@@ -297,19 +297,19 @@ pub(super) fn add_step(rng: &Stream, tape: &mut Tape, kind: &'static str) {
 
 /// Adds one step of this kind at `at_ms`. It is injected once, and may affect several nodes.
 pub(super) fn add_step_at(rng: &Stream, tape: &mut Tape, subject: &Subject, kind: &'static str, at_ms: u64) {
-    let step = Step { times: 1, ..Step::of_kind(kind, rng, tape, subject) };
+    let step = Step { times: 1, ..Step::for_kind(kind, rng, tape, subject) };
     play(rng, tape, subject, &[step], at_ms);
 }
 
 /// Adds one injection of this kind at `at_ms`, and returns its end time. Only an object store fault may affect several nodes.
-pub(super) fn strike_once(
+pub(super) fn inject_once(
     rng: &Stream,
     tape: &mut Tape,
     subject: &Subject,
     kind: &'static str,
     at_ms: u64,
 ) -> u64 {
-    let mut step = Step { times: 1, ..Step::of_kind(kind, rng, tape, subject) };
+    let mut step = Step { times: 1, ..Step::for_kind(kind, rng, tape, subject) };
     if matches!(step.target, Target::Others | Target::All | Target::InTurn)
         && !kind.starts_with(store::PREFIX)
     {
@@ -328,7 +328,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
 
 /// Adds sequences that begin after `from_ms`, or else in the middle of the chaos phase. Returns the time that they span.
 pub(super) fn draw_from(rng: &Stream, tape: &mut Tape, weather: Weather, from_ms: u64) -> Range<u64> {
-    let end_ms = tape.world.phases.chaos_ms - CALM_MS;
+    let end_ms = tape.world.phases.chaos_ms - QUIET_MS;
     let only_delays = weather == Weather::Delays;
     let mut sequences = vec![];
     for _ in 0..rng.range(1..3) + end_ms / 25_000 {

@@ -8,7 +8,7 @@ use norn_env::sim::Stream;
 use super::{changes, is_dense, schedule, Tape};
 use crate::faults::effect::LATE_POINTS;
 use crate::faults::fail_points::{FAIL_POINTS, LATE_COMMIT, LATE_SWAP, OF_MIRRORS, OF_TRANSACTIONS};
-use crate::faults::operator::{Blunder, TierMode};
+use crate::faults::operator::{OperatorError, TierMode};
 use crate::faults::{tls, Fault};
 use crate::probes::KNOWN;
 
@@ -133,7 +133,7 @@ impl Subject {
     pub fn permits(&self, kind: &str, tape: &Tape) -> bool {
         let of_transactions = txn_plan::TOPICS.contains(&self.topic.as_str());
         match kind {
-            _ if self.feature == Feature::Source && !super::mirror::strikes_source(kind) => false,
+            _ if self.feature == Feature::Source && !super::mirror::affects_source(kind) => false,
             "configure" if self.feature == Feature::Source => tape.clients.is_compacted(&self.topic),
             "recreate" if self.feature == Feature::Source => self.topic != OFFSETS_TOPIC,
             "switch-tier" => self.is_tiered(tape),
@@ -287,7 +287,7 @@ impl Subject {
                 is_stopped: rng.chance(0.6),
                 for_ms: rng.range(1_500..5_000),
             },
-            "blunder" => Fault::Blunder { broker, blunder: Blunder::Demote },
+            "blunder" => Fault::Blunder { broker, blunder: OperatorError::Demote },
             kind if tls::KINDS.contains(&kind) => super::tls::fault(kind, rng, world, broker, for_ms),
             kind => schedule::fault(kind, rng, world, self.client(rng, tape), broker, for_ms),
         };

@@ -8,7 +8,7 @@ use norn_env::sim::Stream;
 use serde::{Deserialize, Serialize};
 use strum::VariantArray;
 
-use super::schedule::CALM_MS;
+use super::schedule::QUIET_MS;
 use super::{Tape, Timed};
 use crate::faults::operator::TierMode;
 use crate::faults::{self, store, Fault};
@@ -37,7 +37,7 @@ const LATE_PUTS_MS: u64 = 6_000;
 /// About how long the operator takes to see that a switch has taken effect.
 const CONFIRMED_MS: u64 = 200;
 /// The probability that a world ends with a disaster recovery scenario.
-const ACT: f64 = 0.5;
+const SCENARIO: f64 = 0.5;
 /// The faults of the whole store, each with the probability that a world has it.
 const MISHAPS: [(&str, f64); 3] = [("store-full", 0.22), ("store-false-miss", 0.22), ("store-damage", 1.0)];
 /// The probability that a cluster is cloned, beside the copies that its sequences draw.
@@ -54,13 +54,13 @@ pub struct Store {
     pub ends_dead: bool,
     /// The scenario that additional clusters run after the shutdown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub act: Option<Act>,
+    pub act: Option<StoreScenario>,
 }
 
 /// A scenario with an operator error or a store failure, and the recovery from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, VariantArray)]
 #[serde(rename_all = "kebab-case")]
-pub enum Act {
+pub enum StoreScenario {
     /// A snapshot of a running cluster starts beside it.
     LiveClone,
     /// An earlier backup starts beside its cluster.
@@ -120,7 +120,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
         latency_ms: *rng.pick(&[3, 15, 50]),
         has_drill: rng.chance(0.3),
         ends_dead: rng.chance(0.3),
-        act: own_rng.chance(ACT).then(|| *own_rng.pick(Act::VARIANTS)),
+        act: own_rng.chance(SCENARIO).then(|| *own_rng.pick(StoreScenario::VARIANTS)),
     });
     let delay_ms = if own_rng.chance(0.5) { 0 } else { own_rng.range(2_000..DELETE_DELAY_MS_MAX) };
     tape.world.configure(&[(DELETE_DELAY.to_owned(), delay_ms.to_string())].into());
@@ -187,7 +187,7 @@ pub(super) fn draw_mishaps(rng: &Stream, tape: &mut Tape, only_delays: bool) {
     }
 
     for fault in faults {
-        tape.faults.push(Timed::new(rng.below(tape.world.phases.chaos_ms - CALM_MS), fault));
+        tape.faults.push(Timed::new(rng.below(tape.world.phases.chaos_ms - QUIET_MS), fault));
     }
     if !only_delays {
         switch_off(rng, tape);

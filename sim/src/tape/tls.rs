@@ -6,7 +6,7 @@ use norn_env::sim::Stream;
 use serde::{Deserialize, Serialize};
 
 use super::{Tape, Timed, World};
-use crate::faults::tls::{self, KeyHarm, Stranger};
+use crate::faults::tls::{self, KeyHarm, UnknownPeer};
 use crate::faults::Fault;
 
 /// The share of small worlds with TLS that begin without it.
@@ -79,7 +79,7 @@ pub(super) fn fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_
             Fault::TlsFileDamage { broker, harm, choice, for_ms: reloaded_ms + for_ms }
         }
         "tls-stall" => Fault::TlsStall { broker, at_peer_port, count: rng.range(1..16), for_ms },
-        "tls-stranger" => Fault::TlsStranger { broker, at_peer_port, stranger: *rng.pick(&Stranger::ALL) },
+        "tls-stranger" => Fault::TlsStranger { broker, at_peer_port, stranger: *rng.pick(&UnknownPeer::ALL) },
         other => unreachable!("{other} is never generated on its own"),
     }
 }

@@ -192,7 +192,7 @@ mod tests {
     fn problems(tape: &Tape, change: impl Fn(&mut Value)) -> Vec<String> {
         let mut json = serde_json::to_value(tape).unwrap();
         change(&mut json);
-        match Tape::of_json(json, "t") {
+        match Tape::from_json(json, "t") {
             Ok(_) => vec![],
             Err(TapeError::Invalid { what, .. }) => what,
             Err(other) => vec![other.to_string()],
@@ -203,7 +203,7 @@ mod tests {
     fn generated_tapes_are_valid_and_load_as_they_were_saved() {
         for seed in 0..300 {
             let json = serde_json::to_value(Tape::draw(seed)).unwrap();
-            let loaded = Tape::of_json(json.clone(), &format!("of seed {seed}")).unwrap();
+            let loaded = Tape::from_json(json.clone(), &format!("of seed {seed}")).unwrap();
             assert_eq!(serde_json::to_value(loaded).unwrap(), json);
         }
     }

@@ -21,7 +21,7 @@ pub fn uses(recorded: &[(Duration, Recorded)], lanes: &Lanes) -> Vec<DiskUse> {
                 DiskEnd::Abandoned => "abandoned by its caller",
             };
             let op = format!("{op:?} {path}").to_lowercase();
-            Some((lanes.of_node(*node), us(at.saturating_sub(*took)), us(*at), op, ended))
+            Some((lanes.for_node(*node), us(at.saturating_sub(*took)), us(*at), op, ended))
         })
         .collect();
     uses.sort_by_key(|(_, began, ..)| *began);

@@ -6,7 +6,7 @@ use norn_clients::check::{Event, Reader, Span};
 use norn_clients::workload::names::with_names;
 
 /// Returns the client, the time and the text of an observation. `None` for an event that no client observed.
-pub fn of(event: &Event) -> Option<(u32, Duration, String)> {
+pub fn describe(event: &Event) -> Option<(u32, Duration, String)> {
     let asked = |span: &Span| format!(" (request sent at {:.6} s)", span.sent.as_secs_f64());
     Some(match event {
         Event::Produced { tp, first, count, at, .. } => {
@@ -80,7 +80,7 @@ mod tests {
         let text =
             "4 records of t0-2 are acknowledged at offsets 60..64, starting with client 3 stream 1 record 7 \
                     (request sent at 1.000000 s)";
-        assert_eq!(of(&acked), Some((3, Duration::from_secs(2), text.to_owned())));
-        assert_eq!(of(&Event::ReadBackEnded), None);
+        assert_eq!(describe(&acked), Some((3, Duration::from_secs(2), text.to_owned())));
+        assert_eq!(describe(&Event::ReadBackEnded), None);
     }
 }

@@ -13,8 +13,8 @@ use crate::run::logs::LogLine;
 
 impl Timeline {
     /// Names in log lines are static, so the file must be too.
-    pub fn of_file(file: &'static HistoryFile) -> Self {
-        let clients = file.events.iter().filter_map(facts::of).map(|(client, ..)| names::node(client));
+    pub fn from_file(file: &'static HistoryFile) -> Self {
+        let clients = file.events.iter().filter_map(facts::describe).map(|(client, ..)| names::node(client));
         let others =
             file.faults.iter().map(|fault| &fault.node).chain(file.log.iter().map(|line| &line.node));
         let names: BTreeSet<String> = others.cloned().chain(clients).collect();

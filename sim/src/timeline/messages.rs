@@ -19,7 +19,7 @@ pub fn matched(recorded: &[(Duration, Recorded)], lanes: &Lanes) -> Vec<Message>
         match event {
             Recorded::Sent { conn, side, src, dst, len } if src != dst && *len > 0 => {
                 transit.entry((*conn, *side)).or_default().push_back((messages.len(), *len));
-                messages.push((lanes.of_node(*src), lanes.of_node(*dst), us(*at), None, *len));
+                messages.push((lanes.for_node(*src), lanes.for_node(*dst), us(*at), None, *len));
             }
             Recorded::Arrived { conn, side, len } => {
                 let Some(sent) = transit.get_mut(&(*conn, *side)) else { continue };

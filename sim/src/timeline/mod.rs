@@ -173,10 +173,10 @@ pub struct Recording<'a> {
 }
 
 impl Timeline {
-    pub fn of(recording: Recording<'_>) -> Self {
+    pub fn new(recording: Recording<'_>) -> Self {
         let Recording { world, lines, faults, history, history_began } = recording;
         let recorded = world.trace().take_recorded();
-        let lanes = Lanes::of(world, &lines, &recorded);
+        let lanes = Lanes::new(world, &lines, &recorded);
         let mut timeline = Timeline {
             end: us(world.elapsed()),
             lanes: lanes.names.clone(),
@@ -200,7 +200,7 @@ impl Timeline {
 
     /// Adds what the clients learned, and sorts all lines.
     fn add_facts(&mut self, history: &[Event], began: Duration, lanes: &Lanes) {
-        self.lines.extend(history.iter().filter_map(facts::of).filter_map(|(client, at, text)| {
+        self.lines.extend(history.iter().filter_map(facts::describe).filter_map(|(client, at, text)| {
             let lane = lanes.named(&names::node(client))?;
             Some((us(at + began), lane, "FACT", String::new(), text))
         }));
@@ -223,12 +223,12 @@ impl Timeline {
             REQUESTS => {
                 let took = line.field("took_us").and_then(|took| took.parse().ok()).unwrap_or(0);
                 let field = |name| line.field(name).unwrap_or_default().to_owned();
-                let lane = lanes.of_node(line.node);
+                let lane = lanes.for_node(line.node);
                 let broker = lanes.named(&waits::broker_of(&self.lanes[lane], field("broker")));
                 self.requests.push((lane, at.saturating_sub(took), at, field("api"), field("ended"), broker));
             }
             _ => {
-                let lane = lanes.of_node(line.node);
+                let lane = lanes.for_node(line.node);
                 let (newest, suffix) = if self.lanes[lane].starts_with("source-") {
                     (&mut self.newest_of_source, " (source)")
                 } else {
@@ -262,7 +262,7 @@ struct Lanes {
 }
 
 impl Lanes {
-    fn of(world: &World, lines: &[LogLine], recorded: &[(Duration, Recorded)]) -> Lanes {
+    fn new(world: &World, lines: &[LogLine], recorded: &[(Duration, Recorded)]) -> Lanes {
         let mut nodes: BTreeSet<u64> = lines.iter().map(|line| line.node).collect();
         for (_, event) in recorded {
             match event {
@@ -286,7 +286,7 @@ impl Lanes {
         }
     }
 
-    fn of_node(&self, node: u64) -> usize {
+    fn for_node(&self, node: u64) -> usize {
         self.of.get(&node).copied().unwrap_or_default()
     }
 

@@ -15,7 +15,7 @@ use norn_env::clock;
 use norn_protocol::types::{NodeId, PartitionIndex};
 
 use super::client_hosts::on_host;
-use super::{addresses, brokers, BrokerHost, Newest, Presence, Scope, TroubleLog};
+use super::{addresses, brokers, BrokerHost, DisruptionLog, Newest, Presence, Scope};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 
@@ -171,7 +171,7 @@ async fn run(
 /// The check `throttle`, for a stable cluster.
 pub async fn check_throttle(seed: u64, hosts: &[BrokerHost], fault_log: &FaultLog) -> Option<Finding> {
     let moved = Moved::new(seed, "slow-move", hosts, &fault_log.newest, None, 3)?;
-    let _act = fault_log.troubles.plan("a throttled move", &[]);
+    let _disruption = fault_log.disruptions.plan("a throttled move", &[]);
     run("throttle", 31, moved.throttled()).await
 }
 
@@ -191,13 +191,13 @@ pub async fn check_without(
 }
 
 /// The check `removal-lasts`. The invariant of that name and `stable` see what the returning nodes do to the others.
-pub async fn check_returns(hosts: &[BrokerHost], troubles: &TroubleLog) -> Option<Finding> {
+pub async fn check_returns(hosts: &[BrokerHost], disruptions: &DisruptionLog) -> Option<Finding> {
     let removed: Vec<_> = hosts.iter().filter(|host| host.presence() == Presence::Removed).collect();
     if removed.is_empty() {
         return None;
     }
     let scopes: Vec<_> = removed.iter().map(|host| Scope::Node(host.index)).collect();
-    let _act = troubles.declare("removed nodes return", &scopes);
+    let _disruption = disruptions.declare("removed nodes return", &scopes);
     for host in &removed {
         host.set_presence(Presence::Returning);
     }

@@ -51,8 +51,13 @@ pub async fn check(
                 return None;
             }
             let observed = observed.get(&TopicPartition::new(&topic.into(), partition));
-            let mut finding =
-                judge(plan, partition, replicas, observed.unwrap_or(&Observed::default()), fault_log);
+            let mut finding = check_partition(
+                plan,
+                partition,
+                replicas,
+                observed.unwrap_or(&Observed::default()),
+                fault_log,
+            );
             if finding.is_none() && keeps_markers(tape, topic, partition, fault_log) {
                 finding = lost_marker(replicas);
             }
@@ -83,7 +88,7 @@ fn observations(events: &[Event]) -> BTreeMap<TopicPartition, Observed> {
     observed.into_iter().map(|(tp, observed)| (tp.clone(), observed)).collect()
 }
 
-fn judge(
+fn check_partition(
     plan: Option<&TopicPlan>,
     partition: i32,
     replicas: &[(String, StoredLog)],
@@ -233,7 +238,7 @@ mod tests {
     fn a_deleted_key_needs_no_tombstone_and_has_no_value() {
         let differs = |other: &[(&'static str, bool)]| {
             let replicas = [log(&[("a", true), ("b", true), ("b", false)]), log(other)];
-            judge(None, 0, &replicas, &Observed::default(), &FaultLog::default()).is_some()
+            check_partition(None, 0, &replicas, &Observed::default(), &FaultLog::default()).is_some()
         };
         assert!(!differs(&[("a", true)]));
         assert!(differs(&[("a", true), ("b", true)]) && differs(&[("a", false)]));

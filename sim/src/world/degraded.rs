@@ -193,8 +193,8 @@ impl World {
     }
 }
 
-/// Compares a healthy cluster with one in which `strike` was applied to the third broker, and to each link from and to it.
-fn costs_the_others_nothing(strike: fn(&BrokerHost, (u64, u64))) {
+/// Compares a healthy cluster with one in which `inject` was applied to the third broker, and to each link from and to it.
+fn costs_the_others_nothing(inject: fn(&BrokerHost, (u64, u64))) {
     in_world(&[], move |world| async move {
         let World { controller, second, third, .. } = world;
         world.create("without", &[controller, second]).await;
@@ -203,19 +203,19 @@ fn costs_the_others_nothing(strike: fn(&BrokerHost, (u64, u64))) {
         let healthy = world.measure().await;
         let peer = &world.brokers[third];
         for other in [controller, second].map(|index| world.brokers[index].key) {
-            strike(peer, (peer.key, other));
-            strike(peer, (other, peer.key));
+            inject(peer, (peer.key, other));
+            inject(peer, (other, peer.key));
         }
 
-        let struck = world.measure().await;
+        let degraded = world.measure().await;
         for (what, at) in [("Raft commits", 0), ("a partition without it", 1)] {
             let healthy = healthy[at].p99();
-            let struck = struck[at].p99();
-            println!("p99 of {what}: {struck:?}, and {healthy:?} in a healthy cluster");
-            assert!(struck <= healthy.mul_f64(1.1));
+            let degraded = degraded[at].p99();
+            println!("p99 of {what}: {degraded:?}, and {healthy:?} in a healthy cluster");
+            assert!(degraded <= healthy.mul_f64(1.1));
         }
-        println!("a partition with it waits for {:?}", struck[2].longest());
-        assert!(struck[2].longest() <= LAG_TIME_MAX);
+        println!("a partition with it waits for {:?}", degraded[2].longest());
+        assert!(degraded[2].longest() <= LAG_TIME_MAX);
     });
 }
 
@@ -251,11 +251,11 @@ fn partitions_leave_a_slow_disk(is_controller: bool) {
         DiskCtl::current().set_latency(host.key, host.spec.disk.latency(100));
 
         let moved = clock::now() + STALL_TIMEOUT + Duration::from_secs(1);
-        for (healthy, struck) in healthy.iter().zip(measure(60).await) {
+        for (healthy, degraded) in healthy.iter().zip(measure(60).await) {
             let healthy = healthy.longest();
-            let later = struck.since(moved).longest();
-            println!("longest ack: {healthy:?} before, {:?} at first, {later:?} later", struck.longest());
-            assert!(struck.longest() > healthy * 10 && later < healthy * 2);
+            let later = degraded.since(moved).longest();
+            println!("longest ack: {healthy:?} before, {:?} at first, {later:?} later", degraded.longest());
+            assert!(degraded.longest() > healthy * 10 && later < healthy * 2);
         }
     });
 }

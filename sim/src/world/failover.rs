@@ -156,7 +156,7 @@ pub async fn check(
     let had_outage = rng.chance(OUTAGE);
     let latency = tape.world.latency_max();
     if had_outage {
-        let _act = fault_log.troubles.declare("a node has no network", &[Scope::Anything]);
+        let _disruption = fault_log.disruptions.declare("a node has no network", &[Scope::Anything]);
         if let Some(fenced_early) = part(brokers, index, &rng, latency).await {
             return vec![fenced_early];
         }
@@ -168,7 +168,7 @@ pub async fn check(
     let mut producers = task::spawn("failover", on_host("failover", 3, producers));
     let lost = &brokers[index];
     let mut lost_at = None;
-    let mut act = None;
+    let mut disruption = None;
     let measured = async {
         let _ = stages.wait_for(|stage| *stage == Stage::Whole).await;
         clock::sleep(WHOLE_FOR).await;
@@ -182,7 +182,7 @@ pub async fn check(
             fault_log.blackout.get_or_init(|| norn_env::sim::world().elapsed());
         }
         let scope = if loss == Loss::LeftDark { Scope::Anything } else { Scope::Node(lost.index) };
-        act = Some(fault_log.troubles.declare("a node is lost", &[scope]));
+        disruption = Some(fault_log.disruptions.declare("a node is lost", &[scope]));
         lose(brokers, index, loss).await;
         stage.send_replace(Stage::Lost);
         (gap_max, (&mut producers).await)
@@ -190,7 +190,7 @@ pub async fn check(
     let ended = in_time(measured, waits).await;
     let is_changed = changes_metadata(tape.seed, brokers, lost).await;
     release(lost, loss);
-    drop(act);
+    drop(disruption);
 
     // After an outage the only broker of a rack may still be fenced.
     if !had_outage && metadata_logs::is_in_one_rack(brokers, failover::TOPIC).await {

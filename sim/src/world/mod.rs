@@ -21,6 +21,7 @@ mod compaction;
 #[cfg(test)]
 mod degraded;
 mod disks;
+mod disruptions;
 mod ending;
 mod failover;
 mod gauges;
@@ -40,7 +41,6 @@ mod slow_network;
 mod stability;
 mod stored;
 pub mod tier;
-mod troubles;
 
 use std::any::Any;
 use std::future::Future;
@@ -53,6 +53,7 @@ pub use broker::{BrokerHost, ConfigRejected, Exit};
 pub use client_hosts::on_host;
 pub use clients::Clients;
 pub use disks::{stored_batches, topic_id, FRAME_AT};
+pub use disruptions::{DisruptionLog, Scope};
 pub use ending::Ending;
 pub use newest::Newest;
 use norn_clients::check::{self, CheckContext, Event, History, Stats};
@@ -64,13 +65,12 @@ pub use recovery::Aftermath;
 use security::Secured;
 pub use stored::segment_name;
 use tokio::sync::watch;
-pub use troubles::{Scope, TroubleLog};
 
 use crate::faults::injector::{FaultInjector, FaultLog, FaultPeriod};
 use crate::faults::{clean_shutdown, operator, Unclean};
 use crate::invariants::Invariants;
 use crate::report::{Finding, Terms};
-use crate::run::errors::judge_exit;
+use crate::run::errors::check_exit;
 use crate::run::logs::PHASES;
 use crate::run::waits;
 use crate::tape::{Experiment, Tape};
@@ -79,7 +79,7 @@ use crate::tape::{Experiment, Tape};
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     /// Whether the world ran to its end, so that the checkers ran.
-    pub judged: bool,
+    pub checked: bool,
     /// Empty if no check failed.
     pub findings: Vec<Finding>,
     pub fault_log: FaultLog,
@@ -115,7 +115,7 @@ pub async fn execute(
 
     let mut managers = task::Tasks::new();
     security::auth::start(&tape, &brokers, &history, &mut managers);
-    managers.spawn("sampler of troubles", troubles::watch(&tape, brokers.clone(), fault_log.clone()));
+    managers.spawn("sampler of troubles", disruptions::watch(&tape, brokers.clone(), fault_log.clone()));
     crate::rules::watch(&tape, &brokers, &fault_log, &mut managers);
     for broker in brokers.iter() {
         managers.spawn(format!("manager of {}", sim::node::name(broker.key)), broker.clone().manage());
@@ -296,7 +296,7 @@ async fn conclude(
 ) -> Outcome {
     let context = context(tape, brokers, &fault_log, began);
     let violations = history.with(|events| check::violations(events, &context));
-    let violations: Vec<Finding> = violations.into_iter().map(Finding::of_violation).collect();
+    let violations: Vec<Finding> = violations.into_iter().map(Finding::from_violation).collect();
     if !violations.is_empty() {
         waits = waits_at_failure(history, waits).await;
     }
@@ -315,13 +315,21 @@ async fn conclude(
         findings.extend(stop_brokers(brokers, &fault_log).await);
     }
     if findings.is_empty() {
-        findings.extend(tier::acts::check(tape).await);
+        findings.extend(tier::scenarios::check(tape).await);
     }
 
     let exits = brokers.iter().flat_map(BrokerHost::exits);
-    findings.extend(exits.filter_map(|exit| judge_exit(&exit, &fault_log)));
+    findings.extend(exits.filter_map(|exit| check_exit(&exit, &fault_log)));
     findings.extend(Secured::current().leaks());
-    Outcome { judged: true, findings, fault_log, context, stats: history.with(Stats::of), terms: None, waits }
+    Outcome {
+        checked: true,
+        findings,
+        fault_log,
+        context,
+        stats: history.with(Stats::of),
+        terms: None,
+        waits,
+    }
 }
 
 /// The wait-for report for the findings: that of the first overdue operation, or of a phase's time limit (`waits`),
@@ -365,7 +373,7 @@ async fn inspect(
     if findings.is_empty() {
         baseline = stability::Baseline::take(nodes, tape.world.latency_max());
         findings.extend(client_hosts::run_scenarios(workload.clone()).await);
-        findings.extend(changes::check_returns(hosts, &fault_log.troubles).await);
+        findings.extend(changes::check_returns(hosts, &fault_log.disruptions).await);
     }
     if baseline.is_some() && runs(Experiment::Throttle) {
         findings.extend(changes::check_throttle(tape.seed, hosts, fault_log).await);
@@ -380,17 +388,17 @@ async fn inspect(
         findings.extend(crate::rules::waste::check_rest(tape.seed, nodes, fault_log).await);
     }
     if let Some(baseline) = baseline {
-        findings.extend(baseline.check(nodes, &fault_log.troubles).await);
+        findings.extend(baseline.check(nodes, &fault_log.disruptions).await);
     }
     if findings.is_empty() && runs(Experiment::Tls) {
         findings.extend(
-            security::check::after_faults(tape.seed, nodes, hosts.len() > 1, &fault_log.troubles).await,
+            security::check::after_faults(tape.seed, nodes, hosts.len() > 1, &fault_log.disruptions).await,
         );
     }
     if findings.is_empty() {
         recovery::await_verdict(hosts, fault_log).await;
         findings.extend(tier::end_dead(tape, brokers, fault_log).await);
-        findings.extend(slow_network::check(tape, brokers, addresses(brokers), &fault_log.troubles).await);
+        findings.extend(slow_network::check(tape, brokers, addresses(brokers), &fault_log.disruptions).await);
     }
 
     let mut waits = vec![];
@@ -406,7 +414,7 @@ async fn inspect(
 
 /// Stops the brokers like an operator. Each must shut down cleanly.
 async fn stop_brokers(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Finding> {
-    fault_log.troubles.declare_stop();
+    fault_log.disruptions.declare_stop();
     let mut findings = vec![];
     for broker in brokers {
         broker.keep_stopped();
@@ -469,6 +477,6 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
         has_early_high_watermark: false,
         single_broker: brokers.len() == 1,
         is_replicated: brokers.len() > 1,
-        ..fault_log.troubles.for_checks(tape, brokers, fault_log, began)
+        ..fault_log.disruptions.for_checks(tape, brokers, fault_log, began)
     }
 }

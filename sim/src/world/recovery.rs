@@ -141,7 +141,7 @@ impl Watcher {
         self.looked_at = now;
 
         let since = self.flawed_since.take().unwrap_or(now);
-        let flaw = judged_flaw(&self.brokers, log, now)?;
+        let flaw = checked_flaw(&self.brokers, log, now)?;
         self.flawed_since = Some(since);
         let bound = REPORTED_FOR + grace;
         if now < since + bound {
@@ -218,7 +218,7 @@ impl Watcher {
 /// Waits until the cluster is fully healthy, or `stable` has had time to report the problem. A problem keeps the last grace
 /// periods open until their deadlines, so the end of the run, or an experiment that restarts the node, would hide it.
 pub(super) async fn await_verdict(hosts: &[BrokerHost], log: &FaultLog) {
-    let deadline = clock::now() + log.troubles.flaw_excused_max() + REPORTED_FOR + 2 * LOOK_INTERVAL;
+    let deadline = clock::now() + log.disruptions.flaw_tolerated_max() + REPORTED_FOR + 2 * LOOK_INTERVAL;
     // The grace period of such a node has no deadline.
     let is_out = |host: &BrokerHost| host.is_member() && (!host.is_running() || host.met_failing_disk());
     let is_undecided = || !hosts.iter().any(is_out) && has_flaw(hosts, log);
@@ -229,11 +229,11 @@ pub(super) async fn await_verdict(hosts: &[BrokerHost], log: &FaultLog) {
 
 /// Whether the cluster lacks a node, a controller or a replica, or is unhealthy, and no lasting damage explains that.
 pub(super) fn has_flaw(hosts: &[BrokerHost], log: &FaultLog) -> bool {
-    judged_flaw(hosts, log, world().elapsed()).is_some()
+    checked_flaw(hosts, log, world().elapsed()).is_some()
 }
 
 /// Returns a health problem that no permanent corruption explains.
-fn judged_flaw(brokers: &[BrokerHost], log: &FaultLog, now: Duration) -> Option<Flaw> {
+fn checked_flaw(brokers: &[BrokerHost], log: &FaultLog, now: Duration) -> Option<Flaw> {
     let image = log.newest.image();
     match flaw(brokers, &image, |topic, index| log.has_flipped(&topic.name, index.0))? {
         Flaw::Ill(..) if has_bad_keys(log, now) => None,

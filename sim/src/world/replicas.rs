@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_corrupted_batch_excuses_only_itself() {
+    fn a_corrupted_batch_explains_only_itself() {
         let log = |batches: &[(i64, u64)]| Batches {
             batches: batches.iter().map(|(first, hash)| key(*first, 0, *hash)).collect(),
             end: 4,

@@ -53,8 +53,8 @@ fn retained_logs<'a>(
         let prefix = format!("{dir}/");
         let is_segment = |file: &&DiskFile| file.path.starts_with(&prefix) && file.path.ends_with(".log");
         let segments: Vec<DiskFile> = files.iter().filter(is_segment).cloned().collect();
-        let is_judged = !segments.is_empty() && !fault_log.has_flipped(topic, partition);
-        is_judged.then_some(RetainedLog { broker, plan, is_tiered: tiered.is_some(), segments })
+        let is_checked = !segments.is_empty() && !fault_log.has_flipped(topic, partition);
+        is_checked.then_some(RetainedLog { broker, plan, is_tiered: tiered.is_some(), segments })
     };
     disks::logs(broker).into_iter().filter_map(of_dir).collect()
 }

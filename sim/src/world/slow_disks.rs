@@ -50,7 +50,7 @@ pub async fn check(
     let name = brokers[index].name();
     let sync = Duration::from_millis(rng.range(SYNC_MS));
     tracing::info!(target: logs::LOSSES, broker = %name, "{name} is Killed by the check `failover`, and all fsyncs take {sync:?}");
-    let _act = fault_log.troubles.declare("all disks are slow", &[Scope::Anything]);
+    let _disruption = fault_log.disruptions.declare("all disks are slow", &[Scope::Anything]);
     for broker in brokers {
         let latency =
             Latency { sync: sync..sync + Duration::from_millis(1), slow: 0.0, ..broker.spec.disk.latency(1) };

@@ -12,7 +12,7 @@ use norn_clients::workload::slow_network::{produce_batch, TOPIC};
 use norn_env::clock::{self, Instant};
 use norn_env::sim::{DiskCtl, NetCtl, Stream};
 
-use super::{client_hosts, disks, BrokerHost, Scope, TroubleLog};
+use super::{client_hosts, disks, BrokerHost, DisruptionLog, Scope};
 use crate::report::Finding;
 use crate::tape::{Experiment, Tape};
 
@@ -43,7 +43,7 @@ pub async fn check(
     tape: &Tape,
     brokers: &[BrokerHost],
     bootstrap: Vec<SocketAddr>,
-    troubles: &TroubleLog,
+    disruptions: &DisruptionLog,
 ) -> Option<Finding> {
     let seed = tape.seed;
     let rng = Stream::detached(tape.seed, "slow-network");
@@ -60,7 +60,7 @@ pub async fn check(
     let replicas = [leader, (leader + 1) % brokers.len()];
     tracing::info!(target: "norn_sim::slow_network", "the check `slow-network` begins with {slowness:?}");
 
-    let _act = troubles.declare("the network is slow", &[Scope::Anything]);
+    let _disruption = disruptions.declare("the network is slow", &[Scope::Anything]);
     let deadline = clock::now() + COPIED_WITHIN;
     let copied =
         clock::timeout_at(deadline, copy(seed, brokers, bootstrap, replicas, slowness, deadline)).await;

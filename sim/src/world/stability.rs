@@ -12,7 +12,7 @@
 //! therefore waits until the problem has ended or can be reported. It does not wait while a node is down, or
 //! is still running after a disk error.
 //!
-//! A single node that stays dead stops excusing the others. No other node may then be fenced, and a
+//! A single node that stays dead stops explaining delays of the others. No other node may then be fenced, and a
 //! partition's leader may be replaced by force only if the dead node is in its ISR.
 //!
 //! # Not covered
@@ -27,7 +27,7 @@ use norn_broker::Monitor;
 use norn_env::clock;
 use norn_env::sim::NetCtl;
 
-use super::{BrokerHost, Scope, TroubleLog};
+use super::{BrokerHost, DisruptionLog, Scope};
 use crate::report::Finding;
 
 /// The metrics that must not rise, with what a rise means.
@@ -55,8 +55,8 @@ impl Baseline {
     }
 
     /// Resets all connections between the brokers, and reports a metric that has risen since the baseline.
-    pub async fn check(self, brokers: &[BrokerHost], troubles: &TroubleLog) -> Option<Finding> {
-        let _act = troubles.declare("all links between nodes are reset", &[Scope::Anything]);
+    pub async fn check(self, brokers: &[BrokerHost], disruptions: &DisruptionLog) -> Option<Finding> {
+        let _disruption = disruptions.declare("all links between nodes are reset", &[Scope::Anything]);
         for (index, broker) in brokers.iter().enumerate() {
             for other in &brokers[..index] {
                 NetCtl::current().reset_connections(broker.key, Some(other.key));

@@ -52,7 +52,7 @@ impl fmt::Display for BatchKey {
 }
 
 impl BatchContent {
-    fn of(header: &BatchHeader, bytes: &[u8]) -> BatchContent {
+    fn new(header: &BatchHeader, bytes: &[u8]) -> BatchContent {
         if header.is_empty() && header.base_offset < header.next_offset() {
             let mut expected: Vec<u8> = vec![];
             let empty = empty_batch(header.base_offset, header.next_offset(), header.leader_epoch);
@@ -91,7 +91,7 @@ impl StoredLog {
             base_offset: header.base_offset.0,
             next_offset: header.next_offset().0,
             leader_epoch: header.leader_epoch.0,
-            content: BatchContent::of(header, bytes),
+            content: BatchContent::new(header, bytes),
         };
         self.batches.iter().filter(|(header, _)| header.base_offset.0 >= offset).map(key).collect()
     }

@@ -57,7 +57,7 @@ mod tests {
         }
     }
 
-    fn of_group(count: i32) -> [ShareRecord; 4] {
+    fn for_group(count: i32) -> [ShareRecord; 4] {
         let partitions = Assignment::from([(TopicId::NONE, (0..=count).map(PartitionIndex).collect())]);
         let topic_names = Arc::new((0..count).map(|number| Arc::from(number.to_string())).collect());
         let metadata = MemberMetadata { rack_id: Some("r".into()), topic_names, ..MemberMetadata::default() };
@@ -83,7 +83,7 @@ mod tests {
         (0..KINDS.len(), 0..5).prop_map(|(selector, count)| {
             let (_, value) = match selector {
                 0 => snapshot(count).encode(),
-                _ => of_group(count)[selector - 1].encode("g"),
+                _ => for_group(count)[selector - 1].encode("g"),
             };
             [&[selector as u8][..], &value.unwrap()[..]].concat()
         })

@@ -31,7 +31,7 @@ pub const ALL: &[Check] = checks![
 
 fn open() -> (Arc<Inbox>, Messages) {
     let inbox = Arc::new(Inbox::default());
-    (inbox.clone(), Messages::of(inbox))
+    (inbox.clone(), Messages::new(inbox))
 }
 
 fn spawn_with<T: 'static>(

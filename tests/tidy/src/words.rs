@@ -206,10 +206,10 @@ const RULES: &[Rule] = &[
 pub fn check(tree: &[Source]) -> Vec<Violation> {
     // This crate is exempt, since it has to list the banned words.
     let others = tree.iter().filter(|source| !source.is_in(&["tests/tidy/"]));
-    others.flat_map(|source| RULES.iter().flat_map(move |rule| of_rule(source, rule))).collect()
+    others.flat_map(|source| RULES.iter().flat_map(move |rule| check_rule(source, rule))).collect()
 }
 
-fn of_rule<'a>(source: &'a Source, rule: &'a Rule) -> impl Iterator<Item = Violation> + 'a {
+fn check_rule<'a>(source: &'a Source, rule: &'a Rule) -> impl Iterator<Item = Violation> + 'a {
     let words = if source.is_in(rule.allowed) { &[] } else { rule.words };
     let text = if rule.counts == In::Code { &source.code } else { &source.text };
     words.iter().flat_map(move |word| {

@@ -27,7 +27,7 @@ pub(super) async fn handle(call: Call, request: DeleteGroupsRequest, coordinator
         yielder.tick().await;
         let group_id = shared_str(&name.0);
         let allowed = call.access.check(Operation::Delete, Resource::group(&group_id)).await;
-        let response = match allowed.and_then(|()| coordinators.of(&group_id)) {
+        let response = match allowed.and_then(|()| coordinators.for_key(&group_id)) {
             Ok(coordinator) => {
                 coordinator.submit(deadline, |slot| Event::DeleteGroup { slot, group_id }).await
             }

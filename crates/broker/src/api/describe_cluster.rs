@@ -85,9 +85,9 @@ fn troubles(
     problems: &Problems,
 ) -> BTreeMap<i32, Bytes> {
     let Some(scope) = request.unknown_tagged_fields.get(&TROUBLES_TAG) else { return BTreeMap::new() };
-    let mut lines = problems.of_node();
+    let mut lines = problems.for_node();
     if scope.is_empty() {
-        lines.extend(problems.of_cluster());
+        lines.extend(problems.for_cluster());
     }
     let lines: Vec<_> = lines.iter().map(|line| line.replace(char::is_control, " ")).collect();
     let image = controller.image();

@@ -69,7 +69,7 @@ async fn find(
     if id.is_empty() {
         return Err(ErrorCode::InvalidRequest);
     }
-    let coordinator = transactions.coordinators.of(&id)?;
+    let coordinator = transactions.coordinators.for_key(&id)?;
     let response =
         coordinator.query(deadline, move |state: &TxnMachine| state.core.describe(&id).cloned()).await?;
     let found = await_response(response, deadline).await?;

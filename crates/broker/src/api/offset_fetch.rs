@@ -60,7 +60,7 @@ pub(super) async fn handle(
     let access = call.access.clone();
     if call.version < 8 {
         let remaining = match &request.topics {
-            Some(topics) => Remaining::Named(chunks(topics.iter().map(of_topic).collect()).await),
+            Some(topics) => Remaining::Named(chunks(topics.iter().map(split_topic).collect()).await),
             None => Remaining::All { after: None, ended: false },
         };
         return Reply::Pending(Box::pin(async move {
@@ -92,7 +92,7 @@ pub(super) async fn handle(
             }
 
             let remaining = match topics {
-                Some(topics) => Remaining::Named(chunks(topics.iter().map(of_topics).collect()).await),
+                Some(topics) => Remaining::Named(chunks(topics.iter().map(split_topics).collect()).await),
                 None => Remaining::All { after: None, ended: false },
             };
             let member =
@@ -147,11 +147,11 @@ async fn resolve_names(
     unknown
 }
 
-fn of_topic(topic: &OffsetFetchRequestTopic) -> (&TopicName, &[i32]) {
+fn split_topic(topic: &OffsetFetchRequestTopic) -> (&TopicName, &[i32]) {
     (&topic.name, &topic.partition_indexes)
 }
 
-fn of_topics(topic: &OffsetFetchRequestTopics) -> (&TopicName, &[i32]) {
+fn split_topics(topic: &OffsetFetchRequestTopics) -> (&TopicName, &[i32]) {
     (&topic.name, &topic.partition_indexes)
 }
 
@@ -223,7 +223,7 @@ impl GroupQuery {
         remaining: Remaining,
     ) -> GroupQuery {
         GroupQuery {
-            coordinator: coordinators.of(&group_id),
+            coordinator: coordinators.for_key(&group_id),
             controller: controller.clone(),
             group_id,
             member: None,

@@ -236,7 +236,7 @@ impl Fetch {
             session.add(*id, &self.request.shares.session_partitions)?;
             // The first response lists every partition. Later responses list only those with something to report.
             if self.epoch == INITIAL_EPOCH {
-                answers.of(*id);
+                answers.entry(*id);
             }
         }
         for id in &self.forgotten {

@@ -44,7 +44,7 @@ pub(super) async fn handle(
     let admitted = async {
         require_level(&call, controller).await?;
         let heartbeat = admit(&call, &request).await?;
-        coordinators.of(&request.group_id)?;
+        coordinators.for_key(&request.group_id)?;
         prepare_state_topic(&call, creator).await?;
         Ok::<_, Refusal>(Box::new(heartbeat))
     };

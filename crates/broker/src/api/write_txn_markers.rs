@@ -57,7 +57,7 @@ pub(super) async fn handle(
         let mut results = Vec::with_capacity(request.markers.len());
         let mut yielder = Yielder::default();
         for marker in request.markers {
-            results.push(aborts.of_producer(marker, &mut yielder).await);
+            results.push(aborts.for_producer(marker, &mut yielder).await);
         }
         responder.respond(&WriteTxnMarkersResponse::default().with_markers(results))
     }))
@@ -72,7 +72,7 @@ struct Aborts {
 }
 
 impl Aborts {
-    async fn of_producer(
+    async fn for_producer(
         &self,
         request: WritableTxnMarker,
         yielder: &mut Yielder,

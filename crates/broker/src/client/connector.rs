@@ -52,7 +52,7 @@ impl Connector {
         layers: Vec<Layer>,
         platform: Platform,
     ) -> Result<Configured, ClientSettingsError> {
-        let properties = Properties::of(layers).await?;
+        let properties = Properties::load(layers).await?;
         let protocol = properties
             .get("security.protocol")
             .map_or("PLAINTEXT".to_owned(), |name| name.to_ascii_uppercase());

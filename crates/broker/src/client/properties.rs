@@ -81,7 +81,7 @@ pub(super) struct Properties {
 }
 
 impl Properties {
-    pub async fn of(layers: Vec<Layer>) -> Result<Properties, ClientSettingsError> {
+    pub async fn load(layers: Vec<Layer>) -> Result<Properties, ClientSettingsError> {
         let mut values = BTreeMap::new();
         for layer in layers {
             check_line(&layer)?;

@@ -30,7 +30,7 @@ pub struct AclSettings {
 }
 
 impl AclSettings {
-    pub(super) fn of(values: &Values) -> AclSettings {
+    pub(super) fn new(values: &Values) -> AclSettings {
         AclSettings {
             enabled: !class(values).is_empty(),
             super_users: super_users(values).filter_map(user_of).map(Principal::user).collect(),
@@ -49,7 +49,7 @@ fn super_users(values: &Values) -> impl Iterator<Item = &str> {
 }
 
 pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut Vec<ConfigError>) {
-    let settings = AclSettings::of(values);
+    let settings = AclSettings::new(values);
     if !["", STANDARD_AUTHORIZER, FORMER_AUTHORIZER].contains(&class(values)) {
         errors.push(unsupported(
             values,

@@ -50,7 +50,7 @@ pub struct ShareStateTopic {
 }
 
 impl GroupProtocols {
-    pub(super) fn of(values: &Values) -> GroupProtocols {
+    pub(super) fn new(values: &Values) -> GroupProtocols {
         let int = |name: &str| int(values, name);
         let size = |name: &str| int(name).unsigned_abs() as usize;
         let millis = |name: &str| Duration::from_millis(size(name) as u64);

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
     use crate::config::{Config, Layer, Source};
 
-    fn of(lines: &[(&str, &str)]) -> Result<Option<HttpTls>, String> {
+    fn parse(lines: &[(&str, &str)]) -> Result<Option<HttpTls>, String> {
         let layers = lines.iter().map(|(key, value)| Layer::new(Source::Default, *key, *value)).collect();
         let (config, _) = Config::from_layers(layers).map_err(|errors| errors[0].to_string())?;
         Ok(HttpTls::of(config.values()).unwrap())
@@ -80,12 +80,12 @@ mod tests {
             ("ssl.truststore.location", "/t"),
             ("ssl.client.auth", "required"),
         ];
-        assert_eq!(of(&listeners), Ok(None));
+        assert_eq!(parse(&listeners), Ok(None));
         let HttpTls { tls, needs_certificate } =
-            of(&[&listeners[..], &[(KEY_STORE, "/h")]].concat()).unwrap().unwrap();
+            parse(&[&listeners[..], &[(KEY_STORE, "/h")]].concat()).unwrap().unwrap();
         assert_eq!((tls.key_store.to_string(), tls.trust_store), ("/h".to_owned(), None));
         assert!(!needs_certificate && tls.client_auth == ClientAuth::None);
-        let error = of(&[(KEY_STORE, "/h"), ("http.ssl.keystore.type", "PKCS11")]).unwrap_err();
+        let error = parse(&[(KEY_STORE, "/h"), ("http.ssl.keystore.type", "PKCS11")]).unwrap_err();
         assert!(error.contains("http.ssl.keystore.type = \"PKCS11\""), "{error}");
     }
 }

@@ -30,12 +30,12 @@ pub(super) struct Scope {
 }
 
 impl Scope {
-    pub fn of_listener(listener: &str) -> Scope {
+    pub fn for_listener(listener: &str) -> Scope {
         Scope { listener: listener.to_ascii_uppercase(), mechanism: None }
     }
 
-    pub fn of_mechanism(listener: &str, mechanism: &str) -> Scope {
-        Scope { mechanism: Some(mechanism.to_ascii_lowercase()), ..Scope::of_listener(listener) }
+    pub fn for_mechanism(listener: &str, mechanism: &str) -> Scope {
+        Scope { mechanism: Some(mechanism.to_ascii_lowercase()), ..Scope::for_listener(listener) }
     }
 
     /// Resolves `prefix` to a unique scope among `listeners`, for the setting `name`. The error explains why there is no unique
@@ -46,8 +46,8 @@ impl Scope {
     pub fn named(prefix: &str, name: &str, listeners: &[String], is_variable: bool) -> Result<Scope, String> {
         let with_dots = |text: &str| text.to_ascii_lowercase().replace(['_', '-'], ".");
         let of_one = |listener: &String| {
-            let mut scopes = MECHANISMS.map(|mechanism| Scope::of_mechanism(listener, mechanism)).to_vec();
-            scopes.push(Scope::of_listener(listener));
+            let mut scopes = MECHANISMS.map(|mechanism| Scope::for_mechanism(listener, mechanism)).to_vec();
+            scopes.push(Scope::for_listener(listener));
             scopes
         };
         let mut found: Vec<_> = listeners.iter().flat_map(of_one).collect();

@@ -93,7 +93,7 @@ pub(super) struct Redaction {
 }
 
 impl Redaction {
-    pub fn of(layers: &[Layer]) -> Redaction {
+    pub fn new(layers: &[Layer]) -> Redaction {
         let looks_like_setting = |name: &str| {
             let is_usual = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "._-".contains(c);
             name.contains('.') && name.chars().all(is_usual)

@@ -373,7 +373,7 @@ fn a_higher_layer_takes_precedence_and_within_it_the_finer_unit() {
 }
 
 #[test]
-fn of_two_values_in_a_file_the_later_is_used_with_a_warning() {
+fn with_two_values_in_a_file_the_later_is_used_with_a_warning() {
     let text = "num.partitions=1\nnum.partitions=2";
     assert_eq!(
         warnings(text),

@@ -38,7 +38,7 @@ pub struct Threads {
 }
 
 impl Threads {
-    fn of(values: &Values, cores: usize) -> Threads {
+    fn new(values: &Values, cores: usize) -> Threads {
         let stated = |name| values.number(name).map(|count| count as usize);
         let workers = stated(NETWORK).unwrap_or(cores.div_ceil(2));
         let least = DiskThreads::default();
@@ -86,7 +86,7 @@ impl Threads {
 impl Config {
     /// Returns the threads of a node with these settings on this machine.
     pub fn threads(&self) -> Threads {
-        Threads::of(self.values(), task::cores())
+        Threads::new(self.values(), task::cores())
     }
 }
 
@@ -112,7 +112,7 @@ mod tests {
     }
 
     fn counts(settings: &[(&str, &str)], cores: usize) -> ([usize; 5], usize) {
-        let threads = Threads::of(config(settings).0.values(), cores);
+        let threads = Threads::new(config(settings).0.values(), cores);
         (KAFKA_DEFAULTS.map(|(name, _)| threads.by_name(name).unwrap()), threads.scale())
     }
 
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn buffers_grow_with_the_cores_only_as_far_as_the_memory_allows() {
-        let threads = Threads::of(config(&[]).0.values(), 128);
+        let threads = Threads::new(config(&[]).0.values(), 128);
         let limits = [Some(256 << 20), Some(1 << 30), Some(4 << 30), Some(1 << 40), None];
         assert_eq!(limits.map(|limit| threads.scale_within(limit)), [1, 1, 4, SCALE_MAX, SCALE_MAX]);
         assert_eq!(limits.map(|limit| threads.decoders_within(limit)), [8, 8, 16, 64, 64]);

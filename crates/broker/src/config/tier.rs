@@ -44,7 +44,7 @@ pub struct TierSettings {
 }
 
 impl TierSettings {
-    fn of(values: &Values) -> TierSettings {
+    fn new(values: &Values) -> TierSettings {
         let number =
             |name: &str| values.number(name).expect("a validated number with a default").unsigned_abs();
         let millis = |name: &str| Duration::from_millis(number(name)).min(INTERVAL_MAX);
@@ -104,7 +104,7 @@ impl TierSettings {
 
 impl Config {
     pub fn tier(&self) -> TierSettings {
-        TierSettings::of(&self.values)
+        TierSettings::new(&self.values)
     }
 }
 
@@ -117,7 +117,7 @@ fn has_bucket(values: &Values) -> bool {
 }
 
 pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut Vec<ConfigError>) {
-    if let Some(Err(cause)) = stated_url(values).map(|_| TierSettings::of(values).store().check()) {
+    if let Some(Err(cause)) = stated_url(values).map(|_| TierSettings::new(values).store().check()) {
         errors.push(invalid(values, URL, format!("a usable store, but {cause}")));
     }
     // A configuration file from Kafka may contain the options of its tiered storage plug-in, so unused options only cause a

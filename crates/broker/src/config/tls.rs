@@ -83,7 +83,7 @@ impl TlsSettings {
     }
 
     /// Returns the settings of a listener for clients. Returns `None` if it has no TLS.
-    pub(crate) fn of_listener(
+    pub(crate) fn for_listener(
         values: &Values,
         listener: &str,
     ) -> Result<Option<TlsSettings>, Box<ConfigError>> {
@@ -164,7 +164,7 @@ pub(super) fn check(
     let mut found: Vec<_> = TlsSettings::of(values).err().into_iter().collect();
     let mut notes = vec![];
     for Listener { name, .. } in listeners {
-        match TlsSettings::of_listener(values, name) {
+        match TlsSettings::for_listener(values, name) {
             Ok(Some(settings)) => notes.extend(notes_of(values, name, &settings)),
             Ok(None) => {}
             Err(error) => found.push(error),

@@ -20,12 +20,12 @@ fn parse(settings: &str) -> Result<(Config, String), String> {
     }
 }
 
-fn of_listener(settings: &str, listener: &str) -> TlsSettings {
-    TlsSettings::of_listener(parse(settings).unwrap().0.values(), listener).unwrap().unwrap()
+fn for_listener(settings: &str, listener: &str) -> TlsSettings {
+    TlsSettings::for_listener(parse(settings).unwrap().0.values(), listener).unwrap().unwrap()
 }
 
 /// The rules of the port for other nodes, with these protocols of the listener for clients and of that port.
-fn of_peers(clients: &str, nodes: &str, more: &str) -> Result<Option<PeerRules>, String> {
+fn for_peers(clients: &str, nodes: &str, more: &str) -> Result<Option<PeerRules>, String> {
     let (config, _) =
         parse(&format!("{CLUSTER} listener.security.protocol.map=IN_SIDE:{clients},NODES:{nodes} {more}"))?;
     let tls = peer_tls(config.values(), config.quorum.as_ref().unwrap(), &config.listeners);
@@ -41,8 +41,8 @@ fn a_setting_for_one_listener_takes_precedence_there() {
     for name in ["in_side", "IN_SIDE", "in.side"] {
         let settings =
             format!("listener.name.{name}.ssl.client.auth=required {both} ssl.client.auth=requested");
-        assert_eq!(of_listener(&settings, "IN_SIDE").client_auth, ClientAuth::Required);
-        assert_eq!(of_listener(&settings, "SSL").client_auth, ClientAuth::Requested);
+        assert_eq!(for_listener(&settings, "IN_SIDE").client_auth, ClientAuth::Required);
+        assert_eq!(for_listener(&settings, "SSL").client_auth, ClientAuth::Requested);
     }
 }
 
@@ -52,7 +52,7 @@ fn a_setting_reaches_only_the_listener_that_it_names() {
         "listeners=A_B://a:1,A-B://a:2,A://a:3 listener.security.protocol.map=A_B:SSL,A-B:SSL,A:SSL {STORES}"
     );
     let settings = format!("{three} listener.name.a-b.ssl.client.auth=required");
-    let found = ["A_B", "A-B", "A"].map(|listener| of_listener(&settings, listener).client_auth);
+    let found = ["A_B", "A-B", "A"].map(|listener| for_listener(&settings, listener).client_auth);
     assert_eq!(found, [ClientAuth::None, ClientAuth::Required, ClientAuth::None]);
     let errors = parse(&format!("{three} listener.name.a.b.ssl.client.auth=required")).unwrap_err();
     assert!(errors.contains("fits both listener A-B and listener A_B"), "{errors}");
@@ -96,10 +96,10 @@ fn protection_that_no_listener_would_give_is_an_error() {
 fn a_listener_with_sasl_asks_for_certificates_only_by_its_own_setting() {
     let sasl = format!("listeners=SASL_SSL://a:1 sasl.enabled.mechanisms=SCRAM-SHA-256 {STORES}");
     let for_all = format!("{sasl} ssl.client.auth=required");
-    assert_eq!(of_listener(&for_all, "SASL_SSL").client_auth, ClientAuth::None);
+    assert_eq!(for_listener(&for_all, "SASL_SSL").client_auth, ClientAuth::None);
     assert!(parse(&for_all).unwrap().1.contains("listener.name.sasl_ssl.ssl.client.auth would apply"));
     let own = format!("{sasl} listener.name.sasl_ssl.ssl.client.auth=required");
-    assert_eq!(of_listener(&own, "SASL_SSL").client_auth, ClientAuth::Required);
+    assert_eq!(for_listener(&own, "SASL_SSL").client_auth, ClientAuth::Required);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn old_protocols_and_suites_are_left_out_with_a_warning() {
         "listeners=SSL://a:1 {STORES} ssl.enabled.protocols=TLSv1.2,TLSv1.1,TLSv1 ssl.secure.random.implementation=SHA1PRNG \
          ssl.cipher.suites=TLS_RSA_WITH_AES_128_CBC_SHA,TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"
     );
-    let tls = of_listener(&settings, "SSL");
+    let tls = for_listener(&settings, "SSL");
     assert_eq!(tls.protocols, ["TLSv1.2"]);
     assert_eq!(tls.cipher_suites, ["TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"]);
     assert!(parse(&settings).unwrap().1.contains("only TLSv1.2 can be used"));
@@ -148,12 +148,12 @@ fn the_port_for_nodes_is_never_less_protected_than_the_settings_ask() {
         ("SSL", "SSL", "", "ssl.keystore.location = \"\": must be set"),
         ("SSL", "SSL", "ssl.keystore.location=/k", "ssl.truststore.location = \"\": must be set"),
     ] {
-        let error = of_peers(clients, nodes, &format!("{own_keys} {more}")).unwrap_err();
+        let error = for_peers(clients, nodes, &format!("{own_keys} {more}")).unwrap_err();
         assert!(error.contains(message), "{error}");
     }
-    assert_eq!(of_peers("SSL", "PLAINTEXT", own_keys), Ok(None));
-    assert_eq!(of_peers("PLAINTEXT", "SSL", ""), Ok(None), "the start decides, by the node's data");
-    assert!(of_peers("PLAINTEXT", "SASL_SSL", STORES).unwrap().is_some());
+    assert_eq!(for_peers("SSL", "PLAINTEXT", own_keys), Ok(None));
+    assert_eq!(for_peers("PLAINTEXT", "SSL", ""), Ok(None), "the start decides, by the node's data");
+    assert!(for_peers("PLAINTEXT", "SASL_SSL", STORES).unwrap().is_some());
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn nodes_are_the_listed_principals_or_else_the_super_users_and_the_own_subject()
     let rules = PrincipalRules::parse("RULE:^CN=(.*),O=nodes$/$1/,DEFAULT").unwrap();
     let admitted = |more: &str| {
         let peers =
-            of_peers("SSL", "SSL", &format!("{STORES} super.users=User:CN=admin {more}")).unwrap().unwrap();
+            for_peers("SSL", "SSL", &format!("{STORES} super.users=User:CN=admin {more}")).unwrap().unwrap();
         ["CN=own", "CN=admin", "CN=two,O=nodes", "CN=client"]
             .map(|subject| peers.admits(subject, "CN=own", &rules))
     };

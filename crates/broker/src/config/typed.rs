@@ -192,7 +192,7 @@ impl Config {
     /// Combines `layers`. Their order only matters within the same rank, where later ones take precedence. Returns the
     /// configuration with warnings, or all errors.
     pub fn from_layers(layers: Vec<Layer>) -> Result<(Config, Vec<Warning>), Vec<ConfigError>> {
-        let redaction = Redaction::of(&layers);
+        let redaction = Redaction::new(&layers);
         let (mut values, mut warnings, mut errors) = Values::from_layers(layers);
         quorum::set_defaults(&mut values);
         if !has_role(&values, "broker") {
@@ -299,7 +299,7 @@ impl Config {
             self.topics.min_insync_replicas = v.int("min.insync.replicas").unsigned_abs();
             self.offsets.topic_replication_factor = v.short("offsets.topic.replication.factor");
             self.transactions = v.transactions();
-            self.group_protocols = GroupProtocols::of(&self.values);
+            self.group_protocols = GroupProtocols::new(&self.values);
         }
     }
 
@@ -367,7 +367,7 @@ impl Config {
                 metadata_snapshot_entries: v.number("internal.metadata.snapshot.entries") as u64,
             },
             groups: v.groups(),
-            group_protocols: GroupProtocols::of(&values),
+            group_protocols: GroupProtocols::new(&values),
             offsets: Offsets {
                 topic_num_partitions: v.int("offsets.topic.num.partitions"),
                 topic_replication_factor: v.short("offsets.topic.replication.factor"),
@@ -382,7 +382,7 @@ impl Config {
                 trust_compressed_batches: values.flag("trust.compressed.batches"),
             },
             transactions: v.transactions(),
-            acl: AclSettings::of(&values),
+            acl: AclSettings::new(&values),
             platform: Platform::default(),
             values,
         }

@@ -136,12 +136,12 @@ impl Values {
 
     /// Returns the values for one listener, in which `listener.name.LISTENER.X` overrides `X`.
     pub fn of_listener(&self, listener: &str) -> Values {
-        self.within(&Scope::of_listener(listener))
+        self.within(&Scope::for_listener(listener))
     }
 
     /// Returns the values for one SASL mechanism of a listener, with `listener.name.LISTENER.MECHANISM.X` on top.
     pub fn of_mechanism(&self, listener: &str, mechanism: &str) -> Values {
-        self.of_listener(listener).within(&Scope::of_mechanism(listener, mechanism))
+        self.of_listener(listener).within(&Scope::for_mechanism(listener, mechanism))
     }
 
     pub(super) fn within(&self, wanted: &Scope) -> Values {

@@ -69,13 +69,13 @@ impl<M: Machine> Coordinators<M> {
 
     /// The coordinator of a key. The error is NOT_COORDINATOR if it runs on another broker, COORDINATOR_LOAD_IN_PROGRESS
     /// if it will start on this one, and COORDINATOR_NOT_AVAILABLE if the topic does not exist.
-    pub fn of(&self, key: &str) -> Result<CoordinatorHandle<M>, ErrorCode> {
+    pub fn for_key(&self, key: &str) -> Result<CoordinatorHandle<M>, ErrorCode> {
         let image = self.controller.image();
         let topic = image.topic_by_name(M::TOPIC).ok_or(ErrorCode::CoordinatorNotAvailable)?;
         self.at(group::partition_for(key, topic.partition_count()))
     }
 
-    /// The coordinator of a partition of the topic, with the errors of [`Self::of`].
+    /// The coordinator of a partition of the topic, with the errors of [`Self::for_key`].
     pub fn at(&self, index: PartitionIndex) -> Result<CoordinatorHandle<M>, ErrorCode> {
         if let Some(running) = self.table.borrow().get(&index.0) {
             return Ok(running.clone());
@@ -90,7 +90,7 @@ impl<M: Machine> Coordinators<M> {
     /// Waits a moment if the key's coordinator is about to serve on this broker, as after each move of its partition. librdkafka
     /// passes COORDINATOR_LOAD_IN_PROGRESS of a commit on to the application.
     pub async fn await_loaded(&self, key: &str) {
-        let is_starting = || match self.of(key) {
+        let is_starting = || match self.for_key(key) {
             Ok(running) => !*running.is_loaded.borrow() || running.queue.is_closed(),
             Err(error) => error == ErrorCode::CoordinatorLoadInProgress,
         };

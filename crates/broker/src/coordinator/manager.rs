@@ -146,14 +146,14 @@ impl<M: Machine> CoordinatorManager<M> {
     /// Whether an open partition of the topic has no coordinator. A change of that partition may allow one.
     fn lacks_coordinator(&self) -> bool {
         let table = self.partitions.borrow();
-        let missing = table.of_topic_named(M::TOPIC).any(|p| !self.running.contains_key(&p.index()));
+        let missing = table.for_topic_named(M::TOPIC).any(|p| !self.running.contains_key(&p.index()));
         missing
     }
 
     fn start_missing(&mut self) {
         let table = self.partitions.borrow_and_update().clone();
         let mut changed = false;
-        for partition in table.of_topic_named(M::TOPIC) {
+        for partition in table.for_topic_named(M::TOPIC) {
             let index = partition.index();
             // A log that was offline is opened again under a new handle.
             let watched = self.watched.insert(partition.id(), Arc::downgrade(partition));

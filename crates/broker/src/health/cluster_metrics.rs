@@ -45,7 +45,7 @@ impl Collector for ClusterMetrics {
         encode_nodes(&mut encoder, self.node, &image, &voters)?;
         let leader = quorum.leader.map_or(-1, |leader| leader as i64);
         let is_controller = leader == i64::from(self.node.0);
-        let counts = if is_controller { Counts::of(&image) } else { Counts::default() };
+        let counts = if is_controller { Counts::new(&image) } else { Counts::default() };
         let controller = "kafka_controller_kafkacontroller";
         let raft = "kafka_server_raftmetrics";
         let applied = "kafka_server_brokermetadatametrics_last_applied_record_offset";
@@ -108,7 +108,7 @@ struct Counts {
 }
 
 impl Counts {
-    fn of(image: &Image) -> Counts {
+    fn new(image: &Image) -> Counts {
         let PartitionTotals { all, leaderless, imbalanced } = image.partition_totals();
         Counts {
             active: image.brokers().filter(|broker| !broker.fenced).count() as i64,

@@ -80,17 +80,17 @@ impl Monitor {
 
     /// Returns all problems that need an operator's attention, one line each.
     pub fn problems(&self) -> Vec<String> {
-        [self.failures(), self.problems.of_clients(), self.problems.of_cluster()].concat()
+        [self.failures(), self.problems.for_clients(), self.problems.for_cluster()].concat()
     }
 
     /// Returns the [`problems`](Self::problems) that are failures of this node's components and links. The others concern limits,
     /// and the replicas of single partitions.
     pub fn failures(&self) -> Vec<String> {
-        let mut failures = self.problems.of_components();
+        let mut failures = self.problems.for_components();
         failures.extend(self.board.report().troubles.iter().map(|trouble| trouble.text.clone()));
         // These two issues reject no clients, and would block a rolling restart that waits for `norn cluster health`. That
         // command therefore omits them.
-        failures.extend(self.metrics.share_coordinators.trouble());
+        failures.extend(self.metrics.share_coordinators.health_issue());
         failures.extend(self.protocol_warning.clone());
         failures
     }

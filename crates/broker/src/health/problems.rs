@@ -66,14 +66,15 @@ impl Problems {
     }
 
     /// Returns the problems that only this node can detect. Omits fenced brokers, which are visible in the metadata.
-    pub fn of_node(&self) -> Vec<String> {
+    pub fn for_node(&self) -> Vec<String> {
         let report = self.board.report();
         let own = report.troubles.iter().filter(|trouble| !matches!(trouble.subject, Subject::Fenced(_)));
-        [self.of_components(), own.map(|trouble| trouble.text.clone()).collect(), self.of_clients()].concat()
+        [self.for_components(), own.map(|trouble| trouble.text.clone()).collect(), self.for_clients()]
+            .concat()
     }
 
     /// Returns the problems that every node can read from the metadata.
-    pub fn of_cluster(&self) -> Vec<String> {
+    pub fn for_cluster(&self) -> Vec<String> {
         let image = self.images.borrow().clone();
         let leaderless = Some(image.partition_totals().leaderless).filter(|count| *count > 0);
         let leaderless =
@@ -86,7 +87,7 @@ impl Problems {
     }
 
     /// Returns the reasons why clients are rejected or mirrored records are missing, although this node's components work.
-    pub(super) fn of_clients(&self) -> Vec<String> {
+    pub(super) fn for_clients(&self) -> Vec<String> {
         let image = self.images.borrow().clone();
         let mut reasons = self.board.rejections.recent(&image);
         let count = self.metrics.under_min_isr_partitions();
@@ -95,13 +96,13 @@ impl Problems {
                 "{count} partitions have fewer replicas in sync than min.insync.replicas: producers with acks=all are rejected"
             ));
         }
-        reasons.extend(self.metrics.copying.troubles());
+        reasons.extend(self.metrics.copying.health_issues());
         let supervised = self.board.mirrors.borrow().clone();
         for (name, health) in supervised {
             reasons.extend(health.problems);
             reasons.extend(mirror::acceptance::problem(&image, &name, &health.differences));
         }
-        reasons.extend(self.metrics.remote_reads.trouble());
+        reasons.extend(self.metrics.remote_reads.health_issue());
 
         let awaiting = self.board.awaiting_repair();
         if awaiting.count > 0 {
@@ -113,7 +114,7 @@ impl Problems {
     }
 
     /// Returns the failures of disks, logs, coordinators and keys.
-    pub(super) fn of_components(&self) -> Vec<String> {
+    pub(super) fn for_components(&self) -> Vec<String> {
         let offline = self.dirs.iter().filter_map(|(dir, health)| match &*health.borrow() {
             Health::Offline(reason) => Some(format!("data directory {dir} is offline: {reason}")),
             Health::Online | Health::Closed => None,
@@ -139,11 +140,11 @@ impl Problems {
                 "the metadata log waits for a disk that does not respond: clients are rejected".to_owned(),
             );
         }
-        reasons.extend(self.metrics.txn_coordinators.troubles());
-        reasons.extend(self.metrics.cleaner.trouble());
-        reasons.extend(self.board.tier.trouble());
-        reasons.extend(self.objects.trouble());
-        reasons.extend(self.metrics.jwks.troubles());
+        reasons.extend(self.metrics.txn_coordinators.health_issues());
+        reasons.extend(self.metrics.cleaner.health_issue());
+        reasons.extend(self.board.tier.health_issue());
+        reasons.extend(self.objects.health_issue());
+        reasons.extend(self.metrics.jwks.health_issues());
         reasons.extend(descriptors::shortage().map(|shortage| shortage.to_string()));
         reasons.extend(self.tls.troubles());
         reasons

@@ -95,7 +95,7 @@ pub(super) async fn recover(
         remote,
     });
     let services = sender.serve();
-    let founders = peers.as_ref().map(|peers| peers.context.levels.of_founders(&quorum));
+    let founders = peers.as_ref().map(|peers| peers.context.levels.for_founders(&quorum));
     let level = OptionFuture::from(founders).await.unwrap_or(config.feature_level_max);
 
     // A dedicated controller cannot run below this level, not even to perform the upgrade.

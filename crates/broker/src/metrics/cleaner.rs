@@ -96,7 +96,7 @@ impl CleanerMetrics {
     }
 
     /// Returns a line for the node's health, if logs cannot be cleaned.
-    pub fn trouble(&self) -> Option<String> {
+    pub fn health_issue(&self) -> Option<String> {
         let statuses = self.statuses.lock();
         let mut partitions = Partitions::default();
         let mut first = None;

@@ -19,7 +19,7 @@ pub(crate) struct CopyMetrics {
     pub unusable_files: Family<MirrorLabel, Gauge>,
     pub lag: Family<MirrorLabel, Gauge>,
     /// The current problem of each mirror. Never locked across an await.
-    troubles: Mutex<BTreeMap<MirrorLabel, String>>,
+    health_issues: Mutex<BTreeMap<MirrorLabel, String>>,
 }
 
 impl CopyMetrics {
@@ -61,17 +61,17 @@ impl CopyMetrics {
         }
     }
 
-    pub fn set_trouble(&self, mirror: &MirrorLabel, trouble: Option<String>) {
-        let mut troubles = self.troubles.lock();
-        match trouble {
-            Some(trouble) => troubles.insert(mirror.clone(), trouble),
-            None => troubles.remove(mirror),
+    pub fn set_health_issue(&self, mirror: &MirrorLabel, health_issue: Option<String>) {
+        let mut health_issues = self.health_issues.lock();
+        match health_issue {
+            Some(health_issue) => health_issues.insert(mirror.clone(), health_issue),
+            None => health_issues.remove(mirror),
         };
     }
 
     /// Lines for the node's health.
-    pub fn troubles(&self) -> Vec<String> {
-        self.troubles.lock().values().cloned().collect()
+    pub fn health_issues(&self) -> Vec<String> {
+        self.health_issues.lock().values().cloned().collect()
     }
 
     pub fn forget(&self, mirror: &MirrorLabel) {
@@ -81,6 +81,6 @@ impl CopyMetrics {
         self.failing.remove(mirror);
         self.unusable_files.remove(mirror);
         self.lag.remove(mirror);
-        self.set_trouble(mirror, None);
+        self.set_health_issue(mirror, None);
     }
 }

@@ -51,7 +51,7 @@ impl JwksMetrics {
     }
 
     /// Lines for the node's health.
-    pub fn troubles(&self) -> Vec<String> {
+    pub fn health_issues(&self) -> Vec<String> {
         self.failures.lock().values().flatten().cloned().collect()
     }
 }

@@ -62,7 +62,7 @@ impl RemoteReadMetrics {
         *self.failure() = cause.map(|cause| (clock::now(), cause));
     }
 
-    pub fn trouble(&self) -> Option<String> {
+    pub fn health_issue(&self) -> Option<String> {
         let (at, cause) = self.failure().clone()?;
         (clock::now() < at + REPORTED_FOR)
             .then(|| format!("consumers cannot read the tiered records of {cause}"))

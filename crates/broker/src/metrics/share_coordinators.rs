@@ -29,7 +29,7 @@ impl ShareCoordinatorMetrics {
     }
 
     /// Returns the line for the broker's health.
-    pub fn trouble(&self) -> Option<String> {
+    pub fn health_issue(&self) -> Option<String> {
         let count = self.corrupt.get();
         if count <= 0 {
             return None;

@@ -64,7 +64,7 @@ impl TxnCoordinatorMetrics {
     }
 
     /// Returns the lines for the broker's health.
-    pub fn troubles(&self) -> impl Iterator<Item = String> {
+    pub fn health_issues(&self) -> impl Iterator<Item = String> {
         let counts = [
             (
                 self.overdue.get(),
@@ -87,7 +87,7 @@ pub(crate) struct GaugeShare {
 }
 
 impl GaugeShare {
-    pub fn of(gauge: &Gauge, value: usize) -> GaugeShare {
+    pub fn new(gauge: &Gauge, value: usize) -> GaugeShare {
         let mut share = GaugeShare { gauge: gauge.clone(), value: 0 };
         share.set(value);
         share

@@ -56,8 +56,8 @@ pub(crate) use cleanup::compaction::{internal_active_bytes, segment_facts};
 pub(crate) use handle::Partition;
 pub(crate) use mailbox::control::ControlMailbox;
 pub(crate) use mailbox::message::{
-    Claim, CleanerRequest, CoordinatorIncarnation, LeaderQuestion, MirroredAppend, Origin, PassStart,
-    Produce, Produced, ReceivedAppend,
+    CleanerRequest, CoordinatorIncarnation, LeaderQuestion, MirroredAppend, Origin, PassStart, Produce,
+    Produced, ReceivedAppend, TxnMembership,
 };
 pub(crate) use manager::readiness::{wait_until_all_open, wait_until_led};
 pub(crate) use manager::{identify_logs, CloseReport, ManagerSetup, PartitionManager};

@@ -31,7 +31,7 @@ use super::{
         availability::{Availability, Failure},
         stall::StallDetector,
     },
-    leadership::{changes::Leadership, replication::Replication, status::Standing},
+    leadership::{changes::Leadership, replication::Replication, status::LeaderStatus},
     mailbox::{control::ControlMailbox, message::Produce},
     producers::{
         expiry::ProducerExpiry, query::ProducerQuery, replay::forget_aborted, verifications::Verifications,
@@ -74,7 +74,7 @@ pub(super) struct PartitionState {
     pub compaction: Compaction,
     pub tiering: Tiering,
     pub publisher: Publisher,
-    pub standing: Standing,
+    pub leader_status: LeaderStatus,
     pub control: Arc<ControlMailbox>,
     /// Whether the latest view shows suspect transactions.
     has_suspects: bool,
@@ -113,7 +113,7 @@ impl PartitionState {
             tiering: Tiering::default(),
             duty: ShownReplica::duty(&context.id, &published),
             publisher: Publisher::new(published, PartitionCount::new(context.metrics.clone())),
-            standing: Standing::new(context.id.clone(), context.board.clone()),
+            leader_status: LeaderStatus::new(context.id.clone(), context.board.clone()),
             control,
             has_suspects: false,
             actions: vec![],
@@ -190,7 +190,7 @@ impl PartitionState {
         let conditions = Conditions {
             context: &self.context,
             replica: &self.replica,
-            service: self.standing.service(),
+            service: self.leader_status.service(),
             blocks_producers: self.repairs.blocks_producers(),
         };
         match self.appender.assign_offsets(&conditions, &mut self.producers, request, write) {
@@ -442,18 +442,18 @@ impl PartitionState {
         let replica = &self.replica;
         self.replication.update_paces(context, replica);
         self.replication.trim_tail(replica);
-        self.standing.set_awaits_repair(self.repairs.blocks_producers() && replica.leads_in().is_some());
-        self.standing.watch_followers(replica, |node, now| self.replication.paces().is_held(node, now));
-        if self.standing.update_service(replica, &context.config) {
+        self.leader_status.set_awaits_repair(self.repairs.blocks_producers() && replica.leads_in().is_some());
+        self.leader_status.watch_followers(replica, |node, now| self.replication.paces().is_held(node, now));
+        if self.leader_status.update_service(replica, &context.config) {
             self.publisher.invalidate();
-            if self.standing.redirects() {
+            if self.leader_status.redirects() {
                 norn_env::sometimes!("isolated leader sends its clients elsewhere");
                 self.acks.clear();
             }
         }
-        self.standing.continue_drains(replica);
+        self.leader_status.continue_drains(replica);
 
-        let is_isolated = self.standing.is_isolated();
+        let is_isolated = self.leader_status.is_isolated();
         let is_stopping = self.availability.is_stopping();
         let have_reads_changed = self.replication.update_reads(context, replica, is_isolated, is_stopping);
         self.publisher.invalidate_if(have_reads_changed);

@@ -56,17 +56,17 @@ impl PartitionTable {
 
     /// Whether the table contains an open or offline partition of the topic.
     fn has_topic(&self, id: TopicId) -> bool {
-        self.of_topic(id).next().is_some() || self.offline.range(ids_of_topic(id)).next().is_some()
+        self.for_topic(id).next().is_some() || self.offline.range(ids_of_topic(id)).next().is_some()
     }
 
     /// The open partitions of a topic, by index.
-    fn of_topic(&self, id: TopicId) -> impl Iterator<Item = &Arc<Partition>> {
+    fn for_topic(&self, id: TopicId) -> impl Iterator<Item = &Arc<Partition>> {
         self.by_id.range(ids_of_topic(id)).map(|(_, partition)| partition)
     }
 
     /// The open partitions of the topic that has this name now, by index.
-    pub fn of_topic_named(&self, name: &str) -> impl Iterator<Item = &Arc<Partition>> {
-        self.ids.get(name).into_iter().flat_map(|id| self.of_topic(*id))
+    pub fn for_topic_named(&self, name: &str) -> impl Iterator<Item = &Arc<Partition>> {
+        self.ids.get(name).into_iter().flat_map(|id| self.for_topic(*id))
     }
 
     /// Finds a partition by the topic name of a request, or by the topic id if the request has no name.
@@ -104,7 +104,7 @@ impl PartitionTable {
 
     /// The name of a topic that has open partitions here.
     pub fn name_of(&self, id: TopicId) -> Option<Arc<str>> {
-        self.of_topic(id).next().map(|partition| partition.topic().clone())
+        self.for_topic(id).next().map(|partition| partition.topic().clone())
     }
 
     /// The error for a partition whose topic was deleted: INCONSISTENT_TOPIC_ID if another topic has its name now (KIP-516,

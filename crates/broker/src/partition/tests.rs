@@ -194,7 +194,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
     let setup = ActorSetup {
         log,
         dir: super::disk::shared_dir::SharedDir::new(dir),
-        queue: Messages::of(queue.clone()),
+        queue: Messages::new(queue.clone()),
         retention: retention.subscribe(),
         assignment,
         tier: None,

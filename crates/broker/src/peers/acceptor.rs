@@ -117,7 +117,8 @@ async fn serve(stream: Stream, slot: LoginSlot, context: &Arc<PeerContext>) -> i
     } else {
         Some(slot)
     };
-    let purpose = Purpose::of(&first).ok_or_else(|| io::Error::other("the peer is not a Norn node"))?;
+    let purpose =
+        Purpose::from_first_bytes(&first).ok_or_else(|| io::Error::other("the peer is not a Norn node"))?;
     if purpose == Purpose::Rpc {
         let calls = rpc::serve(Io::new(first.freeze(), reader, writer), peer, slot, context.clone());
         return calls.await;

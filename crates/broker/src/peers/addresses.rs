@@ -178,16 +178,16 @@ impl Addresses {
     }
 
     /// The address of the node's voter, or else of its newest data directory.
-    pub fn of_node(&self, node: u64) -> Option<Endpoint> {
+    pub fn for_node(&self, node: u64) -> Option<Endpoint> {
         let raft_id = self.members.of_node(node).max_by_key(|id| (self.members.is_voter(*id), *id));
         let member = raft_id.and_then(|raft_id| self.members.get(raft_id));
         match member.or_else(|| self.greeted.keys().find(|member| member.node == node)) {
-            Some(member) => self.of_member(member),
+            Some(member) => self.for_member(member),
             None => self.choose(node, None, None),
         }
     }
 
-    pub fn of_member(&self, member: &Member) -> Option<Endpoint> {
+    pub fn for_member(&self, member: &Member) -> Option<Endpoint> {
         self.choose(member.node, self.greeted.get(member), stored(&self.members, member))
     }
 
@@ -233,14 +233,14 @@ mod tests {
         let member = |node, id| Member { node, directory: Uuid::from_u128(id) };
         let mut addresses = Addresses { stated: [(1, at(10))].into(), ..Addresses::default() };
         addresses.learn(&Members::founded_by(&[(1, Uuid::from_u128(1)), (2, Uuid::from_u128(2))].into()));
-        assert_eq!(addresses.of_node(2), None);
+        assert_eq!(addresses.for_node(2), None);
         addresses.reached(2, at(20));
-        assert_eq!(addresses.of_node(2), Some(at(20)));
+        assert_eq!(addresses.for_node(2), Some(at(20)));
         for (member, port) in [(member(1, 1), 11), (member(2, 2), 21), (member(2, 8), 28), (member(2, 9), 29)]
         {
             assert!(addresses.greeted(member, at(port)));
         }
-        assert_eq!([1, 2].map(|node| addresses.of_node(node)), [Some(at(10)), Some(at(21))]);
+        assert_eq!([1, 2].map(|node| addresses.for_node(node)), [Some(at(10)), Some(at(21))]);
         assert_eq!(
             addresses.to_store().values().map(|address| address.port).collect::<Vec<_>>(),
             [11, 21, 29]

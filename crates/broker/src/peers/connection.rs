@@ -50,7 +50,7 @@ impl Purpose {
         }
     }
 
-    pub fn of(first_bytes: &[u8]) -> Option<Purpose> {
+    pub fn from_first_bytes(first_bytes: &[u8]) -> Option<Purpose> {
         Purpose::ALL.into_iter().find(|purpose| purpose.first_bytes() == first_bytes)
     }
 }

@@ -26,7 +26,7 @@ use super::{
     named::NamedBrokers,
     processes::{Company, Processes},
     repairs::MetadataRepairs,
-    strangers::Strangers,
+    unknown_peers::UnknownPeers,
 };
 use crate::{
     rpc::{Services, Slot},
@@ -82,7 +82,7 @@ pub(crate) struct PeerContext {
     pub levels: Levels,
     pub liveness: Liveness,
     pub repairs: MetadataRepairs,
-    pub strangers: Strangers,
+    pub strangers: UnknownPeers,
     pub named: NamedBrokers,
     pub services: Arc<Services>,
     /// The handler for incoming replication connections.
@@ -137,7 +137,7 @@ impl PeerContext {
             reports,
             liveness: Liveness::default(),
             repairs: MetadataRepairs::default(),
-            strangers: Strangers::default(),
+            strangers: UnknownPeers::default(),
             named: NamedBrokers::default(),
             services: Arc::default(),
             replication: Slot::empty(),
@@ -180,13 +180,13 @@ impl PeerContext {
 
     /// The endpoint at which the node accepts connections of other nodes.
     pub fn endpoint_of(&self, node: u64) -> Option<Endpoint> {
-        let known = self.addresses.borrow().of_node(node);
+        let known = self.addresses.borrow().for_node(node);
         known.or_else(|| self.registered_endpoint(node))
     }
 
     /// The endpoint of one data directory of a node.
     pub(super) fn endpoint_of_member(&self, member: &Member) -> Option<Endpoint> {
-        let known = self.addresses.borrow().of_member(member);
+        let known = self.addresses.borrow().for_member(member);
         known.or_else(|| {
             let registered = self.registered_endpoint(member.node)?;
             norn_env::sometimes!("rare: member is found by its registration");
@@ -278,7 +278,7 @@ impl PeerContext {
 
     /// Records a handshake error if it says that the node at this address considers this process a clone.
     pub(super) fn note_refusal(&self, at: &Endpoint, error: &io::Error) {
-        if Refusal::of(error).is_some_and(|refusal| refusal.is_copy) {
+        if Refusal::from_error(error).is_some_and(|refusal| refusal.is_copy) {
             self.with_addresses(|addresses| addresses.note_refused_as_copy(at));
         }
     }

@@ -195,7 +195,7 @@ impl Greeting {
 
 impl Refusal {
     /// The refusal that an error of [`Greeting::send`] stands for.
-    pub fn of(error: &io::Error) -> Option<&Refusal> {
+    pub fn from_error(error: &io::Error) -> Option<&Refusal> {
         error.get_ref()?.downcast_ref()
     }
 

@@ -37,7 +37,7 @@ enum Target {
 }
 
 /// A handshake attempt in flight, which yields its target, its endpoint and the response.
-type Asked = BoxFuture<'static, (Target, Endpoint, io::Result<Hello>)>;
+type PendingHandshake = BoxFuture<'static, (Target, Endpoint, io::Result<Hello>)>;
 
 /// Asks other nodes, and decides how this node takes part in the quorum.
 pub(crate) struct Joining {
@@ -46,7 +46,7 @@ pub(crate) struct Joining {
     greetings: mpsc::Receiver<Greeted>,
     /// `controller.quorum.bootstrap.servers`
     servers: Vec<Endpoint>,
-    asked: FuturesUnordered<Asked>,
+    asked: FuturesUnordered<PendingHandshake>,
     /// The targets in `asked`. Each has at most one attempt in flight, so that its responses arrive in order.
     unanswered: BTreeSet<Target>,
     /// Voters that had to be asked, and have no known address.
@@ -138,7 +138,7 @@ impl Joining {
     /// Records an error if it says that the node at `endpoint` rejects this process as an unknown peer. Returns the final outcome
     /// if the rejection must end the startup.
     fn refused(&mut self, endpoint: &Endpoint, error: &io::Error) -> Option<Joined> {
-        let Refusal { reason, is_copy } = Refusal::of(error)?;
+        let Refusal { reason, is_copy } = Refusal::from_error(error)?;
         if *is_copy && self.context.addresses.borrow().is_stated(endpoint) {
             return Some(Joined::Copy(reason.clone()));
         }

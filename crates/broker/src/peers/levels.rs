@@ -51,7 +51,7 @@ impl Levels {
 
     /// Returns the highest level that all initial voters support, for a cluster that is not formed yet. Each initial voter has
     /// heard from all others, unless it has restarted since. A voter that stays silent may run any build.
-    pub async fn of_founders(&self, quorum: &Quorum) -> FeatureLevel {
+    pub async fn for_founders(&self, quorum: &Quorum) -> FeatureLevel {
         let founders: Vec<u64> = quorum.members().borrow().founders().keys().copied().collect();
         let common = || {
             let heard = self.heard.borrow();

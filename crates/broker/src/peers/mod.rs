@@ -29,7 +29,7 @@ mod renewal;
 mod repairs;
 mod snapshot;
 mod start;
-mod strangers;
+mod unknown_peers;
 mod vetting;
 
 pub(crate) use connection::{open, FrameSink, FrameSource, Piece, Purpose};

@@ -96,7 +96,7 @@ async fn ask_voters(
     founding.step(Event::Introduced(addresses.members().clone()), &mut actions);
     founding.step(Event::Tick, &mut actions);
     let voters = actions.iter().filter_map(|action| match action {
-        Action::Ask { to, .. } => Some((Some(*to), addresses.of_node(*to)?)),
+        Action::Ask { to, .. } => Some((Some(*to), addresses.for_node(*to)?)),
         _ => None,
     });
     let servers = settings.bootstrap_servers.iter().map(|server| (None, Endpoint::from(server)));

@@ -274,12 +274,12 @@ impl PeerContext {
     pub fn admits_unnamed_broker(&self) -> bool {
         let own = NodeId(self.hello().from.node as i32);
         let image = self.image.borrow().clone();
-        let is_stranger = self.named.are_all(&image, own);
-        if is_stranger {
+        let is_unknown_peer = self.named.are_all(&image, own);
+        if is_unknown_peer {
             self.strangers
                 .refused("(unnamed)", "it sent a call from a build that is older than that of every broker");
         }
-        !is_stranger
+        !is_unknown_peer
     }
 
     /// Whether a call of this process may be served. A call may overtake both the greeting and the registration of its sender.

@@ -199,7 +199,7 @@ impl Channel {
         let dialed = transport.dial(&endpoint.host, endpoint.port, deadline).await;
         let (reader, writer) = dialed.map_err(|error| unavailable(&error))?;
         let name = format!("calls to {}:{}", endpoint.host, endpoint.port);
-        let mut http = http2::Builder::new(ConnectionTasks::of_caller(name.clone()));
+        let mut http = http2::Builder::new(ConnectionTasks::for_caller(name.clone()));
         http.timer(Clock).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
         http.keep_alive_while_idle(true).initial_stream_window_size(ANSWER_WINDOW);
 

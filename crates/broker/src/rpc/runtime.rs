@@ -33,7 +33,7 @@ impl ConnectionTasks {
         ConnectionTasks { name: name.into(), is_caller: false, running: Arc::default() }
     }
 
-    pub fn of_caller(name: String) -> Self {
+    pub fn for_caller(name: String) -> Self {
         ConnectionTasks { is_caller: true, ..Self::new(name) }
     }
 }

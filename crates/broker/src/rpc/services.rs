@@ -66,7 +66,7 @@ pub(super) struct Route {
 }
 
 impl Route {
-    pub fn of<M: Method>() -> Route {
+    pub fn for_method<M: Method>() -> Route {
         Route {
             path: M::PATH,
             is_of_brokers: M::IS_OF_BROKERS,

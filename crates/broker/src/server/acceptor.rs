@@ -167,7 +167,7 @@ impl Acceptor {
         ctx: &Context,
         warnings: &mut LogLimit,
     ) -> LoginSlot {
-        let pending = &ctx.logins.of(&self.name).pending;
+        let pending = &ctx.logins.for_listener(&self.name).pending;
         if (scarcity.is_some() || pending.is_full()) && warnings.admit(clock::now()) {
             let cause = scarcity
                 .map_or("too many have not logged in or sent a request".to_owned(), |scarcity| {

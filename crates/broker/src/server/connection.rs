@@ -83,7 +83,7 @@ async fn serve_requests(admitted: Admitted, ctx: &Context, shutdown: Shutdown) {
     let (sent, last_sent) = watch::channel(clock::now());
     let deleted = OptionFuture::from(incoming.sasl.as_ref().map(|sasl| sasl.until_deleted()));
     let credential = Credential::new(incoming.slot.is_none());
-    let logins = ctx.logins.of(&client.listener);
+    let logins = ctx.logins.for_listener(&client.listener);
     let revoked = async {
         let end = select! {
             Some(()) = deleted => ReadEnd::UserDeleted,
@@ -241,7 +241,7 @@ async fn read_requests(
             }
         }
 
-        let awaits = Awaits::of(&frame);
+        let awaits = Awaits::from_frame(&frame);
         let timer = ctx.metrics.request_started(frame.get(..2));
         let (permit, frame, memory) = admit(frame, large_request, &admission, ctx).await;
         let (reply, end) = handle(frame, memory, sasl.as_deref_mut(), client, ctx).await;

@@ -40,7 +40,7 @@ pub(super) enum Awaits {
 }
 
 impl Awaits {
-    pub fn of(frame: &[u8]) -> Option<Awaits> {
+    pub fn from_frame(frame: &[u8]) -> Option<Awaits> {
         match ApiKey::try_from(i16::from_be_bytes(*frame.first_chunk()?)) {
             Ok(ApiKey::Fetch | ApiKey::ShareFetch) => Some(Awaits::Records),
             Ok(ApiKey::JoinGroup | ApiKey::SyncGroup) => Some(Awaits::Members),

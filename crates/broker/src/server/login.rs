@@ -74,7 +74,7 @@ pub(super) async fn admit(
     ctx: &Context,
 ) -> Option<Admitted> {
     let peer = stream.peer_addr();
-    let logins = ctx.logins.of(&listener);
+    let logins = ctx.logins.for_listener(&listener);
     let opened = slot.guard(Box::pin(open(stream, listener, &slot, ctx))).await.unwrap_or_else(|evicted| {
         logins.count_eviction(evicted);
         Err(evicted.into())
@@ -93,7 +93,7 @@ async fn open(
     ctx: &Context,
 ) -> Result<Admitted, LoginEnd> {
     let peer = stream.peer_addr();
-    let logins = ctx.logins.of(&listener);
+    let logins = ctx.logins.for_listener(&listener);
     let Accepted { stream, user, refusal, open } = match ctx.tls.accept(&listener, stream).await {
         Ok(accepted) => accepted,
         // A port probe closes its connection without sending a byte, and does not count as a failed login.

@@ -128,7 +128,7 @@ impl TierFailures {
     }
 
     /// Returns a line for health, with the most general cause.
-    pub fn trouble(&self) -> Option<String> {
+    pub fn health_issue(&self) -> Option<String> {
         let all = self.all();
         let mut subjects = Partitions::default();
         let mut cause = None;

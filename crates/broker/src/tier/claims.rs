@@ -54,7 +54,7 @@ impl Checker {
             return Ok(());
         }
         let step = self.watch.step(&store, &names);
-        context.standing.set_vouched(step == ClaimStep::Renew);
+        context.owner_status.set_vouched(step == ClaimStep::Renew);
         context.metrics.tier.owner.set(i64::from(step == ClaimStep::Renew));
         if let ClaimStep::Yield(seen) = step {
             context.verified.send_replace(None);

@@ -19,7 +19,9 @@ use tokio::sync::{watch, Notify};
 use tracing::info;
 use uuid::Uuid;
 
-use super::{error::TierError, objects::Objects, owner::Standing, store::Store, waiting::WaitingDeletions};
+use super::{
+    error::TierError, objects::Objects, owner::OwnerStatus, store::Store, waiting::WaitingDeletions,
+};
 use crate::{
     backoff::Backoff,
     config::{Config, TierSettings},
@@ -51,7 +53,7 @@ pub(crate) struct TierContext {
     pub(super) metrics: Arc<Metrics>,
     /// The id of the store whose marker and claims agreed with the metadata at the last check.
     pub(super) verified: watch::Sender<Option<Uuid>>,
-    pub(super) standing: Standing,
+    pub(super) owner_status: OwnerStatus,
     pub(super) waiting: WaitingDeletions,
     /// Wakes the copiers when a topic is about to be deleted.
     pub(super) flush_began: Notify,
@@ -91,7 +93,7 @@ impl TierContext {
         }
         TierContext {
             store: Store::new(&settings, &metrics),
-            standing: Standing::new(&image),
+            owner_status: OwnerStatus::new(&image),
             waiting: WaitingDeletions::default(),
             flush_began: Notify::new(),
             verified: watch::Sender::new(None),

@@ -61,7 +61,7 @@ pub(super) async fn purge_deleted(context: Arc<TierContext>) {
     let mut purger = Purger {
         topics: BTreeMap::new(),
         survey: Survey::new(&context),
-        waiting_bytes: GaugePart::of(&context.metrics.tier.waiting_bytes),
+        waiting_bytes: GaugePart::new(&context.metrics.tier.waiting_bytes),
         context,
     };
     let duty = Duty::new("tier purge rounds");

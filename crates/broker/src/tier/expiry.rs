@@ -28,8 +28,8 @@ pub(super) async fn run(led: &LedPartition, changed: &Notify) {
 
 async fn run_total(led: &LedPartition) {
     let metrics = &led.context.metrics.tier;
-    let mut lag = GaugePart::of(&metrics.lag);
-    let mut bytes = GaugePart::of(&metrics.bytes);
+    let mut lag = GaugePart::new(&metrics.lag);
+    let mut bytes = GaugePart::new(&metrics.bytes);
     let mut expire_at = clock::now();
     let duty = Duty::about("tier retention rounds", || (led.prefix.topic_id, led.index));
     loop {

@@ -114,7 +114,8 @@ async fn spare_local_records(
     let end = found.start.min(log.end);
     let is_of_clone = image.tier_owner().has_yielded && (tier.is_outdated || snapshot.is_superseded());
     // A cluster that was started from a backup adopts everything that its original did before that startup.
-    let is_catching_up = tier.is_outdated && snapshot.is_superseded() && !led.context.standing.has_served();
+    let is_catching_up =
+        tier.is_outdated && snapshot.is_superseded() && !led.context.owner_status.has_served();
     if end <= first || !is_of_clone || is_catching_up || has_expired(led, log, first, end).await? {
         return Ok(found);
     }

@@ -15,7 +15,7 @@ pub(super) struct GaugePart {
 }
 
 impl GaugePart {
-    pub fn of(gauge: &Gauge) -> GaugePart {
+    pub fn new(gauge: &Gauge) -> GaugePart {
         GaugePart { gauge: gauge.clone(), value: 0 }
     }
 
@@ -42,7 +42,7 @@ pub(super) struct Reporter {
 
 impl Reporter {
     pub fn new(context: &Arc<TierContext>, work: TierWork, subject: String) -> Reporter {
-        let failing = GaugePart::of(&context.metrics.tier.failing);
+        let failing = GaugePart::new(&context.metrics.tier.failing);
         Reporter { context: context.clone(), work, subject, failing, backoff: None }
     }
 

@@ -47,7 +47,7 @@ struct Supervisor {
 pub(crate) async fn supervise(context: Arc<TierContext>) {
     let _probes = context.controller.calls().serve::<ProbeStoreRequest>(context.clone());
     let _producers = context.controller.calls().serve::<ReadProducersRequest>(context.partitions.clone());
-    let _standing = context.controller.calls().serve::<StoreStandingRequest>(context.clone());
+    let _owner_status = context.controller.calls().serve::<StoreStandingRequest>(context.clone());
     let _flushes = context.controller.calls().serve::<FlushTiersRequest>(context.clone());
     let mut images = context.controller.images();
     let mut supervisor = Supervisor {
@@ -80,7 +80,7 @@ impl Supervisor {
         self.context.waiting.follow(&image, &delta);
         let is_new_owner = self.image.tier_owner() != image.tier_owner();
         if self.owner.is_some() && (is_new_owner || self.image.feature_level() != image.feature_level()) {
-            self.context.standing.changed.notify_one();
+            self.context.owner_status.changed.notify_one();
         }
         self.image = image;
         for topic in &delta.deleted {
@@ -111,7 +111,7 @@ impl Supervisor {
         let is_used = !self.topics.is_empty()
             || self.image.deleted_tiers().next().is_some()
             || self.image.tier_store().is_some_and(|store| store.is_superseded);
-        self.context.standing.set_used(is_used);
+        self.context.owner_status.set_used(is_used);
         if self.owner.as_ref().is_none_or(|(id, _)| *id != store) {
             self.context.verified.send_replace(None);
             self.owner = Some((store, task::spawn("tier checks", owner::run(self.context.clone(), store))));

@@ -36,8 +36,8 @@ impl Survey {
         let metrics = &context.metrics.tier;
         Survey {
             due_at: clock::now(),
-            unknown: GaugePart::of(&metrics.unknown_topics),
-            forks: GaugePart::of(&metrics.forks),
+            unknown: GaugePart::new(&metrics.unknown_topics),
+            forks: GaugePart::new(&metrics.forks),
         }
     }
 

@@ -34,13 +34,13 @@ struct History {
 
 impl WaitingDeletions {
     /// The bytes that await their deletion in a partition that this broker leads; `None` until it has read the manifest.
-    pub fn of_partition(&self, topic: TopicId, partition: i32) -> Option<u64> {
+    pub fn for_partition(&self, topic: TopicId, partition: i32) -> Option<u64> {
         let epochs = (topic, partition, LeaderEpoch::NONE)..=(topic, partition, LeaderEpoch(i32::MAX));
         self.partitions.lock().range(epochs).next_back().map(|(_, bytes)| *bytes)
     }
 
     /// The id, the name and the bytes of each deleted topic that this broker has yet to purge.
-    pub fn of_deleted(&self) -> Vec<(TopicId, String, u64)> {
+    pub fn for_deleted(&self) -> Vec<(TopicId, String, u64)> {
         self.deleted.lock().clone()
     }
 
@@ -111,7 +111,7 @@ pub(super) struct WaitingBytes {
 
 impl WaitingBytes {
     pub fn new(led: &LedPartition) -> WaitingBytes {
-        let gauge = GaugePart::of(&led.context.metrics.tier.waiting_bytes);
+        let gauge = GaugePart::new(&led.context.metrics.tier.waiting_bytes);
         WaitingBytes {
             context: led.context.clone(),
             key: (led.prefix.topic_id, led.index.0, led.epoch),

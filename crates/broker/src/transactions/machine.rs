@@ -85,7 +85,7 @@ impl Machine for TxnMachine {
                  read: {cause}. Start a replica that has it. If there is none, delete the topic with \
                  change.internal.topics.enable=true: all open transactions are then aborted"
             );
-            loader.blocked = Some(GaugeShare::of(&loader.metrics.txn_coordinators.blocked_loads, 1));
+            loader.blocked = Some(GaugeShare::new(&loader.metrics.txn_coordinators.blocked_loads, 1));
         }
         false
     }
@@ -93,8 +93,8 @@ impl Machine for TxnMachine {
     fn finish_loading(loader: TxnLoader) -> Self {
         let TxnLoader { core, metrics, .. } = loader;
         let core = core.finish_loading(clock::now(), Millis(clock::wall_ms()));
-        let ids = GaugeShare::of(&metrics.txn_coordinators.ids, core.id_count());
-        let open = GaugeShare::of(&metrics.txn_coordinators.open, core.open_count());
+        let ids = GaugeShare::new(&metrics.txn_coordinators.ids, core.id_count());
+        let open = GaugeShare::new(&metrics.txn_coordinators.open, core.open_count());
         TxnMachine { core, ids, open }
     }
 

@@ -71,7 +71,7 @@ pub(crate) async fn write_markers(
             return;
         }
         if overdue.is_none() && clock::now() >= overdue_at {
-            overdue = Some(GaugeShare::of(&metrics.overdue, 1));
+            overdue = Some(GaugeShare::new(&metrics.overdue, 1));
             delivery.log_overdue(id);
         }
 

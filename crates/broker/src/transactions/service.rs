@@ -50,11 +50,15 @@ impl Submitted {
 
 impl TxnCoordinators {
     /// Returns the coordinator of a transactional id. Waits briefly for one that is starting, which saves the client a backoff.
-    pub async fn of(&self, id: &str, deadline: Instant) -> Result<CoordinatorHandle<TxnMachine>, ErrorCode> {
+    pub async fn for_key(
+        &self,
+        id: &str,
+        deadline: Instant,
+    ) -> Result<CoordinatorHandle<TxnMachine>, ErrorCode> {
         let supported = require_transactions(&self.controller, deadline).await?;
         supported.map_err(|_| ErrorCode::UnsupportedVersion)?;
         self.coordinators.await_loaded(id).await;
-        self.coordinators.of(id)
+        self.coordinators.for_key(id)
     }
 
     pub async fn submit(
@@ -66,7 +70,7 @@ impl TxnCoordinators {
         if id.is_empty() {
             return Err(ErrorCode::InvalidRequest);
         }
-        let coordinator = self.of(&id, deadline).await?;
+        let coordinator = self.for_key(&id, deadline).await?;
         let response = coordinator.submit(deadline, move |slot| Event::Request { slot, id, request }).await?;
         Ok(Submitted { response, coordinator_epoch: coordinator.epoch(), deadline })
     }
@@ -155,12 +159,12 @@ impl TxnCoordinators {
     }
 
     async fn write_markers(&self, asked: WriteMarkers, deadline: Instant) -> TxnAnswer {
-        let Some(marker) = asked.marker() else { return TxnAnswer::of([Some(ErrorCode::InvalidRequest)]) };
+        let Some(marker) = asked.marker() else { return TxnAnswer::new([Some(ErrorCode::InvalidRequest)]) };
         let mut writes = Vec::with_capacity(asked.targets.len());
         for target in asked.targets {
             writes.push(self.write_marker(marker, target, deadline));
         }
-        TxnAnswer::of(join_all(writes).await.into_iter().map(Result::err))
+        TxnAnswer::new(join_all(writes).await.into_iter().map(Result::err))
     }
 
     async fn write_marker(&self, marker: Marker, target: Target, deadline: Instant) -> Result<(), ErrorCode> {
@@ -206,14 +210,14 @@ impl Handler<TxnCall> for TxnCoordinators {
         Ok(match call.question.ok_or_else(|| Status::unimplemented("an unknown request"))? {
             Question::Verify(asked) => {
                 let verified = self.verify(asked, deadline).await;
-                let mut answer = TxnAnswer::of([verified.err()]);
+                let mut answer = TxnAnswer::new([verified.err()]);
                 answer.coordinator_epoch = verified.unwrap_or(LeaderEpoch::NONE).0;
                 answer
             }
-            Question::FindOpen(asked) => TxnAnswer::of_search(self.find_open(asked, deadline).await),
+            Question::FindOpen(asked) => TxnAnswer::from_search(self.find_open(asked, deadline).await),
             Question::ActiveFrom(target) => {
                 let found = self.active_from(target, deadline).await;
-                let mut answer = TxnAnswer::of([found.err()]);
+                let mut answer = TxnAnswer::new([found.err()]);
                 answer.active_from = found.ok().map(|offset| offset.0);
                 answer
             }

@@ -54,7 +54,7 @@ fn a_first_message_beyond_the_limit_is_truncated_before_version_3() {
         }
 
         let fetch =
-            |version, offsets| OldFetch { partition_max_bytes: 50, ..OldFetch::of(version, "t", offsets) };
+            |version, offsets| OldFetch { partition_max_bytes: 50, ..OldFetch::new(version, "t", offsets) };
         // The limit is for messages, so a larger batch keeps no partition from the client.
         for fetched in client.old_fetch(fetch(2, &[0, 0])).await {
             assert_eq!((fetched.offsets(), fetched.is_truncated), (vec![0], false));
@@ -64,7 +64,7 @@ fn a_first_message_beyond_the_limit_is_truncated_before_version_3() {
         assert_eq!(client.old_fetch(fetch(2, &[0, 1])).await[1], truncated);
         let fetched = client.old_fetch(fetch(3, &[1, 1])).await;
         assert_eq!((&fetched[0].messages, &fetched[1]), (&vec![(1, large.into())], &OldFetched::default()));
-        let fetched = client.old_fetch(OldFetch { max_bytes: 1, ..OldFetch::of(3, "t", &[0, 0]) }).await;
+        let fetched = client.old_fetch(OldFetch { max_bytes: 1, ..OldFetch::new(3, "t", &[0, 0]) }).await;
         assert_eq!((fetched[0].offsets(), fetched[1].offsets()), (vec![0], vec![]));
         assert_eq!(node.metric("kafka_server_brokertopicmetrics_fetchmessageconversions_total"), Some(5));
         node.stop().await;
@@ -81,7 +81,7 @@ fn each_partition_gets_its_turn_in_full_responses() {
         let deadline = clock::now() + TIMEOUT;
         while served.len() < 3 {
             assert!(clock::now() < deadline, "only {served:?} are served");
-            let fetched = client.old_fetch(OldFetch::of(2, "t", &[0, 0, 0])).await;
+            let fetched = client.old_fetch(OldFetch::new(2, "t", &[0, 0, 0])).await;
             assert_eq!(fetched.iter().map(|partition| partition.messages.len()).sum::<usize>(), 1);
             assert!(
                 fetched.iter().all(|partition| !partition.is_truncated),
@@ -101,7 +101,7 @@ fn consumers_that_never_read_use_bounded_memory_and_delay_no_other() {
             client.produce("t", 0, batch(&[value.as_str(); 20])).await;
         }
 
-        let fetch = OldFetch { partition_max_bytes: 50 << 20, ..OldFetch::of(2, "t", &[0]) };
+        let fetch = OldFetch { partition_max_bytes: 50 << 20, ..OldFetch::new(2, "t", &[0]) };
         let used = || node.metric("norn_budget_used_bytes{class=\"responses\",log_directory=\"\"}").unwrap();
         // A response has a quarter of the 4 MiB for responses, or one message while those are in use.
         let mut silent = vec![];
@@ -142,7 +142,7 @@ fn the_read_continues_behind_batches_without_messages_and_waits_at_their_end() {
         }
         overwrite(&path, markers.into()).await;
 
-        let fetch = OldFetch { partition_max_bytes: 80, wait_ms: 200, ..OldFetch::of(2, "t", &[0]) };
+        let fetch = OldFetch { partition_max_bytes: 80, wait_ms: 200, ..OldFetch::new(2, "t", &[0]) };
         let before = clock::now();
         assert_eq!(client.old_fetch(fetch).await, [OldFetched::default()]);
         assert!(clock::now() - before >= Duration::from_millis(200));
@@ -164,10 +164,10 @@ fn a_corrupt_batch_gets_no_new_crc() {
         let value_at = stored.len() - 2;
         stored[value_at] ^= 1;
         overwrite(&path, stored.into()).await;
-        let fetched = client.old_fetch(OldFetch::of(1, "t", &[0])).await;
+        let fetched = client.old_fetch(OldFetch::new(1, "t", &[0])).await;
         assert_eq!(fetched, [OldFetched { error: CORRUPT_MESSAGE, ..Default::default() }]);
         assert_eq!(node.metric("norn_corrupt_batches_total"), Some(1));
-        assert_eq!(client.old_fetch(OldFetch::of(1, "t", &[1])).await[0].offsets(), [1]);
+        assert_eq!(client.old_fetch(OldFetch::new(1, "t", &[1])).await[0].offsets(), [1]);
         node.stop().await;
     });
 }
@@ -200,7 +200,7 @@ fn a_failed_log_gives_an_error_upon_which_old_clients_retry() {
         for error in [0, NOT_LEADER_OR_FOLLOWER] {
             assert_eq!(client.old_produce(2, "t", &set).await.0, error);
         }
-        assert_eq!(client.old_fetch(OldFetch::of(3, "t", &[0])).await[0].error, NOT_LEADER_OR_FOLLOWER);
+        assert_eq!(client.old_fetch(OldFetch::new(3, "t", &[0])).await[0].error, NOT_LEADER_OR_FOLLOWER);
         assert_eq!(client.old_list_offsets("t", -1).await.0, NOT_LEADER_OR_FOLLOWER);
         node.stop().await;
     });

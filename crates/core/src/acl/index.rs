@@ -34,7 +34,7 @@ impl Acls {
     }
 
     pub fn contains(&self, acl: &Acl) -> bool {
-        self.of_principal(&acl.principal).binary_search_by(|listed| (**listed).cmp(acl)).is_ok()
+        self.for_principal(&acl.principal).binary_search_by(|listed| (**listed).cmp(acl)).is_ok()
     }
 
     /// All ACLs, in their order.
@@ -56,7 +56,7 @@ impl Acls {
                 candidates.filter(is_selected).cloned().collect()
             }
             (None, Some(principal)) => {
-                self.of_principal(principal).iter().filter(is_selected).cloned().collect()
+                self.for_principal(principal).iter().filter(is_selected).cloned().collect()
             }
             (None, None) => self.iter().filter(is_selected).cloned().collect(),
         }
@@ -124,7 +124,7 @@ impl Acls {
         );
     }
 
-    pub(super) fn of_principal(&self, principal: &str) -> &[Arc<Acl>] {
+    pub(super) fn for_principal(&self, principal: &str) -> &[Arc<Acl>] {
         self.by_principal.get(principal).unwrap_or_default()
     }
 

@@ -127,7 +127,7 @@ impl Policy {
         if self.decide(acls, caller, Operation::Write, Resource::topic(ARBITRARY_NAME)).is_allowed() {
             return true;
         }
-        let own = acls.of_principal(caller.principal.as_str()).iter().chain(acls.of_principal(ANY_USER));
+        let own = acls.for_principal(caller.principal.as_str()).iter().chain(acls.for_principal(ANY_USER));
         let mut grants = own.filter(|acl| {
             (acl.resource_type, acl.permission) == (ResourceType::Topic, Permission::Allow)
                 && acl.concerns(Operation::Write, caller.address)

@@ -41,7 +41,7 @@ pub(super) struct Subscriptions {
 }
 
 impl Subscriptions {
-    pub fn of(members: &[Member<'_>], partitions: &BTreeMap<TopicId, u32>) -> Subscriptions {
+    pub fn new(members: &[Member<'_>], partitions: &BTreeMap<TopicId, u32>) -> Subscriptions {
         let topic = |(&id, &partitions)| Topic { id, partitions, classes: vec![], subscribers: 0 };
         let mut all = Subscriptions {
             topics: partitions.iter().map(topic).collect(),

@@ -43,7 +43,7 @@ impl Assignor {
 
     /// The new target of each member, in the order of `members`. `partitions` has the partition count of each existing topic.
     pub fn assign(self, members: &[Member<'_>], partitions: &BTreeMap<TopicId, u32>) -> Vec<Assignment> {
-        let subscriptions = Subscriptions::of(members, partitions);
+        let subscriptions = Subscriptions::new(members, partitions);
         let targets = match self {
             Assignor::Uniform => uniform::assign(members, &subscriptions),
             Assignor::Range => range::assign(members, &subscriptions),

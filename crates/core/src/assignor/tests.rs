@@ -27,7 +27,7 @@ struct Group {
 
 impl Group {
     /// Members that subscribe to all topics, which have these partition counts.
-    fn of(members: usize, counts: &[u32]) -> Group {
+    fn new(members: usize, counts: &[u32]) -> Group {
         let partitions = (0..).map(topic).zip(counts.iter().copied()).collect();
         let mut group = Group { members: vec![], partitions };
         for _ in 0..members {
@@ -123,7 +123,7 @@ proptest! {
         owners in vec(0..9_usize, 60),
         size in 1..8_usize,
     ) {
-        let mut group = Group::of(size, &counts);
+        let mut group = Group::new(size, &counts);
         let all = group.partitions.iter().flat_map(|(id, count)| (0..*count as i32).map(|index| (*id, index)));
         for ((id, index), owner) in all.zip(owners) {
             if let Some(member) = group.members.get_mut(owner * owner / 8) {
@@ -162,7 +162,7 @@ proptest! {
 
 #[test]
 fn range_co_partitions_and_keeps_the_partitions_of_a_static_member() {
-    let mut group = Group::of(4, &[10, 10]);
+    let mut group = Group::new(4, &[10, 10]);
     group.members[1].instance_id = Some("b".to_owned());
     group.members[2].instance_id = Some("a".to_owned());
     group.assign(Assignor::Range);
@@ -175,7 +175,7 @@ fn range_co_partitions_and_keeps_the_partitions_of_a_static_member() {
 #[test]
 fn a_thousand_members_share_ten_thousand_partitions() {
     for assignor in [Assignor::Range, Assignor::Uniform] {
-        let mut group = Group::of(1, &[1000; 10]);
+        let mut group = Group::new(1, &[1000; 10]);
         group.assign(assignor);
         for _ in 1..1000 {
             group.join();
@@ -187,7 +187,7 @@ fn a_thousand_members_share_ten_thousand_partitions() {
 
 #[test]
 fn a_member_that_joins_a_large_group_takes_only_its_share() {
-    let mut group = Group::of(999, &[100; 100]);
+    let mut group = Group::new(999, &[100; 100]);
     group.assign(Assignor::Uniform);
     group.join();
     assert_eq!(group.assign(Assignor::Uniform), 10);
@@ -195,7 +195,7 @@ fn a_member_that_joins_a_large_group_takes_only_its_share() {
 
 #[test]
 fn a_thousand_differing_subscriptions_are_balanced() {
-    let mut group = Group::of(1, &[100; 100]);
+    let mut group = Group::new(1, &[100; 100]);
     group.assign(Assignor::Uniform);
     for number in 1..1000_u32 {
         let topics = [number % 100, number / 10, number * 7 % 97].map(topic).into();

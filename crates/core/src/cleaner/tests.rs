@@ -48,7 +48,7 @@ struct Log {
 
 impl Log {
     /// A log whose transactions have all ended.
-    fn of(writes: Vec<Write>) -> Log {
+    fn new(writes: Vec<Write>) -> Log {
         let mut log = Log::default();
         let mut epoch = LeaderEpoch(0);
         let mut open = BTreeMap::new();
@@ -175,7 +175,7 @@ proptest! {
         passes in prop::collection::vec((0..200_usize, 0..60_usize), 0..6),
         live in prop::collection::btree_set((0..3_i64).prop_map(ProducerId), 0..3),
     ) {
-        let written = Log::of(writes);
+        let written = Log::new(writes);
         let mut log = written.clone();
         let records = written.records();
         for (map_bytes, count) in passes.into_iter().chain([(1000, usize::MAX); 2]) {
@@ -205,7 +205,7 @@ proptest! {
 #[test]
 fn tombstones_and_markers_stay_from_the_horizon_on() {
     let delete = |key| Write::Data { producer: -1, records: vec![(key, true)], codec: 0 };
-    let log = Log::of(vec![delete(0), delete(1)]);
+    let log = Log::new(vec![delete(0), delete(1)]);
     for (horizon, first_removable) in [(0, Some(0)), (1, Some(1)), (3, Some(3)), (4, None)] {
         let dirty = log.end()..log.end();
         let mapper = Mapper::new(dirty.clone(), KeyMap::new(dirty, 0, 0.9), 0, [], Aborted::default());

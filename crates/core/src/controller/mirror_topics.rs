@@ -57,7 +57,7 @@ pub(crate) fn rehearse_updates(
     mirror: &str,
     updates: Vec<TopicUpdate>,
 ) -> Vec<Result<(), Failure>> {
-    let mut state = State::of_image(image.clone());
+    let mut state = State::from_image(image.clone());
     let mut mutations = Mutations::new(&config.static_configs);
     // No client quota is charged, just as for a supervisor's real request.
     let mut meter = mutations.meter(image, &Request::Barrier);
@@ -113,7 +113,7 @@ fn update_topic(
             }
             require_active_broker(draft.image())?;
             let asked = PartitionsToCreate { name: topic.name.to_string(), total, assignments: None };
-            let mut placement = Placement::of(draft.image());
+            let mut placement = Placement::new(draft.image());
             topics::grow(config, draft, &mut placement, None, &asked)?;
         }
         TopicChange::Configure { id, configs } => {

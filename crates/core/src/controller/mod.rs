@@ -175,7 +175,7 @@ impl Controller {
 
     /// Handles an event, and appends the resulting actions to `actions`.
     pub fn step(&mut self, event: Event, actions: &mut Vec<Action>) {
-        let before = cfg!(debug_assertions).then(|| invariants::StepBefore::of(self, &event, actions));
+        let before = cfg!(debug_assertions).then(|| invariants::StepBefore::new(self, &event, actions));
         match event {
             Event::Elected { term, state } => {
                 self.depose(actions);

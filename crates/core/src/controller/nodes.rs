@@ -242,7 +242,7 @@ fn cancel_removal(draft: &mut Draft<'_>, changes: &mut NodeChanges, node: NodeId
 }
 
 fn begin_moves(draft: &mut Draft<'_>, changes: &mut NodeChanges, moves: Vec<PlannedMove>) -> Response {
-    let mut placement = Placement::of(draft.image());
+    let mut placement = Placement::new(draft.image());
     let begin = |PlannedMove { topic, index, from, to }| -> Result<(), Failure> {
         let image = draft.image();
         let Ok(present) = partition(image, topic, index) else { return Ok(()) };

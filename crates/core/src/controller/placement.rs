@@ -57,7 +57,7 @@ impl Load {
 
 impl Placement {
     /// The load as of an image.
-    pub fn of(image: &Image) -> Placement {
+    pub fn new(image: &Image) -> Placement {
         let load = |broker: &Broker| Load {
             active: broker.is_active(),
             rack: broker.rack.clone(),
@@ -231,7 +231,7 @@ impl Placement {
     pub fn place_moved(&mut self, image: &Image, topic: TopicId, node: NodeId, is_preferred: bool) -> Uuid {
         let Some(load) = self.brokers.get_mut(&node) else { return Uuid::nil() };
         load.replicas.add_replica(is_preferred);
-        let spread = self.moved.entry(topic).or_insert_with(|| TopicSpread::of(image, topic));
+        let spread = self.moved.entry(topic).or_insert_with(|| TopicSpread::new(image, topic));
         spread.place(node, &mut load.directories, is_preferred)
     }
 

@@ -169,7 +169,7 @@ pub(super) fn elect(
 pub(super) struct Excluded(Vec<NodeId>);
 
 impl Excluded {
-    pub fn of(image: &Image, is_tiered: bool) -> Excluded {
+    pub fn new(image: &Image, is_tiered: bool) -> Excluded {
         // Right after a feature level upgrade, no broker has reported yet. A new partition is empty, so placing it anywhere makes
         // no records unreachable.
         if is_tiered && image.brokers().any(|broker| image.reach_report(broker.node).is_some()) {

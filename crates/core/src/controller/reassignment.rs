@@ -112,7 +112,7 @@ fn check_target(image: &Image, target: &[NodeId]) -> Result<(), ControllerError>
 
 /// Handles AlterPartitionReassignments.
 pub(super) fn reassign(draft: &mut Draft<'_>, moves: &[PartitionMove], may_change_factor: bool) -> Response {
-    let mut placement = Placement::of(draft.image());
+    let mut placement = Placement::new(draft.image());
     let begin = |asked: &PartitionMove| -> Result<(), Failure> {
         let records = records_of_move(draft.image(), &mut placement, asked, may_change_factor)?;
         Ok(draft.write(&records)?)
@@ -144,7 +144,7 @@ pub(super) fn records_of_move(
 
 /// Cancels the moves of these partitions.
 pub(super) fn cancel_moves(draft: &mut Draft<'_>, partitions: Vec<PartitionId>) {
-    let mut placement = Placement::of(draft.image());
+    let mut placement = Placement::new(draft.image());
     for (topic, index) in partitions {
         let cancel = PartitionMove { topic, partition: index, target: None };
         let may_change_factor = true;

@@ -71,7 +71,7 @@ pub(super) fn create_topics(
     full_brokers: &[NodeId],
 ) -> Response {
     let mut settings = CheckedConfigs::default();
-    let mut placement = Placement::of(draft.image()).avoiding(full_brokers);
+    let mut placement = Placement::new(draft.image()).avoiding(full_brokers);
     // Only automatic creation comes without `protect_internal`. The broker's image may have lacked a new mirror.
     let before = draft.image().clone();
     let reservations = if protect_internal { vec![] } else { Reservation::all(&before) };
@@ -96,7 +96,7 @@ pub(super) fn restore_topic(
     asked: &CreatableTopic,
     tiers: &[Tier],
 ) -> Response {
-    let mut placement = Placement::of(draft.image());
+    let mut placement = Placement::new(draft.image());
     let created = check_new(config, draft.image(), &mut CheckedConfigs::default(), asked)
         .map_err(Failure::from)
         .and_then(|configs| create_topic(config, draft, &mut placement, None, asked, configs, tiers));
@@ -114,7 +114,7 @@ fn check_new(
     if image.topic(topic.id).is_some() {
         return Err(ControllerError::TopicIdExists { id: topic.id });
     }
-    let configs = settings.of(&topic.configs, &config.layers(image))?;
+    let configs = settings.check(&topic.configs, &config.layers(image))?;
     tiers::check_configs(image, &topic.name, &ConfigLayers { topic: &configs, ..config.layers(image) })?;
     Ok(configs)
 }
@@ -130,7 +130,7 @@ fn create_topic(
 ) -> Result<CreatedTopic, Failure> {
     let restored = if is_tiered(&configs) { restored } else { &[] };
     let image = draft.image();
-    let excluded = Excluded::of(image, is_tiered(&configs));
+    let excluded = Excluded::new(image, is_tiered(&configs));
     let configs: Vec<(String, String)> = configs.into_iter().collect();
     let assignments = assignments(config, image, placement, &excluded, asked)?;
     excluded.check(&assignments)?;
@@ -215,7 +215,7 @@ fn new_partitions<'a>(
     placement: &'a mut Placement,
 ) -> impl Iterator<Item = Record> + 'a {
     let active = |node| image.broker(node).is_some_and(Broker::is_active);
-    let mut spread = TopicSpread::of(image, topic);
+    let mut spread = TopicSpread::new(image, topic);
     assignments.iter().zip(first..).map(move |(replicas, index)| Record::Partition {
         topic,
         index: PartitionIndex(index),
@@ -268,7 +268,11 @@ struct CheckedConfigs(Option<(AskedConfigs, Result<ConfigMap, ControllerError>)>
 type AskedConfigs = Vec<(String, Option<String>)>;
 
 impl CheckedConfigs {
-    fn of(&mut self, asked: &AskedConfigs, layers: &ConfigLayers<'_>) -> Result<ConfigMap, ControllerError> {
+    fn check(
+        &mut self,
+        asked: &AskedConfigs,
+        layers: &ConfigLayers<'_>,
+    ) -> Result<ConfigMap, ControllerError> {
         match &self.0 {
             Some((same, checked)) if same == asked => checked.clone(),
             _ => self.0.insert((asked.clone(), new_configs(asked, layers))).1.clone(),
@@ -360,7 +364,7 @@ pub(super) fn create_partitions(
     asked: &[PartitionsToCreate],
     full_brokers: &[NodeId],
 ) -> Response {
-    let mut placement = Placement::of(draft.image()).avoiding(full_brokers);
+    let mut placement = Placement::new(draft.image()).avoiding(full_brokers);
     let grow = |asked: &PartitionsToCreate| -> Result<(), Failure> {
         mirrors::protect(draft.image(), &asked.name, "its partitions")?;
         meter.charge(draft, |draft| grow(config, draft, &mut placement, capacity, asked))
@@ -386,7 +390,7 @@ pub(super) fn grow(
     bounded(placement, added)?;
 
     let factor = topic.replication_factor();
-    let excluded = Excluded::of(image, topic.is_tiered());
+    let excluded = Excluded::new(image, topic.is_tiered());
     let assignments = match &asked.assignments {
         Some(assigned) if assigned.len() != added => {
             return Err(ControllerError::AssignmentCount { added, assigned: assigned.len() }.into());

@@ -179,7 +179,7 @@ pub struct PartitionOutcome {
 
 impl OffsetsResponse {
     /// The same outcome for all of a commit's partitions.
-    pub(super) fn of_commit(request: &super::CommitRequest, error: ErrorCode) -> OffsetsResponse {
+    pub(super) fn for_commit(request: &super::CommitRequest, error: ErrorCode) -> OffsetsResponse {
         OffsetsResponse::for_topics(&request.topics, error)
     }
 
@@ -255,7 +255,7 @@ impl Event {
                 (slot, Response::Share(response))
             }
             Event::CommitOffsets { slot, request } => {
-                (slot, Response::CommitOffsets(OffsetsResponse::of_commit(&request, error)))
+                (slot, Response::CommitOffsets(OffsetsResponse::for_commit(&request, error)))
             }
             Event::CopyOffsets { slot, request } => {
                 (slot, Response::CommitOffsets(OffsetsResponse::for_topics(&request.topics, error)))

@@ -163,7 +163,7 @@ impl StepContext<'_> {
         let is_stale = |id: TopicId| !is_same(id, topic);
         let mut in_flight = self.offsets.in_flight(group_id, partition).iter();
         let committed = self.offsets.get(group_id, &partition.0, partition.1);
-        let mut pending = self.offsets.pending.of_key(group_id, partition).iter();
+        let mut pending = self.offsets.pending.for_key(group_id, partition).iter();
         if committed.is_some_and(|value| is_stale(value.topic_id))
             || pending.any(|pending| is_stale(pending.value.topic_id))
             || in_flight.any(|record| record.topic_id.is_some_and(is_stale))
@@ -187,7 +187,7 @@ impl StepContext<'_> {
         topic: Option<TopicId>,
         expires: bool,
     ) -> bool {
-        let pending = self.offsets.pending.of_key(group_id, partition).last();
+        let pending = self.offsets.pending.for_key(group_id, partition).last();
         // A tombstone would also remove the offsets of open transactions.
         let expires = expires && pending.is_none();
         let in_transaction =

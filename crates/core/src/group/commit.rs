@@ -22,7 +22,7 @@ impl StepContext<'_> {
     /// Handles OffsetCommit: from a member of the generation, or from any client while the group has no members.
     pub(super) fn commit_offsets(&mut self, groups: &mut Groups, slot: Slot, request: CommitRequest) {
         if let Err(error) = self.validate_commit(groups, &request) {
-            let response = OffsetsResponse::of_commit(&request, error);
+            let response = OffsetsResponse::for_commit(&request, error);
             return self.reply(slot, Response::CommitOffsets(response));
         }
 

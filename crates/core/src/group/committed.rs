@@ -38,7 +38,7 @@ impl Coordinator {
         for group in self.offsets.groups_from(after.map_or("", |key| &*key.group)) {
             let is_begun = after.is_some_and(|key| key.group == *group);
             let begun = if is_begun { partition.as_ref() } else { None };
-            for ((topic, partition), value) in self.offsets.of_group(group, begun) {
+            for ((topic, partition), value) in self.offsets.for_group(group, begun) {
                 let key = CommittedKey { group: group.clone(), topic: topic.clone(), partition: *partition };
                 let topic_id = now.id_of(topic).filter(|id| value.is_of(Some(*id)) && value.offset.0 >= 0);
                 if let Some(topic_id) = topic_id {

@@ -56,7 +56,7 @@ impl Coordinator {
         topics: &dyn Topics,
         actions: &mut Vec<Action>,
     ) {
-        let before = Before::of(self, &event, now, actions);
+        let before = Before::new(self, &event, now, actions);
         let (groups, ctx) = &mut self.context(now, wall, topics, actions);
         handle(groups, event, ctx);
         if let Some(before) = before {
@@ -255,7 +255,7 @@ fn find<'a>(groups: &'a mut Groups, group_id: &str) -> Result<&'a mut Group, Err
 
 /// Makes the groups that are concerned handle the changes, a bounded number of them in each step.
 fn topics_changed(changes: &TopicChanges, ctx: &mut StepContext) {
-    let subscribers = changes.names.iter().flat_map(|name| ctx.subscribers.of(name));
+    let subscribers = changes.names.iter().flat_map(|name| ctx.subscribers.for_topic(name));
     let mut timers: BTreeSet<Timer> =
         subscribers.map(|group| Timer::Topics { group: group.clone() }).collect();
     if changes.affects_patterns {
@@ -305,7 +305,7 @@ fn complete_append(
         }
     }
 
-    let result = appended.map_err(error::of_append);
+    let result = appended.map_err(error::from_append);
     match follow_up {
         FollowUp::Nothing | FollowUp::Transaction(_) => {}
         FollowUp::Assignment { group, assignments } => {
@@ -441,7 +441,7 @@ fn deadline_reached(groups: &mut Groups, ctx: &mut StepContext) {
 /// Answers the requests of an append that has missed its deadline. Its records may still be committed, and are
 /// applied then.
 fn append_deadline(groups: &mut Groups, token: AppendToken, ctx: &mut StepContext) {
-    let error = error::of_append(ErrorCode::RequestTimedOut);
+    let error = error::from_append(ErrorCode::RequestTimedOut);
     let Some(append) = ctx.appends.get_mut(token) else { return };
     let reply = append.reply.take();
     match &append.follow_up {

@@ -122,8 +122,8 @@ impl StepContext<'_> {
         }
 
         // A pending append or an open transaction may become a commit of a consumer here.
-        let is_pending =
-            !self.offsets.in_flight(id, &key).is_empty() || !self.offsets.pending.of_key(id, &key).is_empty();
+        let is_pending = !self.offsets.in_flight(id, &key).is_empty()
+            || !self.offsets.pending.for_key(id, &key).is_empty();
         if is_pending || group.is_some_and(Group::is_dead) {
             return Err(ErrorCode::UnstableOffsetCommit);
         }

@@ -6,7 +6,7 @@ use norn_protocol::ErrorCode;
 /// `GroupMetadataManager.appendGroupMetadataErrorToResponseError`. The client retries if the coordinator cannot
 /// write now, looks for the coordinator again if the partition has moved, and gets an error if the records are too
 /// large.
-pub(super) fn of_append(error: ErrorCode) -> ErrorCode {
+pub(super) fn from_append(error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::UnknownTopicOrPartition
         | ErrorCode::NotEnoughReplicas

@@ -44,7 +44,7 @@ impl Offsets {
         let Offsets { committed, marks, pending, in_flight: _ } = self;
         same_entries("the mark of a copied offset", marks, &loaded.marks)?;
         for group in committed.keys().chain(loaded.committed.keys()) {
-            let partitions = self.of_group(group, None).chain(loaded.of_group(group, None));
+            let partitions = self.for_group(group, None).chain(loaded.for_group(group, None));
             for (key @ (topic, index), _) in partitions {
                 let live = self.get(group, topic, *index);
                 let mut stored = loaded.get(group, topic, *index).cloned();
@@ -104,7 +104,7 @@ impl Offsets {
     }
 
     /// The committed offsets of a group after one of its partitions, ordered by topic and partition.
-    pub(super) fn of_group<'a>(
+    pub(super) fn for_group<'a>(
         &'a self,
         group: &str,
         after: Option<&'a Partition>,
@@ -129,14 +129,14 @@ impl Offsets {
 
     /// Whether the log has committed offsets of the group, in open transactions or not.
     pub(super) fn has_stored(&self, group: &str) -> bool {
-        self.committed.contains_key(group) || self.pending.of_group(group).is_some()
+        self.committed.contains_key(group) || self.pending.for_group(group).is_some()
     }
 
     /// Whether an open transaction has an offset for this partition of the existing topic. An offset whose append is pending
     /// counts too, since its member may have lost the partition after it was validated.
     pub(super) fn is_unstable(&self, group: &str, partition: &Partition, topic: Option<TopicId>) -> bool {
         let in_flight = self.in_flight(group, partition).iter().filter(|record| record.in_transaction);
-        let pending = self.pending.of_key(group, partition).iter().map(|pending| pending.value.topic_id);
+        let pending = self.pending.for_key(group, partition).iter().map(|pending| pending.value.topic_id);
         let mut topic_ids = in_flight.filter_map(|record| record.topic_id).chain(pending);
         topic_ids.any(|id| is_same(id, topic))
     }
@@ -158,7 +158,7 @@ impl Offsets {
     pub(super) fn is_written(&self, group: &str, partition: &Partition) -> bool {
         self.committed.get(group).is_some_and(|offsets| offsets.contains_key(partition))
             || !self.in_flight(group, partition).is_empty()
-            || !self.pending.of_key(group, partition).is_empty()
+            || !self.pending.for_key(group, partition).is_empty()
     }
 
     /// The first `most` partitions after `after` for which the log has, or may soon have, an offset of the group.
@@ -169,7 +169,7 @@ impl Offsets {
         most: usize,
     ) -> Vec<Partition> {
         let committed = keys_after(self.committed.get(group), after).take(most);
-        let pending = keys_after(self.pending.of_group(group), after).take(most);
+        let pending = keys_after(self.pending.for_group(group), after).take(most);
         let in_flight = keys_after(self.in_flight.get(group), after).take(most);
 
         let mut partitions: Vec<_> = committed.chain(pending).chain(in_flight).cloned().collect();

@@ -47,12 +47,12 @@ impl PendingOffsets {
         }
     }
 
-    pub(super) fn of_group(&self, group: &str) -> Option<&BTreeMap<Partition, Vec<PendingOffset>>> {
+    pub(super) fn for_group(&self, group: &str) -> Option<&BTreeMap<Partition, Vec<PendingOffset>>> {
         self.by_group.get(group)
     }
 
-    pub(super) fn of_key(&self, group: &str, partition: &Partition) -> &[PendingOffset] {
-        self.of_group(group).and_then(|keys| keys.get(partition)).map_or(&[], Vec::as_slice)
+    pub(super) fn for_key(&self, group: &str, partition: &Partition) -> &[PendingOffset] {
+        self.for_group(group).and_then(|keys| keys.get(partition)).map_or(&[], Vec::as_slice)
     }
 
     pub(super) fn add(

@@ -159,7 +159,7 @@ impl Coordinator {
     ) -> FetchedPart {
         let mut part = FetchedPart { topics: Vec::new(), last: None };
         let mut id = (None, None);
-        for (key, value) in self.offsets.of_group(group_id, after).take(most) {
+        for (key, value) in self.offsets.for_group(group_id, after).take(most) {
             let (topic, partition) = key;
             part.last = Some(key.clone());
             if id.0 != Some(topic) {

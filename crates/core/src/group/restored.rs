@@ -68,8 +68,8 @@ impl StepContext<'_> {
         if group.is_some_and(|group| !group.is_empty() && group.is_subscribed_to(&topic.topic)) {
             return Err(ErrorCode::NonEmptyGroup);
         }
-        let is_pending =
-            !self.offsets.in_flight(id, &key).is_empty() || !self.offsets.pending.of_key(id, &key).is_empty();
+        let is_pending = !self.offsets.in_flight(id, &key).is_empty()
+            || !self.offsets.pending.for_key(id, &key).is_empty();
         if is_pending || group.is_some_and(Group::is_dead) {
             return Err(ErrorCode::UnstableOffsetCommit);
         }

@@ -31,5 +31,5 @@ pub(super) fn check_fits(records: &[Record], whom: &str, config: &GroupConfig) -
         "The records of {whom} take {bytes} bytes, and max.message.bytes of __consumer_offsets is {limit}. Subscribe to \
          fewer topics, use shorter ids, or raise that setting."
     );
-    Err(Refusal::new(error::of_append(ErrorCode::MessageTooLarge), text))
+    Err(Refusal::new(error::from_append(ErrorCode::MessageTooLarge), text))
 }

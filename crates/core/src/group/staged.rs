@@ -236,7 +236,7 @@ impl<S: Replay> Staged<S> {
                 self.batch_bytes_max = append.bytes / 2;
             }
             Err(cause) => {
-                self.reject_all(error::of_append(cause), ctx.actions);
+                self.reject_all(error::from_append(cause), ctx.actions);
                 *self = Staged::new(self.group.clone(), self.committed.clone());
                 return true;
             }
@@ -270,7 +270,7 @@ impl<S: Replay> Staged<S> {
         if let Some(append) = &mut self.in_flight {
             append.is_overdue = true;
         }
-        self.reject_all(error::of_append(ErrorCode::RequestTimedOut), ctx.actions);
+        self.reject_all(error::from_append(ErrorCode::RequestTimedOut), ctx.actions);
     }
 
     /// Fails all replies that wait.

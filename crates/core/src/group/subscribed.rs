@@ -127,7 +127,7 @@ impl Subscribers {
         self.with_patterns.remove(group);
     }
 
-    pub(super) fn of(&self, topic: &str) -> impl Iterator<Item = &Arc<str>> + use<'_> {
+    pub(super) fn for_topic(&self, topic: &str) -> impl Iterator<Item = &Arc<str>> + use<'_> {
         self.by_topic.get(topic).into_iter().flatten()
     }
 }
@@ -145,7 +145,7 @@ mod tests {
         topics.add([&topic, &topic]);
         for expected in [1, 1, 0] {
             index.follow(&group, &topics);
-            assert_eq!(index.of("t").count(), expected);
+            assert_eq!(index.for_topic("t").count(), expected);
             topics.remove([&topic]);
         }
         assert!(index.by_topic.is_empty() && index.by_group.is_empty());

@@ -59,10 +59,10 @@ pub fn obstacles(
     let of_partitions = of_partitions.into_iter().filter(|(partitions, ..)| partitions.count > 0).map(
         |(partitions, is_permanent, what)| Obstacle { text: format!("{what} {partitions}"), is_permanent },
     );
-    of_quorum(image, node, peers).into_iter().chain(of_partitions).collect()
+    for_quorum(image, node, peers).into_iter().chain(of_partitions).collect()
 }
 
-fn of_quorum(image: &Image, node: NodeId, peers: &Peers) -> Option<Obstacle> {
+fn for_quorum(image: &Image, node: NodeId, peers: &Peers) -> Option<Obstacle> {
     peers.voters.iter().find(|(voter, _)| *voter == node)?;
     let is_active = |voter| image.broker(voter).is_some_and(|broker| broker.is_active());
     let others =

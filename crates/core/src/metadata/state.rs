@@ -24,7 +24,7 @@ impl State {
     }
 
     /// A state for trying decisions on a published image.
-    pub(crate) fn of_image(image: Image) -> State {
+    pub(crate) fn from_image(image: Image) -> State {
         State { image, ..State::default() }
     }
 

@@ -119,7 +119,7 @@ impl Selection {
             excluded_topics: None,
             excluded_groups: None,
             has_default_exclusion: false,
-            named: NamedServiceTopics::of(&options.topics),
+            named: NamedServiceTopics::new(&options.topics),
             promoted: BTreeSet::new(),
         })
     }
@@ -198,7 +198,7 @@ pub fn exclusions(
 pub(super) struct NamedServiceTopics(Vec<String>);
 
 impl NamedServiceTopics {
-    pub fn of(pattern: &str) -> NamedServiceTopics {
+    pub fn new(pattern: &str) -> NamedServiceTopics {
         let plain = pattern.replace(r"\Q", "").replace(r"\_", "_").replace("[_]", "_").replace("_{2}", "__");
         let alternatives = plain.split(['|', '(', ')', ':', '^']);
         let mut beginnings = vec![];

@@ -26,10 +26,10 @@ pub fn differences(image: &Image, mirror: &str, skipped: &BTreeSet<TopicId>) -> 
     for (topic, _) in image.topics_of_mirror(mirror) {
         let Some(origin) = topic.mirrored() else { continue };
         if skipped.contains(&topic.id) || image.mirror_has_note(mirror, NoteKind::Skipped, &topic.name) {
-            losses.push(of_skipped(&topic.name));
+            losses.push(for_skipped(&topic.name));
         }
         if origin.may_lack_tombstones {
-            losses.push(of_tombstones(&topic.name));
+            losses.push(for_tombstones(&topic.name));
         }
     }
     losses
@@ -37,10 +37,10 @@ pub fn differences(image: &Image, mirror: &str, skipped: &BTreeSet<TopicId>) -> 
 
 /// Returns the names of the incompatibilities that losses in this topic can cause.
 pub(crate) fn names(topic: &str) -> [String; 2] {
-    [of_skipped(topic).name, of_tombstones(topic).name]
+    [for_skipped(topic).name, for_tombstones(topic).name]
 }
 
-fn of_skipped(topic: &str) -> Difference {
+fn for_skipped(topic: &str) -> Difference {
     let text = format!(
         "the source has deleted records of topic {topic} before they were copied, so consumers here have missed them. \
          To prevent more, raise its retention or the mirror's --rate"
@@ -48,7 +48,7 @@ fn of_skipped(topic: &str) -> Difference {
     Difference::new(DifferenceKind::Records, &format!("{topic}:skipped"), vec![topic.to_owned()], &text)
 }
 
-fn of_tombstones(topic: &str) -> Difference {
+fn for_tombstones(topic: &str) -> Difference {
     let text = format!(
         "topic {topic} has lagged for longer than delete.retention.ms, so it may keep keys that the source has deleted. \
          Raise that setting at the source, and delete the topic here to have it copied again"

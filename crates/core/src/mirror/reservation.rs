@@ -24,11 +24,11 @@ pub struct Reservation<'a> {
 impl<'a> Reservation<'a> {
     /// The reservations of all mirrors.
     pub fn all(image: &'a Image) -> Vec<Reservation<'a>> {
-        image.mirrors().filter_map(|mirror| Reservation::of(image, mirror)).collect()
+        image.mirrors().filter_map(|mirror| Reservation::for_mirror(image, mirror)).collect()
     }
 
     /// Returns the mirror's reservation, or `None` if its patterns are invalid, so that it copies nothing.
-    fn of(image: &'a Image, mirror: &'a Arc<Mirror>) -> Option<Reservation<'a>> {
+    fn for_mirror(image: &'a Image, mirror: &'a Arc<Mirror>) -> Option<Reservation<'a>> {
         let selection = Selection::of(&mirror.name, &mirror.options).ok()?;
         let selection = selection.excluding(&image.mirror_exclusions(&mirror.name)).ok()?;
         let is_finished = mirror.was_promoted || image.mirror_is_promoted(&mirror.name);

@@ -167,7 +167,7 @@ fn open_transaction(topic: &str, copied: &[Option<Copied>]) -> Option<String> {
 /// A warning about topics such as `__amazon_msk_canary`, which the pattern may select by accident.
 fn service_topics(mirror: &Mirror, topics: &[TopicStatus]) -> Option<String> {
     let mut names = Partitions::default();
-    let named = NamedServiceTopics::of(&mirror.options.topics);
+    let named = NamedServiceTopics::new(&mirror.options.topics);
     for topic in topics {
         let is_accidental = topic.name.starts_with("__") && !named.contains(&topic.name);
         if is_accidental && matches!(topic.state, TopicState::New | TopicState::Copying) {

@@ -30,7 +30,7 @@ pub(super) fn check_plan(
             "the computed load of node {node} must match its replicas"
         );
         for partitions in after.chunk_by(|one, next| one.topic == next.topic) {
-            let of_topic = partitions.first().map(|first| loads.of_topic(first.topic, *node));
+            let of_topic = partitions.first().map(|first| loads.for_topic(first.topic, *node));
             assert_eq!(
                 of_topic,
                 Some(count(partitions, *node)),

@@ -56,7 +56,7 @@ pub(super) struct Loads<'a> {
 }
 
 impl<'a> Loads<'a> {
-    pub fn of(layout: &'a Layout) -> Loads<'a> {
+    pub fn new(layout: &'a Layout) -> Loads<'a> {
         let load = |host: &'a Host| Load {
             host,
             count: ReplicaCount::default(),
@@ -100,7 +100,7 @@ impl<'a> Loads<'a> {
         self.brokers.get(&node).map(|load| load.count).unwrap_or_default()
     }
 
-    pub fn of_topic(&self, topic: TopicId, node: NodeId) -> ReplicaCount {
+    pub fn for_topic(&self, topic: TopicId, node: NodeId) -> ReplicaCount {
         self.of_topics.get(&(topic, node)).copied().unwrap_or_default()
     }
 

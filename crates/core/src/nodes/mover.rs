@@ -49,7 +49,7 @@ enum BrokerState {
 }
 
 impl Basis {
-    fn of(image: &Image) -> Basis {
+    fn new(image: &Image) -> Basis {
         let changes = image.node_changes();
         let state = |broker: &Broker| {
             let is_active = broker.is_active();
@@ -92,7 +92,7 @@ pub struct Mover {
 impl Mover {
     /// Whether the caller should make a plan before it asks for the next request.
     pub fn needs_plan(&self, image: &Image, now: Instant) -> bool {
-        let basis = Basis::of(image);
+        let basis = Basis::new(image);
         let has_replicas = |(node, _)| image.replicas_on(node).all > 0;
         if basis.balance.is_none() && !image.node_changes().leaving().any(has_replicas) {
             return false;
@@ -109,7 +109,7 @@ impl Mover {
     /// Stores the plan that was made for this image.
     pub fn set_plan(&mut self, plan: Plan, image: &Image, now: Instant) {
         self.planned = Some(Planned {
-            basis: Basis::of(image),
+            basis: Basis::new(image),
             at: now,
             was_empty: plan.moves.is_empty(),
             was_quiet: image.planned_moves().next().is_none(),
@@ -125,7 +125,7 @@ impl Mover {
             self.planned = None;
             return Some(NodeRequest::TakeBack { partitions });
         }
-        let planned = self.planned.as_mut().filter(|planned| planned.basis == Basis::of(image))?;
+        let planned = self.planned.as_mut().filter(|planned| planned.basis == Basis::new(image))?;
         if planned.was_empty && planned.was_quiet && image.planned_moves().next().is_none() {
             return planned.basis.balance.map(|balances| NodeRequest::EndBalance { balances });
         }

@@ -89,7 +89,7 @@ impl Goal {
 
     /// By how much `from` is ahead of `to` within the topic.
     fn lead_in_topic(&self, loads: &Loads<'_>, topic: TopicId, from: NodeId, to: NodeId) -> i64 {
-        let count = |node| (self.count)(loads.of_topic(topic, node)) as i64;
+        let count = |node| (self.count)(loads.for_topic(topic, node)) as i64;
         count(from) - count(to)
     }
 
@@ -109,7 +109,7 @@ impl Goal {
 pub fn plan(layout: &Layout, balance: bool) -> Plan {
     let before = largest_first(layout);
     let mut after: Vec<Placed> = before.iter().map(|partition| (*partition).clone()).collect();
-    let mut loads = Loads::of(layout);
+    let mut loads = Loads::new(layout);
     let mut stranded = vec![];
     for partition in &mut after {
         stranded.extend(evacuate(&mut loads, partition));
@@ -141,7 +141,7 @@ pub fn plan(layout: &Layout, balance: bool) -> Plan {
 
 /// Plans to add the replicas that internal topics lack, and moves no others.
 pub fn plan_growth(layout: &Layout) -> Vec<PlannedMove> {
-    let mut loads = Loads::of(layout);
+    let mut loads = Loads::new(layout);
     let mut moves = vec![];
     for before in layout.partitions.iter().filter(|partition| partition.mobility == Mobility::Free) {
         let Some(factor) = layout.factors.get(&before.topic) else { continue };
@@ -191,7 +191,7 @@ fn evacuate(loads: &mut Loads<'_>, partition: &mut Placed) -> Vec<Stranded> {
         let places = partition.replicas.iter().enumerate().filter(|(_, node)| can_lead(**node));
         let without_this = |place: usize, count: ReplicaCount| count.preferred - usize::from(place == 0);
         let best = places.min_by_key(|(place, node)| {
-            (without_this(*place, loads.of_topic(topic, **node)), without_this(*place, loads.on(**node)))
+            (without_this(*place, loads.for_topic(topic, **node)), without_this(*place, loads.on(**node)))
         });
         if let Some(place) = best.map(|(place, _)| place) {
             loads.prefer(partition, place);
@@ -211,7 +211,7 @@ fn successor(loads: &Loads<'_>, partition: &Placed, from: NodeId) -> Result<Node
         return Err(Obstacle::NoBroker);
     }
     let able = others.filter(|to| loads.can_take(*to, partition));
-    able.min_by_key(|to| (loads.effect(partition, from, *to), loads.of_topic(partition.topic, *to).all))
+    able.min_by_key(|to| (loads.effect(partition, from, *to), loads.for_topic(partition.topic, *to).all))
         .ok_or(Obstacle::NoSpace)
 }
 
@@ -221,7 +221,7 @@ fn grow(loads: &mut Loads<'_>, partition: &mut Placed, factor: usize) {
         let able =
             loads.available().filter(|to| !partition.replicas.contains(to) && loads.can_take(*to, partition));
         let best = able
-            .min_by_key(|to| (loads.rack_mates(partition, *to), loads.of_topic(partition.topic, *to).all));
+            .min_by_key(|to| (loads.rack_mates(partition, *to), loads.for_topic(partition.topic, *to).all));
         let Some(to) = best else { return };
         loads.add(partition, to);
     }

@@ -20,7 +20,7 @@ pub(crate) struct BatchSpan {
 }
 
 impl BatchSpan {
-    pub fn of(batch: &BatchHeader) -> BatchSpan {
+    pub fn new(batch: &BatchHeader) -> BatchSpan {
         BatchSpan {
             first_sequence: batch.base_sequence,
             last_sequence: batch.last_sequence(),
@@ -57,7 +57,7 @@ impl ProducerEntry {
     pub fn new(batch: &BatchHeader, now: Millis) -> ProducerEntry {
         ProducerEntry {
             epoch: batch.producer_epoch,
-            batches: VecDeque::from([BatchSpan::of(batch)]),
+            batches: VecDeque::from([BatchSpan::new(batch)]),
             appended_at: now,
             may_have_gap: false,
             last_marker: None,
@@ -97,7 +97,7 @@ impl ProducerEntry {
         } else if self.batches.len() == BATCHES_KEPT {
             self.batches.pop_front();
         }
-        self.batches.push_back(BatchSpan::of(batch));
+        self.batches.push_back(BatchSpan::new(batch));
         self.may_have_gap = false;
         // The clock may have been set back, which must not make a producer look idle for longer.
         self.appended_at = self.appended_at.max(now);
@@ -105,7 +105,7 @@ impl ProducerEntry {
 
     /// Records a batch that may lie before others.
     pub fn restore(&mut self, batch: &BatchHeader, now: Millis) {
-        let span = BatchSpan::of(batch);
+        let span = BatchSpan::new(batch);
         if span.first_offset > self.last_offset() {
             let may_have_gap = self.may_have_gap;
             self.record(batch, now);
@@ -146,7 +146,7 @@ impl ProducerEntry {
 
     /// The recorded batch with exactly the same sequences, if there is one.
     pub fn duplicate(&self, batch: &BatchHeader) -> Option<&BatchSpan> {
-        let span = BatchSpan::of(batch);
+        let span = BatchSpan::new(batch);
         self.batches.iter().find(|kept| {
             (kept.first_sequence, kept.last_sequence) == (span.first_sequence, span.last_sequence)
         })

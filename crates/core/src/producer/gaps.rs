@@ -32,7 +32,7 @@ impl Gaps {
         if self.0.len() >= GAPS_MAX {
             self.0.pop_first();
         }
-        self.0.insert(key(topic, index, batch), Gap::of(batch));
+        self.0.insert(key(topic, index, batch), Gap::new(batch));
     }
 
     /// Forgets the gap of a batch's producer in this partition. Returns whether the batch comes after the gap.

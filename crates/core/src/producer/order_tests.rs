@@ -12,7 +12,7 @@ use super::{Gaps, ProducerTable, Rejections, Verdict};
 
 /// What happens to a batch on its way to the log.
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Trouble {
+enum Disruption {
     None,
     InHandler,
     InPartition,
@@ -28,14 +28,14 @@ struct Leader {
 }
 
 impl Leader {
-    fn appends(&mut self, header: BatchHeader, trouble: Trouble) -> bool {
-        self.error(header, trouble).is_none()
+    fn appends(&mut self, header: BatchHeader, disruption: Disruption) -> bool {
+        self.error(header, disruption).is_none()
     }
 
-    fn error(&mut self, header: BatchHeader, trouble: Trouble) -> Option<ErrorCode> {
+    fn error(&mut self, header: BatchHeader, disruption: Disruption) -> Option<ErrorCode> {
         let topic = TopicRef::Name("orders".into());
         let follows_gap = self.gaps.take(&topic, 0, &header);
-        if trouble == Trouble::InHandler {
+        if disruption == Disruption::InHandler {
             self.gaps.add(&topic, 0, &header);
             return Some(ErrorCode::NotLeaderOrFollower);
         }
@@ -45,7 +45,7 @@ impl Leader {
             self.rejections.suspect_predecessor(&self.table, &header);
         }
         let error = match self.table.check(&header, self.table.end()) {
-            _ if trouble == Trouble::InPartition => Some(ErrorCode::NotEnoughReplicas),
+            _ if disruption == Disruption::InPartition => Some(ErrorCode::NotEnoughReplicas),
             Verdict::Rejected(error) => Some(error),
             _ => self.rejections.overtaken_by(&self.table, &header),
         };
@@ -56,8 +56,8 @@ impl Leader {
     }
 }
 
-fn troubles() -> impl Strategy<Value = Trouble> {
-    prop_oneof![2 => Just(Trouble::None), 1 => Just(Trouble::InHandler), 1 => Just(Trouble::InPartition)]
+fn disruptions() -> impl Strategy<Value = Disruption> {
+    prop_oneof![2 => Just(Disruption::None), 1 => Just(Disruption::InHandler), 1 => Just(Disruption::InPartition)]
 }
 
 proptest! {
@@ -69,7 +69,7 @@ proptest! {
         mut oldest in 0..4i32,
         has_corrupt_batches: bool,
         mut at_previous_leader in 0..3i32,
-        rounds in vec(vec((troubles(), 1..3i32), 1..6), 0..5),
+        rounds in vec(vec((disruptions(), 1..3i32), 1..6), 0..5),
     ) {
         let mut leader = Leader { is_new: at_previous_leader > 0, ..Leader::default() };
         if has_corrupt_batches && oldest > 0 {
@@ -78,8 +78,8 @@ proptest! {
         }
         for round in rounds {
             let mut number = oldest + std::mem::take(&mut at_previous_leader);
-            for (trouble, step) in round {
-                if leader.appends(batch(1, 0, 2 * number, 2), trouble) {
+            for (disruption, step) in round {
+                if leader.appends(batch(1, 0, 2 * number, 2), disruption) {
                     prop_assert_eq!(number, oldest);
                     oldest += 1;
                 }
@@ -87,37 +87,37 @@ proptest! {
             }
         }
         let header = batch(1, 0, 2 * oldest, 2);
-        prop_assert!((0..2).any(|_| leader.appends(header, Trouble::None)));
+        prop_assert!((0..2).any(|_| leader.appends(header, Disruption::None)));
     }
 }
 
 #[test]
 fn a_producer_may_abandon_its_rejected_batch() {
-    for trouble in [Trouble::InHandler, Trouble::InPartition] {
+    for disruption in [Disruption::InHandler, Disruption::InPartition] {
         let mut leader = Leader::default();
-        assert!(!leader.appends(batch(1, 0, 0, 2), trouble));
-        assert!(!leader.appends(batch(1, 0, 2, 2), Trouble::None));
-        assert!(leader.appends(batch(1, 0, 2, 2), Trouble::None));
+        assert!(!leader.appends(batch(1, 0, 0, 2), disruption));
+        assert!(!leader.appends(batch(1, 0, 2, 2), Disruption::None));
+        assert!(leader.appends(batch(1, 0, 2, 2), Disruption::None));
     }
 }
 
 #[test]
 fn sequence_zero_does_not_overtake_the_highest_sequence() {
-    for trouble in [Trouble::InHandler, Trouble::InPartition] {
+    for disruption in [Disruption::InHandler, Disruption::InPartition] {
         let mut leader = Leader::default();
-        assert!(!leader.appends(batch(1, 0, i32::MAX - 1, 2), trouble));
-        assert!(!leader.appends(batch(1, 0, 0, 2), Trouble::None));
-        assert!(leader.appends(batch(1, 0, i32::MAX - 1, 2), Trouble::None));
+        assert!(!leader.appends(batch(1, 0, i32::MAX - 1, 2), disruption));
+        assert!(!leader.appends(batch(1, 0, 0, 2), Disruption::None));
+        assert!(leader.appends(batch(1, 0, i32::MAX - 1, 2), Disruption::None));
     }
 }
 
 #[test]
 fn a_fresh_batch_does_not_overtake_rejected_ones_that_were_renumbered() {
-    for trouble in [Trouble::InHandler, Trouble::InPartition] {
+    for disruption in [Disruption::InHandler, Disruption::InPartition] {
         let mut leader = Leader::default();
-        assert!(!leader.appends(batch(1, 0, 6, 2), trouble));
-        assert!(!leader.appends(batch(1, 1, 2, 2), Trouble::None));
-        assert!(leader.appends(batch(1, 1, 0, 2), Trouble::None));
+        assert!(!leader.appends(batch(1, 0, 6, 2), disruption));
+        assert!(!leader.appends(batch(1, 1, 2, 2), Disruption::None));
+        assert!(leader.appends(batch(1, 1, 0, 2), Disruption::None));
     }
 }
 
@@ -125,7 +125,7 @@ fn a_fresh_batch_does_not_overtake_rejected_ones_that_were_renumbered() {
 fn a_new_leader_delays_no_batch_whose_order_is_certain() {
     let mut leader = Leader { is_new: true, ..Leader::default() };
     for header in [batch(1, 0, 0, 2), batch(1, 0, 2, 2), batch(1, 1, 0, 2), batch(-1, -1, -1, 2)] {
-        assert!(leader.appends(header, Trouble::None));
+        assert!(leader.appends(header, Disruption::None));
         leader.table.accept_gaps();
     }
 }
@@ -135,48 +135,54 @@ fn any_number_of_expired_producers_continue_after_one_retry() {
     let mut leader = Leader { is_new: true, ..Leader::default() };
     let mut waiting: Vec<i64> = (0..10 * PRODUCERS_MAX as i64).collect();
     for expected in [PRODUCERS_MAX, 0] {
-        waiting.retain(|producer| !leader.appends(batch(*producer, 0, 8, 2), Trouble::None));
+        waiting.retain(|producer| !leader.appends(batch(*producer, 0, 8, 2), Disruption::None));
         assert_eq!(waiting.len(), expected);
     }
 }
 
 #[test]
 fn the_batches_behind_a_transient_error_repeat_it_and_a_real_gap_is_reported() {
-    for trouble in [Trouble::InHandler, Trouble::InPartition] {
+    for disruption in [Disruption::InHandler, Disruption::InPartition] {
         let mut leader = Leader::default();
-        assert!(leader.appends(batch(1, 0, 0, 2), Trouble::None));
-        let transient = leader.error(batch(1, 0, 2, 2), trouble);
+        assert!(leader.appends(batch(1, 0, 0, 2), Disruption::None));
+        let transient = leader.error(batch(1, 0, 2, 2), disruption);
         leader.rejections.forget_unchecked();
         for sequence in [4, 6] {
-            assert_eq!(leader.error(batch(1, 0, sequence, 2), Trouble::None), transient);
+            assert_eq!(leader.error(batch(1, 0, sequence, 2), Disruption::None), transient);
         }
 
-        let after_abandoning = leader.error(batch(1, 0, 4, 2), Trouble::None);
+        let after_abandoning = leader.error(batch(1, 0, 4, 2), Disruption::None);
         assert_eq!(after_abandoning, Some(ErrorCode::OutOfOrderSequenceNumber));
-        assert!(leader.appends(batch(1, 0, 2, 2), Trouble::None));
-        assert_eq!(leader.error(batch(1, 0, 8, 2), Trouble::None), Some(ErrorCode::OutOfOrderSequenceNumber));
+        assert!(leader.appends(batch(1, 0, 2, 2), Disruption::None));
+        assert_eq!(
+            leader.error(batch(1, 0, 8, 2), Disruption::None),
+            Some(ErrorCode::OutOfOrderSequenceNumber)
+        );
     }
 }
 
 #[test]
 fn an_error_is_not_repeated_once_another_leader_has_appended_its_batch() {
     let mut leader = Leader::default();
-    assert!(leader.appends(batch(1, 0, 0, 2), Trouble::None));
-    assert!(!leader.appends(batch(1, 0, 2, 2), Trouble::InPartition));
+    assert!(leader.appends(batch(1, 0, 0, 2), Disruption::None));
+    assert!(!leader.appends(batch(1, 0, 2, 2), Disruption::InPartition));
     append(&mut leader.table, batch(1, 0, 2, 2), NOW);
-    assert_eq!(leader.error(batch(1, 0, 6, 2), Trouble::None), Some(ErrorCode::OutOfOrderSequenceNumber));
+    assert_eq!(leader.error(batch(1, 0, 6, 2), Disruption::None), Some(ErrorCode::OutOfOrderSequenceNumber));
 }
 
 #[test]
 fn known_producers_displace_neither_each_other_nor_a_new_one() {
     let mut leader = Leader::default();
     let known = 1..4 * PRODUCERS_MAX as i64;
-    assert!(!leader.appends(batch(0, 0, 0, 2), Trouble::InPartition));
+    assert!(!leader.appends(batch(0, 0, 0, 2), Disruption::InPartition));
     for producer in known.clone() {
-        assert!(leader.appends(batch(producer, 0, 0, 2), Trouble::None));
-        assert!(!leader.appends(batch(producer, 0, 2, 2), Trouble::InPartition));
+        assert!(leader.appends(batch(producer, 0, 0, 2), Disruption::None));
+        assert!(!leader.appends(batch(producer, 0, 2, 2), Disruption::InPartition));
     }
     for producer in 0..known.end {
-        assert_eq!(leader.error(batch(producer, 0, 4, 2), Trouble::None), Some(ErrorCode::NotEnoughReplicas));
+        assert_eq!(
+            leader.error(batch(producer, 0, 4, 2), Disruption::None),
+            Some(ErrorCode::NotEnoughReplicas)
+        );
     }
 }

@@ -43,7 +43,7 @@ pub(super) struct Gap {
 }
 
 impl Gap {
-    pub fn of(batch: &BatchHeader) -> Gap {
+    pub fn new(batch: &BatchHeader) -> Gap {
         Gap { epoch: batch.producer_epoch, next_sequence: batch.last_sequence().plus(1) }
     }
 
@@ -79,7 +79,7 @@ impl Rejections {
         if !is_sequenced(batch) || !error.is_retriable() {
             return;
         }
-        let rejected = Rejected { gap: Gap::of(batch), error };
+        let rejected = Rejected { gap: Gap::new(batch), error };
         self.insert_latest(table, batch.producer_id, rejected);
         if !table.knows_sequence(batch.producer_id) {
             self.insert_unchecked(batch.producer_id, rejected);

@@ -206,7 +206,7 @@ impl ProducerTable {
     /// Encodes a table that may contradict itself, since it was read from a disk.
     pub(crate) fn encode_unchecked(&self) -> Bytes {
         let producers = self.producers.iter().map(|(id, entry)| ProducerFields::new(*id, entry)).collect();
-        let transactions = TransactionFields::of(&self.transactions);
+        let transactions = TransactionFields::from_transactions(&self.transactions);
         let expired_marker = self.expired_marker.map(|offset| offset.0);
         let unknown_below = self.unknown_below.map(|offset| offset.0);
         let foreign = foreign_fields(&self.foreign);

@@ -29,7 +29,7 @@ pub(super) struct TransactionFields {
 }
 
 impl TransactionFields {
-    pub fn of(transactions: &Transactions) -> Option<TransactionFields> {
+    pub fn from_transactions(transactions: &Transactions) -> Option<TransactionFields> {
         let (first_seen, latest_seen) = transactions.seen?;
         let open = transactions.open.iter();
         let mut previous = -1;

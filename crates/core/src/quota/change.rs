@@ -121,7 +121,7 @@ fn parse_entity<'a>(
         }
     }
     let error = if ip.is_some() { QuotaError::IpBesideOthers } else { QuotaError::EmptyEntity };
-    Entity::of(user, client, ip).ok_or(error)
+    Entity::from_names(user, client, ip).ok_or(error)
 }
 
 fn rate(kind: QuotaKind, value: f64) -> Result<Rate, QuotaError> {

@@ -44,7 +44,7 @@ pub enum Entity {
 
 impl Entity {
     /// The entity with these names; `None` for a combination that cannot have quotas.
-    pub(crate) fn of(user: Option<Name>, client: Option<Name>, ip: Option<Name>) -> Option<Entity> {
+    pub(crate) fn from_names(user: Option<Name>, client: Option<Name>, ip: Option<Name>) -> Option<Entity> {
         match (user, client, ip) {
             (Some(user), None, None) => Some(Entity::User(user)),
             (None, Some(client), None) => Some(Entity::Client(client)),

@@ -72,7 +72,7 @@ impl Epochs {
 
     /// The epochs that have records.
     #[cfg(test)]
-    pub fn of_records(&self, log_end: Offset) -> Vec<EpochStart> {
+    pub fn for_records(&self, log_end: Offset) -> Vec<EpochStart> {
         self.0.iter().copied().filter(|known| known.start < log_end).collect()
     }
 

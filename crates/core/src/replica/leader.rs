@@ -13,7 +13,7 @@ use super::epochs::{EpochEnd, EpochStart};
 use super::followers::Followers;
 use super::isr::IsrRequests;
 use super::log::Log;
-use super::membership::{is_spared, keeps_full_isr, propose_isr, Proposal};
+use super::membership::{is_excluded_as_slow, keeps_full_isr, propose_isr, Proposal};
 use super::message::{Acks, Action, AlterOutcome, Slot};
 use super::peer::{Body, Message};
 use super::pending::PendingAcks;
@@ -355,7 +355,7 @@ impl Leader {
 
         self.answer(shared, actions);
         self.departure = self.departure.next(&self.successors(shared), now);
-        let is_slow = is_spared(shared.node, &self.followers, shared, now);
+        let is_slow = is_excluded_as_slow(shared.node, &self.followers, shared, now);
         if !self.has_resigned && (is_slow || self.successors(shared).have_more_space(now)) {
             self.resign(actions);
         }
@@ -404,7 +404,7 @@ impl Leader {
             let node = &follower.node;
             if is_member(node)
                 || self.isr_requests.is_pausing(*node, now)
-                || is_spared(*node, &self.followers, shared, now)
+                || is_excluded_as_slow(*node, &self.followers, shared, now)
             {
                 continue;
             }

@@ -70,7 +70,7 @@ pub(super) fn keeps_full_isr(successors: &Successors<'_>, partition: &Partition,
 fn has_to_leave(follower: &Progress, successors: &Successors<'_>, now: Instant) -> bool {
     let Successors { shared, followers, .. } = *successors;
     lags(follower, shared, now)
-        || is_spared(follower.node, followers, shared, now)
+        || is_excluded_as_slow(follower.node, followers, shared, now)
         || successors.excludes(follower.node)
 }
 
@@ -79,7 +79,12 @@ fn has_to_leave(follower: &Progress, successors: &Successors<'_>, now: Instant) 
 ///
 /// A slow member leaves only if its disk was recently found slow, and only if the remaining replicas have responded. Otherwise,
 /// if several disks stalled together, the last one to recover would have to leave.
-pub(super) fn is_spared(node: NodeId, followers: &Followers, shared: &Shared, now: Instant) -> bool {
+pub(super) fn is_excluded_as_slow(
+    node: NodeId,
+    followers: &Followers,
+    shared: &Shared,
+    now: Instant,
+) -> bool {
     if followers.get(&node).is_some_and(|follower| is_too_full(follower, followers, shared, now)) {
         return true;
     }

@@ -143,7 +143,7 @@ impl Replica {
     /// Where the epochs of the log's records begin.
     #[cfg(test)]
     pub(super) fn epochs(&self) -> Vec<super::EpochStart> {
-        self.shared.log.epochs.of_records(self.shared.log.end)
+        self.shared.log.epochs.for_records(self.shared.log.end)
     }
 
     /// The flushed offset that this replica counts for a follower, if it leads.

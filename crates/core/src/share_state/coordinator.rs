@@ -156,7 +156,7 @@ impl Coordinator {
         actions: &mut Vec<Action>,
     ) {
         let (now, wall) = time;
-        let before = invariants::Before::of(self, &event, actions);
+        let before = invariants::Before::new(self, &event, actions);
         match event {
             Event::Requests { slot, requests } => self.requests(slot, requests, wall, actions),
             Event::Appended { token, result } => self.appended(token, result, now, exists, actions),

@@ -100,7 +100,7 @@ mod tests {
 
     const INTERVAL: Duration = Duration::from_secs(1);
     const PEER: u64 = 1;
-    const STRANGER: u64 = 2;
+    const UNKNOWN_PEER: u64 = 2;
 
     /// Whether a rival runs after each listing. One listing in each interval shows the announcement with this renewal.
     #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
@@ -121,13 +121,13 @@ mod tests {
     fn a_rival_runs_from_its_second_new_announcement_until_it_has_fallen_silent() {
         let renewals = [vec![1, 5, 5], vec![6; 11]].concat();
         let expected = [vec![false; 3], vec![true; 10], vec![false]].concat();
-        assert_eq!(watch(STRANGER, LeaseState::Held, &renewals), expected);
+        assert_eq!(watch(UNKNOWN_PEER, LeaseState::Held, &renewals), expected);
     }
 
     #[test]
     fn neither_a_peer_nor_a_cluster_that_only_reads_is_a_rival() {
         assert_eq!(watch(PEER, LeaseState::Held, &[1, 2, 3, 4]), [false; 4]);
-        assert_eq!(watch(STRANGER, LeaseState::Isolated, &[1, 2, 3, 4]), [false; 4]);
+        assert_eq!(watch(UNKNOWN_PEER, LeaseState::Isolated, &[1, 2, 3, 4]), [false; 4]);
     }
 
     #[test]

@@ -99,7 +99,7 @@ mod tests {
     }
 
     /// The ledger 20 of a clone that shares three records with the ledger 10 of its original.
-    fn of_clone() -> Ledger {
+    fn for_clone() -> Ledger {
         ledger(20, ledger(10, vec![]).divergences_for(&tier(10, 3), None, Comparison::Different, true))
     }
 
@@ -110,19 +110,20 @@ mod tests {
 
     #[test]
     fn a_clone_differs_from_its_original_and_from_the_later_backups_of_that() {
-        let stored = Ledger::decode(&of_clone().encode()).unwrap();
+        let stored = Ledger::decode(&for_clone().encode()).unwrap();
         assert_eq!(differing(&stored), [None, Some(Offset(3)), Some(Offset(3)), None]);
     }
 
     #[test]
     fn an_original_that_returns_differs_only_from_its_clone() {
-        let found = of_clone().divergences_for(&tier(10, 6), Some(Offset::ZERO), Comparison::Different, true);
+        let found =
+            for_clone().divergences_for(&tier(10, 6), Some(Offset::ZERO), Comparison::Different, true);
         assert_eq!(differing(&ledger(30, found)), [None, None, None, Some(Offset(3))]);
     }
 
     #[test]
     fn a_leader_keeps_what_its_predecessor_has_found_and_not_committed() {
-        let found = of_clone().divergences_for(&tier(10, 3), None, Comparison::Same, true);
-        assert_eq!(found, of_clone().annex.divergences);
+        let found = for_clone().divergences_for(&tier(10, 3), None, Comparison::Same, true);
+        assert_eq!(found, for_clone().annex.divergences);
     }
 }

@@ -209,7 +209,7 @@ pub enum OwnerStep {
 
 /// An unknown peer: a lease holder that is not a broker of this cluster.
 #[derive(Debug)]
-struct Stranger {
+struct UnknownPeer {
     renewal: u64,
     /// The number of listings that have shown a newer renewal.
     rises: u32,
@@ -231,7 +231,7 @@ pub struct OwnerWatch {
     temporary: BTreeSet<String>,
     silence: Duration,
     has_seen_renewal: bool,
-    strangers: BTreeMap<u64, Stranger>,
+    unknown_peers: BTreeMap<u64, UnknownPeer>,
     new_claims: u32,
     /// Whether a clone has run concurrently with this process. A lack of renewals then proves nothing, since the clone may only
     /// be restarting.
@@ -250,7 +250,7 @@ impl OwnerWatch {
             temporary: BTreeSet::new(),
             silence: Duration::ZERO,
             has_seen_renewal: false,
-            strangers: BTreeMap::new(),
+            unknown_peers: BTreeMap::new(),
             new_claims: 0,
             has_seen_clone: false,
         }
@@ -259,7 +259,7 @@ impl OwnerWatch {
     /// Forgets a clone that is permanently gone, so that a lack of renewals permits a takeover again.
     pub fn forget_clone(&mut self) {
         self.has_seen_clone = false;
-        self.strangers.clear();
+        self.unknown_peers.clear();
         self.new_claims = 0;
     }
 
@@ -290,7 +290,7 @@ impl OwnerWatch {
             return if is_own { OwnerStep::Mark } else { OwnerStep::Unknown };
         }
 
-        let before = invariants::Before::of(self, listing);
+        let before = invariants::Before::new(self, listing);
         if std::mem::replace(&mut self.epoch, facts.epoch) != facts.epoch {
             self.forget_clone();
             self.named_at = None;
@@ -398,14 +398,14 @@ impl OwnerWatch {
                 *renewal = lease.renewal.max(*renewal);
             }
         }
-        self.strangers.retain(|holder, _| latest.contains_key(holder));
+        self.unknown_peers.retain(|holder, _| latest.contains_key(holder));
         for (holder, renewal) in latest {
-            let stranger = self.strangers.entry(holder).or_insert(Stranger { renewal, rises: 0 });
-            if renewal > stranger.renewal {
-                stranger.renewal = renewal;
-                stranger.rises = stranger.rises.saturating_add(1);
+            let unknown_peer = self.unknown_peers.entry(holder).or_insert(UnknownPeer { renewal, rises: 0 });
+            if renewal > unknown_peer.renewal {
+                unknown_peer.renewal = renewal;
+                unknown_peer.rises = unknown_peer.rises.saturating_add(1);
             }
-            self.has_seen_clone |= stranger.rises >= RENEWALS_OF_LIVING;
+            self.has_seen_clone |= unknown_peer.rises >= RENEWALS_OF_LIVING;
         }
 
         if self.listed_at.is_some() && listing.claims.keys().any(|name| !self.seen.contains(name)) {

@@ -13,7 +13,7 @@ use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, ProducerId};
 use super::action::{Action, Answer};
 use super::config::TxnConfig;
 use super::context::{Appender, Appends, StepContext};
-use super::entry::{of_append, Entry};
+use super::entry::{from_append, Entry};
 use super::event::Event;
 use super::records::Record;
 use super::rules;
@@ -93,7 +93,7 @@ pub struct Coordinator {
 impl Coordinator {
     /// Handles one event at `now`. `wall` is the time for records. Adds to `actions`.
     pub fn step(&mut self, event: Event, now: Instant, wall: Millis, actions: &mut Vec<Action>) {
-        let before = invariants::Before::of(self, &event, actions);
+        let before = invariants::Before::new(self, &event, actions);
         let Coordinator { config, epoch, ids, appends } = self;
         let ctx =
             &mut StepContext { now, wall, config: *config, coordinator_epoch: *epoch, appends, actions };
@@ -108,7 +108,7 @@ impl Coordinator {
             Event::Appended { token, result } => match ctx.appends.pending.remove(&token) {
                 Some(Appender::Id(id)) => ids.change(id, now, |entry| entry.appended(result, ctx)),
                 Some(Appender::Search(slot)) => {
-                    ctx.reply(slot, result.map(|_| Answer::IsOpen(false)).map_err(of_append))
+                    ctx.reply(slot, result.map(|_| Answer::IsOpen(false)).map_err(from_append))
                 }
                 None => {}
             },
@@ -160,7 +160,7 @@ impl Coordinator {
             return None;
         }
         let txn = self.describe(id)?;
-        Some(Testimony::of(txn, partition))
+        Some(Testimony::new(txn, partition))
     }
 
     /// The id whose ongoing transaction is of this producer.

@@ -168,11 +168,11 @@ impl Entry {
             Ok(first) => self.commit(*change, first, ctx),
             Err(error) => {
                 for (slot, _) in &change.replies {
-                    ctx.reply(*slot, Err(of_append(error)));
+                    ctx.reply(*slot, Err(from_append(error)));
                 }
                 // Fail the InitProducerId request that waits for this abort, or it would trigger the abort again at once.
                 if let Some(init) = self.waiting.pop_front_if(|_| change.note == Some(Note::Fenced)) {
-                    ctx.reply(init.slot, Err(of_append(error)));
+                    ctx.reply(init.slot, Err(from_append(error)));
                 }
                 if self.due <= ctx.now {
                     self.due = ctx.now + if self.is_ongoing() { ABORT_PAUSE } else { EXPIRY_PAUSE };
@@ -381,7 +381,7 @@ fn owner(state: &Option<Transaction>) -> Response {
 }
 
 /// The error for a client whose record the log has rejected. It retries, unless the record is too large.
-pub(super) fn of_append(error: ErrorCode) -> ErrorCode {
+pub(super) fn from_append(error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge => ErrorCode::UnknownServerError,
         _ => ErrorCode::CoordinatorNotAvailable,

@@ -21,7 +21,7 @@ pub struct Testimony {
 }
 
 impl Testimony {
-    pub(super) fn of(txn: &Transaction, partition: &TopicPartition) -> Testimony {
+    pub(super) fn new(txn: &Transaction, partition: &TopicPartition) -> Testimony {
         let is_open = txn.state.is_open() && txn.partitions.contains(partition);
         let is_raised = txn.state.is_prepared() && txn.is_version_2;
         let epoch = ProducerEpoch(txn.producer.epoch.0.saturating_sub(is_raised.into()));

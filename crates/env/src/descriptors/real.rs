@@ -105,12 +105,12 @@ pub(crate) fn check_socket(socket: &impl AsRawFd, share: Share) -> io::Result<()
 pub(crate) fn scarcity(socket: &impl AsRawFd) -> Option<Scarcity> {
     let taken = u64::try_from(socket.as_raw_fd()).unwrap_or(0) + 1;
     let limit = limit().ok()?;
-    let plenty = Share::Connections.of(limit, FILES.load(Relaxed)) - limit / 16;
+    let plenty = Share::Connections.applied_to(limit, FILES.load(Relaxed)) - limit / 16;
     (taken > plenty).then_some(Scarcity { taken, limit })
 }
 
 impl Share {
-    fn of(self, limit: u64, files: u64) -> u64 {
+    fn applied_to(self, limit: u64, files: u64) -> u64 {
         let files = files.clamp(limit / 2, limit);
         let beside_files = |eighths| files + (limit - files) / 8 * eighths;
         match self {
@@ -124,7 +124,7 @@ impl Share {
 /// Fails if the share is used up. The kernel assigns the lowest free number, so `new` tells how many descriptors are in use.
 fn check(new: RawFd, limit: u64, files: u64, share: Share) -> io::Result<()> {
     let taken = u64::try_from(new).unwrap_or(0) + 1;
-    if taken > share.of(limit, files) {
+    if taken > share.applied_to(limit, files) {
         Err(io::Error::other(format!(
             "{taken} of {limit} file descriptors are taken, and the rest are reserved for files and other nodes; raise the \
              limit of open files (ulimit -n)"
@@ -160,8 +160,8 @@ mod tests {
     fn each_kind_of_connection_leaves_descriptors_for_the_next() {
         for limit in [256, 300, 1024, 1 << 20] {
             for files in [0, limit / 2, limit / 8 * 6] {
-                let sockets =
-                    [Share::Connections, Share::Probes, Share::Peers].map(|share| share.of(limit, files));
+                let sockets = [Share::Connections, Share::Probes, Share::Peers]
+                    .map(|share| share.applied_to(limit, files));
                 assert!(files + 32 <= sockets[0] && sockets[2] + 8 <= limit, "{files} {sockets:?}");
                 assert!(sockets.is_sorted_by(|less, more| less + 8 <= *more));
             }

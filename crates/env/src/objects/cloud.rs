@@ -35,7 +35,7 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    fn of<S: ObjectStore + PaginatedListStore + Clone>(store: S, folder: &str) -> Bucket {
+    fn new<S: ObjectStore + PaginatedListStore + Clone>(store: S, folder: &str) -> Bucket {
         Bucket { objects: Arc::new(PrefixStore::new(store.clone(), folder)), pages: Arc::new(store) }
     }
 
@@ -59,15 +59,15 @@ impl Bucket {
         let built: Result<Bucket, Error> = match provider {
             Provider::S3 => {
                 let builder = s3(location, client, &variables)?.with_bucket_name(bucket);
-                builder.with_retry(retry).build().map(|store| Bucket::of(store, folder))
+                builder.with_retry(retry).build().map(|store| Bucket::new(store, folder))
             }
             Provider::Google => {
                 let builder = google(location, client, &variables)?.with_bucket_name(bucket);
-                builder.with_retry(retry).build().map(|store| Bucket::of(store, folder))
+                builder.with_retry(retry).build().map(|store| Bucket::new(store, folder))
             }
             Provider::Azure => {
                 let builder = azure(location, client, &variables)?.with_container_name(bucket);
-                builder.with_retry(retry).build().map(|store| Bucket::of(store, folder))
+                builder.with_retry(retry).build().map(|store| Bucket::new(store, folder))
             }
         };
         built.map_err(|error| explain_setup(&error, location))

@@ -23,7 +23,7 @@ struct Response<'a> {
 
 impl<'a> Response<'a> {
     /// The crate's types of errors are private, so only their text has these parts.
-    fn of(cause: &'a str) -> Response<'a> {
+    fn new(cause: &'a str) -> Response<'a> {
         let after = |before: &str| cause.split_once(before).unwrap_or_default().1;
         let (status, body) = after("status code: ").split_once(':').unwrap_or_default();
         let (code, _) = after("<Code>").split_once('<').unwrap_or_default();
@@ -39,7 +39,7 @@ fn innermost(error: &Error) -> String {
 /// Interprets the error of a conditional put, such as "the object exists". Returns `None` for an ordinary failure.
 pub(super) fn creation(error: &Error) -> Option<Created> {
     let cause = innermost(error);
-    let Response { status, code, .. } = Response::of(&cause);
+    let Response { status, code, .. } = Response::new(&cause);
     match error {
         // S3 answers 409 while another put of the name is under way, which may yet fail.
         Error::AlreadyExists { .. } if status.starts_with("409") && !code.ends_with("AlreadyExists") => None,
@@ -72,7 +72,7 @@ pub(super) fn explain_setup(error: &Error, location: &Location) -> StoreError {
 /// Explains an error to an operator. Keeps only a response's status and code, since its body may repeat the credentials.
 pub(super) fn explain(error: &Error, location: &Location) -> StoreError {
     let cause = innermost(error);
-    let Response { status, code, body } = Response::of(&cause);
+    let Response { status, code, body } = Response::new(&cause);
     // `object_store` reports a credential service's 404 as another variant. A proxy's error page lacks S3's error code.
     let is_s3 = matches!(location.place, Place::Bucket { provider: Provider::S3, .. });
     let is_of_proxy = is_s3 && code.is_empty() && !body.is_empty();

@@ -37,13 +37,13 @@ pub fn current() -> u64 {
 /// Sets the name and the address of a node. Call it right after building the node, before its tasks run.
 pub fn register(id: NodeId, name: &str, ip: IpAddr) {
     let world = world();
-    world.names.of(key(id), |node| node.name = Some(name.to_owned()));
+    world.names.with_node(key(id), |node| node.name = Some(name.to_owned()));
     world.net.set_ip(key(id), ip);
 }
 
 /// Lets the name of the node `named` resolve to the address of the node `to`, for the node `asking`.
 pub fn resolve_to(asking: u64, named: u64, to: u64) {
-    world().names.of(asking, |node| node.misresolved.insert(named, to));
+    world().names.with_node(asking, |node| node.misresolved.insert(named, to));
 }
 
 /// The name of a node, or its number if it has none.
@@ -64,7 +64,7 @@ pub(crate) struct Node {
 pub(crate) struct Names(Mutex<BTreeMap<u64, Node>>);
 
 impl Names {
-    fn of<T>(&self, node: u64, f: impl FnOnce(&mut Node) -> T) -> T {
+    fn with_node<T>(&self, node: u64, f: impl FnOnce(&mut Node) -> T) -> T {
         f(self.0.lock().entry(node).or_default())
     }
 
@@ -76,7 +76,7 @@ impl Names {
     }
 
     pub(crate) fn name(&self, node: u64) -> String {
-        self.of(node, |n| n.name.clone()).unwrap_or_else(|| format!("node-{node}"))
+        self.with_node(node, |n| n.name.clone()).unwrap_or_else(|| format!("node-{node}"))
     }
 }
 
@@ -84,6 +84,6 @@ impl World {
     /// The stream of random numbers for the processes of a node.
     pub(crate) fn random_of(&self, node: u64) -> Stream {
         let get = || self.streams().stream(&format!("node/{node}"));
-        self.names.of(node, |n| n.random.get_or_insert_with(get).clone())
+        self.names.with_node(node, |n| n.random.get_or_insert_with(get).clone())
     }
 }

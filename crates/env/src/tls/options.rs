@@ -31,7 +31,7 @@ impl Identity {
 
     pub(super) fn certified(&self) -> Result<Arc<SingleCertAndKey>, TlsError> {
         // `rustls` compares the key with the converted certificate that it can parse. Peers get the original.
-        let readable = self.chain.iter().take(1).map(|own| Readable::of(own).der.into_owned()).collect();
+        let readable = self.chain.iter().take(1).map(|own| Readable::new(own).der.into_owned()).collect();
         match CertifiedKey::from_der(readable, self.key.clone_key(), &crypto::provider()) {
             Ok(checked) => {
                 Ok(Arc::new(SingleCertAndKey::from(CertifiedKey::new(self.chain.clone(), checked.key))))

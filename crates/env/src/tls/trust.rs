@@ -63,7 +63,7 @@ impl Trust {
             return Err(Error::CertRevoked);
         }
 
-        let readable = Readable::of(own);
+        let readable = Readable::new(own);
         let certificate = EndEntityCert::try_from(&readable.der)?;
         let adapted = readable.algorithms(self.algorithms.all);
         let algorithms: Vec<_> = adapted.iter().map(Algorithm::as_dyn).collect();
@@ -127,7 +127,7 @@ fn revoked_among(
     store: &[CertificateDer<'static>],
     revocations: &Revocations,
 ) -> Vec<CertificateDer<'static>> {
-    let readable: Vec<_> = store.iter().map(|der| (der, Readable::of(der))).collect();
+    let readable: Vec<_> = store.iter().map(|der| (der, Readable::new(der))).collect();
     let parsed =
         readable.iter().filter_map(|(der, form)| Some((*der, EndEntityCert::try_from(&form.der).ok()?)));
     let issued = parsed.filter(|(_, certificate)| certificate.issuer() != certificate.subject());

@@ -32,13 +32,13 @@ fn params(name: &str, serial: u64, is_ca: IsCa) -> CertificateParams {
 }
 
 impl Holder {
-    fn of(params: CertificateParams) -> Holder {
+    fn new(params: CertificateParams) -> Holder {
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
         Holder { chain: vec![issuer.der().clone()], issuer, host: Some("localhost") }
     }
 
     fn root() -> Holder {
-        Holder::of(params("root", 1, CA))
+        Holder::new(params("root", 1, CA))
     }
 
     fn issue(&self, name: &str, serial: u64, is_ca: IsCa) -> Holder {
@@ -120,7 +120,7 @@ fn only_an_authority_in_the_trust_store_vouches_for_others() {
         let mut without_signing = params("app", 1, CA);
         without_signing.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         for params in [params("app", 1, IsCa::ExplicitNoCa), params("app", 1, IsCa::NoCa), without_signing] {
-            let app = Holder::of(params);
+            let app = Holder::new(params);
             app.assert(&[&app], &[], None);
             let mut forged = app.leaf(2);
             forged.chain.truncate(1);

@@ -37,7 +37,7 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         self.trust.verify(own, issuers, KeyUsage::server_auth(), now).map_err(convert_webpki_error)?;
         if self.verifies_host {
-            verify_server_name(&ParsedCertificate::try_from(&Readable::of(own).der)?, name)?;
+            verify_server_name(&ParsedCertificate::try_from(&Readable::new(own).der)?, name)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -48,7 +48,7 @@ impl ServerCertVerifier for ServerVerifier {
         own: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, &Readable::of(own).der, signature, &self.trust.algorithms)
+        verify_tls12_signature(message, &Readable::new(own).der, signature, &self.trust.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -57,7 +57,7 @@ impl ServerCertVerifier for ServerVerifier {
         own: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, &Readable::of(own).der, signature, &self.trust.algorithms)
+        verify_tls13_signature(message, &Readable::new(own).der, signature, &self.trust.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -102,7 +102,7 @@ impl ClientCertVerifier for ClientVerifier {
         own: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, &Readable::of(own).der, signature, &self.trust.algorithms)
+        verify_tls12_signature(message, &Readable::new(own).der, signature, &self.trust.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -111,7 +111,7 @@ impl ClientCertVerifier for ClientVerifier {
         own: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, &Readable::of(own).der, signature, &self.trust.algorithms)
+        verify_tls13_signature(message, &Readable::new(own).der, signature, &self.trust.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

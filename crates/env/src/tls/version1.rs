@@ -29,7 +29,7 @@ struct Content {
 }
 
 impl<'a> Readable<'a> {
-    pub fn of(original: &'a [u8]) -> Readable<'a> {
+    pub fn new(original: &'a [u8]) -> Readable<'a> {
         match add_version(original) {
             Some((der, content)) => Readable { der: der.into(), content: Some(content) },
             None => Readable { der: original.into(), content: None },

@@ -92,7 +92,7 @@ impl CleanedSegment {
         assert_eq!(Some(written.next_offset()), end, "a cleaned segment ends where its inputs do");
         temporary.sync().await?;
         let temporary = temporary.file().path().to_owned();
-        let untimed = if written.has_untimed_batches() { Arrivals::of_all(&inputs) } else { None };
+        let untimed = if written.has_untimed_batches() { Arrivals::for_all(&inputs) } else { None };
         let swap = Swap { temporary, inputs, opened: written.into_opened(), untimed, is_complete: true };
         Ok(CleaningStep::new(basis, Change::Swap(swap)))
     }

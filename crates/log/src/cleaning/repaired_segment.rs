@@ -144,7 +144,7 @@ impl RepairedSegment {
         let temporary = file.path().to_owned();
         let is_complete = corrupt.is_empty();
         let untimed =
-            if input.has_untimed_batches() { Arrivals::of_all(std::slice::from_ref(&input)) } else { None };
+            if input.has_untimed_batches() { Arrivals::for_all(std::slice::from_ref(&input)) } else { None };
         let swap = Swap { temporary, inputs: vec![input], opened, untimed, is_complete };
         Ok(CleaningStep::new(&log, Change::Repair(swap)))
     }

@@ -22,7 +22,7 @@ pub(super) struct BatchEnd {
 
 impl BatchEnd {
     /// The file ends here. If that is before `offset`, the records between are missing.
-    fn of_file(self, offset: Offset) -> BatchEnd {
+    fn for_file(self, offset: Offset) -> BatchEnd {
         BatchEnd { corrupt_until: (self.offset < offset).then_some(self.position), ..self }
     }
 }
@@ -36,7 +36,7 @@ pub(super) async fn batch_end_before(segment: &Segment, offset: Offset) -> Resul
     let delta = u32::try_from(offset.0 - segment.base().0).unwrap_or(u32::MAX);
     let Some(entry) = floor_by_offset(&entries, delta).map(|at| entries[at]) else {
         let start = BatchEnd { position: 0, offset: segment.base(), max_ts: -1, corrupt_until: None };
-        return Ok(start.of_file(offset));
+        return Ok(start.for_file(offset));
     };
     let position = u64::from(entry.position);
     let first = segment.base().plus(i64::from(entry.delta));
@@ -60,7 +60,7 @@ pub(super) async fn batch_end_before(segment: &Segment, offset: Offset) -> Resul
                     BatchEnd { corrupt_until: Some(after.position()), ..end }
                 });
             }
-            Next::End => return Ok(end.of_file(offset)),
+            Next::End => return Ok(end.for_file(offset)),
             Next::Batch { .. } | Next::Corrupt => return Ok(end),
         }
     }

@@ -40,7 +40,7 @@ pub(super) struct LogFiles {
 }
 
 impl LogFiles {
-    pub fn of(open: &OpenLog) -> LogFiles {
+    pub fn new(open: &OpenLog) -> LogFiles {
         LogFiles {
             id: open.id.clone(),
             key: open.key,
@@ -78,7 +78,7 @@ impl LogFiles {
 
     /// Records the creation, truncation or removal of a segment in the journal, durably.
     pub async fn record_file_change(&self, change: FileChange) -> Result<(), LogError> {
-        norn_env::observe!(LogObservation::Changes(change).of(&self.id));
+        norn_env::observe!(LogObservation::Changes(change).for_log(&self.id));
         self.group_commit.change_file(self.key, change).await.map_err(|error| {
             self.fault.set(&error.reason);
             LogError::from(error)

@@ -277,7 +277,7 @@ impl PartitionLog {
         written.map_err(|e| self.files.failed("write", segment.file().path(), e))?;
 
         if let Some(shown) = shown {
-            shown.extend(written::of_write(segment.file(), position, &headers, &bytes));
+            shown.extend(written::from_write(segment.file(), position, &headers, &bytes));
         }
         let at = FilePosition { segment: segment.base(), byte: position + len };
         self.recent.push(end, at);

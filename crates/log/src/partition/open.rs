@@ -362,7 +362,7 @@ impl LogOpener {
         let end = writer.segment().next_offset();
 
         let mut log = PartitionLog {
-            files: LogFiles::of(&self.open),
+            files: LogFiles::new(&self.open),
             config: config.clone(),
             format: format.clone(),
             start: start.max(segments[0].base()),

@@ -17,7 +17,7 @@ pub struct WrittenBatch {
 }
 
 /// The batches of one write at `position`. `bytes` has two pieces for each.
-pub(super) fn of_write<'a>(
+pub(super) fn from_write<'a>(
     file: &'a File,
     mut position: u64,
     headers: &'a [BatchHeader],

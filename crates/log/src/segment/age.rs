@@ -37,7 +37,7 @@ impl Arrivals {
     }
 
     /// The combined arrival times of segments that are rewritten into one.
-    pub(crate) fn of_all(segments: &[Arc<Segment>]) -> Option<Arrivals> {
+    pub(crate) fn for_all(segments: &[Arc<Segment>]) -> Option<Arrivals> {
         segments.iter().filter_map(|segment| segment.arrivals()).reduce(Arrivals::joined)
     }
 }

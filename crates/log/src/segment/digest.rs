@@ -35,7 +35,7 @@ impl Digest {
     pub const EMPTY: Digest = Digest(NonZeroU32::MAX);
 
     /// The digest of valid batches.
-    pub fn of(batches: &[u8]) -> Digest {
+    pub fn from_batches(batches: &[u8]) -> Digest {
         BatchIter::new(batches)
             .map_while(Result::ok)
             .fold(Digest::EMPTY, |digest, (header, _)| digest.with(&header))

@@ -211,7 +211,7 @@ impl Segment {
                 let bytes = bytes.get((interval.start - start) as usize..(interval.end - start) as usize)?;
                 let (len, next) = valid_prefix(bytes, interval.first, Check::CrcAndEpoch(&epochs));
                 let is_valid = len == bytes.len() && next == interval.next;
-                is_valid.then(|| Interval { digest: Some(Digest::of(bytes)), ..interval })
+                is_valid.then(|| Interval { digest: Some(Digest::from_batches(bytes)), ..interval })
             };
             run.into_iter().map_while(if_valid).collect::<Vec<_>>()
         };

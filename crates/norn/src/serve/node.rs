@@ -63,7 +63,7 @@ pub async fn run(mut config: Config, loggers: Loggers) -> Result<(), NodeError> 
         data = data.join(","),
         "starting"
     );
-    let creation = Creation::of(&config);
+    let creation = Creation::from_config(&config);
     let broker =
         match norn_broker::start_with_loggers(config, shutdown.clone(), progress, Some(loggers)).await {
             Err(stopped @ BrokerError::StartCancelled) => {

@@ -53,7 +53,7 @@ pub(super) struct Creation {
 
 impl Creation {
     /// Returns `None` if the setting is unset, if [`review`] warned about it, or if the node is a dedicated controller.
-    pub fn of(config: &Config) -> Option<Creation> {
+    pub fn from_config(config: &Config) -> Option<Creation> {
         Some(Creation {
             topics: initial::parse_list(config.values().value(SETTING)?).ok()?,
             listener: plaintext_listener(config)?.to_owned(),

@@ -63,11 +63,11 @@ impl PlainReader {
     /// Creates a reader for the records of `batch`, whose header is `header`. It reads at most `limit` bytes.
     pub(super) fn new(header: &BatchHeader, batch: &Bytes, limit: u64) -> Result<PlainReader, RecordError> {
         let compressed = batch.slice(HEADER_LEN.min(batch.len())..);
-        Ok(PlainReader::of(header.compression()?, compressed, limit)?)
+        Ok(PlainReader::from_parts(header.compression()?, compressed, limit)?)
     }
 
     /// Creates a reader for the content of `compressed`. It reads at most `limit` bytes.
-    pub(super) fn of(
+    pub(super) fn from_parts(
         codec: Compression,
         compressed: Bytes,
         limit: u64,

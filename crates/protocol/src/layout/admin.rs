@@ -1,6 +1,6 @@
 //! Like [`super::requests`], for the APIs that only administration tools use.
 
-use super::requests::{of, structs, BOOL, BYTES, I16, I32, I32S, I64, I8, STR, UUID};
+use super::requests::{field, structs, BOOL, BYTES, I16, I32, I32S, I64, I8, STR, UUID};
 use super::{Field, Kind};
 use crate::ApiKey;
 
@@ -166,13 +166,13 @@ static UNREGISTER_BROKER: &[Field] = &[
 ];
 
 static LIST_CONFIG_RESOURCES: &[Field] = &[
-    of(Kind::List(&Kind::Fixed(1))).from(1), // resource_types
+    field(Kind::List(&Kind::Fixed(1))).from(1), // resource_types
 ];
 
 static DESCRIBE_TOPIC_PARTITIONS: &[Field] = &[
     structs(&[STR]), // topics: name
     I32,             // response_partition_limit
-    of(Kind::Nullable(&[
+    field(Kind::Nullable(&[
         STR, // cursor: topic_name
         I32, // partition_index
     ])),

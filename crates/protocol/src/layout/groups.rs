@@ -1,6 +1,6 @@
 //! Like [`super::requests`], for the APIs of consumer groups (KIP-848) and share groups (KIP-932).
 
-use super::requests::{of, structs, BOOL, I32, I32S, I64, I8, STR, STRS, UUID};
+use super::requests::{field, structs, BOOL, I32, I32S, I64, I8, STR, STRS, UUID};
 use super::{Field, Kind};
 use crate::ApiKey;
 
@@ -81,9 +81,9 @@ static ACKNOWLEDGED_PARTITION: &[Field] = &[
 ];
 
 static ACKNOWLEDGEMENT_BATCH: &[Field] = &[
-    I64,                             // first_offset
-    I64,                             // last_offset
-    of(Kind::List(&Kind::Fixed(1))), // acknowledge_types
+    I64,                                // first_offset
+    I64,                                // last_offset
+    field(Kind::List(&Kind::Fixed(1))), // acknowledge_types
 ];
 
 static DESCRIBE_SHARE_GROUP_OFFSETS: &[Field] = &[

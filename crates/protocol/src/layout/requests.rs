@@ -5,7 +5,7 @@
 use super::{Field, Kind};
 use crate::ApiKey;
 
-pub(super) const fn of(kind: Kind) -> Field {
+pub(super) const fn field(kind: Kind) -> Field {
     Field { kind, from: 0, to: i16::MAX, tag: None }
 }
 
@@ -29,23 +29,23 @@ impl Field {
     }
 }
 
-pub(super) const BOOL: Field = of(Kind::Fixed(1));
-pub(super) const I8: Field = of(Kind::Fixed(1));
-pub(super) const I16: Field = of(Kind::Fixed(2));
-pub(super) const I32: Field = of(Kind::Fixed(4));
-pub(super) const I64: Field = of(Kind::Fixed(8));
-pub(super) const UUID: Field = of(Kind::Fixed(16));
-pub(super) const STR: Field = of(Kind::Str);
-pub(super) const BYTES: Field = of(Kind::Bytes);
-pub(super) const I32S: Field = of(Kind::List(&Kind::Fixed(4)));
-pub(super) const STRS: Field = of(Kind::List(&Kind::Str));
+pub(super) const BOOL: Field = field(Kind::Fixed(1));
+pub(super) const I8: Field = field(Kind::Fixed(1));
+pub(super) const I16: Field = field(Kind::Fixed(2));
+pub(super) const I32: Field = field(Kind::Fixed(4));
+pub(super) const I64: Field = field(Kind::Fixed(8));
+pub(super) const UUID: Field = field(Kind::Fixed(16));
+pub(super) const STR: Field = field(Kind::Str);
+pub(super) const BYTES: Field = field(Kind::Bytes);
+pub(super) const I32S: Field = field(Kind::List(&Kind::Fixed(4)));
+pub(super) const STRS: Field = field(Kind::List(&Kind::Str));
 
 pub(super) const fn structs(fields: &'static [Field]) -> Field {
-    of(Kind::Structs(fields))
+    field(Kind::Structs(fields))
 }
 
 pub(super) const fn structure(fields: &'static [Field]) -> Field {
-    of(Kind::Struct(fields))
+    field(Kind::Struct(fields))
 }
 
 pub(super) static TABLE: &[(ApiKey, &[Field])] = &[

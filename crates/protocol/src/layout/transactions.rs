@@ -1,6 +1,6 @@
 //! Like [`super::requests`], for the APIs of transaction coordinators.
 
-use super::requests::{of, structs, BOOL, I16, I32S, I64, STR};
+use super::requests::{field, structs, BOOL, I16, I32S, I64, STR};
 use super::{Field, Kind};
 use crate::ApiKey;
 
@@ -48,12 +48,12 @@ static END_TXN: &[Field] = &[
 ];
 
 static DESCRIBE_TRANSACTIONS: &[Field] = &[
-    of(Kind::List(&Kind::Str)), // transactional_ids
+    field(Kind::List(&Kind::Str)), // transactional_ids
 ];
 
 static LIST_TRANSACTIONS: &[Field] = &[
-    of(Kind::List(&Kind::Str)),      // state_filters
-    of(Kind::List(&Kind::Fixed(8))), // producer_id_filters
-    I64.from(1),                     // duration_filter
-    STR.from(2),                     // transactional_id_pattern
+    field(Kind::List(&Kind::Str)),      // state_filters
+    field(Kind::List(&Kind::Fixed(8))), // producer_id_filters
+    I64.from(1),                        // duration_filter
+    STR.from(2),                        // transactional_id_pattern
 ];

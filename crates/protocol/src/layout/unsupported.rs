@@ -1,6 +1,6 @@
 //! Like [`super::requests`], for the APIs of Kafka's share coordinators and of Streams groups, which a broker only refuses.
 
-use super::requests::{of, structs, BOOL, I16, I32, I32S, I64, I8, STR, STRS, UUID};
+use super::requests::{field, structs, BOOL, I16, I32, I32S, I64, I8, STR, STRS, UUID};
 use super::{Field, Kind};
 use crate::ApiKey;
 
@@ -30,26 +30,26 @@ static WRITTEN_PARTITION: &[Field] = &[
 ];
 
 static STREAMS_HEARTBEAT: &[Field] = &[
-    STR,                                              // group_id
-    STR,                                              // member_id
-    I32,                                              // member_epoch
-    I32,                                              // endpoint_information_epoch
-    STR,                                              // instance_id
-    STR,                                              // rack_id
-    I32,                                              // rebalance_timeout_ms
-    of(Kind::Nullable(&[I32, structs(SUBTOPOLOGY)])), // topology: epoch, subtopologies
-    structs(&[STR, I32S]),                            // active_tasks
-    structs(&[STR, I32S]),                            // standby_tasks
-    structs(&[STR, I32S]),                            // warmup_tasks
-    STR,                                              // process_id
-    of(Kind::Nullable(&[STR, I16])),                  // user_endpoint
-    structs(&[STR, STR]),                             // client_tags
-    structs(&[STR, I32, I64]),                        // task_offsets
-    structs(&[STR, I32, I64]),                        // task_end_offsets
-    BOOL,                                             // shutdown_application
+    STR,                                                 // group_id
+    STR,                                                 // member_id
+    I32,                                                 // member_epoch
+    I32,                                                 // endpoint_information_epoch
+    STR,                                                 // instance_id
+    STR,                                                 // rack_id
+    I32,                                                 // rebalance_timeout_ms
+    field(Kind::Nullable(&[I32, structs(SUBTOPOLOGY)])), // topology: epoch, subtopologies
+    structs(&[STR, I32S]),                               // active_tasks
+    structs(&[STR, I32S]),                               // standby_tasks
+    structs(&[STR, I32S]),                               // warmup_tasks
+    STR,                                                 // process_id
+    field(Kind::Nullable(&[STR, I16])),                  // user_endpoint
+    structs(&[STR, STR]),                                // client_tags
+    structs(&[STR, I32, I64]),                           // task_offsets
+    structs(&[STR, I32, I64]),                           // task_end_offsets
+    BOOL,                                                // shutdown_application
 ];
 
-const I16S: Field = of(Kind::List(&Kind::Fixed(2)));
+const I16S: Field = field(Kind::List(&Kind::Fixed(2)));
 
 static SUBTOPOLOGY: &[Field] = &[
     STR,                          // subtopology_id

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_declared_loss_excuses_only_earlier_records_of_its_partition_from_its_offset() {
+    fn a_declared_loss_explains_only_earlier_records_of_its_partition_from_its_offset() {
         let found = |(partition, first, at)| {
             let loss =
                 crate::check::DeclaredLoss { topic: "t".into(), partition, first, span: secs(at)..=secs(at) };
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_power_loss_excuses_only_async_topics() {
+    fn a_power_loss_explains_only_async_topics() {
         let lost = |sync, ctx| {
             verdict_in(check, &[topic(sync, Trim::Never), acked(0, 1, 10), read_back(0, 10)], &ctx)
         };
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flip_excuses_offsets_reported_as_corrupt() {
+    fn a_flip_explains_offsets_reported_as_corrupt() {
         let reported = |ctx| after_ack(&[corrupt(10), read_back(0, 11)], &ctx);
         let in_cluster = CheckContext { is_replicated: true, ..flipped(8..=10) };
         assert_eq!([ctx(), flipped(8..=10), in_cluster].map(reported), [1, 0, 1]);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flip_excuses_only_its_batch() {
+    fn a_flip_explains_only_its_batch() {
         let reported = |ctx| after_ack(&[corrupt(9), corrupt(10), read_back(0, 11)], &ctx);
         let mut several = flipped(8..=9);
         several.flips.extend(flipped(10..=10).flips);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flip_excuses_no_other_topic_of_the_same_name() {
+    fn a_flip_explains_no_other_topic_of_the_same_name() {
         let mut events = [topic(true, Trim::Never), acked(0, 1, 10), corrupt(10), read_back(0, 11)];
         for event in &mut events {
             if let Event::Acked { tp, .. } | Event::Corrupt { tp, .. } | Event::ReadBack { tp, .. } = event {

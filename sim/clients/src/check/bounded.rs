@@ -31,7 +31,7 @@ mod tests {
     #[test]
     fn a_gauge_above_its_limit_is_reported_once() {
         let gauge = |value| Event::Gauge { name: "connections".to_owned(), value, limit: 10, at: secs(1) };
-        assert!(check(&Log::of(&[gauge(10)]), &ctx()).is_empty());
-        assert_eq!(check(&Log::of(&[gauge(11), gauge(12), gauge(3)]), &ctx()).len(), 1);
+        assert!(check(&Log::new(&[gauge(10)]), &ctx()).is_empty());
+        assert_eq!(check(&Log::new(&[gauge(11), gauge(12), gauge(3)]), &ctx()).len(), 1);
     }
 }

@@ -45,7 +45,7 @@ struct Readers<'a> {
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
-    for (tp, committed) in &Keys::of(log, ctx).0 {
+    for (tp, committed) in &Keys::new(log, ctx).0 {
         let mut readers = Readers {
             log,
             ctx,

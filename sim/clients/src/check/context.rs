@@ -213,7 +213,7 @@ impl CheckContext {
 
     /// The time up to which all brokers had applied the metadata at `at`, if the cluster had recovered from all faults by then.
     fn known_when_recovered(&self, at: Duration) -> Option<Duration> {
-        if !self.is_calm(None, Span { sent: at, done: at }) {
+        if !self.is_quiet(None, Span { sent: at, done: at }) {
             return None;
         }
         let lags = self.metadata_lags.iter().filter(|(_, lag)| lag.contains(&at));
@@ -224,7 +224,7 @@ impl CheckContext {
     /// until `limit` has passed.
     pub fn is_felt(&self, end: Duration, at: Duration, limit: Duration) -> bool {
         let at_that_time = Span { sent: at, done: at };
-        at <= end || (at <= end + limit && !self.is_calm(None, at_that_time))
+        at <= end || (at <= end + limit && !self.is_quiet(None, at_that_time))
     }
 
     /// Returns the time up to which the responding broker certainly knew the current leaders. This is the time of the request, or

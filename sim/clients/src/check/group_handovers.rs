@@ -150,7 +150,7 @@ mod tests {
         let first = [began(1), began(2), accepted(1, Some(vec![tp()]), 1), accepted(1, Some(vec![]), 4)];
         let events = [&first[..], before, &[accepted(2, Some(vec![tp()]), 10)], after].concat();
         let events: Vec<_> = events.into_iter().map(Event::Group).collect();
-        check(&Log::of(&events), ctx, |from, to| ctx.lost_between(from, to)).len()
+        check(&Log::new(&events), ctx, |from, to| ctx.lost_between(from, to)).len()
     }
 
     #[test]

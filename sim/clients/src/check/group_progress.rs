@@ -103,7 +103,7 @@ mod tests {
     }
 
     fn found(events: &[Event]) -> Vec<String> {
-        check(&Log::of(events), &ctx())
+        check(&Log::new(events), &ctx())
     }
 
     #[test]

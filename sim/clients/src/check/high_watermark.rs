@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_power_loss_excuses_only_async_topics() {
+    fn a_power_loss_explains_only_async_topics() {
         let events =
             |sync| [topic(sync, Trim::Never), bounds(1, 5, 1, 2), bounds(1, 4, 4, 5), bounds(1, 4, 6, 7)];
         assert_eq!([false, true].map(|sync| verdict_in(check, &events(sync), &power_loss(3))), [0, 2]);

@@ -61,7 +61,7 @@ struct Unplaced {
 pub struct Keys<'a>(pub BTreeMap<&'a TopicPartition, BTreeMap<i64, Committed>>);
 
 impl<'a> Keys<'a> {
-    pub fn of(log: &Log<'a>, ctx: &CheckContext) -> Self {
+    pub fn new(log: &Log<'a>, ctx: &CheckContext) -> Self {
         let mut sent: BTreeMap<&TopicPartition, BTreeMap<Content, Duration>> = BTreeMap::new();
         let mut placed: BTreeMap<&TopicPartition, BTreeMap<i64, Content>> = BTreeMap::new();
         let batch = |first: Content, count: u32| {

@@ -18,7 +18,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         let Event::Late { client, what, allowed, span, bytes, route } = event else { continue };
         let took = span.done - span.sent;
         let limit = *allowed + ctx.latency_max(span.sent) + ctx.transfer_of_mib_max * *bytes / (1 << 20);
-        if took > limit && took > limit.saturating_add(ctx.excused_delay(*client, route, *span)) {
+        if took > limit && took > limit.saturating_add(ctx.tolerated_delay(*client, route, *span)) {
             let [sent, middle] = [span.sent, span.sent + took / 2].map(|at| at.as_secs_f64());
             found.push(format!(
                 "client {client}: {what}, first in its connection's queue at {sent:.3} s, took {took:?}, but may take {allowed:?}\n\
@@ -49,7 +49,7 @@ mod tests {
         let what = "Fetch v13".to_owned();
         let span = span(sent, sent + took);
         check(
-            &Log::of(&[Event::Late {
+            &Log::new(&[Event::Late {
                 client: 1,
                 what,
                 allowed: secs(1),
@@ -73,7 +73,7 @@ mod tests {
             bytes,
             route: Default::default(),
         };
-        assert_eq!([1 << 20, 2 << 20].map(|bytes| check(&Log::of(&[late(bytes)]), &ctx).len()), [1, 0]);
+        assert_eq!([1 << 20, 2 << 20].map(|bytes| check(&Log::new(&[late(bytes)]), &ctx).len()), [1, 0]);
     }
 
     #[test]
@@ -86,12 +86,12 @@ mod tests {
         let early = Event::Early { client: 1, wait: secs(5), span: span(20, 21) };
         let fault = FaultSpan { client: None, span: secs(19)..=secs(20) };
         let faults = |fault_spans| CheckContext { fault_spans, ..ctx() };
-        assert_eq!(check(&Log::of(std::slice::from_ref(&early)), &faults(vec![])).len(), 1);
-        assert_eq!(check(&Log::of(&[early]), &faults(vec![fault])).len(), 0);
+        assert_eq!(check(&Log::new(std::slice::from_ref(&early)), &faults(vec![])).len(), 1);
+        assert_eq!(check(&Log::new(&[early]), &faults(vec![fault])).len(), 0);
     }
 
     #[test]
-    fn a_fault_excuses_only_its_own_subject_and_size() {
+    fn a_fault_explains_only_its_own_subject_and_size() {
         let found = |(broker, delay)| {
             let course = Course { delays: vec![(secs(20)..=secs(21), delay)], leaders: vec![] };
             let ctx = CheckContext {
@@ -105,7 +105,7 @@ mod tests {
             let what = "Fetch".to_owned();
             let route = Route { broker: Some(1), needs: vec![] };
             check(
-                &Log::of(&[Event::Late {
+                &Log::new(&[Event::Late {
                     client: 1,
                     what,
                     allowed: secs(1),
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_excuses_only_the_clients_that_it_affects() {
+    fn a_fault_explains_only_the_clients_that_it_affects() {
         assert_eq!(verdict(&[(None, 22, 23)], 20, 9), 0);
         assert_eq!(verdict(&[(Some(1), 22, 23)], 20, 9), 0);
         assert_eq!(verdict(&[(Some(2), 22, 23)], 20, 9), 1);

@@ -139,7 +139,7 @@ mod tests {
                 events.push(Event::TopicOpDone { call, answer, at: secs(done) });
             }
         }
-        check(&Log::of(&events), &ctx())
+        check(&Log::new(&events), &ctx())
     }
 
     #[test]

@@ -54,7 +54,7 @@ mod tests {
         let overdue = Event::OpOverdue { op: 1, at: secs(99), waits, errors };
         assert_eq!(verdict(check, &[began.clone(), Event::OpEnded { op: 1 }]), 0);
         assert_eq!(overdue.waits_when_overdue().unwrap(), ["broker: partition t-0"]);
-        let found = check(&Log::of(&[began, overdue]), &ctx());
+        let found = check(&Log::new(&[began, overdue]), &ctx());
         assert!(found[0].contains("flush") && found[0].ends_with("its latest Produce got error 19"));
     }
 

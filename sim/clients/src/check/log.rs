@@ -47,7 +47,7 @@ const NO_PROMISE: TopicFacts = TopicFacts { sync: false, trim: Trim::Retention, 
 
 impl<'a> Log<'a> {
     /// Indexes the events.
-    pub fn of(events: &'a [Event]) -> Self {
+    pub fn new(events: &'a [Event]) -> Self {
         let mut log = Self { events, ..Self::default() };
         for event in events {
             match event {

@@ -136,13 +136,13 @@ mod tests {
     fn in_a_cluster_only_deleted_records_stay_deleted() {
         let found = |deleted| {
             let first = Event::Start { tp: tp(), start: 3, deleted, span: span(1, 2) };
-            check(&Log::of(&[first, start(2, 80, 81)]), &CheckContext::default()).len()
+            check(&Log::new(&[first, start(2, 80, 81)]), &CheckContext::default()).len()
         };
         assert_eq!((found(false), found(true)), (0, 1));
     }
 
     #[test]
-    fn only_a_fault_since_the_deletion_excuses_a_former_leader() {
+    fn only_a_fault_since_the_deletion_explains_a_former_leader() {
         let found = |faults: &[(u64, u64)]| {
             let deleted = Event::Start { tp: tp(), start: 3, deleted: true, span: span(10, 11) };
             verdict_in(check, &[deleted, start(2, 20, 21)], &with_faults(faults, CheckContext::default()))
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_declared_loss_of_the_partition_in_between_excuses_a_fall() {
+    fn only_a_declared_loss_of_the_partition_in_between_explains_a_fall() {
         let found = |partition, at| {
             let loss = crate::check::DeclaredLoss {
                 topic: "t".into(),

@@ -9,7 +9,7 @@ use kafka_protocol::ResponseError;
 use super::{CheckContext, Event, GroupEvent, Log, MemberStep, Span, TopicPartition, OFFSETS_TOPIC};
 
 /// Whether the event with this index is such a rejection.
-pub(super) fn excuse(log: &Log<'_>, ctx: &CheckContext, index: usize) -> bool {
+pub(super) fn tolerate(log: &Log<'_>, ctx: &CheckContext, index: usize) -> bool {
     let Event::Member { client, group, step, span, .. } = &log.events[index] else { return false };
     let stale = MemberStep::Evicted { error: ResponseError::StaleMemberEpoch.code() };
     if *step != stale {
@@ -81,7 +81,7 @@ mod tests {
         let at = secs(21);
         events.push(Event::CommitSent { commit: 2, group: "g".into(), tp: tp(), offset: 0, generation, at });
         events.push(member(6, MemberStep::Evicted { error: error.code() }, 21));
-        undisturbed::check(&Log::of(&events), &with_faults(&[], power_loss(loss_at))).len()
+        undisturbed::check(&Log::new(&events), &with_faults(&[], power_loss(loss_at))).len()
     }
 
     #[test]
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_excuses_no_synced_assignment_no_current_epoch_and_no_other_error() {
+    fn a_loss_explains_no_synced_assignment_no_current_epoch_and_no_other_error() {
         assert_eq!(verdict(true, 4, 5, StaleMemberEpoch), 1);
         assert_eq!([4, 15].map(|at| verdict(false, at, 6, StaleMemberEpoch)), [1, 1]);
         assert_eq!(verdict(false, 4, 5, UnknownMemberId), 1);

@@ -48,9 +48,9 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             }
             Event::Listed { topics: listed, span } => {
                 let Some(known_by) = ctx.known_by(span.sent) else { continue };
-                let judged = Span { sent: known_by, ..*span };
+                let checked = Span { sent: known_by, ..*span };
                 let problems =
-                    topics.iter().filter_map(|((name, id), of)| problem(name, *id, of, listed, judged));
+                    topics.iter().filter_map(|((name, id), of)| problem(name, *id, of, listed, checked));
                 let sent = span.sent.as_secs_f64();
                 found.extend(
                     problems.map(|problem| format!("in the listing requested at {sent:.3} s: {problem}")),

@@ -13,7 +13,6 @@ mod committed_reads;
 mod compaction;
 mod context;
 mod event;
-mod excuses;
 pub mod file;
 mod group_event;
 mod group_handovers;
@@ -44,6 +43,7 @@ mod store;
 #[cfg(test)]
 mod testing;
 mod timeouts;
+mod tolerance;
 mod troubles;
 mod txn;
 mod undisturbed;
@@ -126,7 +126,7 @@ const VIOLATIONS_MAX: usize = 5;
 
 /// Runs all checkers over a history, in a fixed order.
 pub fn violations(events: &[Event], ctx: &CheckContext) -> Vec<Violation> {
-    let log = Log::of(events);
+    let log = Log::new(events);
     let mut violations = vec![];
     for (checker, check) in CHECKERS {
         let details = check(&log, ctx);

@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_power_loss_excuses_only_async_topics() {
+    fn a_power_loss_explains_only_async_topics() {
         assert_eq!(verdict(false, two_acked_then(fetched(-1, 4)), &power_loss(3)), 0);
         assert_eq!(verdict(true, two_acked_then(fetched(-1, 4)), &power_loss(3)), 1);
     }

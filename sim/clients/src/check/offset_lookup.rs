@@ -76,13 +76,13 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     AskedTime::Since(time) => format!("the first record since {time}"),
                     AskedTime::Largest => "the record with the largest timestamp".to_owned(),
                 };
-                let judged =
+                let checked =
                     found.is_some() || *asked != AskedTime::Largest || finds_largest(log, ctx, tp, *span);
                 let start = known.start(start_of(&starts, tp), found.map(|(offset, _)| offset), *span);
                 // The response does not contain the leader's epoch, which is at least the epoch of the returned record.
                 let current = found.and_then(|(offset, _)| known.at(offset)).map_or(-1, |seen| seen.epoch);
                 let here = known.held_by_leader(ctx, *span, start, current);
-                let problem = if judged { time_problem(known, here, *asked, *found, start) } else { None };
+                let problem = if checked { time_problem(known, here, *asked, *found, start) } else { None };
                 (tp, span, what, problem)
             }
             Event::EpochEnd { tp, current, asked, found, span } => {
@@ -103,7 +103,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             _ => continue,
         };
         let Some(problem) = problem else { continue };
-        if excused(log, ctx, tp, *span) {
+        if tolerated(log, ctx, tp, *span) {
             continue;
         }
 
@@ -120,12 +120,12 @@ fn finds_largest(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, span: S
 }
 
 /// Whether a wrong result is tolerated, because a bit flip may have hidden a batch or records may have been lost since.
-fn excused(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, span: Span) -> bool {
+fn tolerated(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, span: Span) -> bool {
     ctx.has_flip(tp, span.done) || log.may_lose(ctx, tp, span.sent)
 }
 
 fn known<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<&'a TopicPartition, Known<'a>> {
-    let keys = Keys::of(log, ctx);
+    let keys = Keys::new(log, ctx);
     let read = log.read_back.iter().filter(|(_, read)| read.is_whole);
     let mut known: BTreeMap<&TopicPartition, Known<'a>> =
         read.map(|(tp, _)| (*tp, Known::default())).collect();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     fn verdict_in(events: Vec<Event>, event: Event, ctx: &CheckContext) -> usize {
-        check(&Log::of(&[events, vec![event]].concat()), ctx).len()
+        check(&Log::new(&[events, vec![event]].concat()), ctx).len()
     }
 
     fn answered(sent: u64, asked: AskedTime, found: Option<(i64, i64)>) -> Event {
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn flips_and_losses_excuse_only_affected_topics() {
+    fn flips_and_losses_explain_only_affected_topics() {
         let wrong = || answered(20, AskedTime::Largest, Some((8, 200)));
         assert_eq!(verdict_in(world(), wrong(), &flipped(7..=7)), 0);
         let mut elsewhere = flipped(7..=7);

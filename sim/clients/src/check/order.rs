@@ -112,7 +112,7 @@ fn readers(log: &Log<'_>) -> Vec<String> {
 struct Starts<'a>(BTreeMap<&'a TopicPartition, Vec<(Span, i64)>>);
 
 impl<'a> Starts<'a> {
-    fn of(log: &Log<'a>) -> Self {
+    fn new(log: &Log<'a>) -> Self {
         let mut starts: BTreeMap<&TopicPartition, Vec<(Span, i64)>> = BTreeMap::new();
         for event in log.events {
             if let Event::Start { tp, start, span, .. } | Event::Bounds { tp, start: Some(start), span, .. } =
@@ -146,7 +146,7 @@ impl<'a> Starts<'a> {
 /// Checks rejected positions and sequences.
 fn refusals(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
-    let starts = Starts::of(log);
+    let starts = Starts::new(log);
     let streams = idempotent_streams(log);
     // The last time that each reader received records: its position was valid then.
     let mut got: BTreeMap<(Reader, &TopicPartition), Duration> = BTreeMap::new();
@@ -180,11 +180,11 @@ fn refusals(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let stream = streams.get(&(tp, first.client, first.stream));
                 let since = stream.map_or(Duration::ZERO, |stream| stream.since);
                 let lost = log.lost_from(ctx, tp, since, *at).is_some();
-                let excused =
+                let tolerated =
                     facts.trim != Trim::Never || forgotten(log, ctx, tp, *first, *at) || log.was_deleted(tp);
                 let deposed =
                     by.is_some_and(|(broker, span)| lacks_acked_batch(log, ctx, tp, *first, broker, span));
-                if !lost && !excused && !deposed {
+                if !lost && !tolerated && !deposed {
                     let at = at.as_secs_f64();
                     found.push(format!(
                         "{tp}: {first}, next in its sequence, was rejected at {at:.3} s with {error}"
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flip_excuses_gaps_at_its_batch() {
+    fn a_flip_explains_gaps_at_its_batch() {
         let flipped = flipped(2..=3);
         assert_eq!(left(&[(0, 0), (1, 1), (4, 4)], &flipped), 0);
         assert_eq!(left(&[(0, 0), (1, 1), (4, 5)], &flipped), 1);
@@ -279,13 +279,13 @@ mod tests {
     }
 
     #[test]
-    fn a_flip_excuses_no_duplicate_or_reordered_record() {
+    fn a_flip_explains_no_duplicate_or_reordered_record() {
         assert_eq!(left(&[(0, 0), (1, 1), (4, 1)], &flipped(2..=3)), 1);
         assert_eq!(left(&[(0, 0), (1, 1), (4, 0)], &flipped(2..=3)), 1);
     }
 
     #[test]
-    fn a_flip_excuses_a_rejected_sequence_of_its_writer_after_a_restart() {
+    fn a_flip_explains_a_rejected_sequence_of_its_writer_after_a_restart() {
         let events = |client| [topic(true, Trim::Never), acked(0, 2, 2), rejected(client, None)];
         let restarted = CheckContext { restarts: vec![(0, secs(7))], ..flipped(2..=3) };
         assert_eq!(verdict_in(check, &events(1), &restarted), 0);
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_excuses_only_earlier_positions_and_sequences() {
+    fn a_loss_explains_only_earlier_positions_and_sequences() {
         for event in [out(6, None, 8), rejected(1, None)] {
             let events = [topic(false, Trim::Never), produced(0, 3), read(2, 5, &[0]), event];
             assert_eq!([7, 0].map(|at| verdict_in(check, &events, &power_loss(at))), [0, 1]);

@@ -53,12 +53,12 @@ mod tests {
             let used = vec![("class=\"requests\"".to_owned(), bytes), ("class=\"data\"".to_owned(), 0)];
             Event::Permits { broker: 0, used, at: secs(1) }
         };
-        assert!(check(&Log::of(&[permits(0)]), &ctx()).is_empty());
-        assert_eq!(check(&Log::of(&[permits(7)]), &ctx()).len(), 1);
+        assert!(check(&Log::new(&[permits(0)]), &ctx()).is_empty());
+        assert_eq!(check(&Log::new(&[permits(7)]), &ctx()).len(), 1);
         let none = Event::Permits { broker: 0, used: vec![], at: secs(1) };
-        assert_eq!(check(&Log::of(&[none]), &ctx()).len(), 1);
+        assert_eq!(check(&Log::new(&[none]), &ctx()).len(), 1);
         // Released twice.
-        assert_eq!(check(&Log::of(&[permits(-7)]), &ctx()).len(), 1);
+        assert_eq!(check(&Log::new(&[permits(-7)]), &ctx()).len(), 1);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::{CheckContext, Event, Log, Route, Subject, TopicPartition};
 struct AckedEnds<'a>(BTreeMap<&'a TopicPartition, Vec<(Duration, i64)>>);
 
 impl<'a> AckedEnds<'a> {
-    fn of(log: &Log<'a>, ctx: &CheckContext) -> Self {
+    fn new(log: &Log<'a>, ctx: &CheckContext) -> Self {
         let mut ends: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for event in log.events {
             if let Event::Acked { tp, count, base: Some(base), span, .. } = event {
@@ -36,7 +36,7 @@ impl<'a> AckedEnds<'a> {
 }
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
-    let ends = AckedEnds::of(log, ctx);
+    let ends = AckedEnds::new(log, ctx);
     // A retry is answered with the offsets of the first attempt.
     let mut first_sent = BTreeMap::new();
     let mut found = vec![];

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_client_is_excused_only_for_what_its_format_lacks() {
+    fn an_old_client_is_tolerated_only_for_what_its_format_lacks() {
         let read = |client, has_timestamps, change: fn(&mut Seen)| {
             let old = Event::OldClient { client, has_timestamps };
             verdict(check, &[topic_with(true, false), old, read_with(change)])

@@ -9,7 +9,7 @@ use super::{CheckContext, Event, Log};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let Some(clock_max_ms) = ctx.clock_max_ms else { return vec![] };
-    let keys = Keys::of(log, ctx);
+    let keys = Keys::new(log, ctx);
     let mut retention_ms = BTreeMap::new();
     // The timestamps of records that were read, and are not known to be deleted.
     let mut kept: BTreeMap<_, BTreeMap<i64, i64>> = BTreeMap::new();
@@ -64,7 +64,7 @@ mod tests {
         let found = |gone_at, clock_max_ms| {
             let gone = Event::Start { tp: tp(), start: 1, deleted: false, span: span(5, gone_at) };
             let events = [setting_sent(1, "retention.ms", Some("9000"), 0), read(2, 0, &[0, 1]), gone];
-            check(&Log::of(&events), &CheckContext { clock_max_ms: Some(clock_max_ms), ..ctx() }).len()
+            check(&Log::new(&events), &CheckContext { clock_max_ms: Some(clock_max_ms), ..ctx() }).len()
         };
         assert_eq!([found(8, 0), found(9, 0), found(8, 1_000)], [1, 0, 0]);
     }

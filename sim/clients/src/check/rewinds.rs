@@ -62,7 +62,7 @@ impl<'a> Rewinds<'a> {
     }
 
     /// Whether the event is such an error: its batch was in flight behind a rejected one, or a new leader asks for one retry.
-    pub(super) fn excuse(&mut self, log: &Log<'_>, ctx: &CheckContext, event: &'a Event) -> bool {
+    pub(super) fn tolerate(&mut self, log: &Log<'_>, ctx: &CheckContext, event: &'a Event) -> bool {
         let Event::Errored { client, error, span, route, .. } = event else { return false };
         let Some(producer) = self.0.get_mut(client) else { return false };
         let Some(subject) = route.needs.last() else { return false };
@@ -124,15 +124,15 @@ mod tests {
         }
     }
 
-    /// Whether each error is excused.
-    fn excused(single_broker: bool, events: &[Event]) -> Vec<bool> {
-        let log = Log::of(events);
+    /// Whether each error is tolerated.
+    fn tolerated(single_broker: bool, events: &[Event]) -> Vec<bool> {
+        let log = Log::new(events);
         let ctx = CheckContext { single_broker, ..ctx() };
         let mut rewinds = Rewinds::default();
         let mut verdicts = vec![];
         for event in events {
             if matches!(event, Event::Errored { .. }) {
-                verdicts.push(rewinds.excuse(&log, &ctx, event));
+                verdicts.push(rewinds.tolerate(&log, &ctx, event));
             }
             rewinds.note(event);
         }
@@ -142,21 +142,21 @@ mod tests {
     #[test]
     fn a_new_leader_may_reject_the_batches_in_flight_but_not_their_retry() {
         let events = [topic(true, Trim::Never), produced(0, 3), rejected(5), rejected(6), rejected(9)];
-        assert_eq!(excused(false, &events), [true, true, false]);
-        assert_eq!(excused(true, &events), [false, true, false]);
+        assert_eq!(tolerated(false, &events), [true, true, false]);
+        assert_eq!(tolerated(true, &events), [false, true, false]);
     }
 
     #[test]
-    fn a_leader_that_must_know_the_sequence_has_no_excuse() {
+    fn a_leader_that_must_know_the_sequence_has_no_explain() {
         let events = |trim| [topic(true, trim), produced(0, 3), acked(0, 3, 0), rejected(5)];
-        assert_eq!(excused(false, &events(Trim::Never)), [false]);
-        assert_eq!(excused(false, &events(Trim::Retention)), [true]);
+        assert_eq!(tolerated(false, &events(Trim::Never)), [false]);
+        assert_eq!(tolerated(false, &events(Trim::Retention)), [true]);
     }
 
     #[test]
     fn a_known_producer_gets_an_error_again_only_for_its_batches_in_flight() {
         let known = [topic(true, Trim::Never), produced(0, 3), acked(0, 3, 0)];
         let events: Vec<_> = known.into_iter().chain([5, 6, 9].map(rejected)).collect();
-        assert_eq!(excused(false, &events), [false, true, false]);
+        assert_eq!(tolerated(false, &events), [false, true, false]);
     }
 }

@@ -30,7 +30,7 @@ pub struct AckTimes {
 }
 
 impl AckTimes {
-    fn of(mut times: Vec<Duration>) -> Self {
+    fn new(mut times: Vec<Duration>) -> Self {
         times.sort_unstable();
         let quantile = |percent: usize| {
             times.get(times.len() * percent / 100).map_or(0.0, |time| time.as_secs_f64() * 1e3)
@@ -66,7 +66,8 @@ impl Stats {
                 _ => {}
             }
         }
-        stats.acks = acks.into_iter().map(|(topic, times)| (topic.to_owned(), AckTimes::of(times))).collect();
+        stats.acks =
+            acks.into_iter().map(|(topic, times)| (topic.to_owned(), AckTimes::new(times))).collect();
         stats.ops_unfinished = open.into_values().collect();
         stats
     }

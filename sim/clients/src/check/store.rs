@@ -102,7 +102,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         }
     }
 
-    let delayed = Log::of(&delayed);
+    let delayed = Log::new(&delayed);
     let delays = [latency::check(&delayed, ctx), timeouts::check(&delayed, ctx)].concat();
     found.extend(delays.into_iter().map(|detail| format!("while the object store was failing, {detail}")));
     found

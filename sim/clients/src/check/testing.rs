@@ -14,7 +14,7 @@ pub fn verdict(check: Check, events: &[Event]) -> usize {
 }
 
 pub fn verdict_in(check: Check, events: &[Event], ctx: &CheckContext) -> usize {
-    check(&Log::of(events), ctx).len()
+    check(&Log::new(events), ctx).len()
 }
 
 pub fn secs(s: u64) -> Duration {

@@ -10,7 +10,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     for event in log.events {
         let Event::TimedOut { client, what, opened, span, route } = event else { continue };
         let healed = log.healed.is_some_and(|healed| *opened >= healed);
-        let limit = ctx.latency_max(span.sent).saturating_add(ctx.excused_delay(*client, route, *span));
+        let limit = ctx.latency_max(span.sent).saturating_add(ctx.tolerated_delay(*client, route, *span));
         if !healed && span.done - span.sent > limit {
             let sent = span.sent.as_secs_f64();
             let done = span.done.as_secs_f64();
@@ -32,7 +32,7 @@ mod tests {
         let fault =
             |(client, from, to): &(_, _, _)| FaultSpan { client: *client, span: secs(*from)..=secs(*to) };
         let ctx = CheckContext { fault_spans: fault_spans.iter().map(fault).collect(), ..ctx() };
-        check(&Log::of(events), &ctx).len()
+        check(&Log::new(events), &ctx).len()
     }
 
     fn timed_out() -> Event {
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_excuses_nothing_after_the_cluster_has_recovered() {
+    fn a_fault_explains_nothing_after_the_cluster_has_recovered() {
         let found = |recovered| {
             let fault = |to| vec![FaultSpan { client: None, span: secs(10)..=secs(to) }];
             let causes = super::super::Causes {
@@ -65,7 +65,7 @@ mod tests {
                 idle_max: secs(600),
             };
             check(
-                &Log::of(&[timed_out()]),
+                &Log::new(&[timed_out()]),
                 &CheckContext { fault_spans: fault(18), causes: Some(causes), ..ctx() },
             )
             .len()
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_of_one_client_excuses_no_other() {
+    fn a_fault_of_one_client_explains_no_other() {
         assert_eq!(verdict(&[(Some(1), 25, 26)], &[timed_out()]), 0);
         assert_eq!(verdict(&[(Some(2), 25, 26)], &[timed_out()]), 1);
     }

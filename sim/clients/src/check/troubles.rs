@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trouble_delays_only_the_requests_that_depend_on_its_subject() {
+    fn a_disruption_delays_only_the_requests_that_depend_on_its_subject() {
         let delay = |subject, need, at| {
             let course = Course { delays: vec![(secs(10)..=secs(12), secs(3))], leaders: vec![] };
             let led = Course { delays: vec![], leaders: vec![(secs(0), Some(1))] };

@@ -44,7 +44,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             Event::Errored { client, what, error, span, route } => {
                 let lacks_fault = meanings(what, *error)
                     .all(|error| is_error_unexplained(ctx, *client, route, error, *span));
-                let is_unexplained = lacks_fault && !rewinds.excuse(log, ctx, event);
+                let is_unexplained = lacks_fault && !rewinds.tolerate(log, ctx, event);
                 is_unexplained.then(|| (*client, span.done, format!("got {} for {what}", name(*error))))
             }
             Event::Disconnected { client, broker, sent_unanswered, span } => {
@@ -71,7 +71,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let is_unexplained = !ctx.may_fail(None, &route, Span { sent, done: *at });
                 is_unexplained.then(|| (first.client, *at, format!("got {error} for its next batch to {tp}")))
             }
-            Event::Member { .. } if lost_assignments::excuse(log, ctx, index) => None,
+            Event::Member { .. } if lost_assignments::tolerate(log, ctx, index) => None,
             Event::Member { client, group, generation, step, span } => {
                 let route = Route::new(None, Subject::Group(group.to_string()));
                 // A fault that affects another client may delay a join.
@@ -114,7 +114,7 @@ fn meanings(what: &str, error: i16) -> impl Iterator<Item = i16> {
 
 fn is_error_unexplained(ctx: &CheckContext, client: u32, route: &Route, error: i16, span: Span) -> bool {
     use ResponseError as E;
-    let was_struck = || ctx.delay(Some(client), route, Span { sent: Duration::ZERO, ..span }) == OUTAGE;
+    let was_affected = || ctx.delay(Some(client), route, Span { sent: Duration::ZERO, ..span }) == OUTAGE;
     let may_be_late = match ResponseError::try_from_code(error) {
         // These errors are normal protocol steps, or the checkers `order` and `latency` cover them.
         Some(E::MemberIdRequired | E::DuplicateSequenceNumber | E::OffsetOutOfRange | E::RequestTimedOut) => {
@@ -137,7 +137,7 @@ fn is_error_unexplained(ctx: &CheckContext, client: u32, route: &Route, error: i
         // A fetch session ends only after its connection is lost, which `Event::Disconnected` records.
         Some(E::FetchSessionIdNotFound) => return false,
         // A client keeps the id of a deleted topic until it next uses it.
-        Some(E::UnknownTopicId) => was_struck(),
+        Some(E::UnknownTopicId) => was_affected(),
         Some(E::KafkaStorageError) if ctx.store_may_fail(route, span) => return false,
         Some(E::KafkaStorageError | E::CorruptMessage) if ctx.may_read_flip(route, span) => return false,
         _ => false,
@@ -241,7 +241,7 @@ mod tests {
             fault.map(|client| FaultSpan { client, span: secs(10)..=secs(12) }).into_iter().collect();
         let causes =
             Causes { spans, first_fault: fault.map(|_| secs(10)), lasting_since: None, idle_max: secs(30) };
-        check(&Log::of(events), &CheckContext { causes: Some(causes), ..CheckContext::default() }).len()
+        check(&Log::new(events), &CheckContext { causes: Some(causes), ..CheckContext::default() }).len()
     }
 
     fn errored(error: ResponseError, at: u64) -> [Event; 1] {
@@ -298,7 +298,7 @@ mod tests {
         };
         let found = |sent_unanswered, at| {
             let events = [Event::Disconnected { client: 1, broker: 0, sent_unanswered, span: span(at, at) }];
-            check(&Log::of(&events), &ctx).len()
+            check(&Log::new(&events), &ctx).len()
         };
         assert_eq!([found(true, 11), found(false, 11), found(true, 20)], [0, 1, 1]);
     }

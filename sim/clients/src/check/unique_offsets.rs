@@ -47,7 +47,7 @@ fn see(
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
     let mut known: BTreeMap<&TopicPartition, Known> = BTreeMap::new();
-    let keys = LazyCell::new(|| Keys::of(log, ctx));
+    let keys = LazyCell::new(|| Keys::new(log, ctx));
     let is_gap = |tp: &TopicPartition, offset, by| {
         log.is_compacted(&tp.topic) && is_gap_before_a_flip(&keys, ctx, tp, offset, by)
     };

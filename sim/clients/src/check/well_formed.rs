@@ -21,7 +21,7 @@ mod tests {
     fn a_malformed_response_is_reported() {
         let events =
             [Event::Malformed { client: 1, detail: "correlation 3 after 1".to_owned(), at: secs(1) }];
-        assert_eq!(check(&Log::of(&events), &ctx()).len(), 1);
-        assert!(check(&Log::of(&[]), &ctx()).is_empty());
+        assert_eq!(check(&Log::new(&events), &ctx()).len(), 1);
+        assert!(check(&Log::new(&[]), &ctx()).is_empty());
     }
 }

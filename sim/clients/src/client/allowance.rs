@@ -17,7 +17,7 @@ const SHARE_STATE_WITHIN: Duration = Duration::from_secs(2);
 const LOG_CREATED_WITHIN: Duration = Duration::from_millis(40);
 
 /// The time that the request itself allows the broker to wait. `None` if that depends on other members of a group.
-pub fn of(request: &dyn Any) -> Option<Duration> {
+pub fn for_request(request: &dyn Any) -> Option<Duration> {
     if request.is::<JoinGroupRequest>() || request.is::<SyncGroupRequest>() {
         return None;
     }

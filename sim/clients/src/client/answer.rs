@@ -30,7 +30,7 @@ pub struct Answer<'a> {
 }
 
 /// The data that a connection keeps about a request until the response arrives.
-pub(super) struct Asked {
+pub(super) struct SentRequest {
     pub broker: IpAddr,
     pub client: SocketAddr,
     pub sent: Instant,
@@ -54,7 +54,7 @@ impl Answer<'_> {
     }
 }
 
-impl Asked {
+impl SentRequest {
     pub fn show_response(&self, key: i16, version: i16, response: &dyn Any) {
         let Some(observer) = norn_env::testing::provided::<AnswerObserver>() else { return };
         let answer = Answer {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::identity::Identity;
-use super::impolite::{Habits, Impolite};
+use super::misbehaving::{Habits, Misbehaviour};
 use super::sasl::Login;
 use super::{CallError, Connection, ProduceAnswer, Release};
 use crate::check::{History, Span};
@@ -96,7 +96,7 @@ impl Cluster {
                 request_timeout,
                 expects_success: false,
                 own_login: None,
-                impolite: None,
+                misbehaving: None,
             },
             choice: style.versions,
             rng,
@@ -131,13 +131,13 @@ impl Cluster {
 
     /// Makes later connections misbehave: they send duplicate requests and drop responses.
     pub(crate) fn take_habits(&mut self, habits: Habits, rng: Rng) {
-        self.who.impolite = Some(Arc::new(Mutex::new(Impolite::new(habits, rng))));
+        self.who.misbehaving = Some(Arc::new(Mutex::new(Misbehaviour::new(habits, rng))));
     }
 
     /// Permits duplicates that begin or end this producer's transactions in this epoch.
     pub(crate) fn expose(&self, producer_id: i64, epoch: i16) {
-        if let Some(impolite) = &self.who.impolite {
-            impolite.lock().expose(producer_id, epoch);
+        if let Some(misbehaving) = &self.who.misbehaving {
+            misbehaving.lock().expose(producer_id, epoch);
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use norn_env::sync::Mutex;
 
 use super::error::CallError;
-use super::impolite::Impolite;
+use super::misbehaving::Misbehaviour;
 use super::sasl::{Login, Mechanism};
 use crate::check::{AccessEvent, Claim, Event, History, Route, Span, Subject};
 
@@ -23,7 +23,7 @@ pub struct Identity {
     /// A login that overrides the host's default login, which is always valid. A broker may reject this one, or end its session.
     pub own_login: Option<Login>,
     /// The state of a misbehaving client. `None` if the client sends no duplicates and drops no responses.
-    pub(super) impolite: Option<Arc<Mutex<Impolite>>>,
+    pub(super) misbehaving: Option<Arc<Mutex<Misbehaviour>>>,
 }
 
 impl Identity {

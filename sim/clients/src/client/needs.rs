@@ -44,21 +44,21 @@ fn whole(topic: &str) -> Subject {
 }
 
 /// Any step of a transaction may wait for its coordinator, and for the markers of the transaction before it.
-fn of_transactions() -> Vec<Subject> {
+fn for_transactions() -> Vec<Subject> {
     [TRANSACTION_STATE_TOPIC, OFFSETS_TOPIC].into_iter().chain(txn_plan::TOPICS).map(whole).collect()
 }
 
 /// Returns the dependencies of a transactional or share group request, and `None` for other requests.
-fn of_coordinated(request: &dyn Any) -> Option<Vec<Subject>> {
+fn for_coordinated(request: &dyn Any) -> Option<Vec<Subject>> {
     if request.is::<AddPartitionsToTxnRequest>()
         || request.is::<AddOffsetsToTxnRequest>()
         || request.is::<TxnOffsetCommitRequest>()
     {
-        return Some(of_transactions());
+        return Some(for_transactions());
     }
     // Both may need a new block of producer ids.
     if request.is::<InitProducerIdRequest>() || request.is::<EndTxnRequest>() {
-        return Some([of_transactions(), vec![Subject::Metadata]].concat());
+        return Some([for_transactions(), vec![Subject::Metadata]].concat());
     }
 
     let mut needs = vec![];
@@ -86,7 +86,7 @@ pub fn has_session(key: i16) -> bool {
     matches!(ApiKey::try_from(key), Ok(ApiKey::Fetch | ApiKey::ShareFetch | ApiKey::ShareAcknowledge))
 }
 
-pub fn of_request(request: &dyn Any) -> Vec<Subject> {
+pub fn for_request(request: &dyn Any) -> Vec<Subject> {
     macro_rules! of_groups {
         ($($request:ty),*) => {$(
             if let Some(request) = request.downcast_ref::<$request>() {
@@ -96,14 +96,14 @@ pub fn of_request(request: &dyn Any) -> Vec<Subject> {
     }
     of_groups!(OffsetCommitRequest, JoinGroupRequest, SyncGroupRequest, HeartbeatRequest, LeaveGroupRequest);
     of_groups!(ConsumerGroupHeartbeatRequest);
-    if let Some(needs) = of_coordinated(request) {
+    if let Some(needs) = for_coordinated(request) {
         return needs;
     }
 
     let mut needs = vec![];
     if let Some(produce) = request.downcast_ref::<ProduceRequest>() {
         if produce.transactional_id.is_some() {
-            needs = of_transactions();
+            needs = for_transactions();
         }
         for topic in &produce.topic_data {
             for data in &topic.partition_data {
@@ -152,7 +152,7 @@ fn is_in(need: &Subject, partition: &Subject) -> bool {
 
 /// Returns the dependencies of a Fetch, and updates `fetched`, the dependencies of its session. An incremental request lists only
 /// the positions that have changed.
-pub fn of_session(fetched: &mut BTreeSet<Subject>, named: Vec<Subject>) -> Vec<Subject> {
+pub fn for_session(fetched: &mut BTreeSet<Subject>, named: Vec<Subject>) -> Vec<Subject> {
     fetched.retain(|need| !named.iter().any(|partition| is_in(need, partition)));
     fetched.extend(named);
     fetched.iter().cloned().collect()
@@ -167,7 +167,7 @@ pub fn narrowed(route: &Route, partition: Subject) -> Route {
 
 /// Returns the partitions that got this error. Each of them needs its own explanation. The result is empty for APIs other than
 /// Produce and Fetch.
-pub fn of_error(response: &dyn Any, error: i16) -> Vec<Subject> {
+pub fn for_error(response: &dyn Any, error: i16) -> Vec<Subject> {
     let mut failed = vec![];
     if let Some(produce) = response.downcast_ref::<ProduceResponse>() {
         for topic in &produce.responses {

@@ -139,9 +139,9 @@ impl Actor {
         self.record(Event::Malformed { client, detail, at });
     }
 
-    /// Whether the history so far has an event that `act` accepts, such as an operator's change.
-    pub fn has_met(&self, act: impl Fn(&Event) -> bool) -> bool {
-        self.history().with(|events| events.iter().any(act))
+    /// Whether the history so far has an event that `accepts` accepts, such as an operator's change.
+    pub fn has_met(&self, accepts: impl Fn(&Event) -> bool) -> bool {
+        self.history().with(|events| events.iter().any(accepts))
     }
 
     /// The topics of the plan with these indexes.

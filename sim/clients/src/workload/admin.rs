@@ -32,7 +32,7 @@ pub async fn run(actor: &mut Actor) {
     let mut unanswered = None;
     while actor.goes_on().await {
         let connection = actor.cluster.any().await;
-        if act(actor, &connection, &topics, &mut unanswered).await.is_err() {
+        if run_operation(actor, &connection, &topics, &mut unanswered).await.is_err() {
             actor.cluster.pause().await;
         }
         if actor.cluster.rng().chance(0.2) {
@@ -52,7 +52,7 @@ pub async fn run(actor: &mut Actor) {
     }
 }
 
-async fn act(
+async fn run_operation(
     actor: &mut Actor,
     connection: &Connection,
     topics: &[usize],

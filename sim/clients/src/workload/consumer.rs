@@ -21,7 +21,7 @@ pub async fn run(actor: &mut Actor) {
     let Role::Consumer { topics, sessions, .. } = actor.me.role.clone() else { return };
     let mut partitions = actor.partitions(&topics);
     let mut reading = Reading::new(sessions);
-    reading.replicas = ReadReplicas::of_client(actor.cluster.client());
+    reading.replicas = ReadReplicas::for_client(actor.cluster.client());
     for tp in &partitions {
         reading.seek(actor, tp, 0);
     }

@@ -45,7 +45,7 @@ impl Manners {
     }
 
     /// Returns the settings that apply to a client with this role.
-    pub(super) fn of_role(mut self, role: &Role) -> Self {
+    pub(super) fn for_role(mut self, role: &Role) -> Self {
         if self.is_by_role && !matches!(role, Role::Transactional(_)) {
             self.repeat_percent = 0;
         }

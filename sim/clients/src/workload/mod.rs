@@ -11,7 +11,6 @@ mod consumer;
 mod contender;
 mod errors;
 pub mod failover;
-mod fickle;
 pub mod group_plan;
 mod heartbeats;
 mod idempotent;
@@ -24,6 +23,7 @@ mod manners;
 mod member;
 mod membership;
 pub mod mirrored;
+mod misbehaving_members;
 pub mod names;
 pub mod node_down;
 mod own_group;
@@ -96,15 +96,16 @@ impl Workload {
     pub async fn run_client_with(self, manners: Manners, me: ClientPlan, process: u32) {
         let stream = format!("client/{}/{process}", me.number);
         let mut cluster = self.cluster(me.number as u32, &me.style, &stream);
-        let manners = manners.of_role(&me.role);
+        let manners = manners.for_role(&me.role);
         if let Some(habits) = manners.habits(&self.plan, &me.role) {
             cluster.take_habits(habits, Stream::traced(self.plan.seed, &format!("{stream}/manners")));
         }
 
-        let _fickle = (manners.has_fickle_members && fickle::run_beside(&self.plan, &me)).then(|| {
-            let rng = Stream::traced(self.plan.seed, &format!("{stream}/fickle"));
-            task::spawn("fickle members", fickle::run(self.clone(), rng, manners.until))
-        });
+        let _fickle =
+            (manners.has_fickle_members && misbehaving_members::run_beside(&self.plan, &me)).then(|| {
+                let rng = Stream::traced(self.plan.seed, &format!("{stream}/fickle"));
+                task::spawn("fickle members", misbehaving_members::run(self.clone(), rng, manners.until))
+            });
 
         let mut actor = Actor::new(cluster, self.plan, me, process, self.phase);
         actor.manners = manners;

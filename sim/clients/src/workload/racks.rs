@@ -23,7 +23,7 @@ pub(super) struct ReadReplicas {
 
 impl ReadReplicas {
     /// Chooses a client's rack. Most consumers have one, whether or not the brokers use it.
-    pub fn of_client(client: u32) -> Self {
+    pub fn for_client(client: u32) -> Self {
         Self { rack: RACKS.get(client as usize % (RACKS.len() + 1)).copied(), preferred: BTreeMap::new() }
     }
 

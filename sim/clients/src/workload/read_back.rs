@@ -90,7 +90,7 @@ async fn expect_compacted_offsets(actor: &mut Actor) {
 async fn read(actor: &mut Actor, tp: &TopicPartition) {
     let start = earliest(actor, tp).await;
     let end = latest(actor, tp).await;
-    let mut reading = Reading::of_all();
+    let mut reading = Reading::for_all();
     reading.seek(actor, tp, start);
     let ends = BTreeMap::from([((tp.topic.to_string(), tp.partition), end)]);
     read_to(actor, &mut reading, &ends, TRANSFERRED_IN_TIME).await;

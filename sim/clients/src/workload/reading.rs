@@ -71,7 +71,7 @@ impl Reading {
     }
 
     /// Creates a reader without partitions that never skips existing records.
-    pub fn of_all() -> Self {
+    pub fn for_all() -> Self {
         Self { all: true, ..Self::new(false) }
     }
 

@@ -54,7 +54,7 @@ pub struct TopicIds(BTreeMap<Arc<str>, Uuid>);
 
 impl TopicIds {
     /// Looks up the ids of these topics. Retries until a broker lists them all.
-    pub async fn of(actor: &mut Actor, names: &[&str]) -> Self {
+    pub async fn new(actor: &mut Actor, names: &[&str]) -> Self {
         loop {
             let connection = actor.cluster.any().await;
             let listed = list_topics(actor, &connection, WITH_IDS).await.unwrap_or_default();

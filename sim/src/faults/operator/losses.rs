@@ -82,7 +82,7 @@ impl Operator {
         let Fault::LostMajority { broker, is_wiped } = *change else { return };
         let injector = self.injector.clone();
         let is_ready = || {
-            injector.is_calm()
+            injector.is_quiet()
                 && injector.log(|log| {
                     log.corrupted.is_empty() && log.newest.image().has_level(FeatureLevel::NODE_CHANGES)
                 })

@@ -15,9 +15,9 @@
 //!   learners.
 //! - No metadata log is lost in a cluster that has changed from or to fewer than three voters.
 
-mod blunders;
 mod losses;
 mod nodes;
+mod operator_errors;
 mod reclaims;
 mod replicas;
 pub mod requests;
@@ -34,8 +34,8 @@ use norn_env::clock::{self, Instant};
 use norn_env::sim::world;
 use norn_env::task::Tasks;
 
-pub use self::blunders::Blunder;
 pub use self::losses::Refounded;
+pub use self::operator_errors::OperatorError;
 pub use self::reclaims::start_reclaims;
 pub use self::tiers::TierMode;
 use super::injector::{FaultInjector, FaultLog, FaultPeriod};
@@ -94,9 +94,9 @@ struct Operator {
 }
 
 /// Returns whether there was no disruption for as long as a request can be in flight.
-fn has_been_calm(injector: &FaultInjector, tape: &Tape) -> bool {
+fn has_been_quiet(injector: &FaultInjector, tape: &Tape) -> bool {
     let now = world().elapsed();
-    let delay = injector.fault_log().troubles.delay(&Scope::Anything, now.saturating_sub(LATE_BY)..=now);
+    let delay = injector.fault_log().disruptions.delay(&Scope::Anything, now.saturating_sub(LATE_BY)..=now);
     delay.saturating_add(tape.world.latency_max()) < PROMPT_MAX
 }
 
@@ -120,7 +120,7 @@ pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<F
             .contains(&fault.fault.kind())
     });
     clock::sleep_until(injector.end).await;
-    if may_be_late && !has_been_calm(&injector, &tape) {
+    if may_be_late && !has_been_quiet(&injector, &tape) {
         clock::sleep(LATE_BY).await;
     }
     let mut findings = vec![];

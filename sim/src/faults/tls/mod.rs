@@ -10,7 +10,7 @@ use norn_env::task::Tasks;
 
 use super::injector::FaultInjector;
 use super::Fault;
-pub use crate::world::security::{KeyHarm, Stranger};
+pub use crate::world::security::{KeyHarm, UnknownPeer};
 use crate::world::security::{Keys, Visitor};
 
 pub const KINDS: [&str; 6] =

@@ -116,10 +116,11 @@ impl StoredCheck {
         let mut findings = vec![];
         for Breach { checker, kind, detail } in breaches {
             if self.reported.insert(kind.clone()) {
-                let trouble = fault_log.lock().troubles.nearest(&Scope::Node(host.index), world().elapsed());
+                let disruption =
+                    fault_log.lock().disruptions.nearest(&Scope::Node(host.index), world().elapsed());
                 findings.push(Finding::new(
                     checker,
-                    format!("{kind}\n  on {}: {detail}\n  last disruption: {trouble}", host.name()),
+                    format!("{kind}\n  on {}: {detail}\n  last disruption: {disruption}", host.name()),
                 ));
             }
         }
@@ -215,10 +216,10 @@ impl HostCheck {
         }
         self.next_search = now + SEARCH_INTERVAL;
 
-        let troubles = fault_log.lock().troubles.clone();
-        let until = troubles.known_until().min(now);
+        let disruptions = fault_log.lock().disruptions.clone();
+        let until = disruptions.known_until().min(now);
         let Some(from) = until.checked_sub(SYNCED_WITHIN) else { return vec![] };
-        if !troubles.is_sampled() || !troubles.delay(&Scope::Node(host.index), from..=until).is_zero() {
+        if !disruptions.is_sampled() || !disruptions.delay(&Scope::Node(host.index), from..=until).is_zero() {
             return vec![];
         }
 

@@ -19,8 +19,8 @@ use super::*;
 const FIRST_SEGMENT: &str = "t-0/00000000000000000000.log";
 const START_FILE: &str = "t-0/log-start-offset-checkpoint";
 
-/// The kinds of the breaches that `act` causes.
-fn breaches<F: Future<Output = ()> + 'static>(act: fn() -> F) -> Vec<String> {
+/// The kinds of the breaches that `operation` causes.
+fn breaches<F: Future<Output = ()> + 'static>(operation: fn() -> F) -> Vec<String> {
     simulate(1, Options::default(), move || async move {
         let check = Mutex::new(HostCheck::default());
         let found = Arc::new(Mutex::new(Vec::<String>::new()));
@@ -29,7 +29,7 @@ fn breaches<F: Future<Output = ()> + 'static>(act: fn() -> F) -> Vec<String> {
             let breaches = check.lock().observe(node::current(), value, |_, _| false);
             shared.lock().extend(breaches.into_iter().flatten().map(|breach| breach.kind));
         });
-        act().await;
+        operation().await;
         let found = found.lock();
         found.clone()
     })
@@ -164,7 +164,7 @@ fn a_rename_of_unsynced_content_is_found() {
 }
 
 #[test]
-fn only_a_failure_excuses_an_operation_that_leaves_a_name_unsynced() {
+fn only_a_failure_explains_an_operation_that_leaves_a_name_unsynced() {
     let found = breaches(|| async {
         let (_dir, _task, mut log) = open().await;
         disk().open_file("t-0/excused", Open::Create).await.unwrap();

@@ -23,7 +23,7 @@ pub(super) struct RequestCheck {
 
 impl RequestCheck {
     pub fn new(broker: &BrokerHost) -> Self {
-        let times = Times::of(broker);
+        let times = Times::new(broker);
         Self {
             owners: Owners::new(2 * times.lease_interval + times.timeout),
             delays: Delays::new(times.delete_delay.as_millis() as i64),

@@ -162,10 +162,10 @@ impl Search {
 
     /// Keeps the failures of single bugs. Where a bug also breaks its seed without faults, keeps that failure instead.
     fn record(&mut self, mut failed: Vec<Failure>, runner: &mut impl Runner) -> Option<()> {
-        let calm = failed.iter().map(|failure| Run { has_faults: false, ..failure.run.clone() });
-        let calm = failures(calm.collect(), runner)?;
-        let controls: Vec<_> = calm.iter().map(|failure| Run { bugs: vec![], ..failure.run }).collect();
-        for (failure, control) in calm.into_iter().zip(runner.run(&controls)?) {
+        let quiet = failed.iter().map(|failure| Run { has_faults: false, ..failure.run.clone() });
+        let quiet = failures(quiet.collect(), runner)?;
+        let controls: Vec<_> = quiet.iter().map(|failure| Run { bugs: vec![], ..failure.run }).collect();
+        for (failure, control) in quiet.into_iter().zip(runner.run(&controls)?) {
             if matches!(control, Outcome::Passed { .. }) {
                 failed.push(failure);
             }

@@ -96,7 +96,7 @@ pub(super) async fn sample(
 /// raises a gauge only briefly.
 pub async fn check_idle(tape: &Tape, nodes: &[BrokerHost], fault_log: &FaultLog) -> Vec<Finding> {
     let links: Vec<_> = nodes.iter().map(|host| Scope::Clients(host.index)).collect();
-    drop(fault_log.troubles.declare("all links to clients are reset", &links));
+    drop(fault_log.disruptions.declare("all links to clients are reset", &links));
 
     // A broker cannot know that a client has ended while their link was cut.
     let clients = Clients { count: tape.clients.client_count() };
@@ -127,11 +127,11 @@ pub async fn check_idle(tape: &Tape, nodes: &[BrokerHost], fault_log: &FaultLog)
 
     let mut findings = BTreeMap::new();
     for (host, suspects) in left {
-        let trouble = fault_log.troubles.nearest(&Scope::Node(host.index), began);
+        let disruption = fault_log.disruptions.nearest(&Scope::Node(host.index), began);
         for (name, Suspect { value, expected, .. }) in suspects {
             let detail = format!(
                 "{}: `{name}` is {value}, and never returned to {expected:?} within {ZERO_WITHIN:?} of \
-                 idle time from {began:.3?} on ({trouble})",
+                 idle time from {began:.3?} on ({disruption})",
                 host.name()
             );
             findings.entry(policy::kind_of(&name)).or_insert_with(|| Finding::new("idle-zero", detail));
@@ -171,7 +171,7 @@ fn look(
     let mut suspects = BTreeMap::new();
     let Some(monitor) = host.monitor() else { return suspects };
     let implied = Implied::by(&fault_log.newest.image(), host.node(), monitor.is_controller());
-    let mut judge = |name: &str, value: i64, is_metric| {
+    let mut check = |name: &str, value: i64, is_metric| {
         let expected = implied.range_of(name);
         if !expected.contains(&value) && !policy.exempts(name, value) {
             suspects.insert(name.to_owned(), Suspect { value, expected, is_metric });
@@ -179,12 +179,12 @@ fn look(
     };
 
     for (name, value) in resources(host) {
-        judge(&name, value, false);
+        check(&name, value, false);
     }
     if needs_metrics {
         for series in metrics::parse(&monitor.metrics_without_requests()).filter(|series| !series.is_counter)
         {
-            judge(series.name, series.value as i64, true);
+            check(series.name, series.value as i64, true);
         }
     }
     suspects

@@ -179,13 +179,13 @@ impl Implied {
             return 0..=self.tasks_max(kind);
         }
         let value = match name.strip_prefix("kafka_controller_kafkacontroller_") {
-            Some(rest) if self.is_controller => self.of_controller(rest),
-            _ => self.of_node(name),
+            Some(rest) if self.is_controller => self.for_controller(rest),
+            _ => self.for_node(name),
         };
         value..=value
     }
 
-    fn of_controller(&self, name: &str) -> i64 {
+    fn for_controller(&self, name: &str) -> i64 {
         match name {
             "activecontrollercount" => 1,
             "activebrokercount" => self.active_brokers,
@@ -198,7 +198,7 @@ impl Implied {
         }
     }
 
-    fn of_node(&self, name: &str) -> i64 {
+    fn for_node(&self, name: &str) -> i64 {
         match name {
             "kafka_server_replicamanager_partitioncount" => self.replicas,
             "kafka_server_replicamanager_leadercount" => self.led,

@@ -49,7 +49,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    pub fn of(work: &Work, tape: &Tape, hosts: &[BrokerHost]) -> Self {
+    pub fn new(work: &Work, tape: &Tape, hosts: &[BrokerHost]) -> Self {
         use Need::{Anything, Cleaner, Leader, Metadata, Replicas, Source, Store, ValidRecords};
         const TIER: &[Need] = &[Store, Metadata, Leader, ValidRecords];
         const MIRROR: &[Need] = &[Source, Store, Anything, ValidRecords];
@@ -58,7 +58,7 @@ impl Policy {
         let step = tape.world.latency_max() * REQUESTS;
         let store_latency_ms = tape.world.store.as_ref().map_or(0, |store| store.latency_ms);
         let tier_round =
-            || Times::of(host).lease_interval + Duration::from_millis(store_latency_ms) * STORE_REQUESTS;
+            || Times::new(host).lease_interval + Duration::from_millis(store_latency_ms) * STORE_REQUESTS;
         let none = Duration::ZERO;
         let (needs, pause): (&[Need], Duration) = match work.job {
             "controller ticks"
@@ -126,7 +126,7 @@ impl Policy {
     }
 
     /// Returns the delay of this work that is tolerated because of faults in `span`.
-    pub fn excused_delay(&self, work: &Work, log: &FaultLog, span: RangeInclusive<Duration>) -> Duration {
+    pub fn tolerated_delay(&self, work: &Work, log: &FaultLog, span: RangeInclusive<Duration>) -> Duration {
         let (mut from, to) = span.into_inner();
         if self.needs.contains(&Need::Source) && may_await_lost_response(log, from, to) {
             return OUTAGE;
@@ -143,7 +143,7 @@ impl Policy {
         }
 
         let scopes = self.needs.iter().flat_map(|need| need.scopes(work)).chain([Scope::Node(work.host)]);
-        let delay = scopes.map(|scope| log.troubles.delay(&scope, from..=to)).max().unwrap_or_default();
+        let delay = scopes.map(|scope| log.disruptions.delay(&scope, from..=to)).max().unwrap_or_default();
         delay.saturating_mul(REQUESTS)
     }
 }
@@ -186,9 +186,9 @@ impl Need {
 fn may_await_lost_response(log: &FaultLog, from: Duration, to: Duration) -> bool {
     let Some(source) = &log.source else { return false };
     let source = source.lock();
-    let struck = from.saturating_sub(SOURCE_TIMEOUT)..=to;
+    let affected = from.saturating_sub(SOURCE_TIMEOUT)..=to;
     let mut losses = source.periods.iter().filter(|period| matches!(period.fault, Fault::PowerLoss { .. }));
-    losses.any(|period| struck.contains(period.span.start()))
+    losses.any(|period| affected.contains(period.span.start()))
 }
 
 fn may_meet_corruption(work: &Work, log: &FaultLog) -> bool {

@@ -61,10 +61,10 @@ pub struct Stall {
 impl Stall {
     /// Returns whether the end of the wait has a span that is longer than `bound` plus the delay tolerated for faults in that
     /// span.
-    pub fn exceeds(&self, bound: Duration, excused: impl Fn(RangeInclusive<Duration>) -> Duration) -> bool {
+    pub fn exceeds(&self, bound: Duration, tolerated: impl Fn(RangeInclusive<Duration>) -> Duration) -> bool {
         let mut allowed = bound;
         while allowed <= self.until - self.since {
-            let with_faults = bound.saturating_add(excused(self.until - allowed..=self.until));
+            let with_faults = bound.saturating_add(tolerated(self.until - allowed..=self.until));
             if with_faults <= allowed {
                 return true;
             }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_that_has_ended_is_kept_until_its_troubles_are_known() {
+    fn a_wait_that_has_ended_is_kept_until_its_disruptions_are_known() {
         let mut ledger = ledger(|work, second| work.must_reach(second / 4, 1));
         assert!(ledger.take_stalls(2 * SECOND).is_empty());
         assert_eq!(ledger.take_stalls(3 * SECOND).len(), 1);

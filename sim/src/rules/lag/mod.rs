@@ -71,13 +71,13 @@ async fn run(
         let mut log = fault_log.lock();
         ledger.record(surveyor.look(&log), world().elapsed());
 
-        for stall in ledger.take_stalls(log.troubles.known_until()) {
+        for stall in ledger.take_stalls(log.disruptions.known_until()) {
             let work = stall.lag.work;
             if reported.contains(work.job) {
                 continue;
             }
-            let policy = Policy::of(&work, &tape, &hosts);
-            if stall.exceeds(policy.bound, |span| policy.excused_delay(&work, &log, span)) {
+            let policy = Policy::new(&work, &tape, &hosts);
+            if stall.exceeds(policy.bound, |span| policy.tolerated_delay(&work, &log, span)) {
                 let detail = describe(&stall, policy.bound, &hosts, &log);
                 tracing::warn!(target: "norn_sim::invariant", "keeps-up: {detail}");
                 log.findings.push(Finding::new("keeps-up", detail));
@@ -100,9 +100,9 @@ fn describe(stall: &Stall, bound: Duration, hosts: &[BrokerHost], log: &FaultLog
         None => String::new(),
     };
     let job = lag.work.job;
-    let trouble = log.troubles.nearest(&Scope::Anything, *until);
+    let disruption = log.disruptions.nearest(&Scope::Anything, *until);
     format!(
         "{job}: this background work was overdue on {place}, from {since:.1?} to {until:.1?} (bound: \
-         {bound:.1?}{position}, last disruption: {trouble})"
+         {bound:.1?}{position}, last disruption: {disruption})"
     )
 }

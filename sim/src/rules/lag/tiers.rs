@@ -37,7 +37,12 @@ struct Deletions {
 
 impl Tiers {
     pub fn new(host: &BrokerHost) -> Self {
-        Self { times: Times::of(host), standing: None, owns_from: Duration::ZERO, deletions: BTreeMap::new() }
+        Self {
+            times: Times::new(host),
+            standing: None,
+            owns_from: Duration::ZERO,
+            deletions: BTreeMap::new(),
+        }
     }
 
     pub fn begin_look(&mut self, survey: &Survey<'_>) {

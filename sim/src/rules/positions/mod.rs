@@ -146,7 +146,7 @@ impl Published {
             self.topic_ids.entry(log.topic.clone()).or_default().insert(log.topic_id);
             Recent::default()
         });
-        let replica = Replica::of(positions);
+        let replica = Replica::new(positions);
         let contradiction = replica.contradiction();
         states.push(world().elapsed(), replica);
 
@@ -154,7 +154,7 @@ impl Published {
         let detail = format!(
             "{} is the leader of {log}, but {what}: {:?}",
             hosts[host].name(),
-            Replica::of(positions)
+            Replica::new(positions)
         );
         self.report("positions", what.to_owned(), detail)
     }

@@ -94,7 +94,7 @@ struct Tiered {
 }
 
 impl Replica {
-    pub fn of(published: &PublishedPositions) -> Self {
+    pub fn new(published: &PublishedPositions) -> Self {
         let tier = published.tier.map(|tier| Tiered {
             start: tier.start.0,
             end: tier.end.0,

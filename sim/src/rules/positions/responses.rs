@@ -53,11 +53,11 @@ pub struct Leadership<'a> {
 }
 
 /// Receives a statement with its topic and partition.
-type Judge<'a> = &'a mut dyn FnMut(TopicKey<'_>, i32, Statement<'_>);
+type StatementCheck<'a> = &'a mut dyn FnMut(TopicKey<'_>, i32, Statement<'_>);
 
 struct Reader<'a> {
     version: i16,
-    judge: Judge<'a>,
+    check: StatementCheck<'a>,
 }
 
 impl<'a> TopicKey<'a> {
@@ -68,7 +68,7 @@ impl<'a> TopicKey<'a> {
         }
     }
 
-    pub fn of(name: &'a str, id: Uuid) -> Self {
+    pub fn new(name: &'a str, id: Uuid) -> Self {
         if id.is_nil() {
             Self::Name(name)
         } else {
@@ -77,9 +77,9 @@ impl<'a> TopicKey<'a> {
     }
 }
 
-/// Passes each statement of the response to `judge`.
-pub fn read(answer: &Answer<'_>, judge: Judge<'_>) {
-    let mut reader = Reader { version: answer.version, judge };
+/// Passes each statement of the response to `check`.
+pub fn read(answer: &Answer<'_>, check: StatementCheck<'_>) {
+    let mut reader = Reader { version: answer.version, check };
     let any = answer.response;
     if let Some(response) = any.downcast_ref() {
         reader.produce(response);
@@ -111,7 +111,7 @@ pub fn read(answer: &Answer<'_>, judge: Judge<'_>) {
 
 impl Reader<'_> {
     fn position(&mut self, topic: TopicKey<'_>, index: i32, position: Position) {
-        (self.judge)(topic, index, Statement::Position(position));
+        (self.check)(topic, index, Statement::Position(position));
     }
 
     fn admission(&mut self, topic: TopicKey<'_>, index: i32, code: i16, asked: Admission) {
@@ -127,13 +127,13 @@ impl Reader<'_> {
     fn new_leader(&mut self, topic: TopicKey<'_>, index: i32, leader: i32, epoch: i32) {
         if leader > 0 {
             let stated = Leadership { leader: Some(leader), epoch: Some(epoch), replicas: None, isr: None };
-            (self.judge)(topic, index, Statement::Leadership(stated));
+            (self.check)(topic, index, Statement::Leadership(stated));
         }
     }
 
     fn produce(&mut self, response: &ProduceResponse) {
         for topic in &response.responses {
-            let key = TopicKey::of(topic.name.as_str(), topic.topic_id);
+            let key = TopicKey::new(topic.name.as_str(), topic.topic_id);
             for partition in &topic.partition_responses {
                 let leader = &partition.current_leader;
                 self.new_leader(key, partition.index, leader.leader_id.0, leader.leader_epoch);
@@ -147,7 +147,7 @@ impl Reader<'_> {
 
     fn fetch(&mut self, response: &FetchResponse) {
         for topic in &response.responses {
-            let key = TopicKey::of(topic.topic.as_str(), topic.topic_id);
+            let key = TopicKey::new(topic.topic.as_str(), topic.topic_id);
             for partition in &topic.partitions {
                 let index = partition.partition_index;
                 let leader = &partition.current_leader;
@@ -183,11 +183,13 @@ impl Reader<'_> {
         let Some(request) = answer.request::<FetchRequest>() else { return };
         let takes_follower = self.version >= FOLLOWERS_SINCE || request.replica_id.0 == DEBUGGING_REPLICA;
         for topic in &response.responses {
-            let key = TopicKey::of(topic.topic.as_str(), topic.topic_id);
+            let key = TopicKey::new(topic.topic.as_str(), topic.topic_id);
             for partition in topic.partitions.iter().take(LISTED_MAX) {
                 let index = partition.partition_index;
-                let named =
-                    request.topics.iter().filter(|one| TopicKey::of(one.topic.as_str(), one.topic_id) == key);
+                let named = request
+                    .topics
+                    .iter()
+                    .filter(|one| TopicKey::new(one.topic.as_str(), one.topic_id) == key);
                 let asked = named.flat_map(|one| &one.partitions).rfind(|asked| asked.partition == index);
                 let Some(asked) = asked else { continue };
 
@@ -205,7 +207,7 @@ impl Reader<'_> {
 
     fn metadata(&mut self, response: &MetadataResponse) {
         for topic in &response.topics {
-            let key = TopicKey::of(topic.name.as_ref().map_or("", |name| name.as_str()), topic.topic_id);
+            let key = TopicKey::new(topic.name.as_ref().map_or("", |name| name.as_str()), topic.topic_id);
             for partition in topic.partitions.iter().take(LISTED_MAX) {
                 // A leader without the client's listener is hidden, and older versions have no error for that.
                 let has_epoch = self.version >= METADATA_EPOCH_SINCE;
@@ -216,7 +218,7 @@ impl Reader<'_> {
                     replicas: Some(&partition.replica_nodes[..]),
                     isr: Some(&partition.isr_nodes[..]),
                 };
-                (self.judge)(key, partition.partition_index, Statement::Leadership(stated));
+                (self.check)(key, partition.partition_index, Statement::Leadership(stated));
             }
         }
     }
@@ -231,7 +233,7 @@ impl Reader<'_> {
                     replicas: Some(&partition.replica_nodes[..]),
                     isr: Some(&partition.isr_nodes[..]),
                 };
-                (self.judge)(key, partition.partition_index, Statement::Leadership(stated));
+                (self.check)(key, partition.partition_index, Statement::Leadership(stated));
             }
         }
     }

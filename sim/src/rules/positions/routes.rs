@@ -59,20 +59,20 @@ macro_rules! addresses {
 pub fn read<'a>(answer: &Answer<'a>) -> Vec<Route<'a>> {
     let any = answer.response;
     if let (Some(response), PRODUCE_SINCE..) = (any.downcast_ref(), answer.version) {
-        of_produce(response)
+        for_produce(response)
     } else if let (Some(response), FETCH_SINCE..) = (any.downcast_ref(), answer.version) {
-        of_fetch(response)
+        for_fetch(response)
     } else if let (Some(response), 1..) = (any.downcast_ref::<MetadataResponse>(), answer.version) {
         // Version 0 knows neither racks nor internal topics.
         let brokers = Route::Brokers(addresses!(response.brokers));
-        response.topics.iter().filter_map(of_topic).chain([brokers]).collect()
+        response.topics.iter().filter_map(for_topic).chain([brokers]).collect()
     } else {
         vec![]
     }
 }
 
-fn of_topic(topic: &MetadataResponseTopic) -> Option<Route<'_>> {
-    let key = TopicKey::of(topic.name.as_ref().map_or("", |name| name.as_str()), topic.topic_id);
+fn for_topic(topic: &MetadataResponseTopic) -> Option<Route<'_>> {
+    let key = TopicKey::new(topic.name.as_ref().map_or("", |name| name.as_str()), topic.topic_id);
     match ErrorCode::try_from_code(topic.error_code) {
         None => {
             Some(Route::Topic { key, partitions: topic.partitions.len(), is_internal: topic.is_internal })
@@ -86,11 +86,11 @@ fn is_led_elsewhere(code: i16) -> bool {
     code == ErrorCode::NotLeaderOrFollower.code() || code == ErrorCode::FencedLeaderEpoch.code()
 }
 
-fn of_produce(response: &ProduceResponse) -> Vec<Route<'_>> {
+fn for_produce(response: &ProduceResponse) -> Vec<Route<'_>> {
     let mut routes = vec![];
     let mut leaders = vec![];
     for topic in &response.responses {
-        let key = TopicKey::of(topic.name.as_str(), topic.topic_id);
+        let key = TopicKey::new(topic.name.as_str(), topic.topic_id);
         for partition in topic.partition_responses.iter().filter(|one| is_led_elsewhere(one.error_code)) {
             match partition.current_leader.leader_id.0 {
                 -1 => routes.push(Route::NoLeader(key, partition.index)),
@@ -104,11 +104,11 @@ fn of_produce(response: &ProduceResponse) -> Vec<Route<'_>> {
     routes
 }
 
-fn of_fetch(response: &FetchResponse) -> Vec<Route<'_>> {
+fn for_fetch(response: &FetchResponse) -> Vec<Route<'_>> {
     let mut routes = vec![];
     let mut leaders = vec![];
     for topic in &response.responses {
-        let key = TopicKey::of(topic.topic.as_str(), topic.topic_id);
+        let key = TopicKey::new(topic.topic.as_str(), topic.topic_id);
         for partition in topic.partitions.iter().filter(|one| is_led_elsewhere(one.error_code)) {
             match partition.current_leader.leader_id.0 {
                 // The error has arisen during the read, as from a truncation.

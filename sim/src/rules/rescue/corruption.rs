@@ -1,9 +1,9 @@
 //! Finds the nodes whose work may be blocked by corrupt records.
 //!
-//! - A flipped bit in a tiered partition excuses the retries of tiered storage on its replicas, until the
-//!   uploads have passed the bit. With `store-damage` it excuses them for longer.
-//! - A flipped bit in an internal topic excuses the retries of tiered storage on all brokers from then on.
-//! - A flipped bit in a mirrored partition excuses the mirror's retries on its replicas, while the partition
+//! - A flipped bit in a tiered partition explains the retries of tiered storage on its replicas, until the
+//!   uploads have passed the bit. With `store-damage` it explains them for longer.
+//! - A flipped bit in an internal topic explains the retries of tiered storage on all brokers from then on.
+//! - A flipped bit in a mirrored partition explains the mirror's retries on its replicas, while the partition
 //!   is mirrored.
 
 use norn_core::metadata::Topic;

@@ -13,7 +13,7 @@
 //! - A timer found work whose event should have come first, or new records did not wake a waiting Fetch.
 //!
 //! A call between nodes depends on both nodes, their link and the metadata. `policy` lists the calls that
-//! depend on more. A call that `buggify!` delivers twice excuses nothing.
+//! depend on more. A call that `buggify!` delivers twice explains nothing.
 //!
 //! # Not covered
 //!
@@ -21,9 +21,9 @@
 //! - A stall that a timer ends within the bound, such as the next Raft heartbeat.
 //! - Short sleeps in a loop without `Retries`, and waits that are dropped.
 //! - Timers in the coordinators' cores, which show only as late responses.
-//! - A trouble of any node excuses calls whose handlers wait for further nodes. Any trouble excuses a wait
+//! - A disruption of any node explains slow calls whose handlers wait for further nodes. Any disruption explains a wait
 //!   that does not name what it awaits, such as a connection attempt or `Calls::ask`.
-//! - The retries of tiered storage and mirrors name no partition, so a flipped bit excuses all of them on the
+//! - The retries of tiered storage and mirrors name no partition, so a flipped bit explains all of them on the
 //!   partition's brokers.
 
 mod corruption;
@@ -134,8 +134,8 @@ async fn run(rule: Arc<Mutex<Rule>>, fault_log: Arc<Mutex<FaultLog>>) {
             }
         }
 
-        let is_sampled = log.troubles.is_sampled();
-        let known_until = if is_sampled { log.troubles.known_until() } else { Duration::MAX };
+        let is_sampled = log.disruptions.is_sampled();
+        let known_until = if is_sampled { log.disruptions.known_until() } else { Duration::MAX };
         while let Some(suspect) = rule.suspects.pop_front_if(|suspect| *suspect.span.end() <= known_until) {
             let key = (suspect.work.site, suspect.work.name, suspect.kind);
             let can_decide = is_sampled || suspect.kind == Kind::LostWakeup;
@@ -173,7 +173,7 @@ impl Rule {
         }
 
         let Some(host) = self.running_host() else { return };
-        let Some(terms) = Terms::of(work.site.file(), work.name, kind) else { return };
+        let Some(terms) = Terms::for_site(work.site.file(), work.name, kind) else { return };
         if !policy::is_violation(kind, waited, terms.bound(self.latency, Duration::ZERO))
             || !self.takes_part(host)
         {
@@ -230,9 +230,9 @@ impl Rule {
             return None;
         }
 
-        let delays = scopes.iter().map(|scope| log.troubles.delay(scope, causes_from..=to));
-        let excused = delays.max().unwrap_or_default();
-        let bound = suspect.terms.bound(self.latency, excused);
+        let delays = scopes.iter().map(|scope| log.disruptions.delay(scope, causes_from..=to));
+        let tolerated = delays.max().unwrap_or_default();
+        let bound = suspect.terms.bound(self.latency, tolerated);
         if !policy::is_violation(suspect.kind, to - from, bound) {
             return None;
         }
@@ -241,13 +241,13 @@ impl Rule {
         let name = if name.is_empty() { String::new() } else { format!(" ({name})") };
         let detail = format!(
             "{} at {}:{}{name}, and no fault explains it\n\
-             node: {}; waited for: {}; from {from:.3?} to {to:.3?}; bound: {bound:.3?}; tolerated delay: {excused:.3?}; last disruption: {}",
+             node: {}; waited for: {}; from {from:.3?} to {to:.3?}; bound: {bound:.3?}; tolerated delay: {tolerated:.3?}; last disruption: {}",
             describe_kind(suspect.kind),
             site.file(),
             site.line(),
             self.hosts[suspect.host].name(),
             describe_awaited(awaited, &scopes, log),
-            log.troubles.nearest(&Scope::Anything, to),
+            log.disruptions.nearest(&Scope::Anything, to),
         );
         Some(Finding { at_ms: Some(to.as_millis() as u64), ..Finding::new("no-rescue", detail) })
     }

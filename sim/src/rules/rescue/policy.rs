@@ -126,7 +126,7 @@ pub(super) struct Terms {
 
 impl Terms {
     /// Returns the limits for the work with this name in this file. `None` if such a wait is always legal.
-    pub fn of(file: &str, name: &str, kind: Kind) -> Option<Terms> {
+    pub fn for_site(file: &str, name: &str, kind: Kind) -> Option<Terms> {
         let mut terms = Terms {
             needs: if kind == Kind::Neglected { Needs::Node } else { Needs::Reported },
             causes_within: if kind == Kind::Reconnected { NOTICED_WITHIN } else { Duration::ZERO },
@@ -149,9 +149,9 @@ impl Terms {
         Some(terms)
     }
 
-    /// The longest legal wait in a world with this `latency`, to which faults add the delay `excused`.
-    pub fn bound(&self, latency: Duration, excused: Duration) -> Duration {
-        latency.saturating_add(excused).saturating_mul(self.steps).saturating_add(self.by_design)
+    /// The longest legal wait in a world with this `latency`, to which faults add the delay `tolerated`.
+    pub fn bound(&self, latency: Duration, tolerated: Duration) -> Duration {
+        latency.saturating_add(tolerated).saturating_mul(self.steps).saturating_add(self.by_design)
     }
 }
 
@@ -175,18 +175,18 @@ mod tests {
     use super::*;
 
     const NEW: &str = "crates/broker/src/new_feature.rs";
-    const CALM: Duration = Duration::ZERO;
+    const QUIET: Duration = Duration::ZERO;
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn fires(file: &str, kind: Kind, waited: Duration, excused: Duration) -> bool {
-        Terms::of(file, "", kind)
-            .is_some_and(|terms| is_violation(kind, waited, terms.bound(SECOND / 5, excused)))
+    fn fires(file: &str, kind: Kind, waited: Duration, tolerated: Duration) -> bool {
+        Terms::for_site(file, "", kind)
+            .is_some_and(|terms| is_violation(kind, waited, terms.bound(SECOND / 5, tolerated)))
     }
 
     #[test]
-    fn a_rescue_at_an_unknown_site_needs_a_fault_that_is_long_enough() {
+    fn a_masked_stall_at_an_unknown_site_needs_a_fault_that_is_long_enough() {
         for kind in [Kind::Expired, Kind::Completed, Kind::Paused, Kind::Neglected, Kind::Reconnected] {
-            assert!(fires(NEW, kind, SECOND, CALM));
+            assert!(fires(NEW, kind, SECOND, QUIET));
             assert!(fires(NEW, kind, SECOND, SECOND / 10));
             assert!(!fires(NEW, kind, SECOND, SECOND));
             assert!(!fires(NEW, kind, SECOND, OUTAGE));
@@ -195,19 +195,19 @@ mod tests {
 
     #[test]
     fn a_short_retry_needs_no_fault() {
-        assert!(!fires(NEW, Kind::Paused, SECOND / 4, CALM));
+        assert!(!fires(NEW, Kind::Paused, SECOND / 4, QUIET));
     }
 
     #[test]
-    fn no_fault_excuses_a_lost_wakeup() {
+    fn no_fault_explains_a_lost_wakeup() {
         assert!(fires(NEW, Kind::LostWakeup, Duration::ZERO, OUTAGE));
     }
 
     #[test]
     fn a_wait_that_may_last_must_still_not_expire() {
         let file = "crates/broker/src/coordinator/handle.rs";
-        assert!(!fires(file, Kind::Completed, SECOND, CALM));
-        assert!(fires(file, Kind::Expired, SECOND, CALM));
+        assert!(!fires(file, Kind::Completed, SECOND, QUIET));
+        assert!(fires(file, Kind::Expired, SECOND, QUIET));
     }
 
     #[test]

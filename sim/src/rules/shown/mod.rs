@@ -25,7 +25,7 @@ use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 use norn_protocol::types::NodeId;
 
-use self::signs::Trouble;
+use self::signs::HealthIssue;
 use crate::faults::injector::FaultLog;
 use crate::faults::Fault;
 use crate::report::Finding;
@@ -42,7 +42,7 @@ struct Process {
     incarnation: u64,
     image: Arc<Image>,
     /// The start time of each health issue. `None` once the issue has been checked.
-    since: BTreeMap<Trouble, Option<Duration>>,
+    since: BTreeMap<HealthIssue, Option<Duration>>,
 }
 
 struct Rule {
@@ -79,7 +79,7 @@ pub fn watch(
         let process = rule.processes.entry(node::current()).or_default();
         process.image = image.clone();
         // A node may return and be fenced again between two samples.
-        process.since.retain(|trouble, _| !matches!(trouble, Trouble::Fenced(node) if image.is_alive(*node)));
+        process.since.retain(|issue, _| !matches!(issue, HealthIssue::Fenced(node) if image.is_alive(*node)));
     });
     tasks.spawn("rule on shown troubles", run(rule, hosts.clone(), fault_log.clone()));
 }
@@ -97,27 +97,27 @@ impl Rule {
     fn look(&mut self, host: &BrokerHost, log: &mut FaultLog, now: Duration) {
         let process = self.processes.entry(host.key).or_default();
         let is_new = std::mem::replace(&mut process.incarnation, host.incarnation()) != host.incarnation();
-        let is_judged = !is_new && host.is_member() && !host.is_stopping() && !host.was_suspended();
-        let monitor = if is_judged { host.monitor() } else { None };
+        let is_checked = !is_new && host.is_member() && !host.is_stopping() && !host.was_suspended();
+        let monitor = if is_checked { host.monitor() } else { None };
         let Some(monitor) = monitor else {
             process.since.clear();
             return;
         };
 
         let mut present = admitted(&monitor);
-        present.extend(of_partitions(host, &process.image, log, now));
+        present.extend(for_partitions(host, &process.image, log, now));
         if !is_held_up(host, log, now) {
-            present.extend(of_nodes(host, &self.hosts, &process.image, log, now));
+            present.extend(for_nodes(host, &self.hosts, &process.image, log, now));
             if has_full_disk(host, log, now) {
-                present.insert(Trouble::FullDirectory);
+                present.insert(HealthIssue::FullDirectory);
             }
         }
-        process.since.retain(|trouble, _| present.contains(trouble));
+        process.since.retain(|issue, _| present.contains(issue));
 
         let mut rendered = None;
-        for trouble in present {
-            let Some(since) = *process.since.entry(trouble).or_insert(Some(now)) else { continue };
-            let sign = trouble.sign();
+        for issue in present {
+            let Some(since) = *process.since.entry(issue).or_insert(Some(now)) else { continue };
+            let sign = issue.sign();
             let confirmations = self.confirmations.entry(sign.gauge).or_default();
             if now < since + sign.after || *confirmations >= CONFIRMATIONS_MAX {
                 continue;
@@ -126,21 +126,21 @@ impl Rule {
             let rendered = rendered.get_or_insert_with(|| monitor.metrics_without_requests());
             let health = monitor.health().err().unwrap_or_default();
             let bound = sign.after + self.grace;
-            match trouble.omission(&health, rendered) {
+            match issue.omission(&health, rendered) {
                 None => *confirmations += 1,
                 Some(_) if now < since + bound => continue,
                 Some(omission) => {
                     *confirmations = CONFIRMATIONS_MAX;
                     let detail = format!(
-                        "{omission}; health issue: {trouble:?}; node: {}; from {since:.3?} to {now:.3?}; \
+                        "{omission}; health issue: {issue:?}; node: {}; from {since:.3?} to {now:.3?}; \
                          bound: {bound:.3?}; last disruption: {}",
                         host.name(),
-                        log.troubles.nearest(&Scope::Node(host.index), now),
+                        log.disruptions.nearest(&Scope::Node(host.index), now),
                     );
                     log.findings.push(Finding::new("trouble-shown", detail));
                 }
             }
-            process.since.insert(trouble, None);
+            process.since.insert(issue, None);
         }
     }
 }
@@ -169,32 +169,32 @@ fn has_full_disk(host: &BrokerHost, log: &FaultLog, now: Duration) -> bool {
 }
 
 /// Returns the health issues that only the node itself knows for certain. Its gauges must agree with its health status.
-fn admitted(monitor: &Monitor) -> BTreeSet<Trouble> {
-    let mut troubles = BTreeSet::new();
+fn admitted(monitor: &Monitor) -> BTreeSet<HealthIssue> {
+    let mut issues = BTreeSet::new();
     for failure in monitor.failures() {
-        let names = |trouble: Trouble| failure.contains(trouble.sign().sentence);
-        if failure.starts_with("data directory") && names(Trouble::OfflineDirectory) {
-            troubles.insert(Trouble::OfflineDirectory);
-        } else if names(Trouble::OfflineReplica) {
-            troubles.insert(Trouble::OfflineReplica);
-        } else if names(Trouble::FailingStore) && !monitor.awaits_store() {
-            troubles.insert(Trouble::FailingStore);
+        let names = |issue: HealthIssue| failure.contains(issue.sign().sentence);
+        if failure.starts_with("data directory") && names(HealthIssue::OfflineDirectory) {
+            issues.insert(HealthIssue::OfflineDirectory);
+        } else if names(HealthIssue::OfflineReplica) {
+            issues.insert(HealthIssue::OfflineReplica);
+        } else if names(HealthIssue::FailingStore) && !monitor.awaits_store() {
+            issues.insert(HealthIssue::FailingStore);
         }
     }
-    troubles
+    issues
 }
 
 /// Returns the health issues of other nodes that this host must know about.
-fn of_nodes(
+fn for_nodes(
     host: &BrokerHost,
     hosts: &[BrokerHost],
     image: &Image,
     log: &FaultLog,
     now: Duration,
-) -> Vec<Trouble> {
+) -> Vec<HealthIssue> {
     let fenced = image.registrations().filter(|broker| broker.fenced).map(|broker| broker.node);
     let needed = fenced.filter(|node| *node != host.node() && image.replicas_on(*node).all > 0);
-    let mut troubles: Vec<_> = needed.map(Trouble::Fenced).collect();
+    let mut issues: Vec<_> = needed.map(HealthIssue::Fenced).collect();
 
     let voters = log.newest.voters();
     let stays_dead = |peer: &&BrokerHost| {
@@ -203,30 +203,30 @@ fn of_nodes(
     let dead: Vec<NodeId> =
         hosts.iter().filter(stays_dead).map(BrokerHost::node).filter(|node| voters.contains(node)).collect();
     if !dead.is_empty() && 2 * dead.len() >= voters.len() {
-        troubles.push(Trouble::NoQuorum);
+        issues.push(HealthIssue::NoQuorum);
     } else if host.is_controller() {
-        troubles.extend(dead.into_iter().map(Trouble::DeadVoter));
+        issues.extend(dead.into_iter().map(HealthIssue::DeadVoter));
     }
-    troubles
+    issues
 }
 
 /// Returns the health issues of partitions in the host's own metadata image.
-fn of_partitions(host: &BrokerHost, image: &Image, log: &FaultLog, now: Duration) -> Vec<Trouble> {
+fn for_partitions(host: &BrokerHost, image: &Image, log: &FaultLog, now: Duration) -> Vec<HealthIssue> {
     // A replica that cannot lead resigns before the metadata shows that.
-    let is_calm = |scope| log.troubles.delay(&scope, now.saturating_sub(INTERVAL)..=now).is_zero();
+    let is_quiet = |scope| log.disruptions.delay(&scope, now.saturating_sub(INTERVAL)..=now).is_zero();
     let can_lead = !host.met_failing_disk()
         && !host.met_full_disk()
-        && is_calm(Scope::Node(host.index))
-        && is_calm(Scope::Metadata);
+        && is_quiet(Scope::Node(host.index))
+        && is_quiet(Scope::Metadata);
 
-    let mut troubles = vec![];
+    let mut issues = vec![];
     for topic in image.topics() {
         if topic.mirrored().is_some_and(|origin| origin.halt().is_some()) {
-            troubles.push(Trouble::HaltedMirror);
+            issues.push(HealthIssue::HaltedMirror);
         }
         for (index, partition) in topic.partitions() {
             if partition.leader.is_none() {
-                troubles.push(Trouble::Leaderless);
+                issues.push(HealthIssue::Leaderless);
             }
 
             let id = (topic.id, index);
@@ -237,11 +237,11 @@ fn of_partitions(host: &BrokerHost, image: &Image, log: &FaultLog, now: Duration
             if log.has_flipped(&topic.name, index.0) || log.store_waits.partitions.contains(&id) {
                 continue;
             }
-            troubles.push(Trouble::UnderReplicated(id));
+            issues.push(HealthIssue::UnderReplicated(id));
             if partition.isr.len() < image.min_insync_replicas_of(topic.id) {
-                troubles.push(Trouble::BelowMinIsr(id));
+                issues.push(HealthIssue::BelowMinIsr(id));
             }
         }
     }
-    troubles
+    issues
 }

@@ -7,7 +7,7 @@ use norn_protocol::types::{NodeId, PartitionId};
 use crate::rules::gauges::metrics;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Trouble {
+pub(super) enum HealthIssue {
     Fenced(NodeId),
     DeadVoter(NodeId),
     NoQuorum,
@@ -29,7 +29,7 @@ pub(super) struct Sign {
     pub sentence: &'static str,
 }
 
-impl Trouble {
+impl HealthIssue {
     pub fn sign(self) -> Sign {
         let (seconds, gauge, sentence) = match self {
             Self::Fenced(_) => (3, "norn_fenced_brokers", "is fenced:"),
@@ -74,8 +74,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trouble_needs_both_its_sentence_and_its_gauge() {
-        let is_shown = |health, rendered| Trouble::Fenced(NodeId(2)).omission(health, rendered).is_none();
+    fn a_disruption_needs_both_its_sentence_and_its_gauge() {
+        let is_shown = |health, rendered| HealthIssue::Fenced(NodeId(2)).omission(health, rendered).is_none();
         let health = "broker 2 is fenced: it has ended";
         assert!(is_shown(health, "norn_fenced_brokers 1"));
         assert!(!is_shown("", "norn_fenced_brokers 1"));

@@ -28,11 +28,11 @@ use norn_env::task::Tasks;
 
 use self::repeats::Repeats;
 pub use self::rest::check_rest;
-use self::traffic::{Calm, Traffic};
+use self::traffic::{Quiet, Traffic};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::world::tier::times::Times;
-use crate::world::{observe, BrokerHost, Scope, TroubleLog};
+use crate::world::{observe, BrokerHost, DisruptionLog, Scope};
 
 const WINDOW: Duration = Duration::from_secs(3);
 
@@ -53,12 +53,12 @@ impl Figure {
         tracing::debug!(kind = self.kind, value = self.value, bound = self.bound, "{}", self.subject);
     }
 
-    fn finding(&self, span: &RangeInclusive<Duration>, troubles: &TroubleLog) -> Finding {
+    fn finding(&self, span: &RangeInclusive<Duration>, disruptions: &DisruptionLog) -> Finding {
         let Self { kind, subject, value, bound } = self;
         let detail = format!(
             "too many {kind}, and no fault explains them\n\
              subject: {subject:.400}; measured: {value}; bound: {bound}; during: {span:.3?}; last disruption: {}",
-            troubles.nearest(&Scope::Anything, *span.end()),
+            disruptions.nearest(&Scope::Anything, *span.end()),
         );
         Finding { at_ms: Some(span.end().as_millis() as u64), ..Finding::new("no-waste", detail) }
     }
@@ -74,7 +74,7 @@ pub fn watch(hosts: &Arc<Vec<BrokerHost>>, fault_log: &Arc<Mutex<FaultLog>>, tas
 
 /// Returns the number of the store's lease intervals that a measurement window overlaps.
 fn lease_intervals(host: &BrokerHost) -> u64 {
-    WINDOW.as_millis().div_ceil(Times::of(host).lease_interval.as_millis().max(1)) as u64
+    WINDOW.as_millis().div_ceil(Times::new(host).lease_interval.as_millis().max(1)) as u64
 }
 
 /// Reports the first excess of each kind. A measurement window is checked once its disruptions are known.
@@ -82,33 +82,33 @@ async fn run(repeats: Arc<Mutex<Repeats>>, hosts: Arc<Vec<BrokerHost>>, fault_lo
     let keys: Vec<u64> = hosts.iter().map(|host| host.key).collect();
     let scopes: Vec<_> = hosts.iter().map(|host| Scope::Store(host.index)).chain([Scope::Anything]).collect();
     let mut windows: VecDeque<(Duration, Traffic, Vec<Figure>)> = VecDeque::new();
-    let mut calm = Calm::default();
-    let mut calm_since = world().elapsed();
+    let mut quiet = Quiet::default();
+    let mut quiet_since = world().elapsed();
     let mut reported = BTreeSet::new();
     loop {
         clock::idle_for(WINDOW).await;
         let repeated = repeats.lock().take_figures(lease_intervals(&hosts[0]));
         let traffic = Traffic::so_far(&keys);
         let mut log = fault_log.lock();
-        if !log.troubles.is_sampled() {
+        if !log.disruptions.is_sampled() {
             continue;
         }
 
         windows.push_back((world().elapsed(), traffic, repeated));
-        let known_until = log.troubles.known_until();
+        let known_until = log.disruptions.known_until();
         while let Some((to, traffic, mut figures)) = windows.pop_front_if(|(to, ..)| *to <= known_until) {
             let from = to.saturating_sub(WINDOW);
-            if scopes.iter().any(|scope| !log.troubles.delay(scope, from..=to).is_zero()) {
-                calm.skip(traffic);
-                calm_since = to;
+            if scopes.iter().any(|scope| !log.disruptions.delay(scope, from..=to).is_zero()) {
+                quiet.skip(traffic);
+                quiet_since = to;
                 continue;
             }
-            figures.extend(calm.count(traffic, keys.len() as u64));
-            figures.extend(calm.connections());
+            figures.extend(quiet.count(traffic, keys.len() as u64));
+            figures.extend(quiet.connections());
             for figure in figures {
                 figure.log();
                 if figure.is_excess() && reported.insert(figure.kind) {
-                    let finding = figure.finding(&(calm_since..=to), &log.troubles);
+                    let finding = figure.finding(&(quiet_since..=to), &log.disruptions);
                     log.findings.push(finding);
                 }
             }

@@ -55,7 +55,7 @@ pub async fn check_rest(seed: u64, nodes: &[BrokerHost], fault_log: &FaultLog) -
     let span = began..=world().elapsed();
     let by_kind: BTreeMap<_, _> =
         suspects.iter().map(|index| (window[*index].kind, &window[*index])).collect();
-    by_kind.into_values().map(|figure| figure.finding(&span, &fault_log.troubles)).collect()
+    by_kind.into_values().map(|figure| figure.finding(&span, &fault_log.disruptions)).collect()
 }
 
 fn rises(mut before: Vec<Figure>, now: &[Figure]) -> Vec<Figure> {

@@ -64,18 +64,18 @@ impl Traffic {
 
 /// Accumulates the traffic of the windows without disruptions.
 #[derive(Default)]
-pub(super) struct Calm {
+pub(super) struct Quiet {
     last: Traffic,
-    after_trouble: Traffic,
+    after_disruption: Traffic,
     seconds: u64,
     between_nodes: u64,
     from_store: u64,
 }
 
-impl Calm {
+impl Quiet {
     /// Ends a window that had a disruption.
     pub fn skip(&mut self, now: Traffic) {
-        self.after_trouble = now.clone();
+        self.after_disruption = now.clone();
         self.last = now;
     }
 
@@ -113,8 +113,8 @@ impl Calm {
     /// A closed connection alone is not waste: the connections of a node that lost power time out on its peers much later.
     pub fn connections(&self) -> Vec<Figure> {
         let rise = |before: &ByLink, now: &ByLink, link: Link| now[&link] - before.get(&link).unwrap_or(&0);
-        let opened = |link: Link| rise(&self.after_trouble.opened, &self.last.opened, link);
-        let closed = |link: Link| rise(&self.after_trouble.closed, &self.last.closed, link);
+        let opened = |link: Link| rise(&self.after_disruption.opened, &self.last.opened, link);
+        let closed = |link: Link| rise(&self.after_disruption.closed, &self.last.closed, link);
         let busiest = |kind: &'static str, count: &dyn Fn(Link) -> u64, bound: u64| {
             let (value, (src, dst)) = self.last.opened.keys().map(|link| (count(*link), *link)).max()?;
             let subject = format!("from {} to {}", node::name(src), node::name(dst));
@@ -132,13 +132,13 @@ mod tests {
     #[test]
     fn only_load_or_a_fault_explains_bytes() {
         let moved = Traffic { between_nodes: 4 << 20, from_store: 4 << 20, ..Traffic::default() };
-        assert!(Calm::default().count(moved.clone(), 3).iter().all(Figure::is_excess));
+        assert!(Quiet::default().count(moved.clone(), 3).iter().all(Figure::is_excess));
 
         let loaded = Traffic { received: 1 << 20, served: 1 << 20, ..moved.clone() };
-        assert!(!Calm::default().count(loaded, 3).iter().any(Figure::is_excess));
+        assert!(!Quiet::default().count(loaded, 3).iter().any(Figure::is_excess));
 
-        let mut calm = Calm::default();
-        calm.skip(moved.clone());
-        assert!(!calm.count(moved, 3).iter().any(Figure::is_excess));
+        let mut quiet = Quiet::default();
+        quiet.skip(moved.clone());
+        assert!(!quiet.count(moved, 3).iter().any(Figure::is_excess));
     }
 }

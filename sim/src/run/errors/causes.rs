@@ -14,7 +14,7 @@ use crate::world::Exit;
 const REPORTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The causes that explain an error with this code. No fault explains a code that is not listed.
-pub(super) fn of(code: &str) -> &'static [Cause] {
+pub(super) fn for_code(code: &str) -> &'static [Cause] {
     use Cause::*;
     const BAD_DISK: Cause = Passing(&["disk-error", "disk-full", "bad-start"]);
 
@@ -90,7 +90,7 @@ impl Cause {
     pub(super) fn explains(self, error: &Logged, log: &FaultLog) -> bool {
         let broker = log.host_keys.iter().position(|key| *key == error.node);
         // The host of a clone may have the files of any node.
-        let is_here = |struck: usize| broker.is_none_or(|broker| broker == struck);
+        let is_here = |affected: usize| broker.is_none_or(|broker| broker == affected);
         let mut begun = log.periods.iter().filter(|period| *period.span.start() <= error.at);
         let mut own = begun.clone().filter(|period| broker.is_some() && period.fault.broker() == broker);
         let mut flips = log

@@ -47,7 +47,7 @@ fn a_full_disk_explains_the_log_line_of_an_unclean_shutdown_but_not_an_exit() {
         file: None,
         explained: false,
     };
-    assert!(judge_exit(&exit, &full_disk()).is_some());
+    assert!(check_exit(&exit, &full_disk()).is_some());
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn an_expired_certificate_explains_only_an_exit_for_the_keys_of_its_node() {
             file: None,
             explained: false,
         };
-        judge_exit(&exit, &fault_log).is_none()
+        check_exit(&exit, &fault_log).is_none()
     };
     assert!(passes(0, Exit::KEYS_UNUSABLE));
     assert!(!passes(1, Exit::KEYS_UNUSABLE));

@@ -35,7 +35,7 @@ impl End {
         Self { error: Some(error), ..Self::default() }
     }
 
-    fn of(prefix: &str, error: BrokerError) -> Self {
+    fn format(prefix: &str, error: BrokerError) -> Self {
         let end = Self::without_code(format!("{prefix}{error}"));
         match error {
             BrokerError::Keys { .. } => Self { code: Exit::KEYS_UNUSABLE, ..end },
@@ -92,10 +92,10 @@ pub(super) async fn run(
                     state.starts.push(world().elapsed());
                 }
                 let _relay = crate::world::mirror::start_relay();
-                broker.run().await.map_err(|error| End::of("", error))
+                broker.run().await.map_err(|error| End::format("", error))
             }
             Err(BrokerError::StartCancelled) => Ok(()),
-            Err(error) => Err(End::of("start: ", error)),
+            Err(error) => Err(End::format("start: ", error)),
         }
     });
     let End { error, code, file } = match task::idle(|| "the end of the broker".into(), broker).await {

@@ -41,7 +41,7 @@ pub struct Timeouts {
 }
 
 impl Timeouts {
-    pub fn of(tape: &Tape, fault: LastingFault, nodes: &[BrokerHost]) -> Self {
+    pub fn new(tape: &Tape, fault: LastingFault, nodes: &[BrokerHost]) -> Self {
         let largest = |name: &str, default_ms: u64| {
             nodes.iter().map(|host| host.duration(name, default_ms)).max().unwrap_or_default()
         };
@@ -116,7 +116,7 @@ impl Timeouts {
         // The client may be in a request, ask each faulty node, and be sent to one. A new coordinator may first refuse it.
         let attempts = 3 + 2 * victims.faulty.len() as u32;
         let of_client = 3 * PAUSE_MAX + (client.request_timeout + RETRY_PAUSE) * attempts;
-        if may_strike_late(fault, &client.work) {
+        if may_inject_late(fault, &client.work) {
             of_client + deadline
         } else {
             of_client
@@ -125,7 +125,7 @@ impl Timeouts {
 }
 
 /// Whether the work may meet the fault for the first time after the deadline, and then has to wait for the same timeouts.
-fn may_strike_late(fault: LastingFault, work: &Work) -> bool {
+fn may_inject_late(fault: LastingFault, work: &Work) -> bool {
     match fault {
         // Only some operations fail, or the space runs out later.
         LastingFault::DiskError { .. } | LastingFault::DiskFull { .. } | LastingFault::DiskSlow { .. } => {

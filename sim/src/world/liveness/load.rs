@@ -181,13 +181,13 @@ fn internal_topics(work: &Work) -> &'static [&'static str] {
 
 /// Whether each partition that the work may need can do without the faulty nodes.
 pub fn can_go_on(work: &Work, victims: &Victims, image: &Image) -> bool {
-    let is_spared = |name: &str, index: Option<i32>| {
+    let is_exempt = |name: &str, index: Option<i32>| {
         let Some(topic) = image.topic_by_name(name) else { return false };
         let mut needed = topic.partitions().filter(|(own, _)| index.is_none_or(|index| own.0 == index));
         needed.all(|(_, state)| victims.spares(image, topic, state))
     };
-    let has_partition = work.partition().is_none_or(|tp| is_spared(&tp.topic, Some(tp.partition)));
-    has_partition && internal_topics(work).iter().all(|name| is_spared(name, None))
+    let has_partition = work.partition().is_none_or(|tp| is_exempt(&tp.topic, Some(tp.partition)));
+    has_partition && internal_topics(work).iter().all(|name| is_exempt(name, None))
 }
 
 /// The leaders and ISRs of the partitions that the work may need.

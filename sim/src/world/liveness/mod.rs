@@ -4,14 +4,14 @@
 //! blocks a partition for as long as its fault lasts. This phase runs after the checkers, on a cluster that has recovered:
 //!
 //! 1. `load` creates topics that roll, expire, are trimmed and are cleaned all the time. Each client completes a round.
-//! 2. `strike` begins the fault, at a time, a disk operation or a probe. The metadata of that moment say which clients are checked.
+//! 2. `onset` begins the fault, at a time, a disk operation or a probe. The metadata of that moment say which clients are checked.
 //! 3. Each of these clients must complete a round by the `deadline`, and then another. Some tapes begin that round only at the deadline.
 //!
 //! The invariants stay on. The rules on delays do not, since the faulty nodes never recover.
 
 mod deadline;
 mod load;
-mod strike;
+mod onset;
 mod victims;
 
 use std::time::Duration;
@@ -63,7 +63,7 @@ pub async fn check(
     let spec = tape.liveness.as_ref()?;
     tracing::info!(target: PHASES, "Liveness");
     let fault_log = injector.fault_log();
-    fault_log.troubles.declare_stop();
+    fault_log.disruptions.declare_stop();
     if !recovers(hosts, &fault_log).await {
         tracing::info!(target: "norn_sim::liveness", "the cluster is not whole");
         return None;
@@ -71,7 +71,7 @@ pub async fn check(
 
     let nodes = members(hosts);
     let victims = Victims::select(spec, &nodes, &fault_log.newest.voters())?;
-    let timeouts = Timeouts::of(tape, spec.fault, &nodes);
+    let timeouts = Timeouts::new(tape, spec.fault, &nodes);
     let phase = Phase { tape, spec, victims, timeouts, fault_log };
     let load = Load::plan(&phase);
     let bootstrap = addresses(&brokers(hosts));
@@ -142,7 +142,7 @@ impl Phase<'_> {
         for client in self.busy(&clients) {
             client.repeat_rounds();
         }
-        let strike = strike::begin(self, injector).await;
+        let strike = onset::begin(self, injector).await;
         let image = self.fault_log.newest.image();
         for exempt in clients.extract_if(.., |client| !load::can_go_on(&client.work, &self.victims, &image)) {
             exempt.request_round();
@@ -168,17 +168,17 @@ impl Phase<'_> {
 
     /// Requires a round of each busy client from the onset on, and then one of all. Returns a client that is late.
     async fn check_progress(&self, clients: &[Client], deadline: Duration) -> Option<Client> {
-        let struck_at = clock::now();
+        let injected_at = clock::now();
         let allowance =
             |client: &Client| self.timeouts.round(self.spec.fault, deadline, client, &self.victims);
         let first = self.busy(clients);
-        if let Some(stuck) = run_round(&first, |client| struck_at + deadline + allowance(client)).await {
+        if let Some(stuck) = run_round(&first, |client| injected_at + deadline + allowance(client)).await {
             return Some(stuck);
         }
 
-        clock::sleep_until(struck_at + if self.spec.awaits_deadline { deadline } else { NOTICED_WITHIN })
+        clock::sleep_until(injected_at + if self.spec.awaits_deadline { deadline } else { NOTICED_WITHIN })
             .await;
-        let due = clock::now().max(struck_at + deadline);
+        let due = clock::now().max(injected_at + deadline);
         let stuck = run_round(clients, |client| due + allowance(client)).await;
         if stuck.is_none() {
             norn_env::sometimes!("clients go on while a fault lasts");
@@ -190,7 +190,7 @@ impl Phase<'_> {
     fn busy(&self, clients: &[Client]) -> Vec<Client> {
         let is_busy = |client: &&Client| match client.work {
             Work::IdleRecords(_) => false,
-            Work::Topics { .. } => strike::needs_new_topics(self.spec.onset),
+            Work::Topics { .. } => onset::needs_new_topics(self.spec.onset),
             _ => true,
         };
         clients.iter().filter(is_busy).cloned().collect()

@@ -10,7 +10,7 @@ use norn_env::clock::{self, Instant};
 use norn_env::sim::Stream;
 use norn_protocol::ErrorCode;
 
-use super::acts::EXCLUDED_TOPIC;
+use super::scenarios::EXCLUDED_TOPIC;
 use super::{differences, status, Checked, Shared, ENDS_WITHIN, NAME, POLL_INTERVAL};
 use crate::report::Finding;
 
@@ -119,9 +119,9 @@ impl Commands {
     async fn send(&mut self, command: CheckedCommand) -> Option<CheckedAnswer> {
         let before = self.shared.mirror.image();
         let answer = self.ask(command.clone()).await?;
-        self.shared.note(status::judge(&self.shared, &before, &command, &answer));
+        self.shared.note(status::check(&self.shared, &before, &command, &answer));
         for listed in answer.mirrors.iter().flat_map(|mirror| &mirror.differences) {
-            self.shared.note(differences::judge(&self.shared, listed));
+            self.shared.note(differences::check(&self.shared, listed));
         }
         Some(answer)
     }
@@ -147,23 +147,23 @@ impl Commands {
 pub(super) struct Attempts {
     shared: Arc<Shared>,
     checker: &'static str,
-    calm_since: Instant,
+    quiet_since: Instant,
 }
 
 impl Attempts {
     pub fn new(shared: &Arc<Shared>, checker: &'static str) -> Self {
-        Self { shared: shared.clone(), checker, calm_since: clock::now() }
+        Self { shared: shared.clone(), checker, quiet_since: clock::now() }
     }
 
     /// Whether the attempts have gone on for this long without faults.
     pub fn have_lasted(&self, time: Duration) -> bool {
-        clock::now() > self.calm_since + time
+        clock::now() > self.quiet_since + time
     }
 
     /// Waits before the next attempt. After the time limit, fails with `lack`, which describes what has not happened.
     pub async fn pause(&mut self, lack: &str) -> Checked {
         if self.shared.has_faults() {
-            self.calm_since = clock::now();
+            self.quiet_since = clock::now();
         } else if self.have_lasted(ENDS_WITHIN) {
             return Err(Finding::new(self.checker, format!("after {ENDS_WITHIN:?} without faults, {lack}")));
         }

@@ -11,7 +11,7 @@ use norn_core::metadata::FeatureLevel;
 use norn_core::mirror::checked::ListedDifference;
 use norn_core::mirror::difference::Difference;
 
-use super::acts::TAKEN_TOPIC;
+use super::scenarios::TAKEN_TOPIC;
 use super::{Checked, Cluster, Shared, DIFFERENCES, MOVED_GROUP, NAME, SHARE_GROUP};
 use crate::report::Finding;
 use crate::tape::mirror::{MirroredTopic, PREFIX};
@@ -157,7 +157,7 @@ fn has_cause(shared: &Shared, difference: &Difference) -> bool {
     }
 }
 
-pub(super) fn judge(shared: &Shared, listed: &ListedDifference) -> Checked {
+pub(super) fn check(shared: &Shared, listed: &ListedDifference) -> Checked {
     let Difference { name, text, .. } = &listed.difference;
     if !has_cause(shared, &listed.difference) {
         return Err(Finding::new(

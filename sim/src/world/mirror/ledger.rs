@@ -18,8 +18,8 @@ use norn_log::LogId;
 use norn_protocol::batch::{Batch, EndMarker};
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 
-use super::acts::EXCLUDED_TOPIC;
 use super::original::{Entry, Original};
+use super::scenarios::EXCLUDED_TOPIC;
 use super::{Checked, EQUAL, MOVED_CLIENT, OFFSETS_TOPIC, PROMOTE};
 use crate::report::Finding;
 use crate::tape::mirror::PREFIX;
@@ -255,7 +255,7 @@ impl Ledger {
                 &format!("the batch at offset {base} still has a producer id from the source"),
             );
         }
-        self.judge(id, base.0, &decoded).or_else(|detail| fail(EQUAL, &detail))
+        self.check(id, base.0, &decoded).or_else(|detail| fail(EQUAL, &detail))
     }
 
     pub fn original_of(&self, id: PartitionId) -> Option<&Original> {
@@ -264,7 +264,7 @@ impl Ledger {
     }
 
     /// Compares the batches of a copy from an offset on with its source, up to the first record of a client.
-    pub fn judge(&self, id: PartitionId, from: i64, decoded: &Decoded) -> Result<(), String> {
+    pub fn check(&self, id: PartitionId, from: i64, decoded: &Decoded) -> Result<(), String> {
         if let Some((offset, what)) = &decoded.bad {
             return Err(format!("offset {offset} has {what}"));
         }
@@ -286,7 +286,7 @@ impl Ledger {
         }
         offsets.try_for_each(|offset| {
             let original = self.original_of(id).ok_or("the source has no such partition")?;
-            original.judge(offset, records.get(&offset).copied(), is_replaced)
+            original.check(offset, records.get(&offset).copied(), is_replaced)
         })
     }
 }

@@ -1,6 +1,6 @@
 //! A world's mirror. Its `source` is a second cluster with its own faults, in which each topic has a `writer`. An `operator`
 //! takes each topic through its promotion, while a `reader` uses the mirrored topic. The `ledger` compares what the leaders of
-//! both clusters write. The `acts` add topics that must not be mirrored.
+//! both clusters write. The `scenarios` add topics that must not be mirrored.
 //!
 //! These clients are no part of the world's history. The mirror is deleted and its source stopped before the final read.
 //!
@@ -9,7 +9,7 @@
 //! two of three worlds the source imitates Kafka's responses. To see whether a failure depends on that, set
 //! `mirror.dialect` to `norn`.
 //!
-//! Corrupt records excuse a step that does not finish, but never a wrong record.
+//! Corrupt records explain a step that does not finish, but never a wrong record.
 //!
 //! # Not covered
 //!
@@ -30,7 +30,6 @@
 //! - No source was itself promoted, no group is excluded, and nobody runs `norn mirror recopy`.
 //! - Few mirrors begin at feature level 6, where a promoted topic may be copied again after its deletion.
 
-mod acts;
 mod commands;
 mod dialect;
 mod differences;
@@ -41,6 +40,7 @@ mod original;
 mod reader;
 mod relay;
 mod results;
+mod scenarios;
 mod source;
 mod status;
 mod writer;
@@ -279,7 +279,7 @@ async fn run(shared: Arc<Shared>, source: Source) -> Vec<Finding> {
     let writers = futures::future::join_all(pairs.iter().cloned().map(writer::run));
     let _writers = task::spawn("writers", on_host("source-clients", 110, writers));
     futures::join!(
-        source.strike(&shared),
+        source.inject(&shared),
         on_host("mirror-clients", 112, operator::run(shared.clone(), pairs))
     );
     // A finding at the source is closer to the cause than its effects on the mirror.

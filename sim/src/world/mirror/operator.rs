@@ -16,8 +16,8 @@ use super::commands::{Attempts, Commands};
 use super::reader::Reader;
 use super::relay::PORT_SHIFT;
 use super::{
-    acts, goals, has_come, Checked, Pair, Shared, ENDS_WITHIN, NAME, OFFSETS_TOPIC, POLL_INTERVAL, PROGRESS,
-    PROMOTE, TRIED_FOR,
+    goals, has_come, scenarios, Checked, Pair, Shared, ENDS_WITHIN, NAME, OFFSETS_TOPIC, POLL_INTERVAL,
+    PROGRESS, PROMOTE, TRIED_FOR,
 };
 use crate::report::Finding;
 use crate::run::secrets;
@@ -32,9 +32,9 @@ pub(super) async fn run(shared: Arc<Shared>, pairs: Vec<Pair>) {
     }
 
     let leading = join_all(pairs.into_iter().map(lead));
-    futures::join!(leading, Box::pin(acts::run(&shared, &options)));
+    futures::join!(leading, Box::pin(scenarios::run(&shared, &options)));
     if shared.spec.acts.has_taken_name && shared.findings.lock().is_empty() {
-        shared.note(acts::promote_all(&shared).await);
+        shared.note(scenarios::promote_all(&shared).await);
     }
     if shared.findings.lock().is_empty() {
         shared.note(delete(&shared).await);
@@ -63,9 +63,9 @@ async fn delete(shared: &Arc<Shared>) -> Checked {
     let mut attempts = Attempts::new(shared, PROGRESS);
     while shared.mirror.image().mirror(NAME).is_some() {
         // At feature level 6, a broker forgets a deleted topic when it restarts.
-        if acts::retired_copy(shared).is_some_and(|copy| copy.mirrored().is_some()) {
+        if scenarios::retired_copy(shared).is_some_and(|copy| copy.mirrored().is_some()) {
             let force = true;
-            commands.promote(Some(acts::RETIRED_TOPIC), force).await;
+            commands.promote(Some(scenarios::RETIRED_TOPIC), force).await;
         }
         commands.delete().await;
         attempts.pause(&format!("the mirror has not been deleted: {}", commands.said)).await?;

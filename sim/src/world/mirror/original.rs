@@ -103,7 +103,7 @@ impl Original {
 
     /// Checks the record that a mirror has at an offset. A compacted topic has `is_replaced`, for the keys that were written
     /// after its promotion.
-    pub fn judge(
+    pub fn check(
         &self,
         offset: i64,
         copy: Option<&Seen>,
@@ -164,7 +164,7 @@ mod tests {
             let producer = ProducerId(3);
             let written = record(0, 0);
             let allowed = |original: &Original| {
-                [Some(&written), None].map(|copy| original.judge(0, copy, None).is_ok())
+                [Some(&written), None].map(|copy| original.check(0, copy, None).is_ok())
             };
             commit(&mut original, 0, 0, vec![Entry::InTransaction(written.clone(), producer)]);
             assert_eq!(allowed(&original), [false, false]);
@@ -179,12 +179,12 @@ mod tests {
         let kept = (0..).find(|counter| !record(0, *counter).content.is_tombstone()).unwrap();
         commit(&mut original, 0, 0, vec![Entry::Plain(record(0, kept)), Entry::Plain(record(1, kept))]);
         assert_eq!(
-            [0, 1].map(|offset| original.judge(offset, None, Some(&|_| false)).is_ok()),
+            [0, 1].map(|offset| original.check(offset, None, Some(&|_| false)).is_ok()),
             [true, false]
         );
-        assert!(original.judge(0, None, None).is_err());
+        assert!(original.check(0, None, None).is_err());
         original.starts_at(1, 1);
-        assert!(original.judge(0, None, None).is_ok());
+        assert!(original.check(0, None, None).is_ok());
     }
 
     #[test]
@@ -194,7 +194,7 @@ mod tests {
         commit(&mut original, 1, 1, vec![Entry::Plain(record(1, 2))]);
         let copies = [1, 2, 3].map(|counter| record(1, counter));
         assert_eq!(
-            copies.each_ref().map(|copy| original.judge(1, Some(copy), None).is_ok()),
+            copies.each_ref().map(|copy| original.check(1, Some(copy), None).is_ok()),
             [true, true, false]
         );
         assert_eq!(copies.each_ref().map(|copy| original.continues(copy)), [false, true, false]);

@@ -137,7 +137,7 @@ impl Reader {
             .mirrored_starts
             .insert((pair.name().to_owned(), partition), fetched.log_start);
         let ledger = pair.shared.ledger.lock();
-        if let Err(detail) = ledger.judge(id, position, &decoded) {
+        if let Err(detail) = ledger.check(id, position, &decoded) {
             pair.fail(EQUAL, format!("a consumer of partition {partition} finds that {detail}"));
         }
         let start = fetched.log_start;

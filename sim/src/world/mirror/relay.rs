@@ -37,7 +37,7 @@ pub(super) struct Relays {
 }
 
 /// The API and version of a request.
-struct Asked {
+struct RequestInfo {
     key: i16,
     version: i16,
 }
@@ -86,11 +86,11 @@ impl Relays {
         let Ok(broker) = net::Stream::connect(broker, clock::now() + CONNECT_TIMEOUT).await else { return };
         let (from_mirror, to_mirror) = mirror.split();
         let (from_broker, to_broker) = broker.split();
-        let unanswered = Mutex::new(BTreeMap::<i32, Asked>::new());
+        let unanswered = Mutex::new(BTreeMap::<i32, RequestInfo>::new());
 
         let requests = forward(from_mirror, to_broker, |request| {
             let mut header = request.clone();
-            let asked = Asked { key: header.get_i16(), version: header.get_i16() };
+            let asked = RequestInfo { key: header.get_i16(), version: header.get_i16() };
             unanswered.lock().insert(header.get_i32(), asked);
             request
         });
@@ -105,7 +105,7 @@ impl Relays {
     }
 
     /// Returns `None` for a response that passes unchanged.
-    fn rewrite(&self, asked: &Asked, frame: Bytes) -> Option<Bytes> {
+    fn rewrite(&self, asked: &RequestInfo, frame: Bytes) -> Option<Bytes> {
         match ApiKey::try_from(asked.key).ok()? {
             ApiKey::ApiVersions if self.dialect == Dialect::OldKafka => {
                 edited::<ApiVersionsResponse>(frame, asked.version, lower_versions)

@@ -18,10 +18,10 @@ use crate::faults::injector::{FaultInjector, FaultLog};
 use crate::faults::operator;
 use crate::invariants::Invariants;
 use crate::report::Finding;
-use crate::run::errors::judge_exit;
+use crate::run::errors::check_exit;
 use crate::tape::mirror::{at_source, Dialect};
 use crate::tape::Tape;
-use crate::world::{self, on_host, troubles, BrokerHost, Clients, ConfigRejected};
+use crate::world::{self, disruptions, on_host, BrokerHost, Clients, ConfigRejected};
 
 /// The number of the source's hosts, whose tasks and connections count among those of the world.
 pub struct SourceHosts(pub usize);
@@ -50,7 +50,7 @@ impl Source {
         }
 
         let mut managers = Tasks::new();
-        managers.spawn("watcher of the source", troubles::watch(&tape, hosts.clone(), fault_log.clone()));
+        managers.spawn("watcher of the source", disruptions::watch(&tape, hosts.clone(), fault_log.clone()));
         for host in hosts.iter() {
             managers.spawn(format!("manager of {}", host.name()), host.clone().manage());
         }
@@ -58,7 +58,7 @@ impl Source {
     }
 
     /// Applies the source's faults during those of the world, and returns when its operator is done.
-    pub async fn strike(&self, shared: &Shared) {
+    pub async fn inject(&self, shared: &Shared) {
         let Cluster { hosts, fault_log } = self.cluster.clone();
         let mut phase = shared.phase.clone();
         let _ = phase.wait_for(|phase| *phase >= Phase::Chaos).await;
@@ -79,13 +79,13 @@ impl Source {
 
     /// Kills all brokers of the source, and returns the findings about them.
     pub fn stop(self) -> Vec<Finding> {
-        self.cluster.fault_log.lock().troubles.declare_stop();
+        self.cluster.fault_log.lock().disruptions.declare_stop();
         for host in self.cluster.hosts.iter() {
             host.take_down();
         }
         let fault_log = self.cluster.fault_log.lock().clone();
         let exits = self.cluster.hosts.iter().flat_map(BrokerHost::exits);
-        let exits = exits.filter_map(|exit| judge_exit(&exit, &fault_log));
+        let exits = exits.filter_map(|exit| check_exit(&exit, &fault_log));
         let findings = self.invariants.findings().into_iter().chain(fault_log.findings.clone()).chain(exits);
         findings
             .map(|finding| Finding {

@@ -10,7 +10,7 @@ use super::{Checked, Shared, NAME, STATUS};
 use crate::report::Finding;
 
 /// Checks the answer to a command that was sent when `before` was the newest image.
-pub(super) fn judge(
+pub(super) fn check(
     shared: &Shared,
     before: &Image,
     command: &CheckedCommand,

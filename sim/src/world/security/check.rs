@@ -13,11 +13,11 @@ use norn_env::clock;
 use norn_env::sim::{NetCtl, Stream};
 use norn_env::task::Tasks;
 
-use super::visitor::{Stranger, Visitor};
+use super::visitor::{UnknownPeer, Visitor};
 use super::Secured;
 use crate::report::Finding;
 use crate::world::idle::Busy;
-use crate::world::{BrokerHost, Scope, TroubleLog};
+use crate::world::{BrokerHost, DisruptionLog, Scope};
 
 /// A handshake has 10 s.
 const STALL_ENDS_WITHIN: Duration = Duration::from_secs(15);
@@ -31,12 +31,12 @@ pub async fn after_faults(
     seed: u64,
     nodes: &[BrokerHost],
     is_cluster: bool,
-    troubles: &TroubleLog,
+    disruptions: &DisruptionLog,
 ) -> Option<Finding> {
     let keys = Secured::current().keys?;
     let rng = Stream::detached(seed, "tls-check");
     tracing::info!(target: "norn_sim::tls", "the checks of TLS begin");
-    let _act = troubles.declare("handshakes stall, and all links are reset", &[Scope::Anything]);
+    let _disruption = disruptions.declare("handshakes stall, and all links are reset", &[Scope::Anything]);
     let mut visitors = vec![];
     for host in nodes {
         let visitor = |at_peer_port| Visitor { keys: keys.clone(), host: host.clone(), at_peer_port };
@@ -110,7 +110,7 @@ async fn admission(visitor: &Visitor) -> Option<Finding> {
         );
         return Some(Finding::new("liveness", detail));
     }
-    for stranger in Stranger::ALL {
+    for stranger in UnknownPeer::ALL {
         let is_steady = true;
         if let Some(finding) = visitor.try_as(stranger, is_steady).await {
             return Some(finding);

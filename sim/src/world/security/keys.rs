@@ -76,9 +76,9 @@ struct State {
 }
 
 /// Exclusive access to the key files, until this guard is dropped.
-pub struct Claim(Keys);
+pub struct KeyFilesGuard(Keys);
 
-impl Drop for Claim {
+impl Drop for KeyFilesGuard {
     fn drop(&mut self) {
         self.0.with(|state| state.is_claimed = false);
     }
@@ -107,9 +107,9 @@ impl Keys {
 
     /// Acquires exclusive access to the key files. Returns `None` while another fault is changing them. Two changes at once could
     /// lock out a correct node.
-    pub fn claim(&self) -> Option<Claim> {
+    pub fn claim(&self) -> Option<KeyFilesGuard> {
         let is_free = self.with(|state| !std::mem::replace(&mut state.is_claimed, true));
-        is_free.then(|| Claim(self.clone()))
+        is_free.then(|| KeyFilesGuard(self.clone()))
     }
 
     /// A certificate of the present authority.
@@ -127,7 +127,7 @@ impl Keys {
     }
 
     /// The settings of the calling client. Its subject is the name of its host.
-    pub(super) fn of_client(&self) -> ClientTls {
+    pub(super) fn for_client(&self) -> ClientTls {
         let host = node::current();
         if let Some(known) = self.with(|state| state.clients.get(&host).cloned()) {
             return known;
@@ -142,7 +142,7 @@ impl Keys {
         tls
     }
 
-    fn of_broker(&self, index: usize, valid_ms: Range<i64>) -> Credentials {
+    fn for_broker(&self, index: usize, valid_ms: Range<i64>) -> Credentials {
         let subject = subject(&self.tls, index);
         let hosts = vec![broker_name(index), broker_ip(index).to_string()];
         let credentials = self.with(|state| state.authority.issue(&subject, hosts, valid_ms));
@@ -157,7 +157,7 @@ impl Keys {
 
     /// Gives a broker a new key and certificate, and an intact trust store.
     pub fn renew(&self, index: usize) {
-        write(&key_store(index), &self.of_broker(index, lasting()).store());
+        write(&key_store(index), &self.for_broker(index, lasting()).store());
         write(&trust_store(index), &self.with(|state| state.trusted.clone()));
     }
 
@@ -171,13 +171,13 @@ impl Keys {
 
     /// Gives a broker a certificate that expires at this Unix time.
     pub fn let_expire(&self, index: usize, at_ms: i64) {
-        write(&key_store(index), &self.of_broker(index, lasting().start..at_ms).store());
+        write(&key_store(index), &self.for_broker(index, lasting().start..at_ms).store());
     }
 
     /// Damages a broker's files. `choice` selects the position of a truncation.
     pub fn damage(&self, index: usize, harm: KeyHarm, choice: u64) {
         let truncated = |text: &str| text[..(choice % text.trim_end().len() as u64) as usize].to_owned();
-        let renewed = || self.of_broker(index, lasting());
+        let renewed = || self.for_broker(index, lasting());
         match harm {
             KeyHarm::TruncatedKeyStore => write(&key_store(index), &truncated(&renewed().store())),
             KeyHarm::TruncatedTrustStore => {

@@ -29,7 +29,7 @@ use norn_clients::client::{Access, AccessSource};
 use norn_env::sim::provided::provide;
 use norn_env::sync::Mutex;
 pub use settings::Stage;
-pub use visitor::{Stranger, Visitor};
+pub use visitor::{UnknownPeer, Visitor};
 
 use crate::report::Finding;
 use crate::run::secrets;
@@ -131,10 +131,10 @@ impl Secured {
             return Access::open(addr);
         }
         if !self.have_clients_moved() && !auth::is_administrator() {
-            return Access::open(settings::of_old_listener(addr));
+            return Access::open(settings::for_old_listener(addr));
         }
-        let tls = self.keys.as_ref().map(Keys::of_client);
-        Access { addr: settings::of_secured_listener(addr), tls, login: auth::login() }
+        let tls = self.keys.as_ref().map(Keys::for_client);
+        Access { addr: settings::for_secured_listener(addr), tls, login: auth::login() }
     }
 
     /// Returns the findings of `no-secret` in the logs and on the network.

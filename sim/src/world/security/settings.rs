@@ -24,13 +24,13 @@ pub enum Stage {
 type Settings = BTreeMap<String, String>;
 
 /// The address of the old listener of the broker that listens here.
-pub(super) fn of_old_listener(addr: SocketAddr) -> SocketAddr {
+pub(super) fn for_old_listener(addr: SocketAddr) -> SocketAddr {
     let old = PORTS.iter().find(|(secured, _)| *secured == addr.port());
     SocketAddr::new(addr.ip(), old.map_or(addr.port(), |(_, old)| *old))
 }
 
 /// The address of the same broker's secured listener.
-pub(super) fn of_secured_listener(addr: SocketAddr) -> SocketAddr {
+pub(super) fn for_secured_listener(addr: SocketAddr) -> SocketAddr {
     let secured = PORTS.iter().find(|(_, old)| *old == addr.port());
     SocketAddr::new(addr.ip(), secured.map_or(addr.port(), |(secured, _)| *secured))
 }
@@ -72,8 +72,8 @@ fn at_stage(listener: &str, stage: Stage) -> String {
     let addr = listener.strip_prefix("PLAINTEXT://").and_then(|addr| addr.parse::<SocketAddr>().ok());
     match (addr, stage) {
         (None, _) => listener.to_owned(),
-        (Some(addr), Stage::Open) => format!("PLAINTEXT://{}", of_old_listener(addr)),
-        (Some(addr), Stage::Mixed) => format!("PLAINTEXT://{},CLIENT://{addr}", of_old_listener(addr)),
+        (Some(addr), Stage::Open) => format!("PLAINTEXT://{}", for_old_listener(addr)),
+        (Some(addr), Stage::Mixed) => format!("PLAINTEXT://{},CLIENT://{addr}", for_old_listener(addr)),
         (Some(addr), Stage::Secured) => format!("CLIENT://{addr}"),
     }
 }

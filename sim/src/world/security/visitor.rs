@@ -39,7 +39,7 @@ const HELLO_BEGINS: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
 /// The credentials that an unauthorised peer presents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Stranger {
+pub enum UnknownPeer {
     Plaintext,
     NoCertificate,
     /// A valid certificate with the subject of a client.
@@ -50,7 +50,7 @@ pub enum Stranger {
     Expired,
 }
 
-impl Stranger {
+impl UnknownPeer {
     pub const ALL: [Self; 5] =
         [Self::Plaintext, Self::NoCertificate, Self::Client, Self::OtherAuthority, Self::Expired];
 
@@ -90,18 +90,18 @@ impl Visitor {
 
     /// Reports if the port accepts credentials that it must reject. `is_steady` says that the broker's clock cannot jump back
     /// meanwhile.
-    pub async fn try_as(&self, stranger: Stranger, is_steady: bool) -> Option<Finding> {
+    pub async fn try_as(&self, stranger: UnknownPeer, is_steady: bool) -> Option<Finding> {
         let broker_ms = clock::wall_ms() + ClockCtl::current().error_ms(self.host.key);
         let expired_ms = broker_ms - if is_steady { 2_000 } else { DAY_MS };
         let credentials = match stranger {
-            Stranger::Plaintext | Stranger::NoCertificate => None,
-            Stranger::Client => Some(self.keys.issue(NAME, lasting())),
-            Stranger::OtherAuthority => {
+            UnknownPeer::Plaintext | UnknownPeer::NoCertificate => None,
+            UnknownPeer::Client => Some(self.keys.issue(NAME, lasting())),
+            UnknownPeer::OtherAuthority => {
                 Some(Authority::new("other").issue(&self.subject(), vec![], lasting()))
             }
-            Stranger::Expired => Some(self.keys.issue(&self.subject(), lasting().start..expired_ms)),
+            UnknownPeer::Expired => Some(self.keys.issue(&self.subject(), lasting().start..expired_ms)),
         };
-        let tls = (stranger != Stranger::Plaintext).then(|| self.keys.client_tls(credentials));
+        let tls = (stranger != UnknownPeer::Plaintext).then(|| self.keys.client_tls(credentials));
         let must_reject = self.at_peer_port || stranger.is_no_client(self.keys.tls.client_auth);
         let is_wrong = self.is_admitted(tls).await && must_reject;
         is_wrong.then(|| {

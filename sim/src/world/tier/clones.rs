@@ -1,7 +1,7 @@
 //! Gives clones of the world's cluster write access to the store, but only while they must not use it.
 //!
 //! A clone legitimately becomes the owner if the original has released its leases, or has been inactive for long. The original
-//! would then become read-only, which the checks of its topics do not support. `acts` covers those cases.
+//! would then become read-only, which the checks of its topics do not support. `scenarios` covers those cases.
 
 use std::collections::BTreeSet;
 

@@ -48,7 +48,7 @@ impl Damage {
     }
 
     /// Applies the pending corruption, if the object that was just written is a suitable upload.
-    pub fn strike(&mut self, name: &str, image: &Image) {
+    pub fn inject(&mut self, name: &str, image: &Image) {
         if self.originals.contains_key(name) {
             return;
         }

@@ -1,7 +1,7 @@
 //! The object store of a world: what the checkers must know of it, and its final checks. `invariants/tier` has the others.
 //!
 //! `damage` and `clones` implement faults, and `waits` finds the delays other than reads that store faults explain. `tidy`,
-//! `upkeep`, `drill` and `acts` are the final checks.
+//! `upkeep`, `drill` and `scenarios` are the final checks.
 //!
 //! # Not covered
 //!
@@ -9,7 +9,7 @@
 //!   a record, and never returns a stale listing.
 //! - Any power loss or permitted unclean election disables the checks of forks, markers and producers in the
 //!   store.
-//! - Drills and acts run without other faults, and the clusters of an act have one broker.
+//! - Drills and scenarios run without other faults, and the clusters of a scenario have one broker.
 //! - No restore fails after its take-over, is repeated, or revives overlapping objects. No lost manifest
 //!   returns during its rebuild.
 //! - Readers hardly ever miss an object that the newest manifest lists, or ask for offsets below that
@@ -23,12 +23,12 @@
 //!   has no offsets left.
 //! - Objects with mirrored or compacted records are checked only through what consumers read.
 
-pub mod acts;
 mod clones;
 mod damage;
 mod drill;
 mod leftovers;
 mod offsets;
+pub mod scenarios;
 mod site;
 mod tidy;
 pub mod times;
@@ -149,7 +149,7 @@ impl TierLog {
 
     fn observe_other(&self, value: &dyn Any) {
         if let Some(Change { name, .. }) = value.downcast_ref() {
-            self.with(|observed| observed.damage.strike(name, &observed.image));
+            self.with(|observed| observed.damage.inject(name, &observed.image));
             self.with(|observed| observed.changed_objects += u64::from(!name.contains("/store-")));
         } else if let Some(RequestedChange { name, content: Some(_), .. }) = value.downcast_ref() {
             self.with(|observed| observed.clones.note_put(name));
@@ -316,7 +316,7 @@ pub(super) async fn end_dead(tape: &Tape, brokers: &[BrokerHost], log: &FaultLog
     tape.world.store.as_ref().filter(|store| store.ends_dead && is_used)?;
     tracing::info!(target: "norn_sim::fault", "the store hangs from now on");
     let scopes: Vec<_> = (0..log.host_keys.len()).map(super::Scope::Store).collect();
-    log.troubles.declare_lasting("the store hangs", &scopes);
+    log.disruptions.declare_lasting("the store hangs", &scopes);
     store().set_faults(None, ObjectFaults { hangs: true, ..ObjectFaults::default() });
     let is_silent = |host: &&BrokerHost| {
         host.monitor().is_some_and(|monitor| !monitor.failures().iter().any(|failure| is_of_store(failure)))

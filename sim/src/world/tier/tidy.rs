@@ -41,7 +41,7 @@ struct Survey<'a> {
 
 /// Waits until the cleanup is complete, and otherwise reports the first leftover.
 pub(super) async fn check(brokers: &[BrokerHost], log: &FaultLog) -> Option<Finding> {
-    let times = Times::of(&brokers[0]);
+    let times = Times::new(&brokers[0]);
     // A late put starts the wait for a deleted topic's folder again.
     let grace = brokers[0].duration("internal.remote.log.deletion.grace.ms", 0);
     let limit = AGREED_WITHIN + times.silence_max() + DUE_WITHIN + 2 * grace;

@@ -22,7 +22,7 @@ pub struct Times {
 }
 
 impl Times {
-    pub fn of(broker: &BrokerHost) -> Self {
+    pub fn new(broker: &BrokerHost) -> Self {
         let task_interval = broker.duration("remote.log.manager.task.interval.ms", 30_000);
         Self {
             task_interval,

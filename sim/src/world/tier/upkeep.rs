@@ -30,7 +30,7 @@ pub(super) async fn check(brokers: &[BrokerHost], log: &FaultLog) -> Option<Find
     if sweep_interval > SWEEP_INTERVAL_MAX {
         return None;
     }
-    let deadline = clock::now() + AGREED_WITHIN + Times::of(&brokers[0]).silence_max() + 2 * sweep_interval;
+    let deadline = clock::now() + AGREED_WITHIN + Times::new(&brokers[0]).silence_max() + 2 * sweep_interval;
     loop {
         let finding = look(brokers, log).err()?;
         if clock::now() >= deadline {

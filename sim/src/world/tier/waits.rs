@@ -39,7 +39,7 @@ impl Waits {
     /// `None` in a world without a store.
     pub fn new(tape: &Tape, hosts: &[BrokerHost]) -> Option<Self> {
         let requests = Duration::from_millis(tape.world.store.as_ref()?.latency_ms) * ROUND_TRIPS;
-        let pauses = ATTEMPT_PAUSE_MAX + RETRIES_WITHIN + Times::of(&hosts[0]).lease_interval;
+        let pauses = ATTEMPT_PAUSE_MAX + RETRIES_WITHIN + Times::new(&hosts[0]).lease_interval;
         Some(Self { attempt_max: pauses + requests + tape.world.latency_max(), deadlines: BTreeMap::new() })
     }
 
@@ -49,7 +49,7 @@ impl Waits {
         for wait in present(hosts, log, &log.newest.image()) {
             let has_fault =
                 read_faults(log).iter().any(|(broker, span)| *broker == wait.leader && *span.end() >= before);
-            let is_held_up = !log.troubles.is_calm() || (wait.needs_store && has_fault);
+            let is_held_up = !log.disruptions.is_quiet() || (wait.needs_store && has_fault);
             let key = (wait.partition, wait.leader);
             let deadline = match former.get(&key) {
                 Some(deadline) if !is_held_up => *deadline,
@@ -58,9 +58,9 @@ impl Waits {
             self.deadlines.insert(key, deadline);
         }
 
-        let excused = self.deadlines.iter().filter(|(_, deadline)| now <= **deadline);
+        let tolerated = self.deadlines.iter().filter(|(_, deadline)| now <= **deadline);
         let waits = &mut log.store_waits;
-        waits.partitions = excused.map(|((partition, _), _)| *partition).collect();
+        waits.partitions = tolerated.map(|((partition, _), _)| *partition).collect();
         if waits.partitions.is_empty() {
             return;
         }

@@ -90,7 +90,7 @@ enum Outcome {
 
 impl Converter {
     /// The converter for this version of Fetch, or `None` if its clients read batches.
-    pub fn of(version: i16, budgets: &Budgets) -> Option<Box<Converter>> {
+    pub fn for_version(version: i16, budgets: &Budgets) -> Option<Box<Converter>> {
         let format = Format::of_fetch(version)?;
         Some(Box::new(Converter {
             format,

@@ -92,8 +92,8 @@ pub(super) async fn handle(
         max_bytes,
         batch_of_each: false,
     };
-    let converter = Converter::of(call.version, budgets);
-    let rack = Rack::of(&request, &call.client.listener, config);
+    let converter = Converter::for_version(call.version, budgets);
+    let rack = Rack::from_request(&request, &call.client.listener, config);
     let replicas = replicas.clone();
     let client = call.client.clone();
     let access = call.access.clone();

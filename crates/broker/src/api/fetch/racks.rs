@@ -38,7 +38,7 @@ pub(super) struct Rack {
 }
 
 impl Rack {
-    pub fn of(request: &FetchRequest, listener: &Arc<str>, config: &Config) -> Option<Rack> {
+    pub fn from_request(request: &FetchRequest, listener: &Arc<str>, config: &Config) -> Option<Rack> {
         let is_consumer = request.replica_id.0 != DEBUGGING_REPLICA;
         let applies = config.replication.is_rack_aware && is_consumer && !request.rack_id.is_empty();
         applies.then(|| Rack { name: request.rack_id.clone(), listener: listener.clone() })

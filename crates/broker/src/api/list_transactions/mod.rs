@@ -70,7 +70,7 @@ async fn list_all(
 ) -> Result<Vec<TransactionState>, ErrorCode> {
     let pattern = request.transactional_id_pattern.as_deref().filter(|pattern| !pattern.is_empty());
     let pattern = pattern.map(Pattern::compile).transpose()?;
-    let filter = Filter::of(request, access);
+    let filter = Filter::new(request, access);
     let mut listed = vec![];
     for coordinator in transactions.coordinators.all() {
         match list(&coordinator, &filter, deadline).await {
@@ -135,7 +135,7 @@ struct Filter {
 }
 
 impl Filter {
-    fn of(request: &ListTransactionsRequest, access: Access) -> Filter {
+    fn new(request: &ListTransactionsRequest, access: Access) -> Filter {
         let names = &request.state_filters;
         let is_wanted =
             |state: &State| names.is_empty() || names.iter().any(|name| name.as_str() == state.name());

@@ -5,7 +5,7 @@ use norn_core::txn::Verification;
 use norn_protocol::{batch::BatchHeader, types::PartitionIndex, ErrorCode};
 
 use super::rejection::Rejection;
-use crate::partition::{Claim, Origin, Partition};
+use crate::partition::{Origin, Partition, TxnMembership};
 
 /// Clients before this version do not know TRANSACTION_ABORTABLE.
 const ABORTABLE_SINCE: i16 = 11;
@@ -32,7 +32,7 @@ pub(super) fn origin(
         partition: PartitionIndex(partition.index()),
         adds: version >= ADDS_SINCE,
     };
-    Ok(Origin::Transaction(Box::new(Claim { question, verified: None })))
+    Ok(Origin::Transaction(Box::new(TxnMembership { question, verified: None })))
 }
 
 /// Replaces the errors that clients of this version do not know.

@@ -68,7 +68,7 @@ impl<'a> Node<'a> {
         let is_secured = |listener: &&Listener| self.protocol(listener) != SecurityProtocol::Plaintext;
         let secured: Vec<_> = self.config.listeners.iter().filter(is_secured).collect();
         let gives =
-            |listener: &&Listener| self.target(Some(Scope::of_listener(&listener.name))).gives(name, value);
+            |listener: &&Listener| self.target(Some(Scope::for_listener(&listener.name))).gives(name, value);
         !secured.is_empty() && secured.iter().all(gives)
     }
 

@@ -54,12 +54,12 @@ impl Load {
         let load = Arc::new(Load {
             topics,
             lag,
-            files: OpenFileMetrics::of(dirs),
-            strays: StrayMetrics::of(dirs),
+            files: OpenFileMetrics::new(dirs),
+            strays: StrayMetrics::new(dirs),
             groups: GroupCounts::new(groups),
         });
         metrics.register_collector(LoadCollector(Arc::downgrade(&load)));
-        metrics.register_collector(SyncMetrics::of(dirs));
+        metrics.register_collector(SyncMetrics::new(dirs));
         load
     }
 

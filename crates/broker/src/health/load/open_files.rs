@@ -14,7 +14,7 @@ use crate::budgets::label_value;
 pub(super) struct OpenFileMetrics(Vec<(String, Disk)>);
 
 impl OpenFileMetrics {
-    pub fn of(dirs: &[LogDir]) -> OpenFileMetrics {
+    pub fn new(dirs: &[LogDir]) -> OpenFileMetrics {
         let of_disk = |disk: &Disk| (label_value(&disk.root().display().to_string()), disk.clone());
         OpenFileMetrics(dirs.iter().map(LogDir::disk).map(of_disk).collect())
     }

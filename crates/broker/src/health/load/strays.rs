@@ -29,7 +29,7 @@ struct DirStrays {
 }
 
 impl StrayMetrics {
-    pub fn of(dirs: &[LogDir]) -> StrayMetrics {
+    pub fn new(dirs: &[LogDir]) -> StrayMetrics {
         let of_dir = |dir: &LogDir| DirStrays { dir: dir.clone(), bytes: AtomicU64::new(0) };
         StrayMetrics(dirs.iter().map(of_dir).collect())
     }

@@ -15,7 +15,7 @@ use crate::budgets::label_value;
 pub(super) struct SyncMetrics(Vec<(String, SyncTimes)>);
 
 impl SyncMetrics {
-    pub fn of(dirs: &[LogDir]) -> SyncMetrics {
+    pub fn new(dirs: &[LogDir]) -> SyncMetrics {
         let of_dir = |dir: &LogDir| (label_value(&dir.disk().root().display().to_string()), dir.sync_times());
         SyncMetrics(dirs.iter().map(of_dir).collect())
     }

@@ -85,7 +85,7 @@ impl Handler<MirrorCall> for Mirrors {
                     .ask(mirror, order, call_id)
                     .ok_or_else(|| Status::unavailable("this broker is not the mirror's supervisor"))?,
             ),
-            Call::Defaults => encoded(&defaults::of_this_broker(self)),
+            Call::Defaults => encoded(&defaults::for_this_broker(self)),
             Call::Copied(partitions) => encoded(&self.copied_here(&partitions).await),
             Call::LookUp(groups) => {
                 encoded(&offsets::look_up_here(&self.coordinators, groups, deadline).await)
@@ -121,7 +121,7 @@ impl Mirrors {
         exclusions: &Exclusions,
     ) -> Result<Selection, MirrorError> {
         let promoted =
-            self.controller.image().mirror(name).map(|mirror| self.mailboxes.promoted.of(mirror.id));
+            self.controller.image().mirror(name).map(|mirror| self.mailboxes.promoted.for_mirror(mirror.id));
         Ok(Selection::of(name, options)?
             .excluding(exclusions)?
             .without_promoted(promoted.unwrap_or_default()))

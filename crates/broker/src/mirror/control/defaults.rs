@@ -45,13 +45,13 @@ impl KnownDefaults {
             }
         }
 
-        let mut files = vec![(own, of_this_broker(mirrors))];
+        let mut files = vec![(own, for_this_broker(mirrors))];
         files.extend(self.0.iter().map(|((node, _), file)| (*node, file.clone())));
         Defaults::new(usize::from(mirrors.config.default_replication_factor.unsigned_abs()), files)
     }
 }
 
-pub(super) fn of_this_broker(mirrors: &Mirrors) -> ConfigMap {
+pub(super) fn for_this_broker(mirrors: &Mirrors) -> ConfigMap {
     Defaults::excerpt(&mirrors.config.static_configs)
 }
 

@@ -31,7 +31,7 @@ pub(super) struct Findings {
     pub denial: Option<String>,
     differences: Differences,
     warnings: Vec<String>,
-    troubles: Vec<String>,
+    health_issues: Vec<String>,
     /// The incompatibilities that the round's promotion request accepts, in addition to those accepted in the metadata.
     accepted: BTreeSet<String>,
     /// The topics in which a leader has skipped offsets.
@@ -62,8 +62,8 @@ impl Findings {
     }
 
     /// Adds a warning that also appears in the health report if it persists. It does not delay a promotion.
-    pub fn trouble(&mut self, text: impl Display) {
-        self.troubles.push(one_line(&text.to_string()));
+    pub fn health_issue(&mut self, text: impl Display) {
+        self.health_issues.push(one_line(&text.to_string()));
     }
 
     /// Takes note of the offsets that the leaders have skipped.
@@ -116,11 +116,11 @@ impl Findings {
 
     /// Returns all warnings, starting with those that are health issues.
     pub fn warnings(&self) -> Vec<String> {
-        self.troubles.iter().chain(&self.warnings).cloned().collect()
+        self.health_issues.iter().chain(&self.warnings).cloned().collect()
     }
 
-    pub fn troubles(&self) -> &[String] {
-        &self.troubles
+    pub fn health_issues(&self) -> &[String] {
+        &self.health_issues
     }
 
     pub fn skipped(&self) -> &BTreeSet<TopicId> {

@@ -73,7 +73,7 @@ pub(super) async fn probe(
     let mut all = vec![];
     for (name, of_topic) in &read {
         let id = image.topic_by_name(name).map_or(TopicId::NONE, |topic| topic.id);
-        all.extend(GroupOffsets::of(name, id, of_topic));
+        all.extend(GroupOffsets::for_topic(name, id, of_topic));
     }
     let found = clock::timeout_at(clock::now() + PROBE_TIMEOUT, offsets::look_up(mirrors, &all)).await;
     if reading.is_err() || found.is_err() {

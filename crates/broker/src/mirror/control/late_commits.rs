@@ -44,7 +44,7 @@ pub(super) async fn report(round: &mut Round<'_>, image: &Image, promoted: &BTre
         listed(&late)
     );
     if is_planned {
-        round.findings.trouble(text);
+        round.findings.health_issue(text);
     } else {
         round.findings.warning(text);
     }
@@ -78,7 +78,7 @@ async fn recover(
 
         let mut last = present.clone();
         if let Some(ends) = planned_ends(topic) {
-            let found = offsets::look_up(mirrors, &GroupOffsets::of(&topic.name, *id, present)).await;
+            let found = offsets::look_up(mirrors, &GroupOffsets::for_topic(&topic.name, *id, present)).await;
             // An unresponsive coordinator thus costs a round only one timeout.
             if found.iter().any(|found| found.as_ref().is_err_and(|code| code.is_retriable())) {
                 return;

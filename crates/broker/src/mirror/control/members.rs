@@ -31,7 +31,7 @@ pub(super) struct Members {
 }
 
 impl Members {
-    fn of_consumer_group(group: &ConsumerGroup) -> Option<Members> {
+    fn from_consumer_group(group: &ConsumerGroup) -> Option<Members> {
         let mut found: Option<Members> = None;
         for member in group.members.iter().filter(|member| member.member_epoch != STATIC_MEMBER_LEFT) {
             let assigned = member.assignment.topic_partitions.iter().map(|topic| &topic.topic_name);
@@ -41,7 +41,7 @@ impl Members {
         found
     }
 
-    fn of_classic_group(group: &ClassicGroup) -> Option<Members> {
+    fn from_classic_group(group: &ClassicGroup) -> Option<Members> {
         if group.members.is_empty() {
             return None;
         }
@@ -102,13 +102,13 @@ pub(super) async fn read(
     for ids in consumer.chunks(GROUPS_AT_ONCE) {
         let request = ConsumerGroupDescribeRequest::default().with_group_ids(ids.to_vec());
         for group in reader.call(Some(broker), &request).await?.groups {
-            described(&group.group_id, group.error_code, Members::of_consumer_group(&group));
+            described(&group.group_id, group.error_code, Members::from_consumer_group(&group));
         }
     }
     for ids in classic.chunks(GROUPS_AT_ONCE) {
         let request = DescribeGroupsRequest::default().with_groups(ids.to_vec());
         for group in reader.call(Some(broker), &request).await?.groups {
-            described(&group.group_id, group.error_code, Members::of_classic_group(&group));
+            described(&group.group_id, group.error_code, Members::from_classic_group(&group));
         }
     }
     Ok(active)

@@ -66,7 +66,7 @@ impl TopicOffsets {
         TopicOffsets { commits, share_groups: self.share_groups.clone(), ..*self }
     }
 
-    /// Returns the commits, split into the same parts as [`GroupOffsets::of`] makes.
+    /// Returns the commits, split into the same parts as [`GroupOffsets::for_topic`] makes.
     pub fn parts_mut(&mut self) -> impl Iterator<Item = &mut [Commit]> {
         self.commits
             .chunk_by_mut(|one, next| one.group == next.group)
@@ -88,7 +88,7 @@ pub(super) struct GroupOffsets {
 
 impl GroupOffsets {
     /// Splits the offsets of a topic, which has the id `topic_id` here.
-    pub fn of(topic: &str, topic_id: TopicId, offsets: &TopicOffsets) -> Vec<GroupOffsets> {
+    pub fn for_topic(topic: &str, topic_id: TopicId, offsets: &TopicOffsets) -> Vec<GroupOffsets> {
         let by_group = offsets.commits.chunk_by(|one, next| one.group == next.group);
         let part = |commits: &[Commit]| GroupOffsets {
             group: commits[0].group.to_string(),
@@ -212,7 +212,7 @@ pub(super) async fn look_up_here(
 }
 
 async fn query(coordinators: &Coordinators, offsets: GroupOffsets, deadline: Instant) -> Found {
-    let coordinator = coordinators.of(&offsets.group)?;
+    let coordinator = coordinators.for_key(&offsets.group)?;
     let response = coordinator.query(deadline, move |state: &Coordinator| committed(state, &offsets)).await?;
     await_response(response, deadline).await??
 }
@@ -263,7 +263,7 @@ async fn submit(
     request: CopyRequest,
     deadline: Instant,
 ) -> Result<(), ErrorCode> {
-    let coordinator = coordinators.of(&request.group_id)?;
+    let coordinator = coordinators.for_key(&request.group_id)?;
     let response = coordinator.submit(deadline, move |slot| Event::CopyOffsets { slot, request }).await?;
     let Response::CommitOffsets(response) = await_response(response, deadline).await? else {
         return Err(ErrorCode::UnknownServerError);

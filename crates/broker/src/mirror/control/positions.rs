@@ -131,7 +131,7 @@ impl Positions {
         }
         for line in lines {
             if is_lasting {
-                findings.trouble(line);
+                findings.health_issue(line);
             } else {
                 findings.warning(line);
             }
@@ -205,7 +205,7 @@ async fn store(round: &mut Round<'_>, by_topic: &ByTopic, copies: &Copies, is_la
     for (id, offsets) in by_topic {
         let topic = image.topic(*id).filter(|topic| topic.mirrored().is_some());
         let Some((topic, copied)) = topic.zip(copies.get(id)) else { continue };
-        all.extend(GroupOffsets::of(&topic.name, *id, &offsets.capped(copied)));
+        all.extend(GroupOffsets::for_topic(&topic.name, *id, &offsets.capped(copied)));
     }
     store_parts(round, all, is_last).await;
 }
@@ -248,7 +248,7 @@ async fn compare(
     let mut all = vec![];
     for (id, offsets) in &survey.offsets {
         let Some(topic) = image.topic(*id) else { continue };
-        all.extend(GroupOffsets::of(&topic.name, *id, offsets));
+        all.extend(GroupOffsets::for_topic(&topic.name, *id, offsets));
     }
     let found = offsets::look_up(round.mirrors, &all).await;
 

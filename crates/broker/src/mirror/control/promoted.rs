@@ -39,7 +39,7 @@ impl PromotedNames {
         }
     }
 
-    pub fn of(&self, mirror: Uuid) -> BTreeSet<String> {
+    pub fn for_mirror(&self, mirror: Uuid) -> BTreeSet<String> {
         self.0.lock().get(&mirror).cloned().unwrap_or_default()
     }
 

@@ -168,7 +168,7 @@ async fn is_unlisted(
     offsets: GroupOffsets,
     deadline: Instant,
 ) -> Result<bool, ErrorCode> {
-    let coordinator = coordinators.of(&offsets.group)?;
+    let coordinator = coordinators.for_key(&offsets.group)?;
     let lacks_one = move |state: &Coordinator| {
         let listed = state.share_partitions(&offsets.group);
         offsets.partitions.iter().any(|(partition, ..)| !listed.contains(offsets.topic_id, *partition))
@@ -193,7 +193,7 @@ pub(super) async fn add_here(
 }
 
 async fn add(coordinators: &Coordinators, offsets: &GroupOffsets, deadline: Instant) -> Stored {
-    let coordinator = coordinators.of(&offsets.group)?;
+    let coordinator = coordinators.for_key(&offsets.group)?;
     let keys: Vec<_> =
         offsets.partitions.iter().map(|(partition, ..)| (offsets.topic_id, *partition)).collect();
     let group: Arc<str> = offsets.group.as_str().into();

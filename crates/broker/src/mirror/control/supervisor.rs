@@ -132,7 +132,7 @@ struct Supervisor {
     rounds: u64,
     started: Instant,
     failing_since: Option<Instant>,
-    troubled_since: Option<Instant>,
+    unhealthy_since: Option<Instant>,
     logged_halts: BTreeSet<TopicId>,
     differences: Arc<Differences>,
     coverage: Coverage,
@@ -154,7 +154,7 @@ impl Supervisor {
             rounds: 0,
             started: clock::now(),
             failing_since: None,
-            troubled_since: None,
+            unhealthy_since: None,
             logged_halts: BTreeSet::new(),
             differences: Arc::default(),
             coverage: Coverage::Pending,
@@ -315,7 +315,7 @@ impl Supervisor {
 
         let deadline = clock::now() + CONTROLLER_TIMEOUT;
         mirrors.store_notes(mirror.id, &self.skipped, NoteChange::Skipped, deadline).await?;
-        let promoted = mirrors.mailboxes.promoted.of(mirror.id);
+        let promoted = mirrors.mailboxes.promoted.for_mirror(mirror.id);
         mirrors.store_notes(mirror.id, &promoted, NoteChange::Promoted, deadline).await?;
         mirrors.mailboxes.promoted.forget(mirror.id);
         Ok(())
@@ -390,17 +390,17 @@ impl Supervisor {
 
     /// Returns the round's health issues once issues have persisted for a while. A round with errors does not prove that they
     /// have ended.
-    fn lasting_troubles<'a>(&mut self, findings: &'a Findings) -> &'a [String] {
+    fn lasting_health_issues<'a>(&mut self, findings: &'a Findings) -> &'a [String] {
         let now = clock::now();
-        if !findings.troubles().is_empty() {
-            self.troubled_since.get_or_insert(now);
+        if !findings.health_issues().is_empty() {
+            self.unhealthy_since.get_or_insert(now);
         } else if !findings.has_errors() {
-            self.troubled_since = None;
+            self.unhealthy_since = None;
         }
 
         let tolerated = round::tolerance(self.mirrors.interval);
-        if self.troubled_since.is_some_and(|since| since + tolerated <= now) {
-            findings.troubles()
+        if self.unhealthy_since.is_some_and(|since| since + tolerated <= now) {
+            findings.health_issues()
         } else {
             &[]
         }
@@ -422,7 +422,7 @@ impl Supervisor {
     }
 
     fn health(&mut self, image: &Image, findings: &Findings) -> MirrorHealth {
-        let troubles = self.lasting_troubles(findings);
+        let health_issues = self.lasting_health_issues(findings);
         let error = self.lasting_error(image);
         let name = &self.mirror.name;
         let memory = &self.memory;
@@ -430,8 +430,12 @@ impl Supervisor {
         if let Some(error) = &error {
             problems.push(format!("mirror {name} cannot follow its source: {error}"));
         }
-        problems
-            .extend(troubles.iter().take(TROUBLES_SHOWN).map(|trouble| format!("mirror {name}: {trouble}")));
+        problems.extend(
+            health_issues
+                .iter()
+                .take(TROUBLES_SHOWN)
+                .map(|health_issue| format!("mirror {name}: {health_issue}")),
+        );
 
         let mut late = status::describe(image, &self.mirror, &memory.report, &Copies::new()).topics;
         late.retain(|topic| topic.state == TopicState::Promoted && !topic.behind.is_empty());
@@ -456,7 +460,7 @@ impl Supervisor {
             skipped_groups: memory.skipped_groups,
             late_offsets: late.fold(0, u64::saturating_add),
             is_failing: error.is_some(),
-            lasting_warnings: troubles.len(),
+            lasting_warnings: health_issues.len(),
             differences: self.differences.clone(),
             problems,
         }

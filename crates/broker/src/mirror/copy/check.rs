@@ -14,7 +14,7 @@ use norn_protocol::{
 };
 
 use super::{
-    exchange::{accept, Answer, Asked},
+    exchange::{accept, Answer, RequestedPartition},
     leaders,
 };
 use crate::client::{by_topic, ClientError, Connection};
@@ -48,7 +48,10 @@ struct Said {
 
 /// Queries the epochs and bounds. The order of the requests matters: the start offset explains epochs that were missing before
 /// it was read, and it cannot exceed an end offset that is read later.
-pub(super) async fn check(connection: &mut Connection, asked: &[Asked]) -> Result<Vec<Answer>, ClientError> {
+pub(super) async fn check(
+    connection: &mut Connection,
+    asked: &[RequestedPartition],
+) -> Result<Vec<Answer>, ClientError> {
     let epoch_ends = end_offsets(connection, asked, |asked| asked.at.epoch).await?;
     let starts = list_offsets(connection, asked, EARLIEST).await?;
     let mut ends = end_offsets(connection, asked, |asked| asked.leader_epoch).await?;
@@ -77,7 +80,7 @@ pub(super) async fn check(connection: &mut Connection, asked: &[Asked]) -> Resul
     Ok(answers.collect())
 }
 
-fn answer(asked: &Asked, said: Said) -> Result<Answer, ClientError> {
+fn answer(asked: &RequestedPartition, said: Said) -> Result<Answer, ClientError> {
     let Said { epoch_end, start, high_watermark, end, is_same_topic } = said;
     let require = |holds: bool, code: ErrorCode| if holds { Ok(()) } else { accept(asked, code.code()) };
     for found in [epoch_end, start, end] {
@@ -107,7 +110,7 @@ fn answer(asked: &Asked, said: Said) -> Result<Answer, ClientError> {
     Ok(Answer::Log { log, has_epochs: without_epochs.is_none() })
 }
 
-fn in_order<'a>(asked: &'a [Asked], found: BTreeMap<(&'a str, i32), Found>) -> Vec<Found> {
+fn in_order<'a>(asked: &'a [RequestedPartition], found: BTreeMap<(&'a str, i32), Found>) -> Vec<Found> {
     let missing = Found { code: ErrorCode::UnknownTopicOrPartition.code(), ..UNDEFINED };
     let keys = asked.iter().map(|asked| (&*asked.original.topic, asked.original.index));
     keys.map(|key| found.get(&key).copied().unwrap_or(missing)).collect()
@@ -115,8 +118,8 @@ fn in_order<'a>(asked: &'a [Asked], found: BTreeMap<(&'a str, i32), Found>) -> V
 
 async fn end_offsets(
     connection: &mut Connection,
-    asked: &[Asked],
-    epoch: fn(&Asked) -> LeaderEpoch,
+    asked: &[RequestedPartition],
+    epoch: fn(&RequestedPartition) -> LeaderEpoch,
 ) -> Result<Vec<Found>, ClientError> {
     let is_offered = connection.version_of::<OffsetForLeaderEpochRequest>().is_ok();
     if !is_offered || asked.iter().all(|asked| asked.leader_epoch.0 < 0) {
@@ -124,7 +127,7 @@ async fn end_offsets(
     }
 
     let mut request = OffsetForLeaderEpochRequest::default().with_replica_id(NodeId::NONE.0.into());
-    let partition = |asked: &Asked| {
+    let partition = |asked: &RequestedPartition| {
         OffsetForLeaderPartition::default()
             .with_partition(asked.original.index)
             .with_current_leader_epoch(asked.leader_epoch.0)
@@ -154,12 +157,12 @@ async fn end_offsets(
 
 async fn list_offsets(
     connection: &mut Connection,
-    asked: &[Asked],
+    asked: &[RequestedPartition],
     timestamp: i64,
 ) -> Result<Vec<Found>, ClientError> {
     let mut request =
         ListOffsetsRequest::default().with_replica_id(NodeId::NONE.0.into()).with_timeout_ms(LIST_TIMEOUT_MS);
-    let partition = |asked: &Asked| {
+    let partition = |asked: &RequestedPartition| {
         ListOffsetsPartition::default()
             .with_partition_index(asked.original.index)
             .with_current_leader_epoch(asked.leader_epoch.0)

@@ -28,7 +28,7 @@ use norn_protocol::{frame::FrameError, types::PartitionId, ErrorCode};
 
 use super::{
     cursor::{Cursor, Need, Ticket},
-    exchange::{Answer, Asked, Exchange, Exchanged},
+    exchange::{Answer, Exchange, Exchanged, RequestedPartition},
     failure::Failure,
     in_flight::InFlight,
     leaders::{self, Leaders, Original},
@@ -77,7 +77,7 @@ struct Sent {
     ticket: Ticket,
     at: Instant,
     is_fetch: bool,
-    asked: Vec<Asked>,
+    asked: Vec<RequestedPartition>,
 }
 
 /// A broker of the source.
@@ -150,7 +150,7 @@ pub(super) async fn run(node: Arc<Node>, mirror: Arc<Mirror>) {
         let now = clock::now();
         if tick_at <= now {
             tick_at = now + TICK;
-            let inputs = invariants::Inputs::of(&copier);
+            let inputs = invariants::Inputs::new(&copier);
             copier.tick(now);
             reporter.report(&mut copier.cursors);
             if cfg!(debug_assertions) {
@@ -388,11 +388,12 @@ impl Copier {
 
     fn looked_up(&mut self, topics: &BTreeSet<Arc<str>>, result: Result<(Client, Leaders), ClientError>) {
         self.lookup.is_running = false;
-        let explained = |error: ClientError| Failure::of_request(&self.mirror.name, &error);
+        let explained = |error: ClientError| Failure::for_request(&self.mirror.name, &error);
         let result = result.map_err(explained);
         for cursor in self.cursors.values_mut().filter(|cursor| topics.contains(&cursor.original.topic)) {
             let said = result.as_ref().map_err(Failure::clone);
-            let leader = said.and_then(|(_, leaders)| leaders.of(&cursor.original).map_err(explained));
+            let leader =
+                said.and_then(|(_, leaders)| leaders.for_partition(&cursor.original).map_err(explained));
             cursor.learn_leader(leader);
         }
 
@@ -416,7 +417,7 @@ impl Copier {
 
     fn exchanged(&mut self, sent: Sent, Exchanged { connection, answers, mut permit }: Exchanged) {
         let mut total = 0;
-        for (&Asked { id, at, .. }, answer) in sent.asked.iter().zip(answers) {
+        for (&RequestedPartition { id, at, .. }, answer) in sent.asked.iter().zip(answers) {
             let Some(cursor) = self.cursors.get_mut(&id) else { continue };
             if !cursor.end_exchange(sent.ticket) {
                 continue;
@@ -462,7 +463,7 @@ impl Copier {
     }
 
     fn exchange_failed(&mut self, sent: Sent, error: &ClientError) {
-        let failure = Failure::of_request(&self.mirror.name, error);
+        let failure = Failure::for_request(&self.mirror.name, error);
         let is_too_long = matches!(error, ClientError::Frame { source: FrameError::TooLarge { .. }, .. });
         let is_split = is_too_long && sent.is_fetch && sent.asked.len() > 1;
         for asked in &sent.asked {

@@ -21,7 +21,7 @@ use norn_protocol::{
 use tracing::{debug, warn};
 
 use super::{
-    exchange::{Answer, Asked},
+    exchange::{Answer, RequestedPartition},
     failure::Failure,
     leaders::{Leader, Original, Suspicion},
     local::Local,
@@ -201,12 +201,12 @@ impl Cursor {
         }
     }
 
-    pub fn begin_exchange(&mut self, ticket: Ticket) -> Option<Asked> {
+    pub fn begin_exchange(&mut self, ticket: Ticket) -> Option<RequestedPartition> {
         let id = (self.local.partition.topic_id(), PartitionIndex(self.original.index));
         let at = self.at?;
         let leader = self.leader?;
         self.exchange = Some(ticket);
-        Some(Asked { id, original: self.original.clone(), leader_epoch: leader.epoch, at })
+        Some(RequestedPartition { id, original: self.original.clone(), leader_epoch: leader.epoch, at })
     }
 
     pub fn exchange_ticket(&self) -> Option<Ticket> {
@@ -223,7 +223,7 @@ impl Cursor {
         let converted = match answer {
             Answer::Nothing => return vec![],
             Answer::Failed(error) => {
-                self.source_failed(Failure::of_partition(mirror, &error));
+                self.source_failed(Failure::for_partition(mirror, &error));
                 return vec![];
             }
             Answer::Log { log, .. } => self.compare(at, log),

@@ -40,7 +40,7 @@ const LONG_BYTES: usize = 256 << 10;
 
 /// One partition of an exchange.
 #[derive(Clone)]
-pub(super) struct Asked {
+pub(super) struct RequestedPartition {
     pub id: PartitionId,
     pub original: Original,
     pub leader_epoch: LeaderEpoch,
@@ -83,7 +83,7 @@ pub(super) struct Exchanged {
 }
 
 impl Exchange {
-    pub async fn run(self, asked: &[Asked]) -> Result<Exchanged, ClientError> {
+    pub async fn run(self, asked: &[RequestedPartition]) -> Result<Exchanged, ClientError> {
         let Exchange { mirror, address, connector, connection, budget, fetch } = self;
         let mut connection = match connection {
             Some(connection) => connection,
@@ -114,7 +114,7 @@ async fn open(address: &str, connector: &Arc<Connector>, mirror: &Mirror) -> Res
     Ok(connection)
 }
 
-pub(super) fn accept(asked: &Asked, code: i16) -> Result<(), ClientError> {
+pub(super) fn accept(asked: &RequestedPartition, code: i16) -> Result<(), ClientError> {
     Grant::topic(Operation::Read, &asked.original.topic).check(
         || "its leader at the source".to_owned(),
         code,
@@ -123,8 +123,8 @@ pub(super) fn accept(asked: &Asked, code: i16) -> Result<(), ClientError> {
 }
 
 /// Builds a Fetch request. A broker fills its response in request order, so the request keeps the order of `asked`.
-fn fetch_request(asked: &[Asked], size: FetchSize) -> FetchRequest {
-    let partition = |asked: &Asked| {
+fn fetch_request(asked: &[RequestedPartition], size: FetchSize) -> FetchRequest {
+    let partition = |asked: &RequestedPartition| {
         FetchPartition::default()
             .with_partition(asked.original.index)
             .with_current_leader_epoch(asked.leader_epoch.0)
@@ -145,7 +145,7 @@ fn fetch_request(asked: &[Asked], size: FetchSize) -> FetchRequest {
         .with_topics(topics.collect())
 }
 
-fn convert_all(asked: &[Asked], response: FetchResponse, bytes: usize) -> Vec<Answer> {
+fn convert_all(asked: &[RequestedPartition], response: FetchResponse, bytes: usize) -> Vec<Answer> {
     let names: BTreeMap<_, _> =
         asked.iter().map(|asked| (asked.original.topic_id.0, &*asked.original.topic)).collect();
     let mut sent: BTreeMap<(&str, i32), &PartitionData> = BTreeMap::new();
@@ -172,7 +172,7 @@ fn convert_all(asked: &[Asked], response: FetchResponse, bytes: usize) -> Vec<An
     task::compute(bytes > LONG_BYTES, || answers.collect())
 }
 
-fn convert_one(asked: &Asked, data: &PartitionData) -> Answer {
+fn convert_one(asked: &RequestedPartition, data: &PartitionData) -> Answer {
     if let Err(error) = accept(asked, data.error_code) {
         return Answer::Failed(error);
     }

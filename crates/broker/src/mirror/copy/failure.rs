@@ -24,16 +24,16 @@ impl Failure {
     }
 
     /// An error that a leader has named for one partition.
-    pub fn of_partition(mirror: &str, error: &ClientError) -> Failure {
-        Failure::of(mirror, error, Diagnosis::of_partition)
+    pub fn for_partition(mirror: &str, error: &ClientError) -> Failure {
+        Failure::with_diagnosis(mirror, error, Diagnosis::of_partition)
     }
 
     /// An error of a connection, of a whole request, or in the metadata.
-    pub fn of_request(mirror: &str, error: &ClientError) -> Failure {
-        Failure::of(mirror, error, Diagnosis::of_request)
+    pub fn for_request(mirror: &str, error: &ClientError) -> Failure {
+        Failure::with_diagnosis(mirror, error, Diagnosis::of_request)
     }
 
-    fn of(mirror: &str, error: &ClientError, diagnose: fn(ErrorCode) -> Diagnosis) -> Failure {
+    fn with_diagnosis(mirror: &str, error: &ClientError, diagnose: fn(ErrorCode) -> Diagnosis) -> Failure {
         let cause = explain(mirror, error);
         match error {
             ClientError::Rejected { code, .. } => Failure::new(&cause, diagnose(*code)),

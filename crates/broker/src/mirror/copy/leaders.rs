@@ -85,7 +85,7 @@ impl Leaders {
         })
     }
 
-    pub fn of(&self, original: &Original) -> Result<Leader, ClientError> {
+    pub fn for_partition(&self, original: &Original) -> Result<Leader, ClientError> {
         let what = || format!("topic {} at the source", original.topic);
         let error = |code, message: &str| ClientError::Rejected {
             what: what(),
@@ -177,7 +177,8 @@ async fn is_confirmed(node: &Node, mirror: &Mirror, suspicion: &Suspicion) -> Re
     for broker in &brokers {
         let response = client.broker(*broker).await?.call(&request).await?;
         let said = Leaders::new(&client, response, mirror)?;
-        if said.of(&suspicion.original)? != suspicion.leader || !said.addresses.keys().eq(&brokers) {
+        if said.for_partition(&suspicion.original)? != suspicion.leader || !said.addresses.keys().eq(&brokers)
+        {
             return Ok(false);
         }
     }

@@ -12,8 +12,8 @@ use super::{cursor::Cursor, Node};
 use crate::{budgets::label_value, metrics::MirrorLabel};
 
 /// A failure is reported after this number of sync intervals. With the default, that outlasts an election at the source.
-const TROUBLE_INTERVALS: u32 = 6;
-const TROUBLE_AFTER_MAX: Duration = Duration::from_secs(60);
+const UNHEALTHY_INTERVALS: u32 = 6;
+const UNHEALTHY_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// The copy progress of a mirrored partition, as its leader knows it.
 #[derive(Clone, Debug, Default)]
@@ -53,7 +53,7 @@ pub(super) struct Reporter {
     id: Uuid,
     name: String,
     label: MirrorLabel,
-    has_trouble: bool,
+    has_health_issue: bool,
 }
 
 impl Reporter {
@@ -63,7 +63,7 @@ impl Reporter {
             id,
             name: name.to_owned(),
             label: [("mirror", label_value(name))],
-            has_trouble: false,
+            has_health_issue: false,
         }
     }
 
@@ -79,7 +79,7 @@ impl Reporter {
 
         let now = clock::now();
         let name = &label[0].1;
-        let after = (self.node.sync_interval * TROUBLE_INTERVALS).min(TROUBLE_AFTER_MAX);
+        let after = (self.node.sync_interval * UNHEALTHY_INTERVALS).min(UNHEALTHY_AFTER_MAX);
         let failing: Vec<_> = cursors
             .values()
             .filter(|cursor| cursor.failing_since().is_some_and(|at| at + after <= now))
@@ -106,14 +106,14 @@ impl Reporter {
             ));
         }
 
-        let trouble = if problems.is_empty() { None } else { Some(problems.join("; ")) };
-        match (std::mem::replace(&mut self.has_trouble, trouble.is_some()), &trouble) {
-            (false, Some(trouble)) => warn!("{trouble}"),
+        let health_issue = if problems.is_empty() { None } else { Some(problems.join("; ")) };
+        match (std::mem::replace(&mut self.has_health_issue, health_issue.is_some()), &health_issue) {
+            (false, Some(health_issue)) => warn!("{health_issue}"),
             (true, None) => info!("mirror {name} is copying without problems again"),
             _ => {}
         }
         metrics.failing.get_or_create(label).set(failing.len() as i64);
-        metrics.set_trouble(label, trouble);
+        metrics.set_health_issue(label, health_issue);
 
         let progress = cursors.iter().map(|(id, cursor)| (*id, cursor.progress().clone())).collect();
         self.node.copying.0.send_modify(|all| {

@@ -127,7 +127,7 @@ pub(in crate::partition) fn next_deadline(state: &PartitionState) -> Option<Inst
         state.acks.next_deadline(),
         state.replica.next_deadline(),
         state.availability.deadline(),
-        state.standing.deadline(),
+        state.leader_status.deadline(),
         state.replication.deadline(),
     ];
     deadlines.into_iter().flatten().min()
@@ -192,15 +192,15 @@ fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
     if let Some(offset) = messages.wanted_cleaned {
         state.compaction.want(offset);
     }
-    if messages.standing.has_link_changed {
+    if messages.leader_status.has_link_changed {
         state.replication.link_changed();
     }
-    for drain in state.standing.receive(messages.standing) {
+    for drain in state.leader_status.receive(messages.leader_status) {
         if let Some(until) = drain.admits_any_until() {
             state.replica.admit_any_successor(until);
         }
         state.step(Event::HandOver(drain.handover));
-        state.standing.add_drain(drain);
+        state.leader_status.add_drain(drain);
     }
     state.publisher.count_replication(&state.replica);
     if let Some(reason) = stop {

@@ -140,7 +140,7 @@ impl PartitionState {
         }
 
         let reads = self.replication.reads();
-        if self.standing.is_isolated() {
+        if self.leader_status.is_isolated() {
             assert!(reads.following.is_none(), "an isolated follower must not serve consumers");
             assert!(
                 reads.replicas.is_empty(),
@@ -148,7 +148,7 @@ impl PartitionState {
             );
         } else {
             assert_eq!(
-                self.standing.service(),
+                self.leader_status.service(),
                 Service::Full,
                 "a node that is not isolated must provide full service"
             );

@@ -86,7 +86,7 @@ pub(super) struct ActorSetup {
 pub(super) enum Next {
     /// The partition needs another visit when it is woken, or at this deadline.
     Wait(Option<Instant>),
-    Lend(Operation),
+    Offload(Operation),
 }
 
 pub(super) struct Actor {
@@ -187,7 +187,7 @@ impl Actor {
             };
             self.waits_since = now;
             if let Some(operation) = needed.or_else(|| self.after_event()) {
-                return Next::Lend(operation);
+                return Next::Offload(operation);
             }
         }
         cx.waker().wake_by_ref();

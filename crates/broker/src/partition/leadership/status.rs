@@ -42,15 +42,15 @@ impl Drain {
 
 /// The messages of a control mailbox that concern the leader's status.
 #[derive(Debug, Default)]
-pub(in crate::partition) struct StandingMessages {
+pub(in crate::partition) struct StatusMessages {
     drains: Vec<Drain>,
-    /// A new value of [`Standing::isolation`].
+    /// A new value of [`LeaderStatus::isolation`].
     pub isolation: Option<Option<Arc<BTreeSet<NodeId>>>>,
     /// Whether a connection from the broker of another replica has opened or closed.
     pub has_link_changed: bool,
 }
 
-impl StandingMessages {
+impl StatusMessages {
     pub fn add_drain(&mut self, drain: Drain) {
         add_bounded(&mut self.drains, drain);
     }
@@ -64,7 +64,7 @@ fn add_bounded(drains: &mut Vec<Drain>, drain: Drain) {
 }
 
 /// Tracks a leader's handover, its isolation and the progress of its followers.
-pub(in crate::partition) struct Standing {
+pub(in crate::partition) struct LeaderStatus {
     log: LogId,
     board: Arc<Board>,
     drains: Vec<Drain>,
@@ -75,10 +75,10 @@ pub(in crate::partition) struct Standing {
     awaits_repair: bool,
 }
 
-impl Standing {
-    pub fn new(log: LogId, board: Arc<Board>) -> Standing {
+impl LeaderStatus {
+    pub fn new(log: LogId, board: Arc<Board>) -> LeaderStatus {
         let stuck = StuckFollowers::default();
-        Standing {
+        LeaderStatus {
             log,
             board,
             drains: vec![],
@@ -113,7 +113,7 @@ impl Standing {
     }
 
     /// Returns the handovers that begin. The replica has to learn of each before [`Self::add_drain`].
-    pub fn receive(&mut self, messages: StandingMessages) -> Vec<Drain> {
+    pub fn receive(&mut self, messages: StatusMessages) -> Vec<Drain> {
         if let Some(isolation) = messages.isolation {
             self.isolation = isolation;
         }
@@ -185,7 +185,7 @@ impl Standing {
     }
 }
 
-impl Drop for Standing {
+impl Drop for LeaderStatus {
     fn drop(&mut self) {
         self.board.set_stuck(&self.log, vec![]);
         self.set_awaits_repair(false);

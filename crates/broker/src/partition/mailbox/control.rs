@@ -22,7 +22,7 @@ use norn_protocol::{
 use tokio::sync::oneshot;
 
 use super::message::CoordinatorIncarnation;
-use crate::partition::leadership::status::StandingMessages;
+use crate::partition::leadership::status::StatusMessages;
 
 /// The maximum number of messages from other replicas in the mailbox. There are only a few unless the task hangs.
 const RECEIVED_MAX: usize = 256;
@@ -67,7 +67,7 @@ pub(in crate::partition) struct ControlMessages {
     pub connections: BTreeMap<NodeId, Option<BrokerEpoch>>,
     /// Messages of other replicas, without records.
     pub received: Vec<(NodeId, ReplicaMessage)>,
-    pub standing: StandingMessages,
+    pub leader_status: StatusMessages,
     /// Whether the free space of the data directory has crossed a limit.
     pub has_headroom_changed: bool,
     /// Whether the disk has failed to read the log.
@@ -140,8 +140,8 @@ impl ControlMailbox {
         self.add(|messages| messages.has_read_failed = true);
     }
 
-    pub(in crate::partition) fn change_standing(&self, change: impl FnOnce(&mut StandingMessages)) {
-        self.add(|messages| change(&mut messages.standing));
+    pub(in crate::partition) fn change_standing(&self, change: impl FnOnce(&mut StatusMessages)) {
+        self.add(|messages| change(&mut messages.leader_status));
     }
 
     /// Reports the offset of corrupt records. If the task is far behind, the report is dropped, and readers repeat it.

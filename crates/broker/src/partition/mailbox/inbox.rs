@@ -74,7 +74,7 @@ impl Inbox {
 pub(in crate::partition) struct Messages(Arc<Inbox>);
 
 impl Messages {
-    pub fn of(inbox: Arc<Inbox>) -> Self {
+    pub fn new(inbox: Arc<Inbox>) -> Self {
         Self(inbox)
     }
 
@@ -132,7 +132,7 @@ mod tests {
         for number in 0..QUEUE_LEN {
             inbox.try_send(numbered(number)).unwrap();
         }
-        (inbox.clone(), Messages::of(inbox))
+        (inbox.clone(), Messages::new(inbox))
     }
 
     #[test]

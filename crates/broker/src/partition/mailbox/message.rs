@@ -130,7 +130,7 @@ impl ReceivedAppend {
 pub(crate) enum Origin {
     Client,
     /// A client, with a transactional batch.
-    Transaction(Box<Claim>),
+    Transaction(Box<TxnMembership>),
     /// The batch is the marker of this request.
     Marker(Ending),
     /// A coordinator of this broker, which loaded the log in this leader epoch. The partition rejects its appends in any
@@ -155,7 +155,7 @@ pub(crate) enum Origin {
 
 /// A client's claim that its batch belongs to an ongoing transaction.
 #[derive(Debug)]
-pub(crate) struct Claim {
+pub(crate) struct TxnMembership {
     pub question: Verification,
     /// The coordinator's answer, once the partition has asked.
     pub verified: Option<Verified>,

@@ -47,7 +47,7 @@ impl DiskSpace {
         }
     }
 
-    pub fn of(&self, dir: usize) -> FreeSpace {
+    pub fn for_dir(&self, dir: usize) -> FreeSpace {
         self.free[dir].clone()
     }
 

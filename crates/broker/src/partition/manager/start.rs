@@ -59,7 +59,7 @@ impl PartitionManager {
             None => self.dirs_for_new_log(&log),
         };
         dirs.sort_by_key(|dir| {
-            self.setup.stalls[*dir].is_any() || !self.disk_space.of(*dir).admits_clients()
+            self.setup.stalls[*dir].is_any() || !self.disk_space.for_dir(*dir).admits_clients()
         });
         let Some(first) = dirs.first() else {
             error!(
@@ -162,7 +162,7 @@ impl PartitionManager {
         let published = Arc::new(PublishedView::new(view));
         self.watch_start(id, &published);
         let inbox = Arc::new(Inbox::default());
-        let queue = Messages::of(inbox.clone());
+        let queue = Messages::new(inbox.clone());
         let control = Arc::new(ControlMailbox::default());
         let partition = Arc::new(Partition::new(&log, dir, control.clone(), inbox, published.clone()));
         let context = PartitionContext {
@@ -173,7 +173,7 @@ impl PartitionManager {
             board: self.setup.board.clone(),
             metrics: self.setup.metrics.clone(),
             was_mirrored: self.image.topic(log.topic_id).is_some_and(|topic| topic.mirrored().is_some()),
-            free_space: self.disk_space.of(dir),
+            free_space: self.disk_space.for_dir(dir),
             limits: ReplicaLimits {
                 stall: self.setup.storage.stall_timeout,
                 lag: self.setup.lag_time_max,

@@ -42,7 +42,7 @@ pub(in crate::partition) fn append(
     }
 
     // A shutdown sends its handover only to the partitions that lead when it begins.
-    if let Some(handover) = state.standing.shutdown() {
+    if let Some(handover) = state.leader_status.shutdown() {
         state.step(Event::HandOver(handover));
     }
 

@@ -22,7 +22,7 @@ pub(in crate::partition) fn append_mirrored(
     state: &mut PartitionState,
     request: MirroredAppend,
 ) -> Option<LeaderWrite> {
-    if let Some(handover) = state.standing.shutdown() {
+    if let Some(handover) = state.leader_status.shutdown() {
         if state.leader_epoch().is_ok() {
             state.step(Event::HandOver(handover));
         }
@@ -51,7 +51,7 @@ fn admit(state: &PartitionState, request: &MirroredAppend) -> Result<(), ErrorCo
     let context = &state.context;
     if state.leader_epoch()? != request.epoch
         || !context.is_copied()
-        || state.standing.service() != Service::Full
+        || state.leader_status.service() != Service::Full
     {
         Err(ErrorCode::NotLeaderOrFollower)
     } else if request.run.first != state.appender.next_offset() {

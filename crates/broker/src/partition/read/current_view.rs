@@ -37,14 +37,15 @@ pub(in crate::partition) fn view_with_position(
     // The bounds move to the remote log end offset before the log has restarted there. Readers must not see the old log in the
     // meantime.
     let is_restarting = state.tiering.is_on() && log.view.start < bounds.start;
-    let is_serving = leads_in.is_some() && !is_abandoned && !is_restarting && !state.standing.redirects();
+    let is_serving =
+        leads_in.is_some() && !is_abandoned && !is_restarting && !state.leader_status.redirects();
     View {
         epoch: leads_in.unwrap_or(LeaderEpoch::NONE),
         epoch_start: state.replica.epoch_start().unwrap_or(bounds.start),
         unavailable: state.availability.error(is_serving),
         is_abandoned,
         reads: state.replication.reads().clone(),
-        service: state.standing.service(),
+        service: state.leader_status.service(),
         log_start,
         tier: if state.tiering.is_hidden { None } else { state.tiering.tier() },
         last_stable,

@@ -13,7 +13,7 @@
 //! job and one group commit, and their messages share one socket write per peer. Visits and rounds are
 //! bounded, so a busy partition cannot starve the other partitions, nor a shard the other tasks.
 //!
-//! Invariant: a partition is polled either by its shard or by one temporary task (`loan`), never by both. A
+//! Invariant: a partition is polled either by its shard or by one temporary task (`offload`), never by both. A
 //! visit must not block or compute for long, not even within `task::compute`, because that delays every
 //! partition of the shard.
 //!

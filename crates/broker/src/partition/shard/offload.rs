@@ -1,7 +1,7 @@
-//! Runs a rare, slow operation on a log. The shard hands the whole partition to a temporary task (a *loan*), so that the
+//! Runs a rare, slow operation on a log. The shard hands the whole partition to a temporary task, so that the
 //! operation delays no other partition.
 //!
-//! A partition has at most one loan. Loans for producer snapshots have no further limit. A due snapshot
+//! A partition has at most one such task. Those for producer snapshots have no further limit. A due snapshot
 //! precedes the partition's next message, so waiting for a permit would delay its appends.
 
 use norn_env::clock;

@@ -56,7 +56,7 @@ pub(in crate::partition) struct Shard {
     slots: Slab<Slot>,
     ready: Arc<ReadyQueue>,
     deadlines: Deadlines,
-    loans: Tasks<Returned>,
+    offloaded: Tasks<Returned>,
     /// An empty buffer for the partition that is being visited, so that an idle one needs none.
     actions: Vec<Action>,
     starts: mpsc::Receiver<Box<ActorSetup>>,
@@ -76,7 +76,7 @@ impl Shard {
             slots: Slab::new(),
             ready: Arc::default(),
             deadlines: Deadlines::default(),
-            loans: Tasks::new(),
+            offloaded: Tasks::new(),
             actions: vec![],
             starts,
             exits,
@@ -108,7 +108,7 @@ impl Shard {
                 }
             }
             Some(setup) = self.starts.recv() => self.add(*setup),
-            Some((_, Ok(returned))) = self.loans.join_next(), if !self.loans.is_empty() => self.take_back(returned),
+            Some((_, Ok(returned))) = self.offloaded.join_next(), if !self.offloaded.is_empty() => self.take_back(returned),
             () = self.ready.wait() => {}
             () = self.deadlines.wait() => {}
         }
@@ -120,7 +120,7 @@ impl Shard {
         while let Ok(setup) = self.starts.try_recv() {
             self.add(*setup);
         }
-        while let Some(Some((_, Ok(returned)))) = self.loans.join_next().now_or_never() {
+        while let Some(Some((_, Ok(returned)))) = self.offloaded.join_next().now_or_never() {
             self.take_back(returned);
         }
         let now = clock::now();
@@ -164,9 +164,9 @@ impl Shard {
                 slot.deadline = deadline;
                 self.deadlines.replace(index, former, deadline);
             }
-            Next::Lend(operation) => {
+            Next::Offload(operation) => {
                 self.deadlines.replace(index, former, None);
-                self.lend(index, actor, operation);
+                self.offload(index, actor, operation);
             }
         }
     }
@@ -179,9 +179,9 @@ impl Shard {
         entry.insert(Slot { actor, waker, deadline: None });
     }
 
-    fn lend(&mut self, index: usize, actor: Box<Actor>, operation: Operation) {
+    fn offload(&mut self, index: usize, actor: Box<Actor>, operation: Operation) {
         let id = actor.state.context.id.partition_id();
-        self.loans.spawn(actor.name(), async move {
+        self.offloaded.spawn(actor.name(), async move {
             let returned = offload::run(actor, operation).await;
             (index, returned.map_err(|exit| (id, exit)))
         });

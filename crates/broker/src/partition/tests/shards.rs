@@ -1,4 +1,4 @@
-//! Tests that the partitions of a shard do not delay each other, and lose nothing by a loan.
+//! Tests that the partitions of a shard do not delay each other, and lose nothing by an offloaded operation.
 
 use std::task::{Context, Waker};
 
@@ -49,14 +49,14 @@ fn a_partition_appends_while_another_of_its_shard_is_lent() {
     norn_env::testing::run(|| async {
         let roots = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let (other, mut shards) = start(roots[0].path(), 0).await;
-        let (setup, lent) = set_up(roots[1].path(), 0).await;
+        let (setup, offloaded) = set_up(roots[1].path(), 0).await;
 
-        // The loan for the stop lasts until one of these permits is free.
+        // The offloaded stop lasts until one of these permits is free.
         let next_permit = || task::unbudgeted(|| setup.dir.logs.permit_close().now_or_never());
         let permits: Vec<_> = std::iter::from_fn(next_permit).collect();
         shards.start(Box::new(setup));
-        lent.control.stop(StopReason::Shutdown);
-        clock::timeout_at(soon(), lent.queue.closed()).await.unwrap();
+        offloaded.control.stop(StopReason::Shutdown);
+        clock::timeout_at(soon(), offloaded.queue.closed()).await.unwrap();
 
         let (request, answer) = produce(batch(), Origin::Client, soon());
         other.queue.try_send(Message::Produce(Box::new(request))).unwrap();

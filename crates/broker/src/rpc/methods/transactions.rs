@@ -190,13 +190,13 @@ pub(crate) struct TxnAnswer {
 }
 
 impl TxnAnswer {
-    pub fn of(errors: impl IntoIterator<Item = Option<ErrorCode>>) -> TxnAnswer {
+    pub fn new(errors: impl IntoIterator<Item = Option<ErrorCode>>) -> TxnAnswer {
         let errors = errors.into_iter().map(|error| error.map_or(0, |error| error.code().into())).collect();
         TxnAnswer { errors, coordinator_epoch: LeaderEpoch::NONE.0, ..TxnAnswer::default() }
     }
 
     /// The answer to a search.
-    pub fn of_search(found: Result<Testimony, ErrorCode>) -> TxnAnswer {
+    pub fn from_search(found: Result<Testimony, ErrorCode>) -> TxnAnswer {
         let Testimony { is_open, epoch, has_own_epoch, aborted_until, begun_until } =
             found.unwrap_or_default();
         TxnAnswer {
@@ -205,7 +205,7 @@ impl TxnAnswer {
             has_own_epoch,
             aborted_until: aborted_until.map(|epoch| epoch.0.into()),
             begun_until: begun_until.map(|epoch| epoch.0.into()),
-            ..TxnAnswer::of([found.err()])
+            ..TxnAnswer::new([found.err()])
         }
     }
 

@@ -181,19 +181,21 @@ fn unknown_keys_share_a_fetch_and_an_outage_keeps_the_last_keys() {
         }
 
         publish.send_replace(None);
-        while metrics.troubles().is_empty() {
+        while metrics.health_issues().is_empty() {
             let outcomes = futures::future::join_all((0..50).map(|_| validator.validate(&new_token))).await;
             assert!(outcomes.iter().all(Result::is_err));
             in_time();
         }
-        assert!(metrics.troubles()[0].contains("the last keys stay in use: the answer has the status 503"));
+        assert!(
+            metrics.health_issues()[0].contains("the last keys stay in use: the answer has the status 503")
+        );
         assert!(validator.validate(&old_token).await.is_ok());
 
         publish.send_replace(Some(new.jwks(json!({}))));
         while validator.validate(&new_token).await.is_err() {
             in_time();
         }
-        assert_eq!(metrics.troubles(), [""; 0]);
+        assert_eq!(metrics.health_issues(), [""; 0]);
         assert!(requests.load(Ordering::Relaxed) as u64 <= 1 + (clock::now() - began).as_secs() / 2);
     });
 }

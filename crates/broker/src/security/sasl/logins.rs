@@ -112,7 +112,7 @@ impl Logins {
                 let verifier = Verifier::new(controller.clone(), &users, tokens, hashing.clone());
                 Arc::new(Sasl { rules: Arc::new(rules), failure_delay, verifier })
             });
-            let metrics = families.of(name);
+            let metrics = families.for_listener(name);
             let pending = PendingLogins::new(node.pending_logins_max, timeout, metrics.pending.clone());
             let listener =
                 ListenerLogins { pending, name: name.clone(), metrics, sasl, users: users.clone() };
@@ -127,7 +127,7 @@ impl Logins {
         self.tasks.extend(later);
     }
 
-    pub fn of(&self, listener: &str) -> &Arc<ListenerLogins> {
+    pub fn for_listener(&self, listener: &str) -> &Arc<ListenerLogins> {
         self.listeners.get(listener).expect("connections come from the listeners of the configuration")
     }
 

@@ -84,7 +84,7 @@ impl LoginMetrics {
     }
 
     /// Creates the series of a listener, at 0.
-    pub fn of(&self, listener: &str) -> ListenerMetrics {
+    pub fn for_listener(&self, listener: &str) -> ListenerMetrics {
         let label = ListenerLabel { listener: listener.to_owned() };
         let counter = |family: &Family<ListenerLabel, Counter>| family.get_or_create(&label).clone();
         let disconnects = REASONS.map(|reason| {

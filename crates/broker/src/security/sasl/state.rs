@@ -63,7 +63,7 @@ pub struct Login {
     /// What the latest handshake has selected.
     selected: Option<Selected>,
     /// The request that the next answer belongs to; `None` for a bare frame.
-    asked: Option<Asked>,
+    asked: Option<RequestInfo>,
     session: Option<Session>,
 }
 
@@ -88,7 +88,7 @@ struct Selected {
 }
 
 #[derive(Clone, Copy)]
-struct Asked {
+struct RequestInfo {
     key: ApiKey,
     version: i16,
     correlation: i32,
@@ -196,7 +196,7 @@ impl Login {
     }
 
     /// The request in a frame, which must be of this API.
-    fn decode<R: Request>(&self, frame: &Bytes, key: ApiKey) -> Result<(Asked, R), String> {
+    fn decode<R: Request>(&self, frame: &Bytes, key: ApiKey) -> Result<(RequestInfo, R), String> {
         if frame.len() > self.rules.request_bytes_max {
             return Err(format!("a request of {} bytes exceeds sasl.server.max.receive.size", frame.len()));
         }
@@ -215,7 +215,7 @@ impl Login {
         };
         let head = RequestHead::parse(frame.clone()).map_err(malformed)?;
         let request = head.decode_body().map_err(malformed)?;
-        Ok((Asked { key, version: head.version, correlation: head.correlation }, request))
+        Ok((RequestInfo { key, version: head.version, correlation: head.correlation }, request))
     }
 
     fn exchange(&mut self, exchange: Exchange, message: &[u8], now: Duration) -> Step {
@@ -295,7 +295,7 @@ impl Login {
     }
 }
 
-impl Asked {
+impl RequestInfo {
     fn answer(self, body: &impl Encodable) -> Bytes {
         let encoded = response::encode(self.correlation, self.key, self.version, body);
         encoded.expect("the version is supported, and no text of the client is in an error message")

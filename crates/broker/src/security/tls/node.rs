@@ -50,7 +50,7 @@ impl NodeTls {
         for Listener { name, .. } in &config.listeners {
             let mut keys = None;
             if let Some(settings) =
-                TlsSettings::of_listener(config.values(), name).map_err(BrokerError::Settings)?
+                TlsSettings::for_listener(config.values(), name).map_err(BrokerError::Settings)?
             {
                 let loaded = ReloadingTls::load(name, settings, config.platform()).await;
                 keys = Some(loaded.map_err(|source| BrokerError::Keys { listener: name.clone(), source })?);

@@ -21,7 +21,7 @@ pub(super) struct Digest {
 }
 
 impl Digest {
-    fn of(progress: &Progress) -> Digest {
+    fn new(progress: &Progress) -> Digest {
         let mut digest = Digest { start: progress.start_offset, finished: 0, deliveries: 0 };
         for batch in &progress.batches {
             let offsets = batch.last.0 - batch.first.0 + 1;
@@ -96,7 +96,7 @@ impl Actor {
         let former = last.take();
         let State::Loaded { records, .. } = &self.state else { return };
         if records.in_flight() <= IN_FLIGHT_MAX {
-            *last = Some(Digest::of(&records.progress()));
+            *last = Some(Digest::new(&records.progress()));
             let has_changed = former.is_some() && former != *last;
             self.check(!has_changed || !self.writes.is_idle(now), "each state change must lead to a write");
         }

@@ -89,8 +89,8 @@ impl Machine for ShareMachine {
     fn finish_loading(loader: ShareLoader) -> Self {
         let ShareLoader { core, metrics, has_lost_records, .. } = loader;
         let core = core.finish_loading(clock::now());
-        let partitions = GaugeShare::of(&metrics.share_coordinators.partitions, core.partition_count());
-        let _corrupt = GaugeShare::of(&metrics.share_coordinators.corrupt, has_lost_records.into());
+        let partitions = GaugeShare::new(&metrics.share_coordinators.partitions, core.partition_count());
+        let _corrupt = GaugeShare::new(&metrics.share_coordinators.corrupt, has_lost_records.into());
         ShareMachine { core, partitions, _corrupt }
     }
 

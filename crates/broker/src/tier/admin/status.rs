@@ -67,7 +67,7 @@ pub(super) async fn waiting(
         let mut ids: BTreeSet<_> = image.deleted_tiers().collect();
         ids.extend(image.topics().filter(|topic| topic.uses_store()).map(|topic| topic.id));
         let deleted: BTreeMap<_, _> =
-            context.waiting.of_deleted().into_iter().map(|(id, name, bytes)| (id, (name, bytes))).collect();
+            context.waiting.for_deleted().into_iter().map(|(id, name, bytes)| (id, (name, bytes))).collect();
 
         let rows_of = |id: &TopicId| {
             let state = catalog::state_in(&image, *id).unwrap_or(TopicState::Unknown);
@@ -93,7 +93,7 @@ fn waiting_partitions(context: &TierContext, topic: &Topic, state: TopicState) -
         row.leader = topic.partition(index).and_then(|partition| partition.leader);
         row.is_trimmed = tier.is_trimmed;
         if row.leader == Some(context.controller.node()) {
-            row.bytes = context.waiting.of_partition(topic.id, index.0);
+            row.bytes = context.waiting.for_partition(topic.id, index.0);
         }
         rows.push(row);
     }

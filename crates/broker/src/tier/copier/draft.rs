@@ -63,7 +63,7 @@ pub(super) struct Summary {
 }
 
 impl Base {
-    fn of(tier: &Tier) -> Base {
+    fn new(tier: &Tier) -> Base {
         Base { generation: tier.generation, manifest: tier.manifest, ..Base::default() }
     }
 }
@@ -91,7 +91,7 @@ impl<'a> Draft<'a> {
         let tier = &snapshot.tier;
         self.needs_listing |= self.uploads.follow(tier, snapshot.view.log.start);
         if tier.generation != self.base.generation || tier.manifest != self.base.manifest {
-            self.base = Base::of(tier);
+            self.base = Base::new(tier);
             self.needs_listing = true;
         }
         Some(snapshot)

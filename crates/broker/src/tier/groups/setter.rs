@@ -81,7 +81,7 @@ impl TierGroups {
         let image = self.context.controller.image();
         let topic = topic_id(&request.topic).and_then(|id| image.topic(id));
         let topic = topic.ok_or(ErrorCode::UnknownTopicOrPartition)?;
-        let coordinator = self.coordinators.of(&request.group)?;
+        let coordinator = self.coordinators.for_key(&request.group)?;
         if request.is_share {
             set_starts(&coordinator, topic.id, request, deadline).await
         } else {

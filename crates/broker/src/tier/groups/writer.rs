@@ -322,11 +322,11 @@ impl Shelf {
         tiers: &Ends,
         restorable: &BTreeSet<TopicId>,
     ) -> Result<(), TierError> {
-        let spared_for = context.settings.delete_delay.max(context.settings.deletion_grace);
+        let kept_for = context.settings.delete_delay.max(context.settings.deletion_grace);
         let is_inherited = image.tier_store().is_some_and(|store| store.is_inherited);
-        let spares = is_inherited && clock::now() < self.began + spared_for;
+        let keeps = is_inherited && clock::now() < self.began + kept_for;
         let obsolete =
-            self.history.obsolete(tiers, restorable, if spares { self.owner_epoch.number } else { 0 });
+            self.history.obsolete(tiers, restorable, if keeps { self.owner_epoch.number } else { 0 });
         let mut names = self.unfinished.clone();
         names.extend(obsolete.iter().map(|name| name.within(&self.folder)));
         if names.is_empty() {

@@ -90,7 +90,7 @@ impl StoreClient {
     }
 
     /// Returns a message for the health report while the files cannot be used.
-    pub(super) fn trouble(&self) -> Option<String> {
+    pub(super) fn health_issue(&self) -> Option<String> {
         let state = self.state.lock();
         if clock::now() > state.read_at? + REPORTED_FOR {
             return None;

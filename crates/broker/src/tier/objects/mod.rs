@@ -54,8 +54,8 @@ impl Objects {
     }
 
     /// Returns a message for the health report while the key files cannot be used.
-    pub fn trouble(&self) -> Option<String> {
-        self.client.trouble()
+    pub fn health_issue(&self) -> Option<String> {
+        self.client.health_issue()
     }
 
     /// The URL and the endpoint, for messages.

@@ -32,7 +32,7 @@ use tracing::info;
 use uuid::Uuid;
 
 use self::candidate::{record_endpoints, Candidate, Doubt};
-use super::standing::Confirmation;
+use super::owner_status::Confirmation;
 use crate::tier::{
     error::TierError,
     probe::{other_store, put_marker_back, put_while_mounted, while_mounted},
@@ -171,7 +171,7 @@ impl Keeper {
         self.lease.claim = context.controller.image().tier_store().unwrap_or(store).claim;
         self.lease.epoch = epoch.number;
         self.generations.renewing(self.lease.claim);
-        *context.standing.lease.lock() = Some((self.folder.clone(), self.lease));
+        *context.owner_status.lease.lock() = Some((self.folder.clone(), self.lease));
         put_while_mounted(context, &self.lease.name(&self.folder), vec![context.lease_text()]).await?;
         self.written = Some(self.lease);
         self.lease.renewal += 1;
@@ -180,10 +180,10 @@ impl Keeper {
 
     /// Commits a higher claim (fencing token) if this broker has modified the store, or if the next generation is due.
     async fn raise_claim(&self) {
-        let standing = &self.context.standing;
+        let owner_status = &self.context.owner_status;
         let controller = &self.context.controller;
-        let has_changed = standing.has_changed_store.swap(false, SeqCst);
-        standing.is_idle.store(!has_changed, SeqCst);
+        let has_changed = owner_status.has_changed_store.swap(false, SeqCst);
+        owner_status.is_idle.store(!has_changed, SeqCst);
         let Some(TierStore { claim: present, .. }) = controller.image().tier_store() else { return };
         let next = if self.lease.state == LeaseState::Held && self.generations.is_next_due(present) {
             next_generation(present, rand::u64() as u32)
@@ -196,7 +196,7 @@ impl Keeper {
         let request = TierRequest::Claim { present, next, takes_over: false };
         let raised = controller.request(Request::Tier(request), clock::now() + CONTROLLER_TIMEOUT).await;
         if has_changed && raised.is_err() {
-            standing.has_changed_store.store(true, SeqCst);
+            owner_status.has_changed_store.store(true, SeqCst);
         }
     }
 
@@ -215,7 +215,7 @@ impl Keeper {
         };
         let is_active = current.is_ok() && facts.holders.contains(&self.lease.holder);
         self.lease.state = if is_active { LeaseState::Held } else { LeaseState::Isolated };
-        if context.standing.is_reclaimed.swap(false, SeqCst) {
+        if context.owner_status.is_reclaimed.swap(false, SeqCst) {
             self.watch.forget_clone();
             self.candidate.is_confirmed = true;
         }
@@ -303,7 +303,7 @@ impl Keeper {
 
         let mut facts = OwnerFacts::new(store, epoch);
         facts.is_named = self.named == Some(epoch);
-        facts.is_member = self.context.standing.is_member(image);
+        facts.is_member = self.context.owner_status.is_member(image);
         facts.is_private = self.context.settings.is_default;
         facts.holders = image
             .brokers()
@@ -400,7 +400,7 @@ impl Keeper {
             }
             return Ok(Next::Later);
         }
-        let former = context.standing.confirmation.send_replace(Some(Confirmation {
+        let former = context.owner_status.confirmation.send_replace(Some(Confirmation {
             epoch,
             at: listed_at,
             may_delete,
@@ -477,7 +477,7 @@ impl Keeper {
         let context = &*self.context;
         let names = while_mounted(context, context.store.list(&taken_folder(&context.cluster))).await?;
         let ids = names.iter().filter_map(|name| parse_uuid(name.rsplit_once('/')?.1));
-        *context.standing.taken.lock() = ids.map(TopicId).collect();
+        *context.owner_status.taken.lock() = ids.map(TopicId).collect();
         Ok(())
     }
 
@@ -489,7 +489,7 @@ impl Keeper {
 
     fn step_down(&mut self) {
         self.tenure = None;
-        self.context.standing.confirmation.send_replace(None);
+        self.context.owner_status.confirmation.send_replace(None);
         self.context.metrics.tier.owner.set(0);
     }
 }

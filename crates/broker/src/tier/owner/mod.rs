@@ -1,10 +1,10 @@
 //! A broker's part in its cluster's ownership of the store. [`norn_core::tier::OwnerWatch`] decides.
 //!
-//! The `keeper` checks the store and renews the lease. It publishes its status (`standing`), which the other tasks consult
+//! The `keeper` checks the store and renews the lease. It publishes its status (`owner_status`), which the other tasks consult
 //! before they change anything. During the `startup`, tiered partitions reject records.
 
 mod keeper;
-mod standing;
+mod owner_status;
 mod startup;
 
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use norn_env::{
 use uuid::Uuid;
 
 use self::keeper::{Keeper, Next, REPORTED_AFTER};
-pub(super) use self::{keeper::holder, standing::Standing};
+pub(super) use self::{keeper::holder, owner_status::OwnerStatus};
 use super::{claims::Checker, error::TierError, reporter::Reporter, TierContext};
 use crate::status::TierWork;
 
@@ -31,19 +31,19 @@ pub(super) async fn run(context: Arc<TierContext>, id: Uuid) {
 }
 
 async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
-    let standing = &context.standing;
+    let owner_status = &context.owner_status;
     let mut reporter = Reporter::new(context, TierWork::Check, "this broker".to_owned());
     let mut checker = Checker::new(context.clone(), id);
     let mut keeper = Keeper::new(context.clone(), id);
     let duty = Duty::new("store checks");
     loop {
         duty.due_in(context.settings.task_interval);
-        if !standing.is_needed() {
+        if !owner_status.is_needed() {
             reporter.succeeded();
             context.verified.send_replace(None);
             keeper.pause().await;
             duty.due_at(None);
-            task::idle(|| "a use of the remote storage".into(), standing.changed.notified()).await;
+            task::idle(|| "a use of the remote storage".into(), owner_status.changed.notified()).await;
             continue;
         }
 
@@ -90,7 +90,7 @@ async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
                 };
                 select! {
                     _ = clock::wait_until(clock::now() + pause_max, reporter.failed(error)) => {}
-                    () = standing.changed.notified() => {}
+                    () = owner_status.changed.notified() => {}
                 }
                 continue;
             }
@@ -99,7 +99,7 @@ async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
         let due =
             task::idle(|| "the next check of the remote storage".into(), clock::idle_until(began + interval));
         select! {
-            () = standing.changed.notified() => {}
+            () = owner_status.changed.notified() => {}
             () = due => {}
         }
     }

@@ -26,7 +26,7 @@ impl Handler<StoreStandingRequest> for TierContext {
     async fn handle(&self, _: StoreStandingRequest, _: Instant) -> Answer<StoreStandingRequest> {
         Ok(StoreStandingResponse {
             accepts_records: !self.board.tier.awaits_store(),
-            is_member: self.standing.is_member(&self.controller.image()),
+            is_member: self.owner_status.is_member(&self.controller.image()),
         })
     }
 }
@@ -43,7 +43,7 @@ async fn learn_from_peers(context: &TierContext) {
     // for its own peers' leases to go silent.
     let mut is_first = true;
     while !has_learned(context) {
-        if std::mem::take(&mut is_first) || context.standing.is_needed() {
+        if std::mem::take(&mut is_first) || context.owner_status.is_needed() {
             ask_peers(context).await;
         }
         task::idle(
@@ -58,7 +58,7 @@ fn has_learned(context: &TierContext) -> bool {
     let image = context.controller.image();
     // A cluster that has resigned needs a new epoch, which this broker will see committed.
     let has_resigned = image.tier_store().is_some_and(|store| store.is_superseded);
-    !context.board.tier.awaits_store() && (has_resigned || context.standing.is_member(&image))
+    !context.board.tier.awaits_store() && (has_resigned || context.owner_status.is_member(&image))
 }
 
 async fn ask_peers(context: &TierContext) {
@@ -80,8 +80,8 @@ async fn ask_peers(context: &TierContext) {
         context.accept_records();
         if answer.is_member {
             context.board.tier.end_wait_for_owner();
-            context.standing.set_vouched(true);
-            context.standing.changed.notify_one();
+            context.owner_status.set_vouched(true);
+            context.owner_status.changed.notify_one();
             return;
         }
     }

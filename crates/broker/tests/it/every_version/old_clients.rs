@@ -26,10 +26,10 @@ pub async fn all(run: &mut Run) {
         run.answered.insert((ApiKey::Produce as i16, version));
     }
     for version in 0..=3 {
-        let fetched = client.old_fetch(OldFetch::of(version, TOPIC, &[3, 0])).await;
+        let fetched = client.old_fetch(OldFetch::new(version, TOPIC, &[3, 0])).await;
         assert_eq!(fetched[0].messages, [(3, "b".into()), (4, "a".into()), (5, "b".into())]);
         assert_eq!(fetched[1].error, 3);
-        assert_eq!(client.old_fetch(OldFetch::of(version, TOPIC, &[7])).await[0].error, 1);
+        assert_eq!(client.old_fetch(OldFetch::new(version, TOPIC, &[7])).await[0].error, 1);
         run.answered.insert((ApiKey::Fetch as i16, version));
     }
     for (timestamp, offsets) in [(-2, vec![0]), (-1, vec![6]), (1, vec![0]), (1 << 60, vec![])] {

@@ -28,7 +28,7 @@ pub struct OldFetch<'a> {
 }
 
 impl<'a> OldFetch<'a> {
-    pub fn of(version: i16, topic: &'a str, offsets: &'a [i64]) -> Self {
+    pub fn new(version: i16, topic: &'a str, offsets: &'a [i64]) -> Self {
         OldFetch { version, topic, offsets, wait_ms: 0, max_bytes: i32::MAX, partition_max_bytes: 1 << 20 }
     }
 }

@@ -18,7 +18,7 @@ pub struct StepBefore {
 }
 
 impl StepBefore {
-    pub fn of(controller: &Controller, event: &Event, actions: &[Action]) -> StepBefore {
+    pub fn new(controller: &Controller, event: &Event, actions: &[Action]) -> StepBefore {
         let leadership = controller.leadership.as_ref();
         let mut before = StepBefore {
             actions: actions.len(),
@@ -27,7 +27,7 @@ impl StepBefore {
             is_commit: matches!(event, Event::Committed { .. }),
             may_propose: true,
             header: None,
-            sessions: SessionsBefore::of(leadership, event),
+            sessions: SessionsBefore::new(leadership, event),
         };
         if let Event::Requested(asked) = event {
             before.unanswered += 1;

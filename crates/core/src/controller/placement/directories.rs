@@ -13,7 +13,7 @@ pub struct TopicSpread(BTreeMap<(NodeId, Uuid), ReplicaCount>);
 
 impl TopicSpread {
     /// The spread as of an image. It is empty for a new topic.
-    pub fn of(image: &Image, topic: TopicId) -> TopicSpread {
+    pub fn new(image: &Image, topic: TopicId) -> TopicSpread {
         let mut counts: BTreeMap<(NodeId, Uuid), ReplicaCount> = BTreeMap::new();
         for (_, partition) in image.topic(topic).into_iter().flat_map(|topic| topic.partitions()) {
             for (position, (node, directory)) in

@@ -19,7 +19,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    fn of(session: &Session) -> Summary {
+    fn new(session: &Session) -> Summary {
         Summary {
             epoch: session.epoch,
             unheard_ticks: session.unheard_ticks,
@@ -45,7 +45,7 @@ impl Sessions {
     }
 
     fn summary(&self, node: NodeId, epoch: BrokerEpoch) -> Option<Summary> {
-        self.sessions.get(&node).filter(|session| session.epoch == epoch).map(Summary::of)
+        self.sessions.get(&node).filter(|session| session.epoch == epoch).map(Summary::new)
     }
 }
 
@@ -67,7 +67,7 @@ pub enum SessionsBefore {
 }
 
 impl SessionsBefore {
-    pub(in crate::controller) fn of(
+    pub(in crate::controller) fn new(
         leadership: Option<&Leadership>,
         event: &Event,
     ) -> Option<SessionsBefore> {
@@ -76,7 +76,7 @@ impl SessionsBefore {
             Event::Tick => {
                 let sessions = leadership?.sessions.sessions.iter();
                 Some(SessionsBefore::Tick(
-                    sessions.map(|(node, session)| (*node, Summary::of(session))).collect(),
+                    sessions.map(|(node, session)| (*node, Summary::new(session))).collect(),
                 ))
             }
             Event::Requested(ref asked) => {

@@ -7,7 +7,7 @@ use super::*;
 
 #[test]
 fn a_thousand_topics_are_one_batch() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_brokers(3);
     let topic = |n| CreatableTopic { partitions: 3, replication_factor: 3, ..plain(&format!("t{n}")) };
     let asking = cluster.ask_for(header(1, 1, 0, 0), create_all((0..1_000).map(topic).collect()));
     assert_eq!(asking.batches.len(), 1);
@@ -28,7 +28,7 @@ fn partition_count() -> usize {
 
 /// Broker 1 leads many partitions, which broker 2 has too.
 fn large() -> Cluster {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     let replicas = vec![&[1, 2][..]; partition_count() / 2];
     for topic in 1..=2 {
         cluster.assign(&format!("t{topic}"), topic, &replicas).unwrap();
@@ -125,7 +125,7 @@ fn a_fence_that_was_interrupted_is_finished_by_the_next_controller() {
 
 #[test]
 fn what_names_too_many_items_leaves_nothing_written() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     cluster.assign("t", 1, &[&[1]]).unwrap();
     let count = ITEMS_MAX + 1;
     let resource = |_| ResourceEdits { target: ConfigTarget::ClusterDefault, wanted: Wanted::Edited(vec![]) };
@@ -143,7 +143,7 @@ fn what_names_too_many_items_leaves_nothing_written() {
 
 #[test]
 fn an_item_that_makes_the_batch_too_large_is_rejected_and_leaves_nothing_written() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     let name = "follower.replication.throttled.replicas";
     let value = vec!["1:1"; 7_000].join(",");
     let topic = |n| CreatableTopic {
@@ -164,7 +164,7 @@ fn an_item_that_makes_the_batch_too_large_is_rejected_and_leaves_nothing_written
 
 #[test]
 fn validate_only_writes_nothing_and_sees_earlier_items_of_its_own_request() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     cluster.create(plain("there")).unwrap();
     let before = cluster.state.clone();
     let topics = vec![plain("t"), CreatableTopic { id: id(2), ..plain("t") }, plain("there")];

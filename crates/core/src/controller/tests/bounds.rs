@@ -14,7 +14,7 @@ fn set(bytes: usize) -> Request {
 
 #[test]
 fn a_value_that_is_too_long_is_rejected_with_kafkas_words() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     cluster.create(plain("t")).unwrap();
     let long = "1".repeat(CONFIG_VALUE_BYTES_MAX + 1);
     let words =
@@ -58,7 +58,7 @@ fn the_id_of_a_cluster_is_bounded() {
 
 #[test]
 fn a_full_image_takes_only_what_makes_it_smaller() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     cluster.create(plain("t")).unwrap();
     let resource = ConfigResource::ClusterDefault;
     let setting =

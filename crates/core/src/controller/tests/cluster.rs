@@ -23,7 +23,7 @@ fn a_cluster_is_formed_once() {
 
 #[test]
 fn a_restarted_broker_never_leads_in_an_epoch_of_its_former_life() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.assign("alone", 1, &[&[1]]).unwrap();
     cluster.assign("other", 2, &[&[2]]).unwrap();
     assert_eq!(cluster.led(1), (Some(1), 0, 0, vec![1]));
@@ -37,7 +37,7 @@ fn a_restarted_broker_never_leads_in_an_epoch_of_its_former_life() {
 
 #[test]
 fn a_registration_that_is_sent_again_changes_nothing() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     cluster.assign("alone", 1, &[&[1]]).unwrap();
     for request in [register(1, 1), unfence(1, 1)] {
         let again = cluster.ask_for(None, request);
@@ -48,7 +48,7 @@ fn a_registration_that_is_sent_again_changes_nothing() {
 
 #[test]
 fn epochs_of_brokers_rise_over_all_of_them_and_under_every_controller() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     for (node, epoch) in [(1, 3), (3, 4), (1, 5), (2, 6)] {
         assert_eq!(cluster.start(register(node, 70 + epoch as u128)), BrokerEpoch(epoch));
         cluster.elect();
@@ -72,7 +72,7 @@ fn a_build_that_does_not_support_the_feature_level_cannot_register() {
 
 #[test]
 fn a_wiped_broker_is_in_sync_nowhere_but_where_it_is_the_last() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.assign("both", 1, &[&[1, 2]]).unwrap();
     cluster.assign("alone", 2, &[&[1]]).unwrap();
     cluster.assign("follows", 3, &[&[2, 1]]).unwrap();
@@ -155,7 +155,7 @@ fn a_replica_is_where_its_broker_says() {
 
 #[test]
 fn a_fenced_broker_leads_nothing() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.assign("both", 1, &[&[1, 2]]).unwrap();
     cluster.assign("alone", 2, &[&[1]]).unwrap();
     cluster.fence(1);
@@ -170,7 +170,7 @@ fn a_fenced_broker_leads_nothing() {
 
 #[test]
 fn only_the_present_incarnation_can_ask_to_serve_or_to_shut_down() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     let unknown = ControllerError::UnknownBroker { node: NodeId(9) };
     let stale = ControllerError::StaleBrokerEpoch { node: NodeId(1), current: BrokerEpoch(1) };
     for request in [unfence, shut_down] {
@@ -181,7 +181,7 @@ fn only_the_present_incarnation_can_ask_to_serve_or_to_shut_down() {
 
 #[test]
 fn a_leader_need_not_propose_a_broker_that_shuts_down_for_the_isr() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     let joiner = [(NodeId(1), BrokerEpoch(1))];
     assert!(cluster.image().are_joiners_active(&joiner));
     cluster.ask(shut_down(1, 1));
@@ -190,7 +190,7 @@ fn a_leader_need_not_propose_a_broker_that_shuts_down_for_the_isr() {
 
 #[test]
 fn a_broker_that_shuts_down_hands_over_what_others_can_lead_and_serves_the_rest() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.assign("both", 1, &[&[1, 2]]).unwrap();
     cluster.assign("alone", 2, &[&[1]]).unwrap();
     cluster.assign("follows", 3, &[&[2, 1]]).unwrap();
@@ -218,7 +218,7 @@ fn a_broker_that_shuts_down_hands_over_what_others_can_lead_and_serves_the_rest(
 
 #[test]
 fn a_leader_that_gains_followers_during_its_shutdown_hands_over_when_it_ends() {
-    let mut cluster = Cluster::of(4);
+    let mut cluster = Cluster::with_brokers(4);
     cluster.fence(4);
     cluster.assign("joined", 1, &[&[1, 2, 3]]).unwrap();
     cluster.ask(alter_isr(1, 0, 0, &[(1, -1)]));
@@ -244,7 +244,7 @@ fn a_broker_that_has_shut_down_is_fenced_at_once() {
         assert!(cluster.commit_all(actions).is_empty(), "it is not dialed");
     };
     for end in [asks, disconnects] {
-        let mut cluster = Cluster::of(2);
+        let mut cluster = Cluster::with_brokers(2);
         cluster.assign("alone", 1, &[&[1]]).unwrap();
         cluster.ask(shut_down(1, 1));
         assert!(cluster.image().is_alive(NodeId(1)));
@@ -267,7 +267,7 @@ fn the_shutdown_of_an_earlier_build_fences_nobody() {
 
 #[test]
 fn a_leader_that_resigns_is_followed_by_one_in_sync_or_by_none() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.assign("both", 1, &[&[1, 2]]).unwrap();
     cluster.assign("alone", 2, &[&[1]]).unwrap();
     assert_eq!(cluster.ask(resign(1, 1, 1, 0)), changed(1, 1));
@@ -282,7 +282,7 @@ fn a_leader_that_resigns_is_followed_by_one_in_sync_or_by_none() {
 
 #[test]
 fn a_leader_whose_disk_hangs_keeps_the_lead_if_nobody_else_can_take_it() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.assign("both", 1, &[&[1, 2]]).unwrap();
     let hangs = |node, broker_epoch, leader_epoch| {
         let mut request = resign(1, node, broker_epoch, leader_epoch);
@@ -299,7 +299,7 @@ fn a_leader_whose_disk_hangs_keeps_the_lead_if_nobody_else_can_take_it() {
 
 #[test]
 fn a_replica_that_is_back_leads_in_a_new_epoch_if_nobody_does() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.assign("alone", 1, &[&[1]]).unwrap();
     assert_eq!(cluster.ask(online(1, 1, 1)), Response::Done, "it leads");
     cluster.ask(resign(1, 1, 1, 0));
@@ -314,7 +314,7 @@ fn a_replica_that_is_back_leads_in_a_new_epoch_if_nobody_does() {
 
 #[test]
 fn no_producer_id_is_given_out_twice() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     let ids = |first, count| Response::ProducerIds { first: ProducerId(first), count };
     assert_eq!(cluster.ask(allocate(1, 1, 1000)), ids(0, 1000));
     assert_eq!(cluster.ask(allocate(2, 2, 500)), ids(1000, 500));

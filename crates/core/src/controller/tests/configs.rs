@@ -8,7 +8,7 @@ fn configs(cluster: &Cluster, name: &str) -> ConfigMap {
 
 #[test]
 fn lists_are_edited_by_entry_and_unchanged_settings_left_out() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     cluster.create(plain("plain")).unwrap();
     let append = edit("cleanup.policy", ConfigOp::Append, Some("compact"));
     assert_eq!(cluster.item(alter_topic("plain", &[append])), Ok(()));
@@ -27,7 +27,7 @@ fn lists_are_edited_by_entry_and_unchanged_settings_left_out() {
 
 #[test]
 fn an_edit_is_made_of_what_is_set_when_it_is_decided() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     cluster.create(plain("plain")).unwrap();
     let compact = edit("cleanup.policy", ConfigOp::Set, Some("compact"));
     let append = edit("cleanup.policy", ConfigOp::Append, Some("delete"));
@@ -42,7 +42,7 @@ fn an_edit_is_made_of_what_is_set_when_it_is_decided() {
 
 #[test]
 fn bad_edits_are_rejected_with_kafkas_codes() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     cluster.create(plain("plain")).unwrap();
     let mut rejected = |edits: &[ConfigEdit]| {
         let asking = cluster.ask_for(None, alter_topic("plain", edits));
@@ -68,7 +68,7 @@ fn bad_edits_are_rejected_with_kafkas_codes() {
 
 #[test]
 fn brokers_settings_change_only_where_they_may() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     let mut alter = |node: Option<i32>, name, value| {
         let target = node.map_or(ConfigTarget::ClusterDefault, |node| ConfigTarget::Broker(NodeId(node)));
         let edits = vec![edit(name, ConfigOp::Set, Some(value))];
@@ -86,7 +86,7 @@ fn brokers_settings_change_only_where_they_may() {
 
 #[test]
 fn alter_configs_sets_exactly_what_it_names() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     cluster.create(plain("plain")).unwrap();
     let mut set = |wanted: &[(&str, &str)]| {
         let wanted = wanted.iter().map(|(n, v)| (n.to_string(), Some(v.to_string()))).collect();

@@ -32,7 +32,7 @@ struct World {
 impl World {
     /// A topic with three replicas on brokers 1 to 3. All brokers vote.
     fn new(brokers: i32, partitions: i32) -> World {
-        let mut cluster = Cluster::of(3);
+        let mut cluster = Cluster::with_brokers(3);
         cluster.ask(form());
         cluster
             .create(CreatableTopic { partitions, replication_factor: 3, id: id(1), ..plain("orders") })

@@ -16,7 +16,7 @@ fn elected(cluster: &mut Cluster, election: Election, topic: u128) -> Result<(),
 
 #[test]
 fn the_first_replica_is_elected_if_it_is_in_sync() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_brokers(3);
     cluster.assign("t", 1, &[&[1, 2, 3]]).unwrap();
     let not_needed = Err(failed(ControllerError::ElectionNotNeeded));
     assert_eq!(elected(&mut cluster, Election::Preferred, 1), not_needed);
@@ -37,7 +37,7 @@ fn the_first_replica_is_elected_if_it_is_in_sync() {
 
 #[test]
 fn an_unclean_election_takes_any_live_replica() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.assign("t", 1, &[&[1, 2]]).unwrap();
     cluster.ask(alter_isr(1, 0, 0, &[(1, 1)]));
     cluster.fence(1);
@@ -50,7 +50,7 @@ fn an_unclean_election_takes_any_live_replica() {
 
 #[test]
 fn a_topic_that_permits_it_is_led_by_a_replica_that_was_not_in_sync() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     let configs = vec![("unclean.leader.election.enable".to_owned(), Some("true".to_owned()))];
     let permits = CreatableTopic { assignments: by_hand(&[&[1, 2]]), id: id(1), configs, ..plain("permits") };
     cluster.create(permits).unwrap();
@@ -79,7 +79,7 @@ fn replace_disk(cluster: &mut Cluster) {
 
 #[test]
 fn an_unclean_election_begins_a_partition_anew_whose_only_disk_is_lost() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     let configs = vec![("unclean.leader.election.enable".to_owned(), Some("true".to_owned()))];
     cluster
         .create(CreatableTopic { assignments: by_hand(&[&[1]]), id: id(1), configs, ..plain("permits") })
@@ -104,7 +104,7 @@ fn an_unclean_election_begins_a_partition_anew_whose_only_disk_is_lost() {
 
 #[test]
 fn a_replica_without_its_directory_is_elected_only_if_no_other_has_more() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.assign("behind", 1, &[&[1, 2]]).unwrap();
     cluster.assign("complete", 2, &[&[2, 1]]).unwrap();
     cluster.ask(alter_isr(1, 0, 0, &[(1, 1)]));
@@ -128,7 +128,7 @@ fn tick(cluster: &mut Cluster) {
 
 #[test]
 fn a_leader_that_has_not_handed_over_is_not_replaced_by_the_preferred_one() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.assign("t", 1, &[&[1, 2]]).unwrap();
     cluster.fence(1);
     cluster.ask(unfence(1, 1));
@@ -141,7 +141,7 @@ fn a_leader_that_has_not_handed_over_is_not_replaced_by_the_preferred_one() {
 
 #[test]
 fn a_partition_whose_only_log_is_offline_gets_no_preferred_leader() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.assign("t", 1, &[&[1]]).unwrap();
     cluster.ask(resign(1, 1, 1, 0));
     let leaderless = cluster.led(1);

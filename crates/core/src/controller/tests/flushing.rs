@@ -7,7 +7,7 @@ struct Flushing(Cluster);
 
 impl Flushing {
     fn started_with(mode: &str) -> Flushing {
-        let mut cluster = Cluster::of(1);
+        let mut cluster = Cluster::with_brokers(1);
         cluster.controller.config.static_configs = [("flush.mode".to_owned(), mode.to_owned())].into();
         cluster.create(plain("plain")).unwrap();
         Flushing(cluster)

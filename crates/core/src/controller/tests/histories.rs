@@ -83,7 +83,7 @@ struct World {
 
 impl World {
     fn new() -> World {
-        let mut cluster = Cluster::of(3);
+        let mut cluster = Cluster::with_brokers(3);
         cluster.ask(super::reassignment::form());
         let follower = State::restore(cluster.state.snapshot(64)).unwrap();
         let committed = cluster.controller.leadership.as_ref().unwrap().next_batch;
@@ -249,7 +249,7 @@ impl World {
         check_image(self.cluster.image());
         check_step(&before, self.cluster.image());
         self.names = names;
-        assert_eq!(Names::of(self.cluster.image()), self.names);
+        assert_eq!(Names::new(self.cluster.image()), self.names);
         for record in decoded.records {
             if let Record::RegisterBroker(broker) = &record {
                 self.registered.push(broker.incarnation);

@@ -26,7 +26,7 @@ fn losing(name: &str) -> [Request; 5] {
 }
 
 fn both() -> Cluster {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     for name in [OFFSETS, "t"] {
         cluster.create(create_compacted(name, "compact")).unwrap();
     }
@@ -59,7 +59,7 @@ fn nothing_that_loses_what_an_internal_topic_holds_is_allowed() {
 
 #[test]
 fn a_client_creates_an_internal_topic_only_so_that_its_records_stay() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     is_protected(&cluster.create(create_compacted(OFFSETS, "delete")).unwrap_err());
     is_protected(&cluster.create(plain(OFFSETS)).unwrap_err());
     let topics = vec![create_compacted("__share_group_state", "delete")];

@@ -108,7 +108,7 @@ impl Cluster {
     }
 
     /// Brokers 1 to `brokers` that serve, in the epochs of the same numbers, with incarnations likewise.
-    fn of(brokers: i32) -> Cluster {
+    fn with_brokers(brokers: i32) -> Cluster {
         let mut cluster = Cluster::with(settings());
         for node in 1..=brokers {
             assert_eq!(cluster.start(register(node, node as u128)), BrokerEpoch(node.into()));

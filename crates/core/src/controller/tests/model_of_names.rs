@@ -24,7 +24,7 @@ fn can_place(image: &Image, factor: usize) -> bool {
 
 impl Names {
     /// What an image holds.
-    pub fn of(image: &Image) -> Names {
+    pub fn new(image: &Image) -> Names {
         let topics = image.topics().map(|topic| {
             let named = Named {
                 id: topic.id,

@@ -52,7 +52,7 @@ proptest! {
         together in any::<bool>(),
         topics in prop::collection::vec((1..12_i32, prop::option::weighted(0.2, 1..4_i16)), 1..8),
     ) {
-        let mut cluster = Cluster::of(brokers);
+        let mut cluster = Cluster::with_brokers(brokers);
         let even = topics.iter().all(|(_, factor)| factor.is_none());
         let asked: Vec<_> = topics.into_iter().enumerate().map(|(index, (partitions, factor))| {
             let replication_factor = factor.unwrap_or(common).min(brokers as i16);
@@ -89,7 +89,7 @@ proptest! {
         earlier in prop::collection::vec(1..3_i32, 1..30),
         (partitions, added, factor) in (1..20_i32, 1..20_i32, 1..7_i16),
     ) {
-        let mut cluster = Cluster::of(brokers);
+        let mut cluster = Cluster::with_brokers(brokers);
         let earlier: Vec<&[i32]> = earlier.iter().map(std::slice::from_ref).collect();
         cluster.assign("earlier", 1, &earlier).unwrap();
         let up = (brokers - down).max(1);
@@ -117,7 +117,7 @@ proptest! {
 #[test]
 fn the_partitions_of_a_broker_have_each_other_one_as_successor_equally_often() {
     for (brokers, replication_factor) in (3..8).flat_map(|brokers| [(brokers, 2), (brokers, 3)]) {
-        let mut cluster = Cluster::of(brokers);
+        let mut cluster = Cluster::with_brokers(brokers);
         let pairs = brokers * (brokers - 1);
         cluster.create(CreatableTopic { partitions: 2 * pairs, replication_factor, ..plain("t") }).unwrap();
         let mut counts: BTreeMap<&[NodeId], usize> = BTreeMap::new();
@@ -158,7 +158,7 @@ fn brokers_in_equal_racks_get_equal_shares_of_each_topic_also_when_it_grows() {
 
 #[test]
 fn a_new_broker_gets_only_its_share_of_a_new_topic() {
-    let mut cluster = Cluster::of(5);
+    let mut cluster = Cluster::with_brokers(5);
     cluster.create(CreatableTopic { partitions: 500, replication_factor: 3, ..plain("earlier") }).unwrap();
     cluster.start(register(6, 6));
     cluster.create(CreatableTopic { partitions: 60, replication_factor: 3, ..plain("busy") }).unwrap();
@@ -168,7 +168,7 @@ fn a_new_broker_gets_only_its_share_of_a_new_topic() {
 
 #[test]
 fn a_topic_needs_one_broker_that_is_up() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     cluster.fence(1);
     assert_eq!(
         cluster.create(plain("t")).unwrap_err(),

@@ -60,7 +60,7 @@ fn resource() -> impl Strategy<Value = ResourceEdits> {
     (name(), wanted).prop_map(|(name, wanted)| ResourceEdits { target: ConfigTarget::Topic(name), wanted })
 }
 
-fn of_brokers() -> impl Strategy<Value = Request> {
+fn for_brokers() -> impl Strategy<Value = Request> {
     let broker = prop_oneof![Just(None), node().prop_map(Some)];
     let setting =
         (broker, prop_oneof![Just("each"), Just("fixed")], 0..3_i32).prop_map(|(node, name, value)| {
@@ -84,7 +84,7 @@ fn of_brokers() -> impl Strategy<Value = Request> {
     ]
 }
 
-fn of_topics() -> impl Strategy<Value = Request> {
+fn for_topics() -> impl Strategy<Value = Request> {
     let topics = prop::collection::vec(topic(), 0..3);
     let growing = prop::collection::vec((name(), 0..6_i32), 0..3);
     prop_oneof![
@@ -103,7 +103,7 @@ fn of_topics() -> impl Strategy<Value = Request> {
     ]
 }
 
-fn of_partitions() -> impl Strategy<Value = Request> {
+fn for_partitions() -> impl Strategy<Value = Request> {
     let isr = prop::collection::vec((node(), 0..12_i64), 0..4);
     prop_oneof![
         2 => (0..4_u128, 0..4, 0..4, isr)
@@ -122,7 +122,7 @@ fn of_partitions() -> impl Strategy<Value = Request> {
 }
 
 pub fn any_request() -> impl Strategy<Value = Request> {
-    prop_oneof![of_brokers(), of_topics(), of_partitions()]
+    prop_oneof![for_brokers(), for_topics(), for_partitions()]
 }
 
 /// Gives each new topic an id that no other has, and each new process an incarnation.

@@ -32,7 +32,7 @@ fn tiered(name: &str) -> CreatableTopic {
 
 /// Three brokers without reports, and the tiered topic 1 with one partition on these.
 fn at_level(level: FeatureLevel, replicas: &[i32]) -> Cluster {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_brokers(3);
     cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
     cluster.ask(Request::Tier(TierRequest::RegisterStore { id: STORE, replaces: None }));
     cluster.create(CreatableTopic { id: id(1), assignments: by_hand(&[replicas]), ..tiered("t") }).unwrap();

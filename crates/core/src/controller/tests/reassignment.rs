@@ -24,7 +24,7 @@ fn min_isr(count: usize) -> Request {
 impl Cluster {
     /// Five brokers, and topic 1 with one partition on these.
     fn with_partition(replicas: &[i32], min_insync_replicas: usize) -> Cluster {
-        let mut cluster = Cluster::of(BROKERS);
+        let mut cluster = Cluster::with_brokers(BROKERS);
         cluster.ask(form());
         cluster.assign("t", 1, &[replicas]).unwrap();
         cluster.item(min_isr(min_insync_replicas)).unwrap();
@@ -153,7 +153,7 @@ fn a_wrong_target_is_rejected_with_kafkas_words() {
 
 #[test]
 fn below_its_level_a_move_names_the_command_that_raises_it() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.assign("t", 1, &[&[1]]).unwrap();
     let asked = PartitionMove { topic: id(1), partition: PartitionIndex(0), target: Some(nodes(&[2])) };
     assert!(asked.check(cluster.image(), true).unwrap_err().to_string().contains("norn cluster upgrade"));

@@ -5,7 +5,7 @@ use crate::metadata::FlushMode;
 
 #[test]
 fn an_isr_changes_only_as_its_leader_last_knew_it() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_brokers(3);
     cluster.assign("t", 1, &[&[1, 2, 3]]).unwrap();
     let changed =
         Response::PartitionChanged { leader_epoch: LeaderEpoch(0), partition_epoch: PartitionEpoch(1) };
@@ -42,7 +42,7 @@ fn an_isr_changes_only_as_its_leader_last_knew_it() {
 
 #[test]
 fn a_batch_of_changes_is_one_entry_and_each_succeeds_or_fails_by_itself() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     for (name, topic) in [("a", 1), ("b", 2), ("c", 3)] {
         cluster.assign(name, topic, &[&[1, 2]]).unwrap();
     }
@@ -66,7 +66,7 @@ fn a_batch_of_changes_is_one_entry_and_each_succeeds_or_fails_by_itself() {
 
 #[test]
 fn a_partition_that_is_not_there_is_said_so() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     cluster.assign("t", 1, &[&[1]]).unwrap();
     let request = Request::AlterPartition {
         topic: id(1),
@@ -81,7 +81,7 @@ fn a_partition_that_is_not_there_is_said_so() {
 
 #[test]
 fn a_change_is_decided_on_those_that_are_in_flight() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.assign("t", 1, &[&[1, 2]]).unwrap();
     let first = cluster.request(None, alter_isr(1, 0, 0, &[(1, 1)]));
     let [Action::Propose { batch, entry, .. }] = &first[..] else { panic!("{first:?}") };
@@ -102,7 +102,7 @@ fn a_change_is_decided_on_those_that_are_in_flight() {
 
 /// Three replicas, of which two have to be in sync.
 fn with_min_isr_of_two() -> Cluster {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_brokers(3);
     let configs = vec![("min.insync.replicas".to_owned(), Some("2".to_owned()))];
     let topic = CreatableTopic { assignments: by_hand(&[&[1, 2, 3]]), id: id(1), configs, ..plain("t") };
     cluster.create(topic).unwrap();

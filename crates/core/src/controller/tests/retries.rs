@@ -15,7 +15,7 @@ fn ids(first: i64) -> Response {
 
 #[test]
 fn a_request_that_is_sent_again_is_carried_out_once() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     assert_eq!(ask(&mut cluster, 1, 1, 0).response, ids(0));
     let again = ask(&mut cluster, 1, 1, 0);
     assert_eq!((again.response, again.confirm, again.batches), (ids(0), true, vec![]));
@@ -28,7 +28,7 @@ fn a_request_that_is_sent_again_is_carried_out_once() {
 
 #[test]
 fn a_retry_of_what_is_in_flight_is_answered_once_that_is_committed() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     let first = cluster.request(header(1, 1, 1, 0), allocate(1, 1, 10));
     let [Action::Propose { batch, entry, .. }] = &first[..] else { panic!("{first:?}") };
     assert!(cluster.request(header(1, 1, 1, 0), allocate(1, 1, 10)).is_empty());
@@ -46,7 +46,7 @@ fn a_retry_of_what_is_in_flight_is_answered_once_that_is_committed() {
 
 #[test]
 fn each_kind_of_outcome_is_given_again() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     let requests = [
         Request::FormCluster { cluster_id: "c".to_owned(), feature_level: 1 },
         create_all(vec![CreatableTopic { id: id(1), ..plain("t") }, plain("bad name")]),
@@ -70,7 +70,7 @@ fn each_kind_of_outcome_is_given_again() {
 
 #[test]
 fn a_request_of_a_former_life_is_rejected() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     ask(&mut cluster, 1, 1, 0);
     cluster.start(register(1, 9));
     let stale = ControllerError::StaleBrokerEpoch { node: NodeId(1), current: BrokerEpoch(2) };
@@ -83,7 +83,7 @@ fn a_request_of_a_former_life_is_rejected() {
 
 #[test]
 fn a_registration_is_not_kept_for_the_incarnation_that_it_ends() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     let asking = cluster.ask_for(header(1, 1, 1, 0), register(1, 9));
     assert_eq!(asking.response, Response::BrokerRegistered { epoch: BrokerEpoch(2) });
     let again = cluster.ask_for(header(1, 1, 1, 0), register(1, 9));
@@ -92,7 +92,7 @@ fn a_registration_is_not_kept_for_the_incarnation_that_it_ends() {
 
 #[test]
 fn outcomes_are_dropped_below_what_their_sender_has_and_never_carried_out_again() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     for counter in 0..5 {
         let _ = ask(&mut cluster, 1, counter, 0);
     }
@@ -108,7 +108,7 @@ fn outcomes_are_dropped_below_what_their_sender_has_and_never_carried_out_again(
 
 #[test]
 fn a_sender_that_never_says_what_it_has_is_stopped() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     let count = OUTCOMES_MAX as u64;
     for counter in 0..count {
         cluster.ask_for(header(1, 1, counter, 0), Request::Barrier);
@@ -127,7 +127,7 @@ fn a_sender_that_never_says_what_it_has_is_stopped() {
 
 #[test]
 fn a_deposed_controller_answers_everything_pending_as_unknown_and_decides_nothing() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     let first = cluster.request(None, allocate(1, 1, 10));
     assert!(matches!(&first[..], [Action::Propose { .. }]));
     assert!(cluster.request(None, allocate(1, 9, 10)).is_empty());
@@ -152,7 +152,7 @@ fn a_deposed_controller_answers_everything_pending_as_unknown_and_decides_nothin
 
 #[test]
 fn a_barrier_is_answered_after_all_before_it() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     let barrier = cluster.ask_for(None, Request::Barrier);
     assert_eq!((barrier.response, barrier.confirm), (Response::Done, false));
     assert_eq!(barrier.batches, [Batch { records: vec![Record::NoOp] }]);
@@ -160,7 +160,7 @@ fn a_barrier_is_answered_after_all_before_it() {
 
 #[test]
 fn a_copy_that_a_rejected_retry_has_overtaken_is_rejected_too() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     let first = header(1, 1, 1, 0);
     let retry = first.map(|header| RequestHeader { is_retry: true, ..header });
     let rejected = cluster.ask_for(retry, grow("t", 3, None));

@@ -19,7 +19,7 @@ fn hello(incarnation: u128) -> Step {
 
 /// Whether broker 1 is fenced after these steps, and the pauses of the dials that were ordered, in milliseconds.
 fn after(steps: &[Step]) -> (bool, Vec<u128>) {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     let mut pauses = vec![];
     for step in steps {
         let node = NodeId(1);
@@ -124,7 +124,7 @@ fn a_broker_that_refuses_dials_and_is_heard_is_dialed_for_a_while_only() {
 
 #[test]
 fn a_request_of_a_broker_is_a_frame_as_any_other() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     for _ in 0..TIMEOUT {
         assert!(cluster.step(Event::Tick).is_empty());
     }
@@ -137,7 +137,7 @@ fn a_request_of_a_broker_is_a_frame_as_any_other() {
 
 #[test]
 fn a_new_controller_gives_every_broker_a_full_time_out_and_dials_it() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     for _ in 0..TIMEOUT {
         assert!(cluster.step(Event::Tick).is_empty());
     }
@@ -158,7 +158,7 @@ fn a_new_controller_gives_every_broker_a_full_time_out_and_dials_it() {
 
 #[test]
 fn what_is_reported_of_an_earlier_registration_fences_nobody() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     cluster.start(register(1, 7));
     for event in [StreamEnded, DialRefused, DialRefused, SessionEvent::Hello { incarnation: Uuid::nil() }] {
         let node = NodeId(1);
@@ -187,7 +187,7 @@ fn is_probe(actions: &[Action]) -> bool {
 
 #[test]
 fn a_second_process_registers_only_if_the_first_does_not_answer() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     assert!(is_probe(&succeed(&mut cluster, 7, Some(1))));
     let actions = probed(&mut cluster, true);
     let duplicate = Response::Failed(failed(ControllerError::DuplicateRegistration { node: NodeId(1) }));
@@ -202,7 +202,7 @@ fn a_second_process_registers_only_if_the_first_does_not_answer() {
 
 #[test]
 fn a_registration_that_waits_is_decided_by_whatever_ends_the_session() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     assert!(is_probe(&succeed(&mut cluster, 7, Some(1))));
     let replaced = succeed(&mut cluster, 8, Some(1));
     let first = Ticket(cluster.tickets - 1);
@@ -218,7 +218,7 @@ fn a_registration_that_waits_is_decided_by_whatever_ends_the_session() {
 
 #[test]
 fn a_registration_that_was_delayed_does_not_replace_a_newer_one() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     cluster.start(register(1, 7));
     let stale = Response::Failed(failed(ControllerError::StaleRegistration { node: NodeId(1) }));
     for previous in [None, Some(1), Some(3)] {
@@ -233,7 +233,7 @@ fn a_registration_that_was_delayed_does_not_replace_a_newer_one() {
 
 #[test]
 fn a_registration_that_waits_for_a_removed_node_is_answered_when_its_id_is_taken() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.ask(Request::FormCluster { cluster_id: "c".to_owned(), feature_level: 2 });
     cluster.ask(end_shutdown(2, 2));
     let restart = cluster.as_sent(register(2, 22));

@@ -9,7 +9,7 @@ fn assignments(cluster: &Cluster, name: &str) -> Vec<Vec<NodeId>> {
 
 #[test]
 fn what_a_request_leaves_open_is_the_controllers() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_brokers(3);
     let created = cluster.create(plain("plain")).unwrap();
     let expected =
         CreatedTopic { id: plain("plain").id, partitions: 2, replication_factor: 1, configs: vec![] };
@@ -19,7 +19,7 @@ fn what_a_request_leaves_open_is_the_controllers() {
 
 #[test]
 fn one_request_adds_no_more_partitions_to_all_its_topics_than_it_may_to_one() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     let of = |name: &str, partitions| CreatableTopic { partitions, ..plain(name) };
     let response = cluster.ask(create_all(vec![of("a", 6_000), of("b", 4_000), of("c", 1)]));
     let Response::Topics(topics) = response else { panic!("{response:?}") };
@@ -31,7 +31,7 @@ fn one_request_adds_no_more_partitions_to_all_its_topics_than_it_may_to_one() {
 
 #[test]
 fn bad_counts_are_rejected_with_kafkas_codes() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     for partitions in [0, -2] {
         let asked = CreatableTopic { partitions, ..plain("t") };
         assert_eq!(code(cluster.create(asked)), ErrorCode::InvalidPartitions);
@@ -54,7 +54,7 @@ fn bad_counts_are_rejected_with_kafkas_codes() {
 
 #[test]
 fn bad_names_and_taken_names_are_rejected() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     for name in ["", ".", "..", "with space", "ümlaut", &"x".repeat(250)] {
         assert_eq!(code(cluster.create(plain(name))), ErrorCode::InvalidTopicException);
     }
@@ -69,7 +69,7 @@ fn bad_names_and_taken_names_are_rejected() {
 
 #[test]
 fn a_name_belongs_to_one_topic_until_that_is_deleted() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     let twice = cluster.ask(create_all(vec![plain("a.b"), CreatableTopic { id: id(2), ..plain("a.b") }]));
     let Response::Topics(topics) = twice else { panic!("{twice:?}") };
     assert!(topics[0].is_ok());
@@ -83,7 +83,7 @@ fn a_name_belongs_to_one_topic_until_that_is_deleted() {
 
 #[test]
 fn only_a_topic_that_exists_is_deleted_and_only_once() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     cluster.assign("plain", 1, &[&[1]]).unwrap();
     let response = cluster.ask(Request::DeleteTopics { ids: vec![id(1), id(1), id(9)] });
     let unknown = |n| Err(failed(ControllerError::UnknownTopicId { id: id(n) }));
@@ -94,7 +94,7 @@ fn only_a_topic_that_exists_is_deleted_and_only_once() {
 
 #[test]
 fn an_assignment_by_hand_is_taken_whole_or_not_at_all() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_brokers(3);
     let by_hand = |pairs: &[(i32, &[i32])]| {
         let pair = |(index, ids): &(i32, &[i32])| (PartitionIndex(*index), nodes(ids));
         CreatableTopic { assignments: pairs.iter().map(pair).collect(), ..plain("t") }
@@ -125,7 +125,7 @@ fn an_assignment_by_hand_is_taken_whole_or_not_at_all() {
 
 #[test]
 fn a_new_topics_settings_are_checked() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     let with = |name: &str, value: Option<&str>| {
         let configs = vec![(name.to_owned(), value.map(str::to_owned))];
         CreatableTopic { configs, ..plain("t") }
@@ -150,7 +150,7 @@ fn a_new_topics_settings_are_checked() {
 
 #[test]
 fn partitions_only_grow_and_are_added_once() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.create(CreatableTopic { replication_factor: 2, ..plain("plain") }).unwrap();
     assert_eq!(cluster.item(grow("plain", 4, None)), Ok(()));
     assert_eq!(assignments(&cluster, "plain").len(), 4);
@@ -174,7 +174,7 @@ fn partitions_only_grow_and_are_added_once() {
 
 #[test]
 fn no_more_logs_are_created_than_their_broker_can_open() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_brokers(2);
     cluster.assign("there", 1, &[&[1], &[2], &[2]]).unwrap();
     let mut ask = |request| {
         cluster.tickets += 1;
@@ -202,7 +202,7 @@ fn no_more_logs_are_created_than_their_broker_can_open() {
 
 #[test]
 fn a_request_assigns_only_so_many_partitions_that_no_broker_can_hold() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     let wide = |number| CreatableTopic {
         id: id(number),
         partitions: 10_000,
@@ -225,7 +225,7 @@ fn a_request_assigns_only_so_many_partitions_that_no_broker_can_hold() {
 
 #[test]
 fn an_id_belongs_to_one_topic() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::with_brokers(1);
     cluster.assign("a", 1, &[&[1]]).unwrap();
     let error = cluster.assign("b", 1, &[&[1]]).unwrap_err();
     assert_eq!(error, failed(ControllerError::TopicIdExists { id: id(1) }));

@@ -9,7 +9,7 @@ use norn_protocol::ErrorCode;
 
 use super::classic_format;
 use super::group::ConsumerGroup;
-use super::held::{Api, Asked};
+use super::held::{Api, AssignmentRequest};
 use super::reconcile::can_acquire;
 use super::request::RemovalCause;
 use super::state::Member;
@@ -68,7 +68,7 @@ impl ConsumerGroup {
         }
         ctx.timers.cancel(&self.rebalance_timer(&id));
 
-        let asked = Asked { slot, api: Api::ClassicJoin, claimed: Some(subscription.owned) };
+        let asked = AssignmentRequest { slot, api: Api::ClassicJoin, claimed: Some(subscription.owned) };
         let may_wait = true;
         self.answer_or_hold(&id, asked, may_wait, ctx);
         self.advance(ctx);

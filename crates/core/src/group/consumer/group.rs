@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use norn_protocol::ErrorCode;
 
-use super::held::{Api, Asked, HeldRequests};
+use super::held::{Api, AssignmentRequest, HeldRequests};
 use super::migration;
 use super::planner::Planner;
 use super::reconcile;
@@ -154,7 +154,7 @@ impl ConsumerGroup {
     /// The tombstones of the group's records, in the order that Kafka's loader expects: members first, and the group epoch last.
     pub(in crate::group) fn tombstones(&self) -> Vec<Record> {
         let records = self.state.head().records().into_iter().rev().map(ConsumerRecord::into_tombstone);
-        Record::of_consumer_group(&self.id, records)
+        Record::from_consumer_group(&self.id, records)
     }
 
     pub(in crate::group) fn computed(&mut self, job: JobId, result: Computed, ctx: &mut StepContext) {
@@ -275,7 +275,7 @@ impl ConsumerGroup {
             records.push(head.next_epoch());
         }
 
-        let records = Record::of_consumer_group(&self.id, records);
+        let records = Record::from_consumer_group(&self.id, records);
         if !records.is_empty() {
             check_fits(&records, "the member", ctx.config)?;
         }
@@ -304,14 +304,14 @@ impl ConsumerGroup {
 
     /// Stages a change of one member.
     pub(super) fn stage(&mut self, member: &Arc<str>, records: impl IntoIterator<Item = ConsumerRecord>) {
-        self.state.stage(Some(member), Record::of_consumer_group(&self.id, records));
+        self.state.stage(Some(member), Record::from_consumer_group(&self.id, records));
     }
 
     /// Answers a member. With `may_wait`, the answer waits until the member's target is computed.
     pub(super) fn answer_or_hold(
         &mut self,
         id: &Arc<str>,
-        asked: Asked,
+        asked: AssignmentRequest,
         may_wait: bool,
         ctx: &mut StepContext,
     ) {
@@ -343,7 +343,7 @@ impl ConsumerGroup {
     }
 
     /// Reconciles a member, and replies once its assignment is committed.
-    fn answer(&mut self, id: &Arc<str>, asked: Asked, ctx: &mut StepContext) {
+    fn answer(&mut self, id: &Arc<str>, asked: AssignmentRequest, ctx: &mut StepContext) {
         let head = self.state.head();
         let Some(mut member) = head.members.get(id).cloned() else {
             return ctx.actions.push(asked.rejected(id, ErrorCode::UnknownMemberId));

@@ -19,7 +19,7 @@ const RELEASED_AT_ONCE_MAX: usize = 32;
 
 /// A request whose response depends on the member's next assignment.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct AssignmentRequest {
     pub(super) slot: Slot,
     pub(super) api: Api,
     /// The partitions that the member reports as owned, if the request has them.
@@ -32,7 +32,7 @@ pub(super) enum Api {
     ClassicJoin,
 }
 
-impl Asked {
+impl AssignmentRequest {
     pub(super) fn rejected(&self, member: &Arc<str>, error: ErrorCode) -> Action {
         let response = match self.api {
             Api::Heartbeat { .. } => Response::ConsumerHeartbeat(Err(error.into())),
@@ -44,7 +44,7 @@ impl Asked {
 
 #[derive(Debug)]
 struct HeldRequest {
-    asked: Asked,
+    asked: AssignmentRequest,
     /// The group epoch whose target the request waits for.
     epoch: i32,
     until: Instant,
@@ -60,7 +60,13 @@ impl HeldRequests {
     }
 
     /// Holds a member's request, and returns the deadline of its wait.
-    pub(super) fn hold(&mut self, member: Arc<str>, asked: Asked, epoch: i32, now: Instant) -> Instant {
+    pub(super) fn hold(
+        &mut self,
+        member: Arc<str>,
+        asked: AssignmentRequest,
+        epoch: i32,
+        now: Instant,
+    ) -> Instant {
         let until = now + HOLD_MAX;
         self.0.insert(member, HeldRequest { asked, epoch, until });
         until
@@ -79,7 +85,7 @@ impl HeldRequests {
     }
 
     /// Removes some of the requests whose wait is over.
-    pub(super) fn release(&mut self, target_epoch: i32, now: Instant) -> Vec<(Arc<str>, Asked)> {
+    pub(super) fn release(&mut self, target_epoch: i32, now: Instant) -> Vec<(Arc<str>, AssignmentRequest)> {
         let due = self.0.iter().filter(|(_, held)| held.due_at(target_epoch, now) <= now);
         let due: Vec<_> = due.take(RELEASED_AT_ONCE_MAX).map(|(member, _)| member.clone()).collect();
         due.into_iter().filter_map(|id| self.0.remove(&id).map(|held| (id, held.asked))).collect()

@@ -69,7 +69,7 @@ fn ensure_group(
     };
     let mut records: Vec<_> =
         classic.map(|_| Record::Group { group: id.clone(), value: None }).into_iter().collect();
-    records.extend(Record::of_consumer_group(id, migration::upgraded(classic, ctx)?));
+    records.extend(Record::from_consumer_group(id, migration::upgraded(classic, ctx)?));
     check_fits(&records, "the group", ctx.config)?;
 
     let mut group = ConsumerGroup::new(id.clone(), State::default(), Origin::New(None));
@@ -153,7 +153,7 @@ pub(in crate::group) fn written(
 fn roll_back(groups: &mut Groups, id: &Arc<str>, cause: ErrorCode, ctx: &mut StepContext) {
     let Some(group) = groups.consumer_mut(id) else { return };
     ctx.note(id, Note::RolledBack { cause });
-    group.reject_all(error::of_append(cause), ctx.actions);
+    group.reject_all(error::from_append(cause), ctx.actions);
     if let Origin::New(predecessor) = &mut group.origin {
         let predecessor = predecessor.take();
         return replace(groups, id, predecessor, ctx);

@@ -185,7 +185,7 @@ impl Planner {
         let change = |topics: BTreeSet<Arc<str>>| {
             let resolved = Arc::new(ResolvedPattern { topics, resolved_at });
             let records = [ConsumerRecord::Pattern(pattern.clone(), Some(resolved)), head.next_epoch()];
-            Record::of_consumer_group(&self.group, records)
+            Record::from_consumer_group(&self.group, records)
         };
         let free = ctx.config.batch_bytes_max.saturating_sub(batch_bytes(&change(BTreeSet::new())));
         let left_out = shorten(&mut topics, known, free);
@@ -199,7 +199,7 @@ impl Planner {
     }
 
     fn stage(&self, state: &mut Staged<State>, records: impl IntoIterator<Item = ConsumerRecord>) {
-        state.stage(None, Record::of_consumer_group(&self.group, records));
+        state.stage(None, Record::from_consumer_group(&self.group, records));
     }
 }
 

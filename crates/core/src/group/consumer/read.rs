@@ -83,7 +83,7 @@ impl GroupSnapshot {
 
     /// The records from which a coordinator loads this state.
     pub fn records(&self, group: &str) -> Vec<Record> {
-        Record::of_consumer_group(&Arc::from(group), self.0.records())
+        Record::from_consumer_group(&Arc::from(group), self.0.records())
     }
 }
 

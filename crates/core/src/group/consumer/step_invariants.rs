@@ -23,7 +23,7 @@ pub(in crate::group) struct FormerConsumer {
 
 impl FormerConsumer {
     /// Captures the group before a step. Returns `None` if the group's change is not checked.
-    pub(in crate::group) fn of(group: &ConsumerGroup) -> Option<FormerConsumer> {
+    pub(in crate::group) fn new(group: &ConsumerGroup) -> Option<FormerConsumer> {
         let head = group.state.head();
         let is_checked = !group.is_closing() && head.members.len() <= ENTRIES_MAX;
         is_checked.then(|| FormerConsumer { id: group.id.clone(), head: head.clone() })

@@ -57,7 +57,7 @@ pub(super) struct Before {
 
 impl Before {
     /// Captures the coordinator before a step. Returns `None` if this step is not checked.
-    pub(super) fn of(
+    pub(super) fn new(
         coordinator: &Coordinator,
         event: &Event,
         now: Instant,
@@ -122,8 +122,8 @@ impl Before {
                 self.classic.push(FormerClassic::new(ClassicGroup::new(id.into()), timers))
             }
             (_, Event::Appended { .. }) => {}
-            (Some(Group::Consumer(group)), _) => self.consumer.extend(FormerConsumer::of(group)),
-            (Some(Group::Share(group)), _) => self.share.extend(FormerShare::of(group)),
+            (Some(Group::Consumer(group)), _) => self.consumer.extend(FormerConsumer::new(group)),
+            (Some(Group::Share(group)), _) => self.share.extend(FormerShare::new(group)),
             _ => {}
         }
     }
@@ -228,7 +228,7 @@ fn assert_handled(event: &Event, step: &Step) {
             }
         }
         Event::TopicsChanged(changes) => {
-            for group in changes.names.iter().take(ENTRIES_MAX).flat_map(|name| subscribers.of(name)) {
+            for group in changes.names.iter().take(ENTRIES_MAX).flat_map(|name| subscribers.for_topic(name)) {
                 assert!(
                     timers.is_set(&Timer::Topics { group: group.clone() }),
                     "a topic change must schedule an update of each subscribed group\n{group}"

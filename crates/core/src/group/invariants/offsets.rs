@@ -89,7 +89,7 @@ fn is_obsolete(id: &Arc<str>, key: &Partition, step: &Step) -> bool {
     let Coordinator { groups, offsets, .. } = step.coordinator;
     let (topic, partition) = key;
     let committed = offsets.get(id, topic, *partition);
-    let pending = offsets.pending.of_key(id, key);
+    let pending = offsets.pending.for_key(id, key);
     let in_flight = offsets.in_flight(id, key);
     let stored = pending.iter().map(|pending| &pending.value).chain(committed).map(|value| value.topic_id);
     let mut topic_ids = stored.chain(in_flight.iter().filter_map(|record| record.topic_id));
@@ -123,8 +123,8 @@ pub(super) fn assert_clean(expires: bool, step: &Step) {
     let Coordinator { groups, offsets, .. } = step.coordinator;
     for (id, group) in groups.starting_at(Bound::Unbounded) {
         assert!(!expires || !group.is_vacant() || offsets.has_any(id), "an unused group expires\n{id}");
-        for (key, value) in offsets.of_group(id, None).take(ENTRIES_MAX) {
-            if !offsets.in_flight(id, key).is_empty() || !offsets.pending.of_key(id, key).is_empty() {
+        for (key, value) in offsets.for_group(id, None).take(ENTRIES_MAX) {
+            if !offsets.in_flight(id, key).is_empty() || !offsets.pending.for_key(id, key).is_empty() {
                 continue;
             }
             let (topic, _) = key;

@@ -67,7 +67,7 @@ fn a_needless_epoch_is_found() {
             &[ConsumerRecord::Epoch(Some(GroupEpoch { epoch, metadata_hash: 0 }))],
         )
     };
-    let former = FormerConsumer::of(&group(5)).unwrap();
+    let former = FormerConsumer::new(&group(5)).unwrap();
     after_step(Group::Consumer(Box::new(group(6))), &[], |event, step| former.assert_change(event, step));
 }
 
@@ -75,7 +75,7 @@ fn a_needless_epoch_is_found() {
 #[should_panic(expected = "a member is removed only for a cause")]
 fn an_early_eviction_is_found() {
     let member = ShareRecord::Member { id: "m".into(), value: Some(Default::default()) };
-    let former = FormerShare::of(&ShareGroup::loaded("g".into(), vec![member])).unwrap();
+    let former = FormerShare::new(&ShareGroup::loaded("g".into(), vec![member])).unwrap();
     let empty = Box::new(ShareGroup::loaded("g".into(), vec![]));
     after_step(Group::Share(empty), &[], |event, step| former.assert_change(event, step));
 }

@@ -114,7 +114,7 @@ pub enum Record {
 }
 
 impl Record {
-    pub(super) fn of_consumer_group(
+    pub(super) fn from_consumer_group(
         group: &Arc<str>,
         records: impl IntoIterator<Item = ConsumerRecord>,
     ) -> Vec<Record> {

@@ -37,7 +37,7 @@ impl Target {
 
     /// Assigns the initialized partitions. Where possible, a member keeps its partitions of the `former` target, or otherwise its
     /// current ones.
-    pub(super) fn of(state: &ShareState, former: &Target, topics: &dyn Topics) -> Target {
+    pub(super) fn new(state: &ShareState, former: &Target, topics: &dyn Topics) -> Target {
         let mut subscribers: Vec<Subscriber> = Vec::with_capacity(state.members.len());
         for (id, member) in &state.members {
             let topic_ids = member.metadata.topic_names.iter().filter_map(|name| topics.id_of(name));

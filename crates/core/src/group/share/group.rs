@@ -50,7 +50,7 @@ impl ShareGroup {
     }
 
     pub(in crate::group) fn loaded(id: Arc<str>, records: Vec<ShareRecord>) -> ShareGroup {
-        ShareGroup::new(id, ShareState::of(&records))
+        ShareGroup::new(id, ShareState::new(&records))
     }
 
     /// Describes the first difference from the group that is loaded from the log. See [`crate::reload`].
@@ -360,7 +360,7 @@ impl ShareGroup {
         let mut records = join.to_vec();
         records.push(self.staged.head().next_epoch(join, ctx.topics));
         let joined = Some(self.staged.head().after(&records)).filter(Target::is_quick)?;
-        let target = Target::of(&joined, &self.target, ctx.topics);
+        let target = Target::new(&joined, &self.target, ctx.topics);
         let partitions = target.members.get(id)?.clone();
         let current = MemberAssignment { epoch: target.epoch, previous_epoch: JOIN, partitions };
         records.push(ShareRecord::Assignment { id: id.clone(), value: Some(current.clone()) });
@@ -395,7 +395,7 @@ impl ShareGroup {
             let former = self.target.clone();
             self.assigning = Some(job);
             ctx.run(move |topics: &dyn Topics| {
-                let target = Arc::new(Target::of(&state, &former, topics));
+                let target = Arc::new(Target::new(&state, &former, topics));
                 Event::Share(ShareEvent::Assigned { group: group.clone(), job, target })
             });
         }

@@ -77,7 +77,7 @@ pub(in crate::group) struct FormerShare {
 
 impl FormerShare {
     /// Captures the group before a step. Returns `None` if the group's change is not checked.
-    pub(in crate::group) fn of(group: &ShareGroup) -> Option<FormerShare> {
+    pub(in crate::group) fn new(group: &ShareGroup) -> Option<FormerShare> {
         let head = group.staged.head();
         let is_small = head.members.len().max(head.stored.names.len()) <= ENTRIES_MAX;
         is_small.then(|| FormerShare { id: group.id.clone(), head: head.clone() })

@@ -30,7 +30,7 @@ pub(super) struct ShareState {
 
 impl ShareState {
     /// The state of these records, which may be any subset of those that the group has written.
-    pub fn of(records: &[ShareRecord]) -> ShareState {
+    pub fn new(records: &[ShareRecord]) -> ShareState {
         let mut state = ShareState::default();
         for record in records {
             state.replay(record);

@@ -29,7 +29,7 @@ struct Client {
 
 /// A pending request.
 #[derive(Clone, Debug)]
-enum Asked {
+enum PendingRequest {
     Join { group: Arc<str>, instance_id: Option<Arc<str>> },
     Sync { group: Arc<str>, member_id: Arc<str>, generation: i32 },
     Commit { group: Arc<str>, offset: Offset },
@@ -42,7 +42,7 @@ type Generation = (Arc<str>, u64, i32);
 struct Model {
     world: World,
     clients: Vec<Client>,
-    open: BTreeMap<Slot, Asked>,
+    open: BTreeMap<Slot, PendingRequest>,
     slots: u64,
     offsets: i64,
     /// Incremented when a group has no members or its coordinator is lost, since generation numbers may repeat after
@@ -75,7 +75,7 @@ impl Model {
         }
     }
 
-    fn ask(&mut self, asked: Asked) -> Slot {
+    fn ask(&mut self, asked: PendingRequest) -> Slot {
         let slot = Slot(self.slots);
         self.slots += 1;
         self.open.insert(slot, asked);
@@ -104,11 +104,11 @@ impl Model {
             Op::DeleteOffsets { group, partition } => {
                 let topics = vec![("t".into(), vec![PartitionIndex(partition)])];
                 let request = DeleteOffsetsRequest { group_id: GROUPS[group].into(), topics };
-                let slot = self.ask(Asked::Other);
+                let slot = self.ask(PendingRequest::Other);
                 self.world.step(Event::DeleteOffsets { slot, request })
             }
             Op::DeleteGroup { group } => {
-                let slot = self.ask(Asked::Other);
+                let slot = self.ask(PendingRequest::Other);
                 self.world.step(Event::DeleteGroup { slot, group_id: GROUPS[group].into() })
             }
             Op::TopicRecreated { reported } => self.recreate_topic(reported),
@@ -145,7 +145,7 @@ impl Model {
             [&["range", "sticky"][..], &["sticky", "range"], &["sticky"], &["range"]][protocols];
         let metadata = Bytes::copy_from_slice(&[0, 0, 0, 0, 0, bits & 1][..5 + usize::from(bits & 1 == 0)]);
         let protocol = |name: &&str| Protocol { name: Arc::from(*name), metadata: metadata.clone() };
-        let slot = self.ask(Asked::Join { group: group.clone(), instance_id: instance_id.clone() });
+        let slot = self.ask(PendingRequest::Join { group: group.clone(), instance_id: instance_id.clone() });
         let request = JoinRequest {
             group_id: group,
             member_id,
@@ -168,7 +168,7 @@ impl Model {
         let group = client.group;
         let member_id = client.member_id;
         let generation = client.generation;
-        let asked = Asked::Sync { group: group.clone(), member_id: member_id.clone(), generation };
+        let asked = PendingRequest::Sync { group: group.clone(), member_id: member_id.clone(), generation };
         let slot = self.ask(asked);
 
         // Each leader's sync has a different assignment, so that a mixture of two would be found.
@@ -194,7 +194,7 @@ impl Model {
             instance_id: client.instance_id,
             generation: client.generation,
         };
-        let slot = self.ask(Asked::Other);
+        let slot = self.ask(PendingRequest::Other);
         self.world.step(Event::Heartbeat { slot, request })
     }
 
@@ -203,7 +203,7 @@ impl Model {
         let by_instance = by_instance && client.instance_id.is_some();
         let member_id = if by_instance { "".into() } else { client.member_id };
         let members = vec![LeavingMember { member_id, instance_id: client.instance_id }];
-        let slot = self.ask(Asked::Other);
+        let slot = self.ask(PendingRequest::Other);
         self.world.step(Event::Leave { slot, request: LeaveRequest { group_id: client.group, members } })
     }
 
@@ -212,7 +212,7 @@ impl Model {
         let offset = Offset(self.offsets);
         let client = member.and_then(|member| self.client(member));
         let group_id = client.as_ref().map_or(GROUPS[group].into(), |client| client.group.clone());
-        let slot = self.ask(Asked::Commit { group: group_id.clone(), offset });
+        let slot = self.ask(PendingRequest::Commit { group: group_id.clone(), offset });
         let partition = PartitionIndex(partition);
         let commit = PartitionCommit { partition, offset, leader_epoch: LeaderEpoch::NONE, metadata: None };
         let request = CommitRequest {
@@ -271,25 +271,28 @@ impl Model {
             let Action::Reply { slot, response } = action else { continue };
             let asked = self.open.remove(&slot).expect("a slot is answered exactly once");
             match (asked, response) {
-                (Asked::Join { group, instance_id }, Response::Join(join)) => {
+                (PendingRequest::Join { group, instance_id }, Response::Join(join)) => {
                     self.joined(group, instance_id, join)
                 }
-                (Asked::Sync { group, member_id, generation }, Response::Sync(sync)) => {
+                (PendingRequest::Sync { group, member_id, generation }, Response::Sync(sync)) => {
                     if sync.error.is_none() {
                         self.check_assignment(&group, &member_id, generation, &sync.assignment);
                     }
                 }
-                (Asked::Commit { group, offset }, Response::CommitOffsets(response)) => {
+                (PendingRequest::Commit { group, offset }, Response::CommitOffsets(response)) => {
                     let acknowledged = response.topics[0].1[0].error.is_none();
                     assert!(
                         !acknowledged || self.is_in_log(&group, offset),
                         "{offset} acknowledged before its commit"
                     );
                 }
-                (Asked::Other, Response::Join(_) | Response::Sync(_) | Response::CommitOffsets(_)) => {
+                (
+                    PendingRequest::Other,
+                    Response::Join(_) | Response::Sync(_) | Response::CommitOffsets(_),
+                ) => {
                     panic!("slot {slot:?} is answered as another kind")
                 }
-                (Asked::Other, _) => {}
+                (PendingRequest::Other, _) => {}
                 (asked, response) => panic!("{asked:?} is answered {response:?}"),
             }
         }

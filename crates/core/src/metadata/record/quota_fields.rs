@@ -48,7 +48,7 @@ impl TryFrom<ClientQuotaFields> for Record {
 
     fn try_from(fields: ClientQuotaFields) -> Result<Record, Invalid> {
         let name = |fields: Option<NameFields>| fields.map(|fields| Name::of(fields.name.as_deref()));
-        let entity = Entity::of(name(fields.user), name(fields.client_id), name(fields.ip));
+        let entity = Entity::from_names(name(fields.user), name(fields.client_id), name(fields.ip));
         let entity = entity.ok_or_else(|| Invalid("its entity cannot have quotas".to_owned()))?;
         if !fields.rates.is_sorted_by(|one, next| one.kind < next.kind) {
             return Err(Invalid("its quotas are not in order".to_owned()));

@@ -92,7 +92,7 @@ proptest! {
         from in any::<prop::sample::Index>(),
         to in any::<prop::sample::Index>(),
     ) {
-        let mut log = Log::of(2);
+        let mut log = Log::with_brokers(2);
         for n in 1..TOPICS {
             log.apply(create(n, (n % 37) as usize + 1)).unwrap();
         }

@@ -9,10 +9,10 @@ use crate::Millis;
 
 /// For a state with the topics 1 and 2, of which the first has two partitions.
 pub(super) fn tiers_and_mirrors() -> Batch {
-    Batch { records: [vec![Record::FeatureLevel { level: 6 }], of_tiers(), of_mirrors()].concat() }
+    Batch { records: [vec![Record::FeatureLevel { level: 6 }], for_tiers(), for_mirrors()].concat() }
 }
 
-fn of_tiers() -> Vec<Record> {
+fn for_tiers() -> Vec<Record> {
     let trimmed = Tier {
         start: Offset(10),
         end: Offset(30),
@@ -47,7 +47,7 @@ fn of_tiers() -> Vec<Record> {
     ]
 }
 
-fn of_mirrors() -> Vec<Record> {
+fn for_mirrors() -> Vec<Record> {
     let acl = Acl {
         principal: "User:app".to_owned(),
         resource_type: ResourceType::Topic,

@@ -219,7 +219,7 @@ fn any_quota() -> impl Strategy<Value = Record> {
 
 /// The states along a log of those of `records` that the image allows.
 fn history(records: Vec<Record>) -> Log {
-    let mut log = Log::of(2);
+    let mut log = Log::with_brokers(2);
     for record in records {
         let before = (log.state.clone(), log.index);
         if log.apply([record]).is_err() {
@@ -236,7 +236,7 @@ proptest! {
     fn every_node_comes_to_the_same_state_and_its_counts_are_right(
         records in prop::collection::vec((any_record(), prop::bool::weighted(0.1)), 0..80),
     ) {
-        let mut log = Log::of(2);
+        let mut log = Log::with_brokers(2);
         let mut follower = State::restore(log.state.snapshot(64)).unwrap();
         for (record, restart) in records {
             let before = (log.state.clone(), log.index);

@@ -147,7 +147,7 @@ struct Log {
 
 impl Log {
     /// Brokers 1 to `brokers`, in the epochs of the same numbers.
-    fn of(brokers: i32) -> Log {
+    fn with_brokers(brokers: i32) -> Log {
         let mut log = Log::default();
         for node in 1..=brokers {
             log.apply([broker(node, node.into())]).unwrap();

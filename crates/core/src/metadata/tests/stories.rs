@@ -5,7 +5,7 @@ use super::*;
 
 #[test]
 fn a_topic_has_the_partitions_and_settings_of_its_batch_from_the_same_index_on() {
-    let mut log = Log::of(2);
+    let mut log = Log::with_brokers(2);
     let setting = config(ConfigResource::Topic(id(1)), "retention.ms", Some("5"));
     log.apply([topic(1, "urd"), partition(1, 0, &[1, 2]), partition(1, 1, &[2]), setting]).unwrap();
     let image = log.image();
@@ -18,7 +18,7 @@ fn a_topic_has_the_partitions_and_settings_of_its_batch_from_the_same_index_on()
 
 #[test]
 fn a_change_of_a_partition_says_what_it_becomes() {
-    let mut log = Log::of(3);
+    let mut log = Log::with_brokers(3);
     log.apply([topic(1, "urd"), partition(1, 0, &[1, 2, 3])]).unwrap();
     let before = log.partition(1, 0).clone();
     log.apply([change(1, 0, Some(3), (4, 9), &[2, 3])]).unwrap();
@@ -37,7 +37,7 @@ fn a_change_of_a_partition_says_what_it_becomes() {
 #[test]
 fn the_partition_totals_follow_creations_elections_and_deletions() {
     let totals = |all, leaderless, imbalanced| PartitionTotals { all, leaderless, imbalanced };
-    let mut log = Log::of(2);
+    let mut log = Log::with_brokers(2);
     log.apply([topic(1, "urd"), partition(1, 0, &[1, 2]), partition(1, 1, &[2, 1])]).unwrap();
     assert_eq!(log.image().partition_totals(), totals(2, 0, 0));
     log.apply([change(1, 0, Some(2), (1, 1), &[2]), change(1, 1, None, (1, 1), &[])]).unwrap();
@@ -50,7 +50,7 @@ fn the_partition_totals_follow_creations_elections_and_deletions() {
 
 #[test]
 fn a_name_is_free_once_its_topic_is_removed() {
-    let mut log = Log::of(1);
+    let mut log = Log::with_brokers(1);
     log.apply([topic(1, "a.b"), partition(1, 0, &[1])]).unwrap();
     log.apply([Record::RemoveTopic { id: id(1) }]).unwrap();
     assert_eq!(log.image().topic_by_name("a.b"), None);
@@ -61,7 +61,7 @@ fn a_name_is_free_once_its_topic_is_removed() {
 
 #[test]
 fn fencing_concerns_the_registration_that_it_names() {
-    let mut log = Log::of(1);
+    let mut log = Log::with_brokers(1);
     let fence = |epoch, fenced| Record::BrokerRegistrationChange { node: NodeId(1), epoch, fenced };
     log.apply([fence(BrokerEpoch(1), true)]).unwrap();
     assert!(!log.image().is_alive(NodeId(1)));
@@ -72,7 +72,7 @@ fn fencing_concerns_the_registration_that_it_names() {
 
 #[test]
 fn replicas_are_counted_where_they_are() {
-    let mut log = Log::of(1);
+    let mut log = Log::with_brokers(1);
     let count = |log: &Log| [101, 7].map(|n| log.image().replicas_in(Uuid::from_u128(n)));
     log.apply([topic(1, "urd"), partition(1, 0, &[1]), partition(1, 1, &[1])]).unwrap();
     assert_eq!(count(&log), [2, 0]);
@@ -91,7 +91,7 @@ fn replicas_are_counted_where_they_are() {
 
 #[test]
 fn settings_of_brokers_are_kept_by_node_and_for_all() {
-    let mut log = Log::of(1);
+    let mut log = Log::with_brokers(1);
     let own = ConfigResource::Broker(NodeId(1));
     let all = ConfigResource::ClusterDefault;
     log.apply([config(own, "message.max.bytes", Some("1")), config(all, "message.max.bytes", Some("2"))])
@@ -105,7 +105,7 @@ fn settings_of_brokers_are_kept_by_node_and_for_all() {
 
 #[test]
 fn outcomes_are_kept_until_their_sender_has_them_and_through_a_snapshot() {
-    let mut log = Log::of(1);
+    let mut log = Log::with_brokers(1);
     for counter in 0..5 {
         log.apply([outcome(1, 1, counter, 0)]).unwrap();
     }
@@ -132,7 +132,7 @@ fn outcomes_are_kept_until_their_sender_has_them_and_through_a_snapshot() {
 
 #[test]
 fn an_outcome_is_kept_whatever_its_sender_says_of_it_and_through_a_snapshot() {
-    let mut log = Log::of(1);
+    let mut log = Log::with_brokers(1);
     log.apply([outcome(1, 1, 3, 0)]).unwrap();
     log.apply([outcome(1, 1, 4, 9)]).unwrap();
     let restored = State::restore(log.state.snapshot(64)).unwrap();
@@ -169,7 +169,7 @@ fn a_record_that_the_image_contradicts_is_named_with_its_index() {
         (outcome(1, 1, 4, 0), "the result of this request was already dropped"),
     ];
     for (record, reason) in contradictions {
-        let mut log = Log::of(1);
+        let mut log = Log::with_brokers(1);
         log.apply([topic(1, "a.b"), partition(1, 0, &[1]), producer_ids(10), outcome(1, 1, 5, 5)]).unwrap();
         let error = ApplyError { record: record.name(), index: 3, reason };
         assert_eq!(log.apply([record]), Err(error));
@@ -183,7 +183,7 @@ fn a_record_that_the_image_contradicts_is_named_with_its_index() {
 
 #[test]
 fn each_record_makes_another_digest() {
-    let mut log = Log::of(1);
+    let mut log = Log::with_brokers(1);
     log.apply([topic(1, "urd"), partition(1, 0, &[1])]).unwrap();
     let records = [
         topic(2, "verdandi"),

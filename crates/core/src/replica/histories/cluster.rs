@@ -8,8 +8,8 @@ use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use crate::controller::{
-    Action, Asked, Controller, ControllerConfig, CreatableTopic, Election, Event, Registration, Request,
-    Response, SessionEvent, Ticket,
+    Action, Controller, ControllerConfig, CreatableTopic, Election, Event, Registration, Request, Response,
+    SessionEvent, SlotRequest, Ticket,
 };
 use crate::metadata::{Batch, ConfigMap, ConfigTable, FeatureLevel, Partition, State};
 
@@ -42,7 +42,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     fn found(replicas: i32, min_isr: usize) -> Cluster {
-        let mut cluster = Cluster::of(State::new(), min_isr);
+        let mut cluster = Cluster::from_state(State::new(), min_isr);
         cluster
             .ask(Request::FormCluster { cluster_id: "c".to_owned(), feature_level: FeatureLevel::HIGHEST.0 });
         let nodes: Vec<NodeId> = (1..=replicas).map(NodeId).collect();
@@ -68,7 +68,7 @@ impl Cluster {
         cluster
     }
 
-    fn of(state: State, min_isr: usize) -> Cluster {
+    fn from_state(state: State, min_isr: usize) -> Cluster {
         let mut controller = Controller::new(ControllerConfig {
             node: NodeId(1),
             num_partitions: 1,
@@ -98,7 +98,7 @@ impl Cluster {
     }
 
     pub fn new(founded: &Founded, replicas: usize, min_isr: usize) -> Cluster {
-        Cluster::of(founded.0[replicas - 1][min_isr - 1].clone(), min_isr)
+        Cluster::from_state(founded.0[replicas - 1][min_isr - 1].clone(), min_isr)
     }
 
     fn note(&mut self) {
@@ -120,7 +120,7 @@ impl Cluster {
     /// Carries out a request, and commits what comes of it.
     pub fn ask(&mut self, request: Request) -> Response {
         self.tickets += 1;
-        let asked = Asked { ticket: Ticket(self.tickets), header: None, capacity: None, request };
+        let asked = SlotRequest { ticket: Ticket(self.tickets), header: None, capacity: None, request };
         self.step(Event::Requested(asked)).expect("each request is answered")
     }
 

@@ -9,7 +9,7 @@ use crate::replica::Replica;
 
 /// What a slot stands for.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Asked {
+pub(super) enum SlotRequest {
     /// A record of this value at this offset, with `acks=all`.
     Record {
         offset: i64,
@@ -45,7 +45,7 @@ pub(super) struct Node {
     pub is_shutting_down: bool,
     /// What the write under way was asked for, by a producer.
     pub producing: Option<(i64, Vec<u64>)>,
-    pub slots: BTreeMap<u64, Asked>,
+    pub slots: BTreeMap<u64, SlotRequest>,
     /// The high watermark that it has shown since its start.
     pub high_watermark: i64,
 }

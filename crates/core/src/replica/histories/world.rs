@@ -10,7 +10,7 @@ use super::cluster::{Cluster, Founded, REPLICAS_MAX};
 use super::dice::Dice;
 use super::disk::{Record, Write};
 use super::links::Link;
-use super::node::{Asked, Node};
+use super::node::{Node, SlotRequest};
 use super::requests::Pending;
 use crate::metadata::FlushMode;
 use crate::replica::{Acks, Action, Event, Replica, Settings, Slot};
@@ -314,12 +314,12 @@ impl World {
         self.nodes[at].disk.delete_before(start.0);
         self.check.deleting = self.check.deleting.max(start.0);
         self.event(at, Event::LogStartMoved { start })?;
-        let slot = self.slot(at, Asked::DeleteRecords);
+        let slot = self.slot(at, SlotRequest::DeleteRecords);
         let deadline = self.now() + Duration::from_secs(5);
         self.event(at, Event::AwaitLogStart { slot, start, deadline })
     }
 
-    fn slot(&mut self, at: usize, asked: Asked) -> Slot {
+    fn slot(&mut self, at: usize, asked: SlotRequest) -> Slot {
         self.last_value += 1;
         self.nodes[at].slots.insert(self.last_value, asked);
         Slot(self.last_value)
@@ -342,7 +342,7 @@ impl World {
         let Some((first, values)) = produced else { return Ok(()) };
         let deadline = self.now() + Duration::from_secs(5);
         for (offset, value) in (first..).zip(values) {
-            let slot = self.slot(at, Asked::Record { offset, value });
+            let slot = self.slot(at, SlotRequest::Record { offset, value });
             let first = Offset(offset);
             let last = Offset(offset);
             self.event(at, Event::Await { slot, acks: Acks::All, first, last, deadline })?;
@@ -475,11 +475,11 @@ impl World {
     fn answered(&mut self, at: usize, slot: Slot, result: Option<Offset>) -> Result<(), String> {
         let asked = self.nodes[at].slots.remove(&slot.0).ok_or("liveness: a slot was answered twice")?;
         match (asked, result) {
-            (Asked::Record { offset, value }, Some(_)) => {
+            (SlotRequest::Record { offset, value }, Some(_)) => {
                 self.totals.acked += 1;
                 self.check.acked(offset, value)
             }
-            (Asked::DeleteRecords, Some(Offset(start))) => {
+            (SlotRequest::DeleteRecords, Some(Offset(start))) => {
                 self.totals.deleted += 1;
                 self.check.deleted = self.check.deleted.max(start);
                 Ok(())

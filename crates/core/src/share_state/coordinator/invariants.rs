@@ -16,7 +16,7 @@ pub(super) struct Before {
 }
 
 impl Before {
-    pub fn of(coordinator: &Coordinator, event: &Event, actions: &[Action]) -> Option<Before> {
+    pub fn new(coordinator: &Coordinator, event: &Event, actions: &[Action]) -> Option<Before> {
         if !cfg!(debug_assertions) || coordinator.appends.len() > APPENDS_MAX {
             return None;
         }

@@ -15,7 +15,7 @@ pub(super) struct Before {
 }
 
 impl Before {
-    pub fn of(watch: &OwnerWatch, listing: &OwnerListing) -> Before {
+    pub fn new(watch: &OwnerWatch, listing: &OwnerListing) -> Before {
         Before {
             listed_at: watch.listed_at,
             silence: watch.silence,
@@ -46,7 +46,7 @@ pub(super) fn check_watch(
         facts.is_named,
         "named_at must be set exactly while the object store names this cluster as owner"
     );
-    for holder in watch.strangers.keys() {
+    for holder in watch.unknown_peers.keys() {
         let has_lease =
             listing.leases.values().any(|lease| lease.holder == *holder && lease.state == LeaseState::Held);
         assert!(

@@ -18,7 +18,7 @@ pub(super) struct Before {
 }
 
 impl Before {
-    pub fn of(coordinator: &Coordinator, event: &Event, actions: &[Action]) -> Option<Before> {
+    pub fn new(coordinator: &Coordinator, event: &Event, actions: &[Action]) -> Option<Before> {
         let entries = &coordinator.ids.entries;
         if !cfg!(debug_assertions) || entries.len().max(coordinator.uncommitted()) > CHECKED_IDS_MAX {
             return None;

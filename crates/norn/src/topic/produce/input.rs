@@ -29,7 +29,7 @@ pub struct Lines {
 }
 
 impl Lines {
-    pub fn of_standard_input(is_raw: bool) -> Lines {
+    pub fn from_standard_input(is_raw: bool) -> Lines {
         let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
         let reader = task::spawn("standard input", async move {
             loop {

@@ -136,7 +136,7 @@ async fn send_input_and_linger(asked: &ProduceArgs, producer: &mut Producer) -> 
 /// Sends all lines, up to the first invalid line.
 async fn send_input(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), String> {
     let mut partitioner = Partitioner::new(producer.partitions());
-    let mut input = Lines::of_standard_input(asked.raw);
+    let mut input = Lines::from_standard_input(asked.raw);
     let mut meter = Meter::start();
     let mut number = 0_u64;
     let mut bytes = 0;

@@ -68,7 +68,7 @@ pub fn up_convert(set: &Bytes, now: i64, bytes_max: usize) -> Result<Batch, UpCo
             None => (Compression::None, message),
             Some((codec, compressed)) => (codec, open_wrapper(&message, codec, compressed)?),
         };
-        let plain = PlainReader::of(codec, bytes, CLIENT_BUFFER_MAX.saturating_sub(decompressed));
+        let plain = PlainReader::from_parts(codec, bytes, CLIENT_BUFFER_MAX.saturating_sub(decompressed));
         let mut plain = plain.map_err(|error| writer.invalid(PlainReaderError::Decompress(error)))?;
         // A wrapper without messages is malformed.
         writer.add(&mut plain)?;

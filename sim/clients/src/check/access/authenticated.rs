@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::held::{events, is_calm, is_confirmed, Held};
+use super::held::{events, is_confirmed, is_quiet, Held};
 use crate::broker_name;
 use crate::check::{AccessEvent, CheckContext, Claim, Log, ProviderPlan, Rule, Span};
 
@@ -27,7 +27,7 @@ struct Credentials<'a> {
 }
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
-    let held = Held::of(log);
+    let held = Held::new(log);
     let provider = ProviderPlan::default();
     let mut credentials =
         Credentials { ctx, held, provider, known_keys: BTreeMap::new(), logins: BTreeMap::new() };
@@ -121,7 +121,7 @@ impl Credentials<'_> {
     /// if a provider outage or a fault may have prevented the fetch.
     fn informed_since(&self, span: Span, interval: Duration) -> Option<Duration> {
         let span = Span { sent: span.sent.checked_sub(interval + KEYS_FETCHED_WITHIN)?, ..span };
-        (self.provider.is_up(span) && is_calm(self.ctx, span)).then_some(span.sent)
+        (self.provider.is_up(span) && is_quiet(self.ctx, span)).then_some(span.sent)
     }
 }
 
@@ -197,11 +197,11 @@ mod tests {
         let provider = ProviderPlan { rotations_ms, outages_ms, refresh_ms: 1_000 };
         let world = AccessEvent::World { allows_without_acl: false, provider };
         let token = Claim::Token { key: 1 };
-        let at = |at| outcomes(&calm(), std::slice::from_ref(&world), &token, at);
+        let at = |at| outcomes(&quiet(), std::slice::from_ref(&world), &token, at);
         assert_eq!([11, 45, 55, 101, 150, 205].map(at), [[0, 0], [0, 1], [0, 0], [0, 0], [1, 0], [0, 0]]);
         let before = [world.clone(), login(token.clone(), true, 45)];
-        assert_eq!(outcomes(&calm(), &before, &token, 55), [0, 1]);
-        let restarted = CheckContext { restarts: vec![(0, secs(52))], ..calm() };
+        assert_eq!(outcomes(&quiet(), &before, &token, 55), [0, 1]);
+        let restarted = CheckContext { restarts: vec![(0, secs(52))], ..quiet() };
         assert_eq!(outcomes(&restarted, &before, &token, 55), [0, 0]);
     }
 }

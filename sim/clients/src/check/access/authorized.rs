@@ -19,7 +19,7 @@ struct Change<'a> {
 }
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
-    let held = Held::of(log);
+    let held = Held::new(log);
     let mut found = vec![];
     let mut by_default = false;
     for event in events(log) {
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn without_a_fault_a_prompt_denial_rests_on_the_newest_acls() {
-        assert_eq!([15, 16].map(|done| decided(&calm(), false, 15, done)), [1, 0]);
+        assert_eq!([15, 16].map(|done| decided(&quiet(), false, 15, done)), [1, 0]);
     }
 
     #[test]

@@ -33,17 +33,17 @@ pub(super) fn events<'a>(log: &Log<'a>) -> impl Iterator<Item = &'a AccessEvent>
 }
 
 /// Whether no fault affected the cluster or any client during the span. This is known only in simulated runs.
-pub(super) fn is_calm(ctx: &CheckContext, span: Span) -> bool {
-    ctx.is_calm(None, span)
+pub(super) fn is_quiet(ctx: &CheckContext, span: Span) -> bool {
+    ctx.is_quiet(None, span)
 }
 
 /// Whether a denial in this span must be based on all earlier changes.
 pub(super) fn is_confirmed(ctx: &CheckContext, span: Span) -> bool {
-    span.done - span.sent < CURRENT_WITHIN && is_calm(ctx, span)
+    span.done - span.sent < CURRENT_WITHIN && is_quiet(ctx, span)
 }
 
 impl<'a> Held<'a> {
-    pub fn of(log: &Log<'a>) -> Self {
+    pub fn new(log: &Log<'a>) -> Self {
         let mut held = Self::default();
         let mut newest = 0;
         for event in events(log) {

@@ -1,6 +1,6 @@
 //! `quota`: a client that ignores its throttle times gets no more than its rate and one burst. A throttled consumer still gets records.
 
-use super::held::{events, is_calm, Held};
+use super::held::{events, is_quiet, Held};
 use crate::broker_name;
 use crate::check::{AccessEvent, CheckContext, Log, Quota, Rule};
 
@@ -10,11 +10,11 @@ const TOLERANCE: f64 = 1.02;
 const CONTROLLER_TICK_S: f64 = 0.25;
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
-    let held = Held::of(log);
+    let held = Held::new(log);
     let problem = |event: &AccessEvent| {
         match event {
         // A new controller begins with full buckets.
-        AccessEvent::Used { quota: Quota::Mutations, span, .. } if !is_calm(ctx, *span) => None,
+        AccessEvent::Used { quota: Quota::Mutations, span, .. } if !is_quiet(ctx, *span) => None,
         AccessEvent::Used { client, broker, quota, amount, burst, span } => {
             let rule = Rule::Quota(*quota);
             let mut rates = held.during(*broker, *span).iter().map(|version| version.rules.get(&rule));

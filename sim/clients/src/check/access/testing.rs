@@ -23,11 +23,11 @@ pub fn holds(broker: usize, index: u64, rule: Option<(Rule, u64)>, at: u64) -> A
 }
 
 /// Returns the context of a run that is known to have no faults.
-pub fn calm() -> CheckContext {
+pub fn quiet() -> CheckContext {
     with_faults(&[], ctx())
 }
 
 /// The number of findings.
 pub fn verdict(check: Check, ctx: &CheckContext, events: Vec<AccessEvent>) -> usize {
-    check(&Log::of(&events.into_iter().map(Event::Access).collect::<Vec<_>>()), ctx).len()
+    check(&Log::new(&events.into_iter().map(Event::Access).collect::<Vec<_>>()), ctx).len()
 }

@@ -11,7 +11,7 @@ pub(super) const STATE_TOPIC: &str = "__share_group_state";
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
-    for (partition, ledger) in ledger::of(log) {
+    for (partition, ledger) in ledger::collect(log) {
         let mut locks = ledger.locks.values().flatten();
         let problem = locks.find_map(|first| returned(log, ctx, &partition.tp, &ledger, first));
         if let Some(problem) = problem {
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_in_between_excuses_the_offsets_from_its_own_on() {
+    fn a_reset_in_between_explains_the_offsets_from_its_own_on() {
         let with =
             |to, acked, at| problems(&ctx(), &[reset(to, acked, at), returns(AckType::Accept, 0)].concat());
         assert_eq!([with(5, Some(true), 10), with(5, None, 2)], [0, 0]);
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_power_loss_excuses_only_another_record_of_an_async_topic() {
+    fn a_power_loss_explains_only_another_record_of_an_async_topic() {
         let found = |sync, epoch| {
             let mut events = returns(AckType::Accept, 0);
             let Some(ShareEvent::Fetched { deliveries, .. }) = events.last_mut() else { unreachable!() };

@@ -10,7 +10,7 @@ use crate::check::{CheckContext, Log, Span, Trim};
 
 pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     let mut found = vec![];
-    for (partition, ledger) in ledger::of(log) {
+    for (partition, ledger) in ledger::collect(log) {
         if log.was_deleted(&partition.tp) {
             continue;
         }
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_load_of_the_same_broker_excuses() {
+    fn only_a_load_of_the_same_broker_explains() {
         let with_load = |broker, at| [twice(5, 20), vec![loaded(broker, at)]].concat();
         assert_eq!([(0, 3), (1, 3), (0, 7)].map(|(broker, at)| problems(&with_load(broker, at))), [0, 1, 1]);
     }

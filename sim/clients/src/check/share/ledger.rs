@@ -55,7 +55,7 @@ pub struct Ledger<'a> {
     loads: Vec<Load>,
 }
 
-pub fn of<'a>(log: &Log<'a>) -> BTreeMap<&'a SharePartition, Ledger<'a>> {
+pub fn collect<'a>(log: &Log<'a>) -> BTreeMap<&'a SharePartition, Ledger<'a>> {
     let mut ledgers: BTreeMap<_, Ledger<'a>> = BTreeMap::new();
     for event in log.events {
         if let Event::Share(partition, event) = event {

@@ -18,9 +18,9 @@ use crate::check::{CheckContext, Event, TopicPartition, Trim, TxnEvent};
 type Records = BTreeMap<i64, Option<i32>>;
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
-    let keys = LazyCell::new(|| Keys::of(log, ctx));
+    let keys = LazyCell::new(|| Keys::new(log, ctx));
     let mut found = vec![];
-    for (partition, ledger) in ledger::of(log) {
+    for (partition, ledger) in ledger::collect(log) {
         let tp = &partition.tp;
         let problem = |event: &&ShareEvent| match **event {
             ShareEvent::Unreadable { client, ref detail, at } if !ctx.has_flip(tp, at) => {
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_delivery_limit_excuses_its_offsets() {
+    fn the_delivery_limit_explains_its_offsets() {
         let exhausted = |offsets| problems(&[ShareEvent::LastDelivery { offsets, at: secs(5) }]);
         assert_eq!([0..=2, 0..=1].map(exhausted), [0, 1]);
     }

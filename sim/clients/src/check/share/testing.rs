@@ -9,7 +9,7 @@ pub fn verdict(check: Check, others: &[Event], ctx: &CheckContext, events: &[Sha
     let mut all = [&[offsets_topic(true)], others].concat();
     let partition = SharePartition { group: "g".into(), tp: tp() };
     all.extend(events.iter().map(|event| Event::Share(partition.clone(), event.clone())));
-    check(&Log::of(&all), ctx).len()
+    check(&Log::new(&all), ctx).len()
 }
 
 fn call(session: u64, at: u64) -> ShareCall {

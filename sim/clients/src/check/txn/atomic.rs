@@ -16,7 +16,7 @@ struct Found {
 }
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
-    let txns = outcomes::of(log, ctx);
+    let txns = outcomes::collect(log, ctx);
     let mut partitions: BTreeMap<&TopicPartition, Found> = BTreeMap::new();
     let mut fences: BTreeMap<&str, Vec<Span>> = BTreeMap::new();
     for event in events(log) {

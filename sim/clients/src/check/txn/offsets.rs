@@ -18,13 +18,13 @@ struct Written<'a> {
 }
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext, txns: &BTreeMap<u64, Txn<'_>>) -> Vec<String> {
-    let judged = |number: &u64| txns.get(number).filter(|txn| txn.has_durable_offsets);
+    let checked = |number: &u64| txns.get(number).filter(|txn| txn.has_durable_offsets);
     let mut all: BTreeMap<(&str, &TopicPartition), Vec<Written<'_>>> = BTreeMap::new();
     for event in events(log) {
         if let TxnEvent::OffsetWritten { txn, group, tp, consumed, lookup, span } = event {
             let number = *txn;
             let consumed = consumed.clone();
-            let written = Written { number, txn: judged(txn), consumed, lookup: *lookup, span: *span };
+            let written = Written { number, txn: checked(txn), consumed, lookup: *lookup, span: *span };
             all.entry((group, tp)).or_default().push(written);
         }
     }
@@ -33,7 +33,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext, txns: &BTreeMap<u64, Txn<'_>>) -
     for event in events(log) {
         let TxnEvent::OffsetFetched { group, tp, found, is_stable, lookup } = event else { continue };
         let written = all.get(&(&**group, tp)).map_or(&[][..], Vec::as_slice);
-        let mut wrong = found.and_then(|(offset, txn)| uncommitted(offset, judged(&txn)?, written, *lookup));
+        let mut wrong = found.and_then(|(offset, txn)| uncommitted(offset, checked(&txn)?, written, *lookup));
         if wrong.is_none() && *is_stable {
             wrong = outdated(ctx, *found, written, *lookup);
         }

@@ -66,7 +66,7 @@ impl fmt::Display for Txn<'_> {
 
 /// Returns the transactions whose outcomes must hold, by number. Omits those that a delayed request may have ended, and those
 /// whose state the coordinator may have lost.
-pub fn of<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<u64, Txn<'a>> {
+pub fn collect<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<u64, Txn<'a>> {
     let mut txns = BTreeMap::new();
     for event in events(log) {
         match event {

@@ -20,7 +20,7 @@ struct Committed<'a> {
 type Partition<'a> = BTreeMap<i64, Committed<'a>>;
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
-    let txns = outcomes::of(log, ctx);
+    let txns = outcomes::collect(log, ctx);
     let partitions = committed(&txns);
     // After a loss, other records may have reused the offsets.
     let at = |tp: &TopicPartition, span: &Span| {

@@ -8,7 +8,7 @@ use crate::check::{CheckContext, Event, Log, Trim, TxnEvent, TxnRecord};
 /// Returns the number of the checker's findings. `sync` says whether the topic has `flush.mode=sync`.
 pub fn verdict(check: Check, sync: bool, ctx: &CheckContext, events: &[TxnEvent]) -> usize {
     let events = [topic(sync, Trim::Never)].into_iter().chain(events.iter().cloned().map(Event::Txn));
-    check(&Log::of(&events.into_iter().collect::<Vec<_>>()), ctx).len()
+    check(&Log::new(&events.into_iter().collect::<Vec<_>>()), ctx).len()
 }
 
 pub fn began(txn: u64, is_exposed: bool) -> TxnEvent {

@@ -1,4 +1,4 @@
-//! The part of a connection that sends duplicate requests and drops responses for a [misbehaving](crate::client::impolite)
+//! The part of a connection that sends duplicate requests and drops responses for a [misbehaving](crate::client::misbehaving)
 //! client.
 
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::{name, Connection, Outgoing, Reply, QUEUE};
 use crate::check::Route;
-use crate::client::impolite::{Duplicate, Original, Sent};
+use crate::client::misbehaving::{Duplicate, Original, Sent};
 use crate::client::CallError;
 
 /// A request of a misbehaving client, and the duplicate that was sent just before it.
@@ -20,7 +20,8 @@ pub(super) struct Tracked {
 impl Tracked {
     /// Sometimes queues a duplicate. The caller queues `original` next.
     pub async fn begin(connection: &Connection, original: Original) -> Result<Self, CallError> {
-        let drawn = connection.who.impolite.as_ref().and_then(|impolite| impolite.lock().before(&original));
+        let drawn =
+            connection.who.misbehaving.as_ref().and_then(|misbehaving| misbehaving.lock().before(&original));
         let Some(duplicate) = drawn.filter(|duplicate| serves(connection, duplicate.sent())) else {
             return Ok(Self { original, duplicate: None });
         };
@@ -52,8 +53,8 @@ impl Tracked {
         if connection.has_lost_response() {
             return Err(CallError::Lost);
         }
-        let Some(impolite) = &who.impolite else { return Ok(()) };
-        let is_lost = impolite.lock().loses(self.original, frame, who.history.now());
+        let Some(misbehaving) = &who.misbehaving else { return Ok(()) };
+        let is_lost = misbehaving.lock().loses(self.original, frame, who.history.now());
         if !is_lost {
             return Ok(());
         }

@@ -19,10 +19,10 @@ use norn_env::task;
 use tokio::sync::{mpsc, oneshot};
 
 use self::duplicates::Tracked;
-use super::answer::Asked;
+use super::answer::SentRequest;
 use super::first_error::{codes, first_error};
 use super::identity::Identity;
-use super::impolite::{Link, Original, Sent};
+use super::misbehaving::{Link, Original, Sent};
 use super::sasl::Session;
 use super::wire::{decode_response, encode_request};
 use super::{allowance, needs, Access, BareConnection, CallError};
@@ -207,7 +207,7 @@ impl Connection {
         let correlation = self.next_correlation();
         let bytes = encode(correlation)?;
         let pipelined = self.waiting().count_request(R::KEY, self.outgoing.capacity() == QUEUE);
-        let asked = Asked {
+        let asked = SentRequest {
             broker: self.ip,
             client: self.local,
             sent: clock::now(),
@@ -216,15 +216,15 @@ impl Connection {
         };
         let (to, reply) = oneshot::channel();
         let sent = self.who.history.now();
-        let mut needs = needs::of_request(request);
+        let mut needs = needs::for_request(request);
         if needs::has_session(R::KEY) {
-            needs = needs::of_session(&mut self.waiting().fetched, needs);
+            needs = needs::for_session(&mut self.waiting().fetched, needs);
         }
 
         let route = Arc::new(Route { broker: Some(self.broker), needs });
-        let allowed = allowance::of(request);
+        let allowed = allowance::for_request(request);
         let mut tracked = None;
-        if self.who.impolite.is_some() && R::KEY != ApiKey::ApiVersions as i16 {
+        if self.who.misbehaving.is_some() && R::KEY != ApiKey::ApiVersions as i16 {
             let link = Link { broker: self.broker, opened: self.opened };
             let bytes = bytes.clone();
             let copy = Sent {
@@ -356,7 +356,7 @@ pub struct Pending<'a, R> {
     sent: Duration,
     route: Arc<Route>,
     reply: oneshot::Receiver<Bytes>,
-    asked: Asked,
+    asked: SentRequest,
     tracked: Option<Box<Tracked>>,
     request: PhantomData<R>,
 }
@@ -419,7 +419,7 @@ fn note_errors(
     errors.retain(|error| *error != 0);
     errors.dedup();
     for error in errors {
-        let mut routes: Vec<_> = needs::of_error(response, error)
+        let mut routes: Vec<_> = needs::for_error(response, error)
             .into_iter()
             .map(|partition| needs::narrowed(route, partition))
             .collect();

@@ -46,16 +46,16 @@ enum Cause {
 }
 
 impl Failure {
-    fn of<R: Request>(address: Option<SocketAddr>, cause: Cause) -> Self {
+    fn for_request<R: Request>(address: Option<SocketAddr>, cause: Cause) -> Self {
         let request = ApiKey::try_from(R::KEY).map_or(String::new(), |api| format!("{api:?}"));
         Self { request, address, cause }
     }
 
-    fn of_lookup(what: &str, address: SocketAddr, cause: Cause) -> Self {
+    fn for_lookup(what: &str, address: SocketAddr, cause: Cause) -> Self {
         Self { request: format!("the lookup of {what}"), address: Some(address), cause }
     }
 
-    fn of_connect(address: Option<SocketAddr>, error: CallError) -> Self {
+    fn for_connect(address: Option<SocketAddr>, error: CallError) -> Self {
         Self { request: "connecting".to_owned(), address, cause: Cause::NoResponse(error) }
     }
 
@@ -139,7 +139,7 @@ impl Session {
     }
 
     async fn connect(&mut self, address: SocketAddr) -> Result<Arc<Connection>, Failure> {
-        self.cluster.connect(address).await.map_err(|error| Failure::of_connect(Some(address), error))
+        self.cluster.connect(address).await.map_err(|error| Failure::for_connect(Some(address), error))
     }
 
     /// Sends a request in the newest version. `error_of` finds the error code in its response.
@@ -151,22 +151,23 @@ impl Session {
     ) -> Result<R::Response, Failure> {
         let address = self.address_of(connection);
         let answered = self.cluster.call(connection, ANY_VERSION, build).await;
-        let (response, _) = answered.map_err(|error| Failure::of::<R>(address, Cause::NoResponse(error)))?;
+        let (response, _) =
+            answered.map_err(|error| Failure::for_request::<R>(address, Cause::NoResponse(error)))?;
         match error_of(&response) {
             0 => Ok(response),
-            error => Err(Failure::of::<R>(address, Cause::ErrorCode(error))),
+            error => Err(Failure::for_request::<R>(address, Cause::ErrorCode(error))),
         }
     }
 
     /// The failure of a fetch that has found nothing.
     pub fn no_records<R: Request>(&self, connection: &Connection) -> Failure {
-        Failure::of::<R>(self.address_of(connection), Cause::NoRecords)
+        Failure::for_request::<R>(self.address_of(connection), Cause::NoRecords)
     }
 
     /// The connection to the partition's leader, and the topic's id.
     pub async fn leader(&mut self, tp: &TopicPartition) -> Result<(Arc<Connection>, Uuid), Failure> {
         let asked = self.asked_address();
-        let failure = |cause| Failure::of_lookup("the leader", asked, cause);
+        let failure = |cause| Failure::for_lookup("the leader", asked, cause);
         if self.cluster.topic(&tp.topic).is_none() {
             self.known_topics.insert(tp.topic.clone());
             let connection = self.connect(asked).await?;
@@ -183,7 +184,7 @@ impl Session {
         let topic_id = self.cluster.topic(&tp.topic).map(|topic| topic.id).unwrap_or_default();
         let connection = self.cluster.broker(leader).await.map_err(|error| Failure {
             request: format!("connecting to the leader broker-{leader}"),
-            ..Failure::of_connect(None, error)
+            ..Failure::for_connect(None, error)
         })?;
         Ok((connection, topic_id))
     }
@@ -198,7 +199,7 @@ impl Session {
         let asked = self.asked_address();
         self.cluster.hang_up();
         self.connect(asked).await?;
-        let failure = |cause| Failure::of_lookup("the coordinator", asked, cause);
+        let failure = |cause| Failure::for_lookup("the coordinator", asked, cause);
         let address = match self.cluster.find_coordinator(key_type, key, ANY_VERSION).await {
             Ok(Some(address)) => address,
             Ok(None) => return Err(failure(Cause::NoResponse(CallError::Lost))),

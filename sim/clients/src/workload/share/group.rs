@@ -90,7 +90,7 @@ impl Group {
     }
 
     /// Records an error of the API with this key, unless it is temporary or one of `possible`.
-    pub fn judge(&self, actor: &Actor, key: i16, error: i16, possible: &[ResponseError]) {
+    pub fn check(&self, actor: &Actor, key: i16, error: i16, possible: &[ResponseError]) {
         let is_possible = match ResponseError::try_from_code(error) {
             None | Some(CoordinatorLoadInProgress | CoordinatorNotAvailable | NotCoordinator) => true,
             Some(UnsupportedVersion) => self.plan.may_lack_level,
@@ -124,7 +124,7 @@ impl Group {
             Err(CallError::Unsupported) => UNSUPPORTED_VERSION,
             Err(_) => REQUEST_TIMED_OUT,
         };
-        self.judge(actor, R::KEY, code, possible);
+        self.check(actor, R::KEY, code, possible);
         Err(code)
     }
 

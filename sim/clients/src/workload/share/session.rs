@@ -294,7 +294,7 @@ impl Session {
         error: i16,
         span: Span,
     ) -> Option<ShareCall> {
-        group.judge(actor, key, error, &OF_SESSION);
+        group.check(actor, key, error, &OF_SESSION);
         self.epoch += 1;
         let client = actor.cluster.client();
         let broker = self.connection.broker();
@@ -305,7 +305,7 @@ impl Session {
 /// Handles a partition's error code in a response to the API with this key. Discards the metadata, since the leader may have
 /// changed.
 fn note_error(actor: &mut Actor, group: &Group, key: i16, error: i16, tp: &TopicPartition) {
-    group.judge(actor, key, error, &OF_PARTITION);
+    group.check(actor, key, error, &OF_PARTITION);
     if error != 0 && error != InvalidRecordState.code() {
         actor.cluster.forget(&tp.topic);
     }

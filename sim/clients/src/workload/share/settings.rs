@@ -19,7 +19,7 @@ pub async fn are_known(actor: &mut Actor, group: &Group, connection: &Connection
     let request = requests::describe((GROUP, &plan.name), OFFSET_RESET);
     let Ok((described, _)) = actor.cluster.call(connection, 1, |_| request).await else { return false };
     for result in &described.results {
-        group.judge(actor, DescribeConfigsRequest::KEY, result.error_code, &[]);
+        group.check(actor, DescribeConfigsRequest::KEY, result.error_code, &[]);
     }
     if described
         .results
@@ -44,7 +44,7 @@ pub async fn are_known(actor: &mut Actor, group: &Group, connection: &Connection
     let request = requests::alter((GROUP, &plan.name), &edits);
     if let Ok((altered, _)) = actor.cluster.call(connection, ANY_VERSION, |_| request).await {
         for result in altered.responses {
-            group.judge(actor, IncrementalAlterConfigsRequest::KEY, result.error_code, &[]);
+            group.check(actor, IncrementalAlterConfigsRequest::KEY, result.error_code, &[]);
         }
     }
     false

@@ -36,7 +36,7 @@ pub async fn run(actor: &mut Actor, role: GroupRole) {
     };
     actor.cluster.expect_success();
 
-    let topics = TopicIds::of(actor, &LASTING).await;
+    let topics = TopicIds::new(actor, &LASTING).await;
     let instance = is_static.then(|| format!("instance-{}", actor.cluster.client()));
     let mut seat = Seat::new(group.into(), instance, plan);
     let mut end = End::Left;

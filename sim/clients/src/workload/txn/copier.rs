@@ -34,14 +34,14 @@ enum Fence {
 }
 
 impl Fence {
-    async fn of(actor: &mut Actor, plan: &ProducerPlan) -> Self {
+    async fn new(actor: &mut Actor, plan: &ProducerPlan) -> Self {
         if plan.is_shared {
             return Self::TransactionalId;
         }
         if !actor.plan.groups.as_ref().is_some_and(|groups| groups.has_copiers) {
             return Self::Classic(Membership::new(actor, GROUP.into(), None, SESSION_MS));
         }
-        let topics = TopicIds::of(actor, &TOPICS[..1]).await;
+        let topics = TopicIds::new(actor, &TOPICS[..1]).await;
         let mut member = ConsumerMember::new(actor, GROUP.into(), None, topics);
         member.subscribe(Subscription::to(&TOPICS[..1]));
         Self::Consumer(Box::new(member))
@@ -78,7 +78,7 @@ pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
         producer: Producer::new(actor, &plan, plan.id.as_str().into()),
         caller: Caller::default(),
         reader: Reader::new(false),
-        fence: Fence::of(actor, &plan).await,
+        fence: Fence::new(actor, &plan).await,
         assigned: None,
         committed: None,
         input: all.partitions_of(&TOPICS[..1]),

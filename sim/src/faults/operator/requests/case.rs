@@ -90,7 +90,7 @@ pub struct Flaw {
     pub check: &'static str,
     pub detail: String,
     /// Whether a disruption during the round makes the failure tolerable.
-    pub is_excusable: bool,
+    pub is_tolerable: bool,
 }
 
 /// One response, with the context that is needed to check it.
@@ -108,7 +108,7 @@ pub struct Case {
     pub notes: Notes,
     /// Whether the response depends on states that the witness does not record, so that any failure is tolerated during a
     /// disruption.
-    pub is_excusable: bool,
+    pub is_tolerable: bool,
     /// Whether any item has an unknown outcome.
     pub is_uncertain: bool,
     pub flaws: Vec<Flaw>,
@@ -130,7 +130,7 @@ impl Case {
             } else {
                 let detail =
                     format!("{item} failed with error {code}, but the only valid errors are {errors:?}");
-                self.flaws.push(Flaw { check: ANSWER, detail, is_excusable: true });
+                self.flaws.push(Flaw { check: ANSWER, detail, is_tolerable: true });
             }
         }
         code == 0
@@ -152,7 +152,7 @@ impl Case {
                     "{what}: the response is stale: it reflects metadata entry {applied}, but entry \
                      {current} was already committed"
                 );
-                self.flaws.push(Flaw { check: DESCRIPTION, detail, is_excusable: true });
+                self.flaws.push(Flaw { check: DESCRIPTION, detail, is_tolerable: true });
             }
             None => {
                 let known = describe(self.seen.images.last().expect("a broker has an image"));
@@ -203,14 +203,14 @@ impl Case {
                 self.flaws.push(Flaw {
                     check: DESCRIPTION,
                     detail: format!("{entry} is missing from the listing"),
-                    is_excusable: true,
+                    is_tolerable: true,
                 });
             }
         }
     }
 
     pub fn report(&mut self, check: &'static str, detail: String) {
-        self.flaws.push(Flaw { check, detail, is_excusable: self.is_excusable });
+        self.flaws.push(Flaw { check, detail, is_tolerable: self.is_tolerable });
     }
 }
 
@@ -220,16 +220,16 @@ mod tests {
 
     use super::*;
 
-    /// The checks that fail, and whether a trouble would excuse each.
-    fn flaws<T>(judge: impl FnOnce(&mut Case) -> T) -> Vec<(&'static str, bool)> {
+    /// The checks that fail, and whether each is tolerated during a disruption.
+    fn flaws<T>(check: impl FnOnce(&mut Case) -> T) -> Vec<(&'static str, bool)> {
         let seen = Seen { images: vec![Arc::default()], ..Seen::default() };
         let mut case = Case { seen, ..Case::default() };
-        judge(&mut case);
-        case.flaws.iter().map(|flaw| (flaw.check, flaw.is_excusable)).collect()
+        check(&mut case);
+        case.flaws.iter().map(|flaw| (flaw.check, flaw.is_tolerable)).collect()
     }
 
     #[test]
-    fn an_invalid_item_needs_its_error_and_no_trouble_excuses_its_acceptance() {
+    fn an_invalid_item_needs_its_error_and_no_disruption_explains_its_acceptance() {
         let error = ErrorCode::InvalidConfig;
         let answer = |code| flaws(|case| case.expect("a", code, |_| Expected::valid().must(true, error)));
         assert!(answer(error.code()).is_empty());
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_trouble_excuses_the_refusal_of_a_valid_item() {
+    fn only_a_disruption_explains_the_refusal_of_a_valid_item() {
         assert!(flaws(|case| case.expect_success("a", 0)).is_empty());
         assert_eq!(
             flaws(|case| case.expect_success("a", ErrorCode::RequestTimedOut.code())),

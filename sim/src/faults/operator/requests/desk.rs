@@ -22,7 +22,7 @@ use super::{catalog, timing, OWN_PREFIX};
 use crate::faults::injector::FaultInjector;
 use crate::report::Finding;
 use crate::tape::Tape;
-use crate::world::{addresses, BrokerHost, Newest, Presence, Scope, TroubleLog};
+use crate::world::{addresses, BrokerHost, DisruptionLog, Newest, Presence, Scope};
 
 /// A round opens new connections after this time, so that no broker closes one as idle.
 const RECONNECTS_AFTER: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ const QUOTED_MAX: usize = 700;
 pub struct Desk {
     injector: FaultInjector,
     newest: Newest,
-    troubles: TroubleLog,
+    disruptions: DisruptionLog,
     witness: Arc<Mutex<Witness>>,
     setup: Arc<Setup>,
     latency: Duration,
@@ -91,8 +91,8 @@ impl Desk {
             witness: Witness::current()?,
             injector: injector.clone(),
             newest: injector.log(|log| log.newest.clone()),
-            troubles: injector.log(|log| log.troubles.clone()),
-            setup: Arc::new(Setup::of(tape)),
+            disruptions: injector.log(|log| log.disruptions.clone()),
+            setup: Arc::new(Setup::new(tape)),
             latency: tape.world.latency_max(),
             cluster: Cluster::new(0, "operator", brokers, &options, History::new(), rng),
             connected_at: Duration::ZERO,
@@ -144,7 +144,7 @@ impl Desk {
             members: self.newest.members(),
             node: round.host.node().0,
             brokers,
-            is_calm: self.troubles.is_calm(),
+            is_quiet: self.disruptions.is_quiet(),
             prefix: self.prefix(),
             notes: round.notes.clone(),
             aim: None,
@@ -193,7 +193,7 @@ impl Desk {
         tracing::debug!(target: "norn_sim::operator", "v{version} {request:?}: {answer:?}");
         let mut case = self.open_case(&sent, round);
         match answer {
-            Ok((response, _)) => request.judge(&response, &mut case),
+            Ok((response, _)) => request.check(&response, &mut case),
             Err(error) => note_silence(&mut case, &error),
         }
         self.close_case(case, &sent, round, &|| format!("{request:?}"));
@@ -208,7 +208,7 @@ impl Desk {
         tracing::debug!(target: "norn_sim::operator", "{}: {answer:?}", command.body);
         let mut case = self.open_case(&sent, round);
         match answer {
-            Ok(answer) => command.judge(&answer, &mut case),
+            Ok(answer) => command.check(&answer, &mut case),
             Err(error) => note_silence(&mut case, &error),
         }
         self.close_case(case, &sent, round, &|| command.body.to_string());
@@ -240,7 +240,7 @@ impl Desk {
         let may_have_expired = round.notes.group.as_ref().is_some_and(|group| group.may_have_expired(now));
         // A node that leaves the cluster closes its connections.
         if may_have_expired || sent.host.presence() != Presence::Member {
-            case.flaws.retain(|flaw| !flaw.is_excusable);
+            case.flaws.retain(|flaw| !flaw.is_tolerable);
             round.is_over = true;
         }
         self.compare_facts(&mut case, sent.needs);
@@ -252,7 +252,7 @@ impl Desk {
         let bound = timing::bound(self.latency, Duration::ZERO);
         if took > bound && sent.needs != Needs::Rebalance {
             let detail = format!("the response took {took:?}, but the limit without a fault is {bound:?}");
-            flaws.push((Flaw { check: ANSWER, detail, is_excusable: true }, Some(took)));
+            flaws.push((Flaw { check: ANSWER, detail, is_tolerable: true }, Some(took)));
         }
         for (mut flaw, took) in flaws {
             let Sent { api, version, host, .. } = sent;
@@ -276,9 +276,9 @@ impl Desk {
             self.facts = Facts::default();
             return;
         }
-        self.facts = Facts::of(&self.newest.image(), &self.prefix());
+        self.facts = Facts::from_image(&self.newest.image(), &self.prefix());
         if let Some(detail) = case.facts.difference(&self.facts) {
-            case.flaws.push(Flaw { check: EFFECT, detail, is_excusable: false });
+            case.flaws.push(Flaw { check: EFFECT, detail, is_tolerable: false });
         }
     }
 
@@ -299,17 +299,20 @@ impl Desk {
     pub async fn conclude(&mut self) {
         self.cluster.hang_up();
         for Suspicion { api, flaw, scopes, span, took } in std::mem::take(&mut self.suspicions) {
-            while self.troubles.is_sampled() && self.troubles.known_until() < *span.end() {
+            while self.disruptions.is_sampled() && self.disruptions.known_until() < *span.end() {
                 clock::sleep(NOTICED_WITHIN).await;
             }
-            let delay =
-                scopes.iter().map(|scope| self.troubles.delay(scope, span.clone())).max().unwrap_or_default();
-            let is_excused = match took {
+            let delay = scopes
+                .iter()
+                .map(|scope| self.disruptions.delay(scope, span.clone()))
+                .max()
+                .unwrap_or_default();
+            let is_tolerated = match took {
                 Some(took) => took <= timing::bound(self.latency, delay),
-                None => flaw.is_excusable && !timing::is_calm(self.latency, delay),
+                None => flaw.is_tolerable && !timing::is_quiet(self.latency, delay),
             };
-            if !is_excused && self.reported.insert((flaw.check, api)) {
-                let nearest = self.troubles.nearest(&Scope::Anything, *span.end());
+            if !is_tolerated && self.reported.insert((flaw.check, api)) {
+                let nearest = self.disruptions.nearest(&Scope::Anything, *span.end());
                 let finding = Finding::new(flaw.check, format!("{}; {nearest}", flaw.detail));
                 self.injector.log(|log| log.findings.push(finding));
             }
@@ -325,7 +328,7 @@ fn note_silence(case: &mut Case, error: &CallError) {
     case.is_uncertain = true;
     // A timeout is covered by the check of the response time.
     if *error != CallError::TimedOut {
-        let is_excusable = !matches!(error, CallError::Malformed(_));
-        case.flaws.push(Flaw { check: ANSWER, detail: error.to_string(), is_excusable });
+        let is_tolerable = !matches!(error, CallError::Malformed(_));
+        case.flaws.push(Flaw { check: ANSWER, detail: error.to_string(), is_tolerable });
     }
 }

@@ -41,7 +41,7 @@ pub struct Setup {
 }
 
 impl Setup {
-    pub fn of(tape: &Tape) -> Self {
+    pub fn new(tape: &Tape) -> Self {
         let lacks = |kinds: &[&str]| tape.faults.iter().all(|timed| !kinds.contains(&timed.fault.kind()));
         let topics = tape.clients.topics.iter().cloned().chain(tape.clients.txn_topics());
         let recreated = tape.faults.iter().filter_map(|timed| match &timed.fault {
@@ -87,7 +87,7 @@ pub struct Draw {
     /// The brokers that stay in the cluster. They may be down.
     pub brokers: Vec<i32>,
     /// Whether all nodes are available.
-    pub is_calm: bool,
+    pub is_quiet: bool,
     /// The start of the names of the operator's present objects.
     pub prefix: String,
     pub notes: Notes,

@@ -38,7 +38,7 @@ pub struct AclFields {
 }
 
 impl AclFields {
-    pub fn of(acl: &Acl) -> Self {
+    pub fn new(acl: &Acl) -> Self {
         Self {
             resource_type: acl.resource_type.code(),
             name: acl.name.clone(),
@@ -56,14 +56,14 @@ impl Object {
         Self::Entity(parts.map(|(kind, name)| (kind.to_owned(), name.map(str::to_owned))).collect())
     }
 
-    pub fn of_entity(entity: &norn_core::quota::Entity) -> Self {
+    pub fn from_entity(entity: &norn_core::quota::Entity) -> Self {
         Self::Entity(entity.parts().map(|(kind, name)| (kind.to_owned(), name.map(str::to_owned))).collect())
     }
 }
 
 impl Facts {
     /// The facts about the objects whose names have this prefix.
-    pub fn of(image: &Image, prefix: &str) -> Self {
+    pub fn from_image(image: &Image, prefix: &str) -> Self {
         let mut facts = Self::default();
         for topic in image.topics().filter(|topic| topic.name.starts_with(prefix)) {
             let object = Object::Topic(topic.name.to_string());
@@ -85,12 +85,12 @@ impl Facts {
         for (entity, rates) in image.quotas().iter() {
             if entity.parts().any(|(_, name)| name.is_some_and(|name| name.starts_with(prefix))) {
                 for (kind, rate) in rates.iter() {
-                    facts.set(&Object::of_entity(entity), kind.key(), rate.get());
+                    facts.set(&Object::from_entity(entity), kind.key(), rate.get());
                 }
             }
         }
         for acl in image.acls().iter().filter(|acl| acl.name.starts_with(prefix)) {
-            facts.add(&Object::Acl(AclFields::of(acl)));
+            facts.add(&Object::Acl(AclFields::new(acl)));
         }
         facts
     }

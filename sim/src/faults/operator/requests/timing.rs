@@ -15,7 +15,7 @@ pub fn bound(latency: Duration, delay: Duration) -> Duration {
 }
 
 /// Returns whether no error is tolerated: there was no disruption, and the world is too fast for a timeout.
-pub fn is_calm(latency: Duration, delay: Duration) -> bool {
+pub fn is_quiet(latency: Duration, delay: Duration) -> bool {
     delay.is_zero() && bound(latency, delay) < Duration::from_millis(TIMEOUT_MS as u64)
 }
 
@@ -35,9 +35,9 @@ mod tests {
     }
 
     #[test]
-    fn neither_a_troubled_nor_a_slow_world_is_calm() {
-        assert!(is_calm(FAST, Duration::ZERO));
-        assert!(!is_calm(FAST, FAST));
-        assert!(!is_calm(10 * FAST, Duration::ZERO));
+    fn neither_a_disrupted_nor_a_slow_world_is_quiet_period() {
+        assert!(is_quiet(FAST, Duration::ZERO));
+        assert!(!is_quiet(FAST, FAST));
+        assert!(!is_quiet(10 * FAST, Duration::ZERO));
     }
 }

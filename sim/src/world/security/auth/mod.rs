@@ -92,7 +92,7 @@ pub async fn admit_clients(plan: Option<Arc<Plan>>, hosts: &[BrokerHost]) {
     on_host(SETUP_HOSTS[0], 51, work).await;
 
     let newest = applied.newest();
-    while hosts.iter().any(|host| host.is_broker() && host.is_running() && applied.of(host) < newest) {
+    while hosts.iter().any(|host| host.is_broker() && host.is_running() && applied.for_host(host) < newest) {
         clock::sleep(POLL_INTERVAL).await;
     }
 }

@@ -58,7 +58,7 @@ impl Applied {
     }
 
     /// The index of the host's last image.
-    pub fn of(&self, host: &BrokerHost) -> u64 {
+    pub fn for_host(&self, host: &BrokerHost) -> u64 {
         self.lock().indexes.get(&host.index).copied().unwrap_or_default()
     }
 }

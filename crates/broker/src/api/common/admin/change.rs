@@ -37,7 +37,7 @@ enum Outcome {
 }
 
 impl Outcome {
-    fn of(error: Option<ErrorCode>) -> Outcome {
+    fn from_error(error: Option<ErrorCode>) -> Outcome {
         use ErrorCode::{
             CoordinatorNotAvailable, NotController, NotCoordinator, NotLeaderOrFollower, RequestTimedOut,
         };
@@ -89,7 +89,7 @@ impl Change {
 
     /// Logs the change, unless the error says that it has not taken effect.
     pub fn end(mut self, error: Option<ErrorCode>) {
-        self.outcome = Outcome::of(error);
+        self.outcome = Outcome::from_error(error);
     }
 
     /// Like [`end`](Self::end), but also returns the controller's result.
@@ -101,9 +101,9 @@ impl Change {
     /// Logs the change with those of its parts that were not rejected, if there are any.
     pub fn end_parts(mut self, parts: impl Iterator<Item = (impl Display, Option<ErrorCode>)>) {
         self.outcome = Outcome::Rejected;
-        for (part, error) in parts.filter(|(_, error)| Outcome::of(*error) != Outcome::Rejected) {
+        for (part, error) in parts.filter(|(_, error)| Outcome::from_error(*error) != Outcome::Rejected) {
             self.add(part);
-            self.outcome = self.outcome.max(Outcome::of(error));
+            self.outcome = self.outcome.max(Outcome::from_error(error));
         }
     }
 }

@@ -38,7 +38,7 @@ pub(in crate::api) async fn ask_coordinator(
     event: impl FnOnce(Slot) -> Event + Send + 'static,
     encode: impl FnOnce(Result<Response, ErrorCode>) -> server::Response + Send + 'static,
 ) -> Reply {
-    let submitted = match coordinators.of(group_id) {
+    let submitted = match coordinators.for_key(group_id) {
         Ok(coordinator) => coordinator.submit(call.received + COORDINATOR_TIMEOUT, event).await,
         Err(error) => Err(error),
     };
@@ -154,7 +154,7 @@ pub(in crate::api) async fn submit_chunks<E>(
 where
     E: FnOnce(Slot) -> Event + Send + 'static,
 {
-    let coordinator = coordinators.of(group_id);
+    let coordinator = coordinators.for_key(group_id);
     let mut submitted = Vec::with_capacity(events.len());
     for event in events {
         submitted.push(match &coordinator {
@@ -246,7 +246,7 @@ pub(in crate::api) async fn query_group<T: Send + 'static>(
     query: fn(&Coordinator, &str) -> T,
 ) -> Result<T, ErrorCode> {
     access.check(Operation::Describe, Resource::group(group)).await?;
-    let coordinator = coordinators.of(group)?;
+    let coordinator = coordinators.for_key(group)?;
     let group = group.to_owned();
     let response = coordinator.query(deadline, move |state| query(state, &group)).await?;
     await_response(response, deadline).await?

@@ -59,7 +59,7 @@ pub(in crate::api) async fn acknowledge_all(
             other => other.map(drop),
         };
         // A request may name a partition twice.
-        let answer = answers.of(id);
+        let answer = answers.entry(id);
         answer.unconfirmed = answer.unconfirmed.or(confirmed.err());
     }
 }

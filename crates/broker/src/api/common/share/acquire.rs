@@ -40,7 +40,7 @@ const LINK_ATTEMPTS: usize = 3;
 
 /// The outcome of asking a slot for records. The slot is not asked again before the next request, unless it is woken.
 #[derive(Clone, Copy, PartialEq)]
-enum Asked {
+enum AcquireOutcome {
     Delivered,
     Failed,
     Postponed,
@@ -64,19 +64,25 @@ impl Loads {
     }
 
     /// Applies the outcome of asking a slot for records.
-    fn update(&mut self, slot: u32, asked: Option<Asked>) {
+    fn update(&mut self, slot: u32, asked: Option<AcquireOutcome>) {
         self.deferred.remove(&slot);
         match asked {
-            Some(Asked::Uncached) if self.may_load(slot) => {
+            Some(AcquireOutcome::Uncached) if self.may_load(slot) => {
                 self.loading.insert(slot);
             }
-            Some(Asked::Uncached) => {
+            Some(AcquireOutcome::Uncached) => {
                 self.deferred.insert(slot);
             }
             // This slot's load may still be queued: new records also wake a slot, and a postponed request has not checked the
             // cache.
-            Some(Asked::Postponed) => {}
-            Some(Asked::Delivered | Asked::Failed | Asked::Short(_) | Asked::Apart) | None => {
+            Some(AcquireOutcome::Postponed) => {}
+            Some(
+                AcquireOutcome::Delivered
+                | AcquireOutcome::Failed
+                | AcquireOutcome::Short(_)
+                | AcquireOutcome::Apart,
+            )
+            | None => {
                 self.loading.remove(&slot);
             }
         }
@@ -89,7 +95,7 @@ pub(in crate::api) struct LongPoll<'a> {
     /// The remaining capacity of the response.
     want: Want,
     deadline: Instant,
-    asked: BTreeMap<u32, Asked>,
+    asked: BTreeMap<u32, AcquireOutcome>,
     loads: Loads,
     /// Whether the response has records, or an error that the client has not seen yet.
     is_due: bool,
@@ -160,7 +166,7 @@ impl<'a> LongPoll<'a> {
                 continue;
             }
 
-            let is_postponed = self.asked.values().any(|asked| *asked == Asked::Postponed);
+            let is_postponed = self.asked.values().any(|asked| *asked == AcquireOutcome::Postponed);
             let until = self.deadline + if is_postponed { POSTPONED_MAX } else { Duration::ZERO };
             // New records may never arrive, so that wait is idle. But the write that a postponed delivery waits for must
             // complete.
@@ -230,7 +236,7 @@ impl<'a> LongPoll<'a> {
         let mut slots = vec![];
         let mut bytes = 0;
         for (slot, asked) in &self.asked {
-            if let Asked::Short(its) = asked {
+            if let AcquireOutcome::Short(its) = asked {
                 slots.push(*slot);
                 bytes += its;
             }
@@ -251,7 +257,7 @@ impl<'a> LongPoll<'a> {
             let offer = self.ask(slot, &waker).await;
             let asked = self.take(slot, offer);
             self.loads.update(waker.slot, asked);
-            if asked == Some(Asked::Apart) {
+            if asked == Some(AcquireOutcome::Apart) {
                 // Otherwise a busy partition could come first in each response.
                 session.begin_with(waker.slot);
                 self.want.records_max = 0;
@@ -290,15 +296,15 @@ impl<'a> LongPoll<'a> {
     }
 
     /// Adds a share-partition's answer (records or an error) to the response.
-    fn take(&mut self, slot: &mut Slot, offer: Result<Offer, ErrorCode>) -> Option<Asked> {
+    fn take(&mut self, slot: &mut Slot, offer: Result<Offer, ErrorCode>) -> Option<AcquireOutcome> {
         let reported = std::mem::replace(&mut slot.reported, offer.as_ref().err().copied());
         self.answers.clear_error(slot.id);
         match offer {
             Ok(Offer::Nothing) => None,
-            Ok(Offer::Postponed) => Some(Asked::Postponed),
-            Ok(Offer::Short(bytes)) => Some(Asked::Short(bytes)),
-            Ok(Offer::Uncached) => Some(Asked::Uncached),
-            Ok(Offer::Apart) => Some(Asked::Apart),
+            Ok(Offer::Postponed) => Some(AcquireOutcome::Postponed),
+            Ok(Offer::Short(bytes)) => Some(AcquireOutcome::Short(bytes)),
+            Ok(Offer::Uncached) => Some(AcquireOutcome::Uncached),
+            Ok(Offer::Apart) => Some(AcquireOutcome::Apart),
             Ok(Offer::Records(delivery)) => {
                 let records: usize = delivery.acquired.iter().map(|(offsets, _)| count(offsets)).sum();
                 let bytes: u64 = delivery.batches.iter().map(Part::len).sum();
@@ -310,14 +316,14 @@ impl<'a> LongPoll<'a> {
                 self.is_due = true;
                 let until = clock::now() + self.want.settings.share_record_lock_duration;
                 slot.locked_until = slot.locked_until.max(Some(until));
-                self.answers.of(slot.id).delivery = delivery;
-                Some(Asked::Delivered)
+                self.answers.entry(slot.id).delivery = delivery;
+                Some(AcquireOutcome::Delivered)
             }
             Err(error) => {
-                self.answers.of(slot.id).error = Some(error);
+                self.answers.entry(slot.id).error = Some(error);
                 self.is_due |= reported != Some(error);
                 self.deadline = self.deadline.min(clock::now() + ERROR_PAUSE);
-                Some(Asked::Failed)
+                Some(AcquireOutcome::Failed)
             }
         }
     }
@@ -334,7 +340,7 @@ mod tests {
         let mut loads = Loads::default();
         for slot in 0..=DEFERRED {
             assert_eq!(loads.may_load(slot), slot < DEFERRED);
-            loads.update(slot, Some(Asked::Uncached));
+            loads.update(slot, Some(AcquireOutcome::Uncached));
         }
         loads
     }
@@ -342,19 +348,24 @@ mod tests {
     #[test]
     fn the_load_of_a_postponed_partition_still_counts_towards_the_limit() {
         let mut loads = full();
-        loads.update(0, Some(Asked::Postponed));
+        loads.update(0, Some(AcquireOutcome::Postponed));
         assert!(!loads.may_load(DEFERRED));
         assert!(loads.may_load(0), "a chunk's load follows that of its manifest");
     }
 
     #[test]
     fn a_partition_that_no_longer_needs_a_load_lets_another_one_load() {
-        for asked in [None, Some(Asked::Delivered), Some(Asked::Failed), Some(Asked::Short(0))] {
+        for asked in [
+            None,
+            Some(AcquireOutcome::Delivered),
+            Some(AcquireOutcome::Failed),
+            Some(AcquireOutcome::Short(0)),
+        ] {
             let mut loads = full();
             loads.update(0, asked);
             assert!(loads.may_load(DEFERRED));
 
-            loads.update(DEFERRED, Some(Asked::Uncached));
+            loads.update(DEFERRED, Some(AcquireOutcome::Uncached));
             assert!(loads.deferred.is_empty());
             assert!(!loads.may_load(0));
         }

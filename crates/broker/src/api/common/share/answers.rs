@@ -62,7 +62,7 @@ pub(in crate::api) type TopicAnswers = (TopicId, Vec<(i32, Answer)>);
 
 impl Answers {
     /// Returns the partition's result, adding the partition to the response if necessary.
-    pub fn of(&mut self, id: PartitionId) -> &mut Answer {
+    pub fn entry(&mut self, id: PartitionId) -> &mut Answer {
         self.0.entry(id).or_default()
     }
 

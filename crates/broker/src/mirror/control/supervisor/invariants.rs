@@ -57,8 +57,8 @@ impl Supervisor {
             assert!(self.coverage == Coverage::Complete, "a successful round finds all differences");
             assert!(!self.brokers.is_empty(), "the list of the source's brokers must not be empty");
             assert_eq!(
-                self.troubled_since.is_none(),
-                findings.troubles().is_empty(),
+                self.unhealthy_since.is_none(),
+                findings.health_issues().is_empty(),
                 "health issues must have a start time exactly while they exist"
             );
         }
@@ -104,9 +104,9 @@ impl Supervisor {
             panic!("each round must publish the mirror's health")
         };
         let tolerance = round::tolerance(self.mirrors.interval);
-        let troubled_since = if findings.troubles().is_empty() { None } else { self.troubled_since };
+        let unhealthy_since = if findings.health_issues().is_empty() { None } else { self.unhealthy_since };
         for (since, is_shown) in
-            [(self.failing_since, health.is_failing), (troubled_since, health.lasting_warnings > 0)]
+            [(self.failing_since, health.is_failing), (unhealthy_since, health.lasting_warnings > 0)]
         {
             let has_lasted = |until: Instant| since.is_some_and(|since| since + tolerance <= until);
             assert!(is_shown || !has_lasted(began), "a persistent problem must appear in the health report");

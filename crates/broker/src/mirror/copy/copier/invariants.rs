@@ -26,7 +26,7 @@ pub(super) struct Inputs {
 }
 
 impl Inputs {
-    pub fn of(copier: &Copier) -> Option<Inputs> {
+    pub fn new(copier: &Copier) -> Option<Inputs> {
         if !cfg!(debug_assertions) || copier.cursors.len() > CURSORS_MAX {
             return None;
         }
@@ -61,7 +61,7 @@ impl Copier {
     /// Checks a tick and its report. The tick has begun with the inputs `before`.
     pub(super) fn check_tick(&self, before: Option<Inputs>, now: Instant) {
         self.check_waits();
-        let Some((before, inputs)) = before.zip(Inputs::of(self)) else { return };
+        let Some((before, inputs)) = before.zip(Inputs::new(self)) else { return };
         self.check_due_work(now);
         self.check_connections();
         if Arc::ptr_eq(&before.image, &inputs.image) && before.led == inputs.led {

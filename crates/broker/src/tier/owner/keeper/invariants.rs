@@ -19,7 +19,7 @@ pub(super) fn check_keeper(keeper: &Keeper) {
     );
     assert!(written.epoch > 0, "a written lease must have an owner epoch");
 
-    let Some(confirmation) = *context.standing.confirmation.borrow() else { return };
+    let Some(confirmation) = *context.owner_status.confirmation.borrow() else { return };
     if confirmation.is_provisional {
         return;
     }

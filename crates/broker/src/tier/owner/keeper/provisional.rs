@@ -56,7 +56,7 @@ impl Keeper {
     }
 
     pub(super) fn is_provisional(&self, epoch: OwnerEpoch) -> bool {
-        let confirmation = *self.context.standing.confirmation.borrow();
+        let confirmation = *self.context.owner_status.confirmation.borrow();
         confirmation.is_some_and(|confirmation| confirmation.is_provisional && confirmation.epoch == epoch)
     }
 
@@ -64,7 +64,7 @@ impl Keeper {
         let context = &self.context;
         let may_delete = self.is_fenced != Some(false) || context.settings.deletes_unfenced;
         let confirmation = Confirmation { epoch, at: listed_at, may_delete, is_provisional: true };
-        context.standing.confirmation.send_replace(Some(confirmation));
+        context.owner_status.confirmation.send_replace(Some(confirmation));
         context.board.tier.end_wait_for_owner();
     }
 }

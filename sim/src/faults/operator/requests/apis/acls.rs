@@ -53,7 +53,7 @@ impl Api for CreateAclsRequest {
         })))
     }
 
-    fn judge(&self, response: &CreateAclsResponse, case: &mut Case) {
+    fn check(&self, response: &CreateAclsResponse, case: &mut Case) {
         case.equal("the number of results", response.results.len(), self.creations.len());
         let is_off = !case.notes.has_authorizer;
         for (creation, result) in self.creations.iter().zip(&response.results) {
@@ -124,7 +124,7 @@ fn selects(filter: &DeleteAclsFilter, acl: &AclFields) -> bool {
 }
 
 fn selected(filter: &DeleteAclsFilter, image: &Image) -> Vec<AclFields> {
-    sorted(image.acls().iter().map(|acl| AclFields::of(acl)).filter(|acl| selects(filter, acl)))
+    sorted(image.acls().iter().map(|acl| AclFields::new(acl)).filter(|acl| selects(filter, acl)))
 }
 
 impl Api for DescribeAclsRequest {
@@ -141,7 +141,7 @@ impl Api for DescribeAclsRequest {
         Some(request)
     }
 
-    fn judge(&self, response: &DescribeAclsResponse, case: &mut Case) {
+    fn check(&self, response: &DescribeAclsResponse, case: &mut Case) {
         let filter = DeleteAclsFilter::default()
             .with_resource_type_filter(self.resource_type_filter)
             .with_resource_name_filter(self.resource_name_filter.clone())
@@ -177,7 +177,7 @@ impl Api for DeleteAclsRequest {
         Some(Self::default().with_filters(draw.some(|| draw_filter(draw))))
     }
 
-    fn judge(&self, response: &DeleteAclsResponse, case: &mut Case) {
+    fn check(&self, response: &DeleteAclsResponse, case: &mut Case) {
         case.equal("the number of results", response.filter_results.len(), self.filters.len());
         for (filter, result) in self.filters.iter().zip(&response.filter_results) {
             if !expect_filter(filter, result.error_code, case) {

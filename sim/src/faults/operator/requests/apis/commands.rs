@@ -96,7 +96,7 @@ fn arguments(name: &str, draw: &Draw) -> (Value, Outcome) {
 }
 
 impl Command {
-    pub fn judge(&self, answer: &Value, case: &mut Case) {
+    pub fn check(&self, answer: &Value, case: &mut Case) {
         let code = answer["error_code"].as_i64().unwrap_or_default() as i16;
         let is_accepted = case.expect("the command", code, |image| match self.outcome {
             Outcome::AcceptedFrom(level) => Expected::valid().needs(image, level),

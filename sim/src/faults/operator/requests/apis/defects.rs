@@ -50,7 +50,7 @@ pub fn share_heartbeat(draw: &Draw) -> Option<ShareGroupHeartbeatRequest> {
 }
 
 /// A broker that does not support the request's feature reports that error first.
-pub fn judge(case: &mut Case, code: i16) {
+pub fn check(case: &mut Case, code: i16) {
     case.expect("the request", code, |_| {
         Expected::valid().must(true, ErrorCode::InvalidRequest).may(true, ErrorCode::UnsupportedVersion)
     });
@@ -71,7 +71,7 @@ impl Api for InitProducerIdRequest {
         )
     }
 
-    fn judge(&self, response: &InitProducerIdResponse, case: &mut Case) {
-        judge(case, response.error_code);
+    fn check(&self, response: &InitProducerIdResponse, case: &mut Case) {
+        check(case, response.error_code);
     }
 }

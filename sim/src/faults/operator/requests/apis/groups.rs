@@ -72,7 +72,7 @@ pub fn require_coordinators(case: &mut Case, topic: &str, queried: &[i32]) {
     let skipped = (0..count)
         .find(|index| !queried.contains(index) && case.seen.images.iter().all(|image| leads(image, *index)));
     if let Some(index) = skipped {
-        case.is_excusable = true;
+        case.is_tolerable = true;
         case.report(DESCRIPTION, format!("the listing lacks the coordinator of {topic}-{index}"));
     }
 }
@@ -92,7 +92,7 @@ impl Api for ListGroupsRequest {
         Some(request)
     }
 
-    fn judge(&self, response: &ListGroupsResponse, case: &mut Case) {
+    fn check(&self, response: &ListGroupsResponse, case: &mut Case) {
         if !case.expect_success("the listing", response.error_code) {
             return;
         }
@@ -152,7 +152,7 @@ fn draw_ids(draw: &mut Draw, kind: GroupType) -> Option<Vec<GroupId>> {
 }
 
 /// Checks the description of one group. `describe` returns the expected row for a group of the API's type.
-fn judge_group(
+fn check_group(
     case: &mut Case,
     id: &str,
     code: i16,
@@ -187,7 +187,7 @@ fn judge_group(
     case.among(&format!("the group {id}"), found, &known);
 
     if case.notes.group.is_some() {
-        let own = OwnGroup::of(case).member.clone();
+        let own = OwnGroup::for_case(case).member.clone();
         case.equal("the members of the operator's group", members, own.into_iter().collect());
     }
 }
@@ -210,7 +210,7 @@ impl Api for DescribeGroupsRequest {
         Some(Self::default().with_groups(draw_ids(draw, GroupType::Classic)?))
     }
 
-    fn judge(&self, response: &DescribeGroupsResponse, case: &mut Case) {
+    fn check(&self, response: &DescribeGroupsResponse, case: &mut Case) {
         case.answers_each(response.groups.iter().map(|group| &group.group_id), self.groups.iter());
         let version = case.version;
         for group in &response.groups {
@@ -225,7 +225,7 @@ impl Api for DescribeGroupsRequest {
                 members: members.collect(),
                 ..GroupRow::default()
             };
-            judge_group(case, &group.group_id, group.error_code, found, |known, _| {
+            check_group(case, &group.group_id, group.error_code, found, |known, _| {
                 classic_row(known, version)
             });
 
@@ -272,7 +272,7 @@ impl Api for ConsumerGroupDescribeRequest {
         Some(Self::default().with_group_ids(draw_ids(draw, GroupType::Consumer)?))
     }
 
-    fn judge(&self, response: &ConsumerGroupDescribeResponse, case: &mut Case) {
+    fn check(&self, response: &ConsumerGroupDescribeResponse, case: &mut Case) {
         case.answers_each(response.groups.iter().map(|group| &group.group_id), self.group_ids.iter());
         let version = case.version;
         let partitions = |assignment: &consumer_group_describe_response::Assignment| {
@@ -294,7 +294,7 @@ impl Api for ConsumerGroupDescribeRequest {
                 epochs: [group.group_epoch, group.assignment_epoch],
                 members: members.collect(),
             };
-            judge_group(case, &group.group_id, group.error_code, found, |known, image| {
+            check_group(case, &group.group_id, group.error_code, found, |known, image| {
                 consumer_row(known, image, version)
             });
         }
@@ -325,7 +325,7 @@ impl Api for ShareGroupDescribeRequest {
         Some(Self::default().with_group_ids(draw_ids(draw, GroupType::Share)?))
     }
 
-    fn judge(&self, response: &ShareGroupDescribeResponse, case: &mut Case) {
+    fn check(&self, response: &ShareGroupDescribeResponse, case: &mut Case) {
         case.answers_each(response.groups.iter().map(|group| &group.group_id), self.group_ids.iter());
         for group in &response.groups {
             let members = group.members.iter().map(|member| MemberRow {
@@ -346,7 +346,7 @@ impl Api for ShareGroupDescribeRequest {
                 members: members.collect(),
                 ..GroupRow::default()
             };
-            judge_group(case, &group.group_id, group.error_code, found, share_row);
+            check_group(case, &group.group_id, group.error_code, found, share_row);
         }
     }
 }

@@ -88,9 +88,9 @@ impl Api for MetadataRequest {
         Some(Self::default().with_topics(Some(topics)).with_allow_auto_topic_creation(false))
     }
 
-    fn judge(&self, response: &MetadataResponse, case: &mut Case) {
+    fn check(&self, response: &MetadataResponse, case: &mut Case) {
         // An isolated broker guesses other leaders.
-        case.is_excusable = true;
+        case.is_tolerable = true;
         case.current_from = 0;
         let version = case.version;
         let named: BTreeSet<String> = self
@@ -157,7 +157,7 @@ impl Api for DescribeTopicPartitionsRequest {
         Some(request.with_response_partition_limit(draw.mostly(&[1, 2, 3, 5, 8], &[-1, 0, 2_000])))
     }
 
-    fn judge(&self, response: &DescribeTopicPartitionsResponse, case: &mut Case) {
+    fn check(&self, response: &DescribeTopicPartitionsResponse, case: &mut Case) {
         let named: BTreeSet<String> = self.topics.iter().map(|topic| topic.name.to_string()).collect();
         let (first, index) = self
             .cursor
@@ -202,7 +202,7 @@ impl Api for DescribeTopicPartitionsRequest {
                 row.partitions.retain(|partition| name != first || partition.index >= index);
                 row
             });
-            Page::of(rows, self.response_partition_limit.max(1) as usize)
+            Page::new(rows, self.response_partition_limit.max(1) as usize)
         });
     }
 }
@@ -215,7 +215,7 @@ struct Page {
 }
 
 impl Page {
-    fn of(rows: impl Iterator<Item = TopicRow>, mut partitions_left: usize) -> Self {
+    fn new(rows: impl Iterator<Item = TopicRow>, mut partitions_left: usize) -> Self {
         let mut page = Self::default();
         for mut row in rows {
             if partitions_left == 0 {
@@ -238,7 +238,7 @@ impl Api for ListConfigResourcesRequest {
         Some(Self::default().with_resource_types(if draw.version == 0 { vec![] } else { kinds }))
     }
 
-    fn judge(&self, response: &ListConfigResourcesResponse, case: &mut Case) {
+    fn check(&self, response: &ListConfigResourcesResponse, case: &mut Case) {
         let kinds = &self.resource_types;
         if !case.expect("the listing", response.error_code, |_| {
             Expected::valid().must(kinds.contains(&0), UnsupportedVersion)

@@ -92,8 +92,8 @@ impl OwnGroup {
 
     /// Returns the group of a case. A fault may remove the group's member or records, so during a fault any response is
     /// tolerated.
-    pub fn of(case: &mut Case) -> &mut Self {
-        case.is_excusable = true;
+    pub fn for_case(case: &mut Case) -> &mut Self {
+        case.is_tolerable = true;
         case.notes.group.as_mut().expect("the request was drawn for a group")
     }
 }
@@ -112,7 +112,7 @@ pub fn subscription() -> Bytes {
 /// Records the group's member after a response. Other checks cover membership, so an error only ends the round.
 fn note_member(case: &mut Case, code: i16, member: Option<&str>) {
     case.is_uncertain |= code != 0;
-    let group = OwnGroup::of(case);
+    let group = OwnGroup::for_case(case);
     group.member = member.map(str::to_owned);
     group.had_member = true;
     group.was_used = true;
@@ -134,9 +134,9 @@ impl Api for JoinGroupRequest {
         Some(request.with_protocols(vec![protocol]))
     }
 
-    fn judge(&self, response: &JoinGroupResponse, case: &mut Case) {
+    fn check(&self, response: &JoinGroupResponse, case: &mut Case) {
         note_member(case, response.error_code, Some(response.member_id.as_str()));
-        OwnGroup::of(case).generation = response.generation_id;
+        OwnGroup::for_case(case).generation = response.generation_id;
     }
 }
 
@@ -149,7 +149,7 @@ impl Api for SyncGroupRequest {
         Some(request.with_member_id(text(&group.member?)))
     }
 
-    fn judge(&self, response: &SyncGroupResponse, case: &mut Case) {
+    fn check(&self, response: &SyncGroupResponse, case: &mut Case) {
         note_member(case, response.error_code, Some(self.member_id.as_str()));
     }
 }
@@ -162,7 +162,7 @@ impl Api for LeaveGroupRequest {
         Some(Self::default().with_group_id(group.group_id()).with_member_id(text(&group.member?)))
     }
 
-    fn judge(&self, response: &LeaveGroupResponse, case: &mut Case) {
+    fn check(&self, response: &LeaveGroupResponse, case: &mut Case) {
         note_member(case, response.error_code, None);
     }
 }
@@ -185,9 +185,9 @@ impl Api for ConsumerGroupHeartbeatRequest {
         )
     }
 
-    fn judge(&self, response: &ConsumerGroupHeartbeatResponse, case: &mut Case) {
+    fn check(&self, response: &ConsumerGroupHeartbeatResponse, case: &mut Case) {
         if case.notes.group.is_none() {
-            return defects::judge(case, response.error_code);
+            return defects::check(case, response.error_code);
         }
         note_member(case, response.error_code, (self.member_epoch == JOIN).then_some(MEMBER));
     }
@@ -208,9 +208,9 @@ impl Api for ShareGroupHeartbeatRequest {
         Some(request.with_member_epoch(JOIN).with_subscribed_topic_names(Some(vec![topic_name(TOPIC)])))
     }
 
-    fn judge(&self, response: &ShareGroupHeartbeatResponse, case: &mut Case) {
+    fn check(&self, response: &ShareGroupHeartbeatResponse, case: &mut Case) {
         if case.notes.group.is_none() {
-            return defects::judge(case, response.error_code);
+            return defects::check(case, response.error_code);
         }
         note_member(case, response.error_code, (self.member_epoch == JOIN).then_some(MEMBER));
     }

@@ -53,7 +53,7 @@ pub trait Api: Request<Response: Debug + Send + 'static> + Debug + Send + Sync +
     fn draw(draw: &mut Draw) -> Option<Self>;
 
     /// Checks the response, and records in the case what an accepted request changed.
-    fn judge(&self, response: &Self::Response, case: &mut Case);
+    fn check(&self, response: &Self::Response, case: &mut Case);
 }
 
 fn text(text: &str) -> StrBytes {

@@ -52,7 +52,7 @@ impl Api for AddRaftVoterRequest {
         Some(request.with_voter_id(node).with_voter_directory_id(directory))
     }
 
-    fn judge(&self, response: &AddRaftVoterResponse, case: &mut Case) {
+    fn check(&self, response: &AddRaftVoterResponse, case: &mut Case) {
         expect_refusal(case, response.error_code);
     }
 }
@@ -65,7 +65,7 @@ impl Api for RemoveRaftVoterRequest {
         Some(request.with_voter_id(node).with_voter_directory_id(directory))
     }
 
-    fn judge(&self, response: &RemoveRaftVoterResponse, case: &mut Case) {
+    fn check(&self, response: &RemoveRaftVoterResponse, case: &mut Case) {
         expect_refusal(case, response.error_code);
     }
 }
@@ -81,7 +81,7 @@ impl Api for UnregisterBrokerRequest {
         Some(Self::default().with_broker_id(BrokerId(draw.mostly(&needed, &[-1, UNKNOWN_NODE]))))
     }
 
-    fn judge(&self, response: &UnregisterBrokerResponse, case: &mut Case) {
+    fn check(&self, response: &UnregisterBrokerResponse, case: &mut Case) {
         let level = FeatureLevel::NODE_CHANGES;
         case.expect("the change", response.error_code, |image| {
             Expected::valid().needs(image, level).must_fail(image.has_level(level))
@@ -120,7 +120,7 @@ impl Api for UpdateFeaturesRequest {
         )
     }
 
-    fn judge(&self, response: &UpdateFeaturesResponse, case: &mut Case) {
+    fn check(&self, response: &UpdateFeaturesResponse, case: &mut Case) {
         let update = &self.feature_updates[0];
         let level = update.max_version_level;
         let is_known = update.feature.as_str() == NORN_VERSION && (1..=3).contains(&update.upgrade_type);
@@ -143,7 +143,7 @@ impl Api for DescribeClusterRequest {
         Some(request.with_include_cluster_authorized_operations(draw.flag()))
     }
 
-    fn judge(&self, response: &DescribeClusterResponse, case: &mut Case) {
+    fn check(&self, response: &DescribeClusterResponse, case: &mut Case) {
         let kind = self.endpoint_type;
         let rule = |_: &Image| {
             Expected::valid()
@@ -185,7 +185,7 @@ impl Api for DescribeQuorumRequest {
         ]))
     }
 
-    fn judge(&self, response: &DescribeQuorumResponse, case: &mut Case) {
+    fn check(&self, response: &DescribeQuorumResponse, case: &mut Case) {
         let index = self.topics[0].partitions[0].partition_index;
         let exists = self.topics[0].topic_name.as_str() == METADATA_TOPIC && index == 0;
         let results = || response.topics.iter().flat_map(|topic| &topic.partitions);
@@ -218,7 +218,7 @@ impl Api for DescribeQuorumRequest {
             .collect();
         case.among("voters and observers", [rows(&quorum.current_voters), rows(&quorum.observers)], &known);
 
-        case.is_excusable = true;
+        case.is_tolerable = true;
         let applied = case.seen.images[0].applied() as i64;
         if quorum.high_watermark <= applied {
             case.report(

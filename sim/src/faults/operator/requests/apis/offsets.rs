@@ -73,8 +73,8 @@ impl Api for OffsetCommitRequest {
         )
     }
 
-    fn judge(&self, response: &OffsetCommitResponse, case: &mut Case) {
-        let group = OwnGroup::of(case).clone();
+    fn check(&self, response: &OffsetCommitResponse, case: &mut Case) {
+        let group = OwnGroup::for_case(case).clone();
         let asked = &self.topics[0].partitions;
         let results = || response.topics.iter().flat_map(|topic| &topic.partitions);
         case.answers_each(
@@ -92,10 +92,10 @@ impl Api for OffsetCommitRequest {
                     .may(group.had_member && group.offsets.is_empty(), CoordinatorNotAvailable)
             };
             if case.expect(format!("the offset of partition {index}"), result.error_code, rule) {
-                OwnGroup::of(case).offsets.insert(index, partition.committed_offset);
+                OwnGroup::for_case(case).offsets.insert(index, partition.committed_offset);
             }
         }
-        OwnGroup::of(case).was_used = true;
+        OwnGroup::for_case(case).was_used = true;
     }
 }
 
@@ -111,8 +111,8 @@ impl Api for OffsetDeleteRequest {
         Some(Self::default().with_group_id(group.group_id()).with_topics(vec![topic]))
     }
 
-    fn judge(&self, response: &OffsetDeleteResponse, case: &mut Case) {
-        let group = OwnGroup::of(case).clone();
+    fn check(&self, response: &OffsetDeleteResponse, case: &mut Case) {
+        let group = OwnGroup::for_case(case).clone();
         if !case.expect("the group", response.error_code, |_| in_group(&group)) {
             return;
         }
@@ -127,7 +127,7 @@ impl Api for OffsetDeleteRequest {
                 in_partition(image, index).must(group.member.is_some(), GroupSubscribedToTopic)
             };
             if case.expect(format!("the deletion in partition {index}"), result.error_code, rule) {
-                OwnGroup::of(case).offsets.remove(&index);
+                OwnGroup::for_case(case).offsets.remove(&index);
             }
         }
     }
@@ -141,21 +141,21 @@ impl Api for DeleteGroupsRequest {
         Some(Self::default().with_groups_names(vec![group.group_id()]))
     }
 
-    fn judge(&self, response: &DeleteGroupsResponse, case: &mut Case) {
-        let group = OwnGroup::of(case).clone();
+    fn check(&self, response: &DeleteGroupsResponse, case: &mut Case) {
+        let group = OwnGroup::for_case(case).clone();
         case.answers_each(response.results.iter().map(|result| &result.group_id), self.groups_names.iter());
         for result in &response.results {
             if case.expect("the deletion", result.error_code, |_| {
                 in_group(&group).must(group.member.is_some(), NonEmptyGroup)
             }) {
-                OwnGroup::of(case).offsets.clear();
+                OwnGroup::for_case(case).offsets.clear();
             }
         }
     }
 }
 
 fn check_offsets(case: &mut Case, found: impl Iterator<Item = (i32, i64)>) {
-    let known = OwnGroup::of(case).offsets.clone();
+    let known = OwnGroup::for_case(case).offsets.clone();
     let found: BTreeMap<i32, i64> = found.filter(|(_, offset)| *offset != -1).collect();
     case.equal("the offsets by partition", found, known);
 }
@@ -175,7 +175,7 @@ impl Api for OffsetFetchRequest {
         )
     }
 
-    fn judge(&self, response: &OffsetFetchResponse, case: &mut Case) {
+    fn check(&self, response: &OffsetFetchResponse, case: &mut Case) {
         if case.expect_success("the group", response.error_code) {
             let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
             check_offsets(
@@ -199,9 +199,9 @@ impl Api for AlterShareGroupOffsetsRequest {
         Some(Self::default().with_group_id(group.group_id()).with_topics(vec![topic]))
     }
 
-    fn judge(&self, response: &AlterShareGroupOffsetsResponse, case: &mut Case) {
-        let is_active = OwnGroup::of(case).member.is_some();
-        OwnGroup::of(case).was_used = true;
+    fn check(&self, response: &AlterShareGroupOffsetsResponse, case: &mut Case) {
+        let is_active = OwnGroup::for_case(case).member.is_some();
+        OwnGroup::for_case(case).was_used = true;
         if !case
             .expect("the group", response.error_code, |_| Expected::valid().must(is_active, NonEmptyGroup))
         {
@@ -218,10 +218,10 @@ impl Api for AlterShareGroupOffsetsRequest {
             let rule =
                 |image: &Image| in_partition(image, index).must(partition.start_offset < -1, InvalidRequest);
             if case.expect(format!("the offset of partition {index}"), result.error_code, rule) {
-                OwnGroup::of(case).offsets.insert(index, partition.start_offset);
+                OwnGroup::for_case(case).offsets.insert(index, partition.start_offset);
             }
         }
-        OwnGroup::of(case).offsets.retain(|_, offset| *offset != -1);
+        OwnGroup::for_case(case).offsets.retain(|_, offset| *offset != -1);
     }
 }
 
@@ -235,8 +235,8 @@ impl Api for DeleteShareGroupOffsetsRequest {
         Some(Self::default().with_group_id(group.group_id()).with_topics(vec![topic]))
     }
 
-    fn judge(&self, response: &DeleteShareGroupOffsetsResponse, case: &mut Case) {
-        let group = OwnGroup::of(case).clone();
+    fn check(&self, response: &DeleteShareGroupOffsetsResponse, case: &mut Case) {
+        let group = OwnGroup::for_case(case).clone();
         if !case.expect("the group", response.error_code, |_| {
             in_group(&group).must(group.member.is_some(), NonEmptyGroup)
         }) {
@@ -254,7 +254,7 @@ impl Api for DeleteShareGroupOffsetsRequest {
                     .may(group.offsets.is_empty(), UnknownTopicOrPartition)
             };
             if case.expect(name, result.error_code, rule) {
-                OwnGroup::of(case).offsets.clear();
+                OwnGroup::for_case(case).offsets.clear();
             }
         }
     }
@@ -275,7 +275,7 @@ impl Api for DescribeShareGroupOffsetsRequest {
         Some(Self::default().with_groups(vec![asked]))
     }
 
-    fn judge(&self, response: &DescribeShareGroupOffsetsResponse, case: &mut Case) {
+    fn check(&self, response: &DescribeShareGroupOffsetsResponse, case: &mut Case) {
         case.answers_each(
             response.groups.iter().map(|group| &group.group_id),
             self.groups.iter().map(|group| &group.group_id),

@@ -50,7 +50,7 @@ impl Api for AlterPartitionReassignmentsRequest {
         Some(request)
     }
 
-    fn judge(&self, response: &AlterPartitionReassignmentsResponse, case: &mut Case) {
+    fn check(&self, response: &AlterPartitionReassignmentsResponse, case: &mut Case) {
         if !case.expect_success("the request", response.error_code) {
             return;
         }
@@ -102,7 +102,7 @@ fn require_effect(case: &mut Case, topic: &str, index: i32, shows: impl Fn(&Part
         let detail =
             format!("the request was accepted but had no effect: {topic}-{index} is {:?}", states.last());
         // A node that lags publishes several changes at once.
-        case.is_excusable = true;
+        case.is_tolerable = true;
         case.report(EFFECT, detail);
     }
 }
@@ -119,7 +119,7 @@ impl Api for ListPartitionReassignmentsRequest {
         Some(Self::default().with_topics(draw.flag().then_some(topics)).with_timeout_ms(TIMEOUT_MS))
     }
 
-    fn judge(&self, response: &ListPartitionReassignmentsResponse, case: &mut Case) {
+    fn check(&self, response: &ListPartitionReassignmentsResponse, case: &mut Case) {
         if !case.expect_success("the listing", response.error_code) {
             return;
         }
@@ -184,7 +184,7 @@ impl Api for ElectLeadersRequest {
         )
     }
 
-    fn judge(&self, response: &ElectLeadersResponse, case: &mut Case) {
+    fn check(&self, response: &ElectLeadersResponse, case: &mut Case) {
         let is_known = [PREFERRED, UNCLEAN].contains(&self.election_type);
         if !case.expect("the election type", response.error_code, |_| {
             Expected::valid().must(!is_known, InvalidRequest)
@@ -231,8 +231,8 @@ impl Api for AlterReplicaLogDirsRequest {
         Some(Self::default().with_dirs(dirs))
     }
 
-    fn judge(&self, response: &AlterReplicaLogDirsResponse, case: &mut Case) {
-        case.is_excusable = true;
+    fn check(&self, response: &AlterReplicaLogDirsResponse, case: &mut Case) {
+        case.is_tolerable = true;
         case.current_from = 0;
         let asked = &self.dirs[0].topics[0];
         let node = case.node;
@@ -265,9 +265,9 @@ impl Api for DescribeLogDirsRequest {
         Some(Self::default().with_topics(draw.flag().then_some(topics)))
     }
 
-    fn judge(&self, response: &DescribeLogDirsResponse, case: &mut Case) {
+    fn check(&self, response: &DescribeLogDirsResponse, case: &mut Case) {
         // Logs open and close after the broker's image has changed.
-        case.is_excusable = true;
+        case.is_tolerable = true;
         case.current_from = 0;
         let dirs = sorted(case.notes.dirs.iter().cloned());
         case.equal(

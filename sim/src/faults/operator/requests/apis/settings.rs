@@ -188,7 +188,7 @@ impl Edit<'_> {
     }
 }
 
-fn judge_alterations(all: &[Alteration<'_>], codes: Vec<i16>, validates: bool, case: &mut Case) {
+fn check_alterations(all: &[Alteration<'_>], codes: Vec<i16>, validates: bool, case: &mut Case) {
     case.equal("the number of results", codes.len(), all.len());
     for (one, code) in all.iter().zip(codes) {
         let is_repeated =
@@ -228,7 +228,7 @@ impl Api for AlterConfigsRequest {
         Some(request)
     }
 
-    fn judge(&self, response: &AlterConfigsResponse, case: &mut Case) {
+    fn check(&self, response: &AlterConfigsResponse, case: &mut Case) {
         let mut all = vec![];
         for resource in &self.resources {
             let edits = resource.configs.iter().map(|config| Edit {
@@ -244,7 +244,7 @@ impl Api for AlterConfigsRequest {
             });
         }
         let codes = response.responses.iter().map(|result| result.error_code).collect();
-        judge_alterations(&all, codes, self.validate_only, case);
+        check_alterations(&all, codes, self.validate_only, case);
     }
 }
 
@@ -282,7 +282,7 @@ impl Api for IncrementalAlterConfigsRequest {
         Some(request)
     }
 
-    fn judge(&self, response: &IncrementalAlterConfigsResponse, case: &mut Case) {
+    fn check(&self, response: &IncrementalAlterConfigsResponse, case: &mut Case) {
         let mut all = vec![];
         for resource in &self.resources {
             let edits = resource.configs.iter().map(|config| Edit {
@@ -298,7 +298,7 @@ impl Api for IncrementalAlterConfigsRequest {
             });
         }
         let codes = response.responses.iter().map(|result| result.error_code).collect();
-        judge_alterations(&all, codes, self.validate_only, case);
+        check_alterations(&all, codes, self.validate_only, case);
     }
 }
 
@@ -329,7 +329,7 @@ impl Api for DescribeConfigsRequest {
         Some(request.with_include_documentation(draw.version >= 3 && draw.is_odd()))
     }
 
-    fn judge(&self, response: &DescribeConfigsResponse, case: &mut Case) {
+    fn check(&self, response: &DescribeConfigsResponse, case: &mut Case) {
         let resources = merged(&self.resources);
         case.answers_each(
             response.results.iter().map(|result| (result.resource_type, &result.resource_name)),

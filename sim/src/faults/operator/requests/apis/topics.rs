@@ -41,7 +41,7 @@ impl Api for CreateTopicsRequest {
         Some(request.with_validate_only(validates).with_topics(draw.some(|| draw_topic(draw, validates))))
     }
 
-    fn judge(&self, response: &CreateTopicsResponse, case: &mut Case) {
+    fn check(&self, response: &CreateTopicsResponse, case: &mut Case) {
         case.answers_each(
             response.topics.iter().map(|topic| &topic.name),
             self.topics.iter().map(|topic| &topic.name),
@@ -213,7 +213,7 @@ impl Api for CreatePartitionsRequest {
         Some(Self::default().with_topics(topics).with_validate_only(validates).with_timeout_ms(TIMEOUT_MS))
     }
 
-    fn judge(&self, response: &CreatePartitionsResponse, case: &mut Case) {
+    fn check(&self, response: &CreatePartitionsResponse, case: &mut Case) {
         case.answers_each(
             response.results.iter().map(|topic| &topic.name),
             self.topics.iter().map(|topic| &topic.name),
@@ -281,7 +281,7 @@ impl Api for DeleteTopicsRequest {
         Some(request.with_topics(topics))
     }
 
-    fn judge(&self, response: &DeleteTopicsResponse, case: &mut Case) {
+    fn check(&self, response: &DeleteTopicsResponse, case: &mut Case) {
         let is_repeated = self.topics.len() + self.topic_names.len() > 1;
         let is_ambiguous = self.topics.iter().any(|topic| topic.name.is_some() != topic.topic_id.is_nil());
         let name = self.topics.iter().filter_map(|topic| topic.name.as_ref()).chain(&self.topic_names).next();
@@ -334,7 +334,7 @@ impl Api for DeleteRecordsRequest {
         Some(Self::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS))
     }
 
-    fn judge(&self, response: &DeleteRecordsResponse, case: &mut Case) {
+    fn check(&self, response: &DeleteRecordsResponse, case: &mut Case) {
         let name = self.topics[0].name.as_str();
         let asked = &self.topics[0].partitions[0];
         let node = case.node;
@@ -350,7 +350,7 @@ impl Api for DeleteRecordsRequest {
         };
 
         // A replica learns of its role after the broker's image has changed.
-        case.is_excusable = true;
+        case.is_tolerable = true;
         let results = || response.topics.iter().flat_map(|topic| &topic.partitions);
         case.answers_each(
             results().map(|result| result.partition_index),

@@ -57,7 +57,7 @@ impl Api for ListTransactionsRequest {
         Some(request)
     }
 
-    fn judge(&self, response: &ListTransactionsResponse, case: &mut Case) {
+    fn check(&self, response: &ListTransactionsResponse, case: &mut Case) {
         let is_invalid = self.transactional_id_pattern.as_deref() == Some(INVALID_PATTERN);
         if !case.expect("the listing", response.error_code, |_| {
             Expected::valid().must(is_invalid, InvalidRegularExpression)
@@ -117,7 +117,7 @@ struct TransactionRow {
 }
 
 impl TransactionRow {
-    fn of(txn: &Transaction) -> Self {
+    fn new(txn: &Transaction) -> Self {
         Self {
             state: txn.state.name().to_owned(),
             timeout_ms: txn.timeout_ms,
@@ -141,7 +141,7 @@ impl Api for DescribeTransactionsRequest {
         )
     }
 
-    fn judge(&self, response: &DescribeTransactionsResponse, case: &mut Case) {
+    fn check(&self, response: &DescribeTransactionsResponse, case: &mut Case) {
         case.answers_each(
             response.transaction_states.iter().map(|txn| &txn.transactional_id),
             distinct(self.transactional_ids.iter()).into_iter(),
@@ -171,7 +171,7 @@ impl Api for DescribeTransactionsRequest {
                 partitions,
             };
             let states = case.seen.transactions.get(&partition_for(id, count).0).into_iter().flatten();
-            let known: Vec<_> = states.map(|ids| ids.get(id).map(TransactionRow::of)).collect();
+            let known: Vec<_> = states.map(|ids| ids.get(id).map(TransactionRow::new)).collect();
             case.among(&format!("the transactional id {id}"), exists.then_some(found), &known);
         }
     }
@@ -192,12 +192,12 @@ impl Api for DescribeProducersRequest {
         ]))
     }
 
-    fn judge(&self, response: &DescribeProducersResponse, case: &mut Case) {
+    fn check(&self, response: &DescribeProducersResponse, case: &mut Case) {
         let name = self.topics[0].name.as_str();
         let index = self.topics[0].partition_indexes[0];
         let results = || response.topics.iter().flat_map(|topic| &topic.partitions);
         case.answers_each(results().map(|result| result.partition_index), [index].into_iter());
-        case.is_excusable = true;
+        case.is_tolerable = true;
         let Some(result) = results().next() else { return };
         let rule = |image: &Image| {
             Expected::valid()
@@ -256,7 +256,8 @@ impl Api for WriteTxnMarkersRequest {
             .with_producer_epoch(epoch)
             .with_coordinator_epoch(producer.coordinator_epoch);
         // A former epoch stays invalid only while the partition keeps the producer's batches.
-        let keeps_producer = draw.notes.open_transaction.is_some() && draw.is_calm && draw.setup.keeps_topics;
+        let keeps_producer =
+            draw.notes.open_transaction.is_some() && draw.is_quiet && draw.setup.keeps_topics;
         match draw.rng.below(8) {
             0..=2 if keeps_producer => marker.producer_epoch = epoch - 1,
             3..=5 if keeps_producer && producer.coordinator_epoch >= 0 => marker.coordinator_epoch -= 1,
@@ -274,11 +275,11 @@ impl Api for WriteTxnMarkersRequest {
         Some(Self::default().with_markers(vec![marker]))
     }
 
-    fn judge(&self, response: &WriteTxnMarkersResponse, case: &mut Case) {
+    fn check(&self, response: &WriteTxnMarkersResponse, case: &mut Case) {
         let results =
             || response.markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions);
         case.equal("the number of results", results().count(), 1);
-        case.is_excusable = true;
+        case.is_tolerable = true;
         for result in results() {
             case.expect("the marker", result.error_code, |_| Expected::valid().must_fail(true));
         }

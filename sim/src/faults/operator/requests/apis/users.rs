@@ -75,7 +75,7 @@ impl Api for AlterUserScramCredentialsRequest {
         Some(request)
     }
 
-    fn judge(&self, response: &AlterUserScramCredentialsResponse, case: &mut Case) {
+    fn check(&self, response: &AlterUserScramCredentialsResponse, case: &mut Case) {
         let mut edits: Vec<_> =
             self.deletions.iter().map(|edit| (edit.name.as_str(), edit.mechanism)).collect();
         edits.extend(self.upsertions.iter().map(|edit| (edit.name.as_str(), edit.mechanism)));
@@ -120,7 +120,7 @@ impl Api for DescribeUserScramCredentialsRequest {
         Some(Self::default().with_users(draw.mostly(&[Some(users)], &[None])))
     }
 
-    fn judge(&self, response: &DescribeUserScramCredentialsResponse, case: &mut Case) {
+    fn check(&self, response: &DescribeUserScramCredentialsResponse, case: &mut Case) {
         if !case.expect_success("the request", response.error_code) {
             return;
         }
@@ -193,7 +193,7 @@ impl Api for AlterClientQuotasRequest {
         Some(Self::default().with_entries(vec![entry; draw.mostly(&[1], &[2])]).with_validate_only(validates))
     }
 
-    fn judge(&self, response: &AlterClientQuotasResponse, case: &mut Case) {
+    fn check(&self, response: &AlterClientQuotasResponse, case: &mut Case) {
         case.equal("the number of results", response.entries.len(), self.entries.len());
         let entry = &self.entries[0];
         let is_invalid = self.entries.len() > 1 || !is_legal_entry(entry);
@@ -246,7 +246,7 @@ impl Api for DescribeClientQuotasRequest {
         Some(request)
     }
 
-    fn judge(&self, response: &DescribeClientQuotasResponse, case: &mut Case) {
+    fn check(&self, response: &DescribeClientQuotasResponse, case: &mut Case) {
         let types: Vec<&str> = self.components.iter().map(|part| part.entity_type.as_str()).collect();
         let is_legal = |part: &ComponentData| {
             part.match_type <= ANY && (part.match_type == EXACT) == part._match.is_some()
@@ -275,7 +275,7 @@ impl Api for DescribeClientQuotasRequest {
                 if self.components.iter().all(has) && (!self.strict || entity.parts().count() == types.len())
                 {
                     for (kind, rate) in rates.iter() {
-                        known.set(&Object::of_entity(entity), kind.key(), rate.get());
+                        known.set(&Object::from_entity(entity), kind.key(), rate.get());
                     }
                 }
             }

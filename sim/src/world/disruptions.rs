@@ -1,7 +1,7 @@
-//! Decides which delays and errors a fault excuses. The rules query this model directly, and the clients'
+//! Decides which delays and errors the checks tolerate because of a fault. The rules query this model directly, and the clients'
 //! checkers receive it as part of the history.
 //!
-//! A *trouble* is a period in which a node, link or partition is slow or unavailable. It arises in four
+//! A *disruption* is a period in which a node, link or partition is slow or unavailable. It arises in four
 //! steps:
 //!
 //! 1. `faults::effect` says which nodes or links a fault affects, and how much delay it adds.
@@ -9,10 +9,10 @@
 //!    and random connection resets open windows too.
 //! 3. During a window, the [`sampler`] records every 100 ms which nodes, links and partitions are affected.
 //!    The rest of the cluster is still checked.
-//! 4. A client records what each late or failed request depended on, and the checkers look up the troubles of
+//! 4. A client records what each late or failed request depended on, and the checkers look up the disruptions of
 //!    those parts.
 //!
-//! A rule calls `TroubleLog::delay` with a scope and a span of time. The answer is final up to `known_until`.
+//! A rule calls `DisruptionLog::delay` with a scope and a span of time. The answer is final up to `known_until`.
 //! An experiment opens its window with `declare`, or with `plan` if clients must see no delay. Killing or
 //! starting a member needs neither call.
 //!
@@ -27,45 +27,45 @@
 //! - 5 s, and after `disk-slow` also the stall timeout, for timers that the fault has started. This is the
 //!   *echo*.
 //!
-//! Clients' requests are excused only until the cluster has recovered, as `world::recovery` defines it.
-//! Leaders and ISRs may change for one more echo. Even without a recovery, a fault excuses clients' delays
+//! Clients' delays and errors are tolerated only until the cluster has recovered, as `world::recovery` defines it.
+//! Leaders and ISRs may change for one more echo. Even without a recovery, a fault explains clients' delays
 //! for at most 6 s after its end, stale metadata for 5 s, and deleted records for 40 s. No window applies to
 //! the clients of the liveness phase.
 //!
-//! # What a trouble excuses
+//! # What a disruption explains
 //!
-//! - A short stall, a slightly slower disk or link, or a late step excuses a proportional delay, and no
+//! - A short stall, a slightly slower disk or link, or a late step explains a proportional delay, and no
 //!   error.
-//! - Any other fault that clients can notice is an *outage*, which excuses errors and any delay. So are the
+//! - Any other fault that clients can notice is an *outage*, which explains errors and any delay. So are the
 //!   startup of the brokers, the creation of a topic, a preferred election and a random connection reset.
-//! - A node's trouble extends to each partition that has the node in its ISR, or in a pending ISR change. It
-//!   also extends to the metadata until the node is fenced. A single dead node thus excuses others for its
+//! - A node's disruption extends to each partition that has the node in its ISR, or in a pending ISR change. It
+//!   also extends to the metadata until the node is fenced. A single dead node thus explains delays of others for its
 //!   session plus about 2 s.
 //! - A change of the cluster explains new leaders, the errors that announce them, and the closed connections
-//!   of a departing node. It excuses no delay and no loss, even with `acks=1`.
+//!   of a departing node. It explains no delay and no loss, even with `acks=1`.
 //! - A single broker may close an `acks=0` connection only during an outage of the metadata, or of a
 //!   partition that the client wrote to.
-//! - No fault excuses a wrong response to a metadata change. Only a description that took about a second may
+//! - No fault explains a wrong response to a metadata change. Only a description that took about a second may
 //!   be stale, because a broker that reaches no controller answers from its own copy.
 //!
-//! # The judged share
+//! # The strictly checked share
 //!
-//! A partition is *judged* while no error is excused for it and its responses must take less than 2 s. A run
+//! A partition is *strictly checked* (`judged=` in a report) while no error is tolerated for it and its responses must take less than 2 s. A run
 //! reports the share of such samples. The share includes the quiet period after the faults, so a high value
 //! does not mean that much is checked during a fault. A world whose latency limit is 2 s or more scores 0.
 //! Sweeps require no minimum.
 //!
 //! # Not covered
 //!
-//! - A fault anywhere excuses the clients' admin requests and `txn-progress`.
+//! - A fault anywhere explains failures of the clients' admin requests and `txn-progress`.
 //! - In a world with idle partitions, all nodes count as unavailable until the cluster has recovered.
 //! - A fault that may change leaders or ISRs permits such changes in the whole cluster. So do several nodes
 //!   that are down.
 //! - A slow world, or one with idle partitions, needs no fault for such a change. There `stable` finds only
 //!   problems that outlast the time limit of a recovery.
 //! - A partition that was once corrupt may lack a replica.
-//! - In a cluster, a closed `acks=0` connection is always excused.
-//! - Once the liveness phase or the final shutdown begins, the rules excuse all delays.
+//! - In a cluster, a closed `acks=0` connection is always tolerated.
+//! - Once the liveness phase or the final shutdown begins, the rules tolerate all delays.
 
 mod causes;
 mod changes;
@@ -123,7 +123,7 @@ pub enum Scope {
 
 /// The record of one cluster's disruptions: the periods in which a fault made a part slow or unavailable. Clones share the state.
 #[derive(Clone, Debug, Default)]
-pub struct TroubleLog(Arc<Mutex<State>>);
+pub struct DisruptionLog(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -133,38 +133,38 @@ struct State {
     known_until: Duration,
     /// When the simulator began to fail or stop nodes permanently.
     stopped_at: Option<Duration>,
-    source: Option<TroubleLog>,
+    source: Option<DisruptionLog>,
     /// The names of the sampled topics. Idle topics are not sampled.
     names: BTreeMap<TopicId, String>,
     /// When each leader epoch of a partition began, and its leader.
     leaders: BTreeMap<Subject, Vec<(Duration, Option<usize>)>>,
     /// The positions among [`FaultLog::periods`] of the faults that the injector is still applying.
     applying: BTreeSet<usize>,
-    is_calm: bool,
+    is_quiet: bool,
     /// How long the world's own slowness may keep the cluster unhealthy outside the grace periods.
     grace: Duration,
     /// The number of samples of partitions during the faults.
     samples: u64,
     /// The number of these samples in which the partition was checked strictly.
-    judged_samples: u64,
+    strict_samples: u64,
 }
 
 /// A disruptive action of the simulator, which lasts until this value is dropped. It gets the same grace period as a fault.
 #[must_use = "the simulator's action ends when this value is dropped"]
-pub struct Act {
-    troubles: TroubleLog,
+pub struct DisruptionGuard {
+    disruptions: DisruptionLog,
     window: usize,
 }
 
-impl Drop for Act {
+impl Drop for DisruptionGuard {
     fn drop(&mut self) {
         if let Some(world) = try_world() {
-            self.troubles.0.lock().windows[self.window].ends = world.elapsed();
+            self.disruptions.0.lock().windows[self.window].ends = world.elapsed();
         }
     }
 }
 
-impl TroubleLog {
+impl DisruptionLog {
     /// Returns the longest tolerated delay within the span: zero if there was no disruption, and [`OUTAGE`] if anything may have
     /// failed.
     pub fn delay(&self, scope: &Scope, span: RangeInclusive<Duration>) -> Duration {
@@ -191,7 +191,7 @@ impl TroubleLog {
     }
 
     /// Returns the longest time for which an unhealthy cluster is still tolerated because of causes that have ended.
-    pub(super) fn flaw_excused_max(&self) -> Duration {
+    pub(super) fn flaw_tolerated_max(&self) -> Duration {
         let state = self.0.lock();
         let rough = state.windows.iter().filter(|window| window.effect.is_rough);
         rough.map(|window| window.effect.outlasts + window.limit).max().unwrap_or_default() + state.grace
@@ -215,8 +215,8 @@ impl TroubleLog {
 
     /// Declares an action that counts as a fault: anything in these scopes may be late or fail. Links to clients and to the store
     /// are affected without their nodes.
-    pub fn declare(&self, cause: &str, scopes: &[Scope]) -> Act {
-        Act { troubles: self.clone(), window: self.open(cause, scopes, Felt::Delays) }
+    pub fn declare(&self, cause: &str, scopes: &[Scope]) -> DisruptionGuard {
+        DisruptionGuard { disruptions: self.clone(), window: self.open(cause, scopes, Felt::Delays) }
     }
 
     /// Declares a disruptive action that lasts until the end of the run.
@@ -225,8 +225,8 @@ impl TroubleLog {
     }
 
     /// Declares a planned change: leaders and ISRs may change, and clients may get errors within these scopes, but no delays.
-    pub fn plan(&self, cause: &str, scopes: &[Scope]) -> Act {
-        Act { troubles: self.clone(), window: self.open(cause, scopes, Felt::Errors) }
+    pub fn plan(&self, cause: &str, scopes: &[Scope]) -> DisruptionGuard {
+        DisruptionGuard { disruptions: self.clone(), window: self.open(cause, scopes, Felt::Errors) }
     }
 
     /// Declares that nodes fail or stop permanently from now on.
@@ -236,7 +236,7 @@ impl TroubleLog {
 
     fn open(&self, cause: &str, scopes: &[Scope], felt: Felt) -> usize {
         let mut state = self.0.lock();
-        let parts: Vec<_> = scopes.iter().flat_map(|scope| struck_parts(scope, state.host_count)).collect();
+        let parts: Vec<_> = scopes.iter().flat_map(|scope| affected_parts(scope, state.host_count)).collect();
         let is_aside = |part: &Part| matches!(part, Part::Store(_) | Part::Source);
         let effect = if !parts.is_empty() && parts.iter().all(is_aside) {
             Effect::outage(parts, Felt::Not)
@@ -259,13 +259,13 @@ impl TroubleLog {
     }
 
     /// Returns whether all nodes were available in the last sample.
-    pub fn is_calm(&self) -> bool {
-        self.0.lock().is_calm
+    pub fn is_quiet(&self) -> bool {
+        self.0.lock().is_quiet
     }
 
     pub fn judged_percent(&self) -> u64 {
         let state = self.0.lock();
-        100 * state.judged_samples / state.samples.max(1)
+        100 * state.strict_samples / state.samples.max(1)
     }
 }
 
@@ -291,7 +291,7 @@ impl State {
 }
 
 /// Returns the parts that an action on this scope affects.
-fn struck_parts(scope: &Scope, host_count: usize) -> Vec<Part> {
+fn affected_parts(scope: &Scope, host_count: usize) -> Vec<Part> {
     match *scope {
         Scope::Node(host) => vec![Part::Node(host)],
         Scope::Peers(one, other) => vec![Part::peers(one, other)],
@@ -313,8 +313,8 @@ pub fn watch(
     fault_log: Arc<Mutex<FaultLog>>,
 ) -> impl std::future::Future<Output = ()> + Send + 'static {
     let is_source = hosts.iter().any(|host| host.spec.is_source());
-    let troubles = fault_log.lock().troubles.clone();
-    let mut sampler = Sampler::new(tape, hosts, &mut troubles.0.lock());
+    let disruptions = fault_log.lock().disruptions.clone();
+    let mut sampler = Sampler::new(tape, hosts, &mut disruptions.0.lock());
     async move {
         let mut shown = 0;
         let mut before = Duration::ZERO;

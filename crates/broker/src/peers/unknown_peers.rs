@@ -1,4 +1,4 @@
-//! Logs and counts rejected unknown peers (*strangers*): processes that have this cluster's ids, but are not its current nodes.
+//! Logs and counts rejected unknown peers: processes that have this cluster's ids, but are not its current nodes.
 
 use std::{
     fmt::{self, Display},
@@ -20,7 +20,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The refusals since the start of this process. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Strangers(Arc<Mutex<Refusals>>);
+pub(crate) struct UnknownPeers(Arc<Mutex<Refusals>>);
 
 #[derive(Debug)]
 struct Refusals {
@@ -34,7 +34,7 @@ impl Default for Refusals {
     }
 }
 
-impl Strangers {
+impl UnknownPeers {
     // Never locked across an await.
     fn refusals(&self) -> MutexGuard<'_, Refusals> {
         self.0.lock()
@@ -50,7 +50,7 @@ impl Strangers {
     }
 }
 
-impl Collector for Strangers {
+impl Collector for UnknownPeers {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let help =
             "Connections and calls refused because the process has a node's ids but is not that node, \

@@ -6,13 +6,13 @@ use std::time::Duration;
 use norn_clients::check::{Causes, CheckContext, Course, FaultSpan, Subject, Troubles};
 
 use super::window::Window;
-use super::{State, TroubleLog};
+use super::{DisruptionLog, State};
 use crate::faults::effect::{self, Felt, Part};
 use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
 use crate::world::{stability, BrokerHost};
 
-impl TroubleLog {
+impl DisruptionLog {
     /// Returns a check context that contains only the tolerated effects, for a history that `began` at this virtual time.
     pub fn for_checks(
         &self,

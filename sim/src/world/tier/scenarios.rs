@@ -22,7 +22,7 @@ use super::drill::lone_broker;
 use super::site::{until, Site};
 use super::times::Times;
 use crate::report::Finding;
-use crate::tape::{Act, Tape, DELETE_DELAY, STORE_URL};
+use crate::tape::{StoreScenario, Tape, DELETE_DELAY, STORE_URL};
 use crate::world::{on_host, BrokerHost};
 
 /// The index of the first broker, above the index of the restore test's broker.
@@ -35,7 +35,7 @@ const DIRECTORY_URL: &str = "file:///mnt/store";
 /// The hosts and random choices of one scenario.
 struct Stage {
     tape: Tape,
-    act: Act,
+    act: StoreScenario,
     url: &'static str,
     hosts: Vec<BrokerHost>,
     /// Whether brokers are killed, and not stopped.
@@ -49,7 +49,7 @@ pub async fn check(tape: &Tape) -> Option<Finding> {
     let spec = tape.world.store.as_ref()?;
     let act = spec.act?;
     tracing::info!(target: "norn_sim::fault", "the scenario {act:?} begins");
-    let url = if act == Act::Unmount { DIRECTORY_URL } else { STORE_URL.1 };
+    let url = if act == StoreScenario::Unmount { DIRECTORY_URL } else { STORE_URL.1 };
     let latency = Duration::from_millis(spec.latency_ms);
     ObjectsCtl::of(url).heal();
     ObjectsCtl::of(url).set_latency(latency / 10..latency);
@@ -79,13 +79,13 @@ impl Stage {
         first.create().await?;
         first.write_and_verify().await?;
         match self.act {
-            Act::LiveClone => self.live_clone(first).await,
-            Act::BackupBeside | Act::BackupInstead => self.backup(first).await,
-            Act::TakeOver => self.take_over(first).await,
-            Act::Undelete => self.undelete(first).await,
-            Act::Rollback => self.rollback(first).await,
-            Act::Unmount => self.unmount(first).await,
-            Act::Expiry => self.expiry(first).await,
+            StoreScenario::LiveClone => self.live_clone(first).await,
+            StoreScenario::BackupBeside | StoreScenario::BackupInstead => self.backup(first).await,
+            StoreScenario::TakeOver => self.take_over(first).await,
+            StoreScenario::Undelete => self.undelete(first).await,
+            StoreScenario::Rollback => self.rollback(first).await,
+            StoreScenario::Unmount => self.unmount(first).await,
+            StoreScenario::Expiry => self.expiry(first).await,
         }
     }
 
@@ -98,7 +98,7 @@ impl Stage {
         let index = FIRST_HOST + self.hosts.len();
         let mut spec = lone_broker(&self.tape, index);
         spec.config.insert(STORE_URL.0.to_owned(), self.url.to_owned());
-        if self.act == Act::Undelete {
+        if self.act == StoreScenario::Undelete {
             spec.config.remove(DELETE_DELAY);
         }
 
@@ -125,7 +125,7 @@ impl Stage {
         original.start().await?;
         original.write_and_verify().await?;
         clock::sleep(self.pause).await;
-        if self.act == Act::BackupBeside {
+        if self.act == StoreScenario::BackupBeside {
             let clone = self.start(Some(disk)).await?;
             return withstand(&mut original, clone).await;
         }
@@ -182,7 +182,7 @@ impl Stage {
         clock::sleep(self.pause).await;
         store.set_unmounted(None, true);
         site.write().await?;
-        clock::sleep(3 * Times::of(&site.host).task_interval).await;
+        clock::sleep(3 * Times::new(&site.host).task_interval).await;
         if self.is_killed {
             site.stop(self.is_killed).await?;
             site.start().await?;
@@ -211,7 +211,7 @@ impl Stage {
 /// Lets another cluster with write access misuse the topic for longer than any wait for an inactive owner. The owner must be
 /// unaffected.
 async fn withstand(owner: &mut Site, mut rival: Site) -> Result<(), String> {
-    let pause = Times::of(&rival.host).silence_max() / 4;
+    let pause = Times::new(&rival.host).silence_max() / 4;
     let work = async {
         // A clone of an idle cluster can detect the original only by its leases.
         clock::sleep(pause).await;

@@ -1,7 +1,7 @@
 //! A flipped bit disrupts its partition from the moment the disk returns it, for as long as a repair may take.
 //!
 //! In a cluster, the partition counts as unavailable for 6 s plus twice the latency limit, at most three
-//! times between two faults. A read during the repair restarts that time. Otherwise the bit excuses only
+//! times between two faults. A read during the repair restarts that time. Otherwise the bit explains only
 //! storage errors of offset searches, and of fetches at or before its batch.
 
 use std::collections::BTreeSet;
@@ -103,7 +103,7 @@ impl Flips {
     }
 
     /// Whether a replica of the partition has had corrupt records.
-    pub fn has_struck(&self, partition: PartitionId) -> bool {
+    pub fn is_injected(&self, partition: PartitionId) -> bool {
         self.0.iter().any(|flip| flip.partition == Some(partition))
     }
 }
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flip_excuses_nothing_until_it_is_read() {
+    fn a_flip_explains_nothing_until_it_is_read() {
         assert_eq!(felt_until(|_| false, |_| true), None);
         assert_eq!(felt_until(|at| at == 10, |_| false), Some(15));
     }

@@ -106,7 +106,7 @@ pub(super) struct Duplicate {
 }
 
 /// The state of one process of a client. All its connections share it.
-pub(crate) struct Impolite {
+pub(crate) struct Misbehaviour {
     habits: Habits,
     rng: Stream,
     epochs: Epochs,
@@ -121,7 +121,7 @@ pub(crate) struct Impolite {
 
 impl Original {
     pub fn new(sent: Sent, request: &dyn Any) -> Self {
-        let protection = fence::of(sent.key, sent.version, request, sent.link.broker);
+        let protection = fence::protection(sent.key, sent.version, request, sent.link.broker);
         Self { sent, protection }
     }
 }
@@ -140,7 +140,7 @@ impl Duplicate {
     /// Describes the violation in the response to the duplicate, if there is one.
     pub fn breach(&self, frame: &Bytes) -> Option<String> {
         let Kept { sent, outcome, .. } = &self.of;
-        let wrong = match Outcome::of(sent.key, sent.version, frame) {
+        let wrong = match Outcome::from_response(sent.key, sent.version, frame) {
             Some(again) => again.breach(self.duty, outcome)?,
             None => "got a response that cannot be decoded".to_owned(),
         };
@@ -154,7 +154,7 @@ impl Duplicate {
     }
 }
 
-impl Impolite {
+impl Misbehaviour {
     pub fn new(habits: Habits, rng: Stream) -> Self {
         Self {
             habits,
@@ -237,7 +237,7 @@ impl Impolite {
         if now >= self.habits.until {
             return false;
         }
-        let Some(outcome) = Outcome::of(key, version, frame) else { return false };
+        let Some(outcome) = Outcome::from_response(key, version, frame) else { return false };
         let is_accepted = outcome.is_accepted;
         self.note(original, outcome);
         is_accepted && self.draws_loss(key, now)
@@ -307,8 +307,8 @@ mod tests {
 
     const END_TXN: i16 = ApiKey::EndTxn as i16;
 
-    /// A client that is impolite whenever it may. Its transactions are kept until second 10.
-    fn client() -> Impolite {
+    /// A client that misbehaves whenever it may. Its transactions are kept until second 10.
+    fn client() -> Misbehaviour {
         let habits = Habits {
             repeat_percent: 100,
             loss_percent: 100,
@@ -316,7 +316,7 @@ mod tests {
             transactions_kept_until: Duration::from_secs(10),
             ..Habits::default()
         };
-        Impolite::new(habits, Stream::detached(1, "test"))
+        Misbehaviour::new(habits, Stream::detached(1, "test"))
     }
 
     /// An EndTxn of transaction version 1.
@@ -340,7 +340,8 @@ mod tests {
     #[test]
     fn a_request_is_repeated_while_it_is_fenced_or_the_checkers_know() {
         let accepted = Outcome { is_accepted: true, ..Outcome::default() };
-        let duty = |client: &mut Impolite, at_s| client.before(&end(2, at_s)).map(|duplicate| duplicate.duty);
+        let duty =
+            |client: &mut Misbehaviour, at_s| client.before(&end(2, at_s)).map(|duplicate| duplicate.duty);
         let mut client = client();
         client.note(end(1, 1), accepted.clone());
         assert_eq!(duty(&mut client, 2), None);

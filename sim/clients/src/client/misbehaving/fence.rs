@@ -91,10 +91,10 @@ pub enum Protection {
 }
 
 /// Classifies a request to the broker with this index.
-pub fn of(key: i16, version: i16, request: &dyn Any, broker: usize) -> Protection {
+pub fn protection(key: i16, version: i16, request: &dyn Any, broker: usize) -> Protection {
     if let Some(produce) = request.downcast_ref::<ProduceRequest>() {
         // A batch without a producer would be appended again.
-        return of_batch(version, produce).map_or(Protection::Exempt, Protection::Fenced);
+        return for_batch(version, produce).map_or(Protection::Exempt, Protection::Fenced);
     }
 
     let may_create = |asked: &MetadataRequest| asked.allow_auto_topic_creation;
@@ -106,14 +106,14 @@ pub fn of(key: i16, version: i16, request: &dyn Any, broker: usize) -> Protectio
     {
         return Protection::Exempt;
     }
-    of_transaction(version, request)
-        .or_else(|| of_member(request))
-        .or_else(|| of_session(request, broker))
+    for_transaction(version, request)
+        .or_else(|| for_member(request))
+        .or_else(|| for_session(request, broker))
         .unwrap_or(Protection::Harmless)
 }
 
 /// The fence of a request's first batch. All its batches have one producer and epoch.
-fn of_batch(version: i16, produce: &ProduceRequest) -> Option<Fence> {
+fn for_batch(version: i16, produce: &ProduceRequest) -> Option<Fence> {
     let topic = produce.topic_data.first()?;
     let partition = topic.partition_data.first()?;
     let mut producer = partition.records.as_ref()?.get(PRODUCER_AT..)?;
@@ -133,7 +133,7 @@ fn of_batch(version: i16, produce: &ProduceRequest) -> Option<Fence> {
     Some(Fence { holder, epoch, keeper, rule })
 }
 
-fn of_transaction(version: i16, request: &dyn Any) -> Option<Protection> {
+fn for_transaction(version: i16, request: &dyn Any) -> Option<Protection> {
     let by_version = if version >= END_V2 { Rule::Idempotent } else { Rule::ValidInEpoch };
     let mut keeper = Keeper::TransactionCoordinator;
     let (id, epoch, rule) = if let Some(init) = request.downcast_ref::<InitProducerIdRequest>() {
@@ -159,7 +159,7 @@ fn of_transaction(version: i16, request: &dyn Any) -> Option<Protection> {
 }
 
 /// Classifies the request of a group member. A classic Heartbeat counts as harmless, since a loading coordinator accepts any.
-fn of_member(request: &dyn Any) -> Option<Protection> {
+fn for_member(request: &dyn Any) -> Option<Protection> {
     let (holder, epoch, rule) = if let Some(sync) = request.downcast_ref::<SyncGroupRequest>() {
         (Holder::ClassicMember(sync.member_id.to_string()), sync.generation_id, Rule::ValidInEpoch)
     } else if let Some(commit) = request.downcast_ref::<OffsetCommitRequest>() {
@@ -183,7 +183,7 @@ fn of_member(request: &dyn Any) -> Option<Protection> {
     Some(unless_reset(Fence { holder, epoch, keeper: Keeper::GroupCoordinator, rule }))
 }
 
-fn of_session(request: &dyn Any, broker: usize) -> Option<Protection> {
+fn for_session(request: &dyn Any, broker: usize) -> Option<Protection> {
     let shared =
         |member: Option<&str>| Holder::ShareSession { broker, member: member.unwrap_or_default().to_owned() };
     let (holder, epoch) = if let Some(fetch) = request.downcast_ref::<FetchRequest>() {
@@ -222,7 +222,7 @@ mod tests {
     use crate::client::{produce_request, Compression, Sequenced, TxnBatch};
 
     fn protection<R: Request + 'static>(version: i16, request: R) -> Protection {
-        of(R::KEY, version, &request, 0)
+        protection(R::KEY, version, &request, 0)
     }
 
     #[test]

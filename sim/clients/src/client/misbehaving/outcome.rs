@@ -23,7 +23,7 @@ pub struct Outcome {
 
 impl Outcome {
     /// Decodes the outcome. Returns `None` if the response is found to be malformed.
-    pub fn of(key: i16, version: i16, frame: &Bytes) -> Option<Self> {
+    pub fn from_response(key: i16, version: i16, frame: &Bytes) -> Option<Self> {
         let mut outcome = Self::default();
         match ApiKey::try_from(key).ok()? {
             ApiKey::Produce => {

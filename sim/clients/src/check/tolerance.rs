@@ -64,11 +64,11 @@ impl CheckContext {
 
     /// Whether a request on this route may have failed within the span.
     pub fn may_fail(&self, client: Option<u32>, route: &Route, span: Span) -> bool {
-        !self.is_calm(client, span) && self.delay(client, route, span) == OUTAGE
+        !self.is_quiet(client, span) && self.delay(client, route, span) == OUTAGE
     }
 
     /// Whether it is known that no fault affected this client during the span. With `None`, this must hold for all clients.
-    pub(super) fn is_calm(&self, client: Option<u32>, span: Span) -> bool {
+    pub(super) fn is_quiet(&self, client: Option<u32>, span: Span) -> bool {
         self.causes.as_ref().is_some_and(|causes| !causes.explain(client, span))
     }
 
@@ -84,11 +84,11 @@ impl CheckContext {
                 && *fault.span.start() <= span.done
                 && span.sent <= fault.span.end().saturating_add(RECOVERED_WITHIN)
         };
-        self.fault_spans.iter().any(meets) && !self.is_calm(Some(client), span)
+        self.fault_spans.iter().any(meets) && !self.is_quiet(Some(client), span)
     }
 
     /// The time that faults, `buggify!` and the object store may have added to a request.
-    pub(super) fn excused_delay(&self, client: u32, route: &Route, span: Span) -> Duration {
+    pub(super) fn tolerated_delay(&self, client: u32, route: &Route, span: Span) -> Duration {
         // A planned election or a reassignment may cause errors, but no delay.
         let has_outages = self.may_be_late(client, span);
         let of_cluster = match &self.troubles {
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flip_excuses_only_later_reads_that_reach_its_batch() {
+    fn a_flip_explains_only_later_reads_that_reach_its_batch() {
         let reads = |need, at| flipped(10..=12).may_read_flip(&Route::new(None, need), span(at, at));
         let record = |partition, offset| Subject::Record("t".to_owned(), partition, offset);
         let needs = [record(0, 12), record(0, 13), record(1, 12), Subject::Partition("t".to_owned(), 0)];

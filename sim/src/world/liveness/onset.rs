@@ -22,7 +22,7 @@ const ONSET_WITHIN: Duration = Duration::from_secs(4);
 const PROBES_COUNTED_FOR: Duration = Duration::from_secs(1);
 
 /// A fault that has begun.
-pub struct Strike {
+pub struct ActiveFault {
     /// Whether a fault of a disk includes the first data directory.
     pub has_metadata_log: bool,
     began: Duration,
@@ -40,19 +40,19 @@ struct Place {
 }
 
 /// Waits for the onset, and begins the fault on all faulty nodes.
-pub async fn begin(phase: &Phase<'_>, injector: &FaultInjector) -> Strike {
+pub async fn begin(phase: &Phase<'_>, injector: &FaultInjector) -> ActiveFault {
     let injector = injector.ending_at(clock::now() + Duration::from_millis(FOREVER_MS));
     let rng = Stream::detached(phase.spec.choice, "strike");
     let mut active = Tasks::new();
-    let mut struck_path = None;
+    let mut affected_path = None;
     let onset = match phase.spec.onset {
         Onset::Timed { after_ms } => {
             clock::sleep(Duration::from_millis(after_ms)).await;
             None
         }
         Onset::AtOperation { operation, skipped } => {
-            struck_path = await_operation(phase, operation, skipped, &injector, &mut active).await;
-            struck_path.as_ref().map(|path| format!("the {operation:?} of {path}"))
+            affected_path = await_operation(phase, operation, skipped, &injector, &mut active).await;
+            affected_path.as_ref().map(|path| format!("the {operation:?} of {path}"))
         }
         Onset::AtProbe => await_probe(&phase.victims.faulty[0], &rng).await.map(|probe| format!("`{probe}`")),
     };
@@ -65,9 +65,9 @@ pub async fn begin(phase: &Phase<'_>, injector: &FaultInjector) -> Strike {
     let mut has_metadata_log = false;
     let mut all = vec![];
     for host in &phase.victims.faulty {
-        let aimed = struck_path.take().and_then(|path| place_of(host, &path));
+        let aimed = affected_path.take().and_then(|path| place_of(host, &path));
         let place = aimed.unwrap_or_else(|| draw_place(host, phase.spec.fault, &rng));
-        let dir = struck_dir(phase.spec.fault, &place);
+        let dir = affected_dir(phase.spec.fault, &place);
         let faults = faults(phase, host, place, dir);
         let is_of_log = matches!(faults[..], [Fault::LogStall { .. }]);
         has_metadata_log |= !is_of_log && dir.is_none_or(|dir| dir == 0);
@@ -77,7 +77,7 @@ pub async fn begin(phase: &Phase<'_>, injector: &FaultInjector) -> Strike {
         }
         all.extend(faults);
     }
-    Strike { has_metadata_log, began: world().elapsed(), onset, faults: all, _active: active }
+    ActiveFault { has_metadata_log, began: world().elapsed(), onset, faults: all, _active: active }
 }
 
 /// Whether the onset waits for an operation that only a change of the metadata causes.
@@ -155,7 +155,7 @@ fn draw_place(host: &BrokerHost, fault: LastingFault, rng: &Stream) -> Place {
 }
 
 /// The one data directory that the fault affects; `None` if it affects all, or no disk.
-fn struck_dir(fault: LastingFault, place: &Place) -> Option<usize> {
+fn affected_dir(fault: LastingFault, place: &Place) -> Option<usize> {
     match fault {
         LastingFault::DiskStall { extent: Extent::Directory | Extent::Log }
         | LastingFault::WriteStall
@@ -202,7 +202,7 @@ fn cuts(phase: &Phase<'_>, host: &BrokerHost, cut: Direction, for_ms: u64) -> Ve
     phase.victims.healthy.iter().map(from).collect()
 }
 
-impl Strike {
+impl ActiveFault {
     /// Takes the faulty nodes down, since they could not stop cleanly.
     pub fn end(self, phase: &Phase<'_>, injector: &FaultInjector) {
         injector.close_periods();
@@ -215,7 +215,7 @@ impl Strike {
     }
 }
 
-impl fmt::Display for Strike {
+impl fmt::Display for ActiveFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let faults: Vec<_> = self.faults.iter().map(ToString::to_string).collect();
         let disk = if self.has_metadata_log { "" } else { ", not on the metadata log" };

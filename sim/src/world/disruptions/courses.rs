@@ -89,8 +89,8 @@ impl Courses {
 mod tests {
     use super::*;
 
-    /// The seconds that are excused at a second, if the part adds three from second 10 to 12.
-    fn excused(part: Part, scope: &Scope, at: u64) -> u64 {
+    /// The seconds that are tolerated at a second, if the part adds three from second 10 to 12.
+    fn tolerated(part: Part, scope: &Scope, at: u64) -> u64 {
         let secs = Duration::from_secs;
         let sample = Sample([(part, secs(3))].into());
         let mut courses = Courses::default();
@@ -100,15 +100,15 @@ mod tests {
     }
 
     #[test]
-    fn a_trouble_excuses_only_its_own_time() {
-        assert_eq!([9, 10, 12, 13].map(|at| excused(Part::Node(0), &Scope::Node(0), at)), [0, 3, 3, 0]);
+    fn a_disruption_explains_only_its_own_time() {
+        assert_eq!([9, 10, 12, 13].map(|at| tolerated(Part::Node(0), &Scope::Node(0), at)), [0, 3, 3, 0]);
     }
 
     #[test]
-    fn a_trouble_excuses_only_the_scopes_that_depend_on_its_part() {
+    fn a_disruption_explains_only_the_scopes_that_depend_on_its_part() {
         let scopes =
             [Scope::Node(0), Scope::Peers(1, 0), Scope::Peers(1, 2), Scope::Clients(0), Scope::Store(0)];
-        let of = |part| scopes.clone().map(|scope| excused(part, &scope, 11));
+        let of = |part| scopes.clone().map(|scope| tolerated(part, &scope, 11));
         assert_eq!(of(Part::Node(0)), [3, 3, 0, 3, 3]);
         assert_eq!(of(Part::peers(0, 1)), [0, 3, 0, 0, 0]);
         assert_eq!(of(Part::Link(None, Some(4))), [0, 0, 0, 3, 0]);

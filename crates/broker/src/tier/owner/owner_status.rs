@@ -54,7 +54,7 @@ pub(super) struct Confirmation {
 }
 
 /// The ownership status that the keeper shares with the other tasks. No lock is held across an await.
-pub(in crate::tier) struct Standing {
+pub(in crate::tier) struct OwnerStatus {
     /// The store and the owner epoch that were in the metadata when this process started.
     at_start: Option<(Uuid, OwnerEpoch)>,
     is_vouched: AtomicBool,
@@ -75,11 +75,11 @@ pub(in crate::tier) struct Standing {
     pub(super) is_reclaimed: AtomicBool,
 }
 
-impl Standing {
+impl OwnerStatus {
     /// Creates the status. `image` must include this process's registration, and thus everything that was committed before
     /// startup.
-    pub fn new(image: &Image) -> Standing {
-        Standing {
+    pub fn new(image: &Image) -> OwnerStatus {
+        OwnerStatus {
             at_start: epoch_of(image),
             is_vouched: AtomicBool::new(false),
             has_served: AtomicBool::new(false),
@@ -140,20 +140,20 @@ impl TierContext {
         if !self.is_verified() || image.tier_store().is_none_or(|store| store.is_superseded) {
             return false;
         }
-        let confirmed = self.standing.confirmation.borrow().map(|confirmation| confirmation.epoch);
+        let confirmed = self.owner_status.confirmation.borrow().map(|confirmation| confirmation.epoch);
         !image.has_level(FeatureLevel::GUARDED_STORE) || confirmed == Some(image.tier_owner().epoch)
     }
 
     /// Returns whether this broker may also delete objects, which needs conditional puts or the operator's permission.
     pub(in crate::tier) fn may_delete(&self) -> bool {
         let is_permitted =
-            self.standing.confirmation.borrow().is_some_and(|confirmation| confirmation.may_delete);
+            self.owner_status.confirmation.borrow().is_some_and(|confirmation| confirmation.may_delete);
         self.may_change() && (is_permitted || !self.is_guarded())
     }
 
     /// Fails while this broker is only the provisional owner, which must write neither records nor manifests.
     pub(in crate::tier) fn require_lease(&self) -> Result<(), TierError> {
-        if self.standing.confirmation.borrow().is_some_and(|confirmation| confirmation.is_provisional) {
+        if self.owner_status.confirmation.borrow().is_some_and(|confirmation| confirmation.is_provisional) {
             return Err(self.not_owner());
         }
         Ok(())
@@ -162,14 +162,14 @@ impl TierContext {
     /// Ends the period after startup in which tiered partitions reject records.
     pub(super) fn accept_records(&self) {
         if self.controller.image().tier_store().is_some_and(|store| !store.is_superseded) {
-            self.standing.has_served.store(true, SeqCst);
+            self.owner_status.has_served.store(true, SeqCst);
         }
         self.board.tier.end_wait();
     }
 
     /// Whether the objects of this topic belong to a topic that was restored from it.
     pub(in crate::tier) fn is_taken(&self, topic: TopicId) -> bool {
-        self.standing.taken.lock().contains(&topic)
+        self.owner_status.taken.lock().contains(&topic)
     }
 
     /// Waits for a recent listing that shows this cluster as the owner. If the broker was paused, another cluster may have
@@ -180,7 +180,7 @@ impl TierContext {
         }
         let asked_at = clock::now();
         let valid_for = CONFIRMED_INTERVALS * self.manifest_interval();
-        let mut confirmations = self.standing.confirmation.subscribe();
+        let mut confirmations = self.owner_status.confirmation.subscribe();
         let decided = confirmations.wait_for(|last| last.is_none_or(|last| asked_at <= last.at + valid_for));
         let decided = clock::timeout_at(self.store.deadline(), decided);
         let is_decided = task::wait(|| "the object store to name its owner".into(), decided).await.is_ok();
@@ -200,10 +200,10 @@ impl TierContext {
             return Ok(());
         }
 
-        *self.standing.wanted_until.lock() = Some(clock::now() + WANTED_FOR);
-        let mut confirmations = self.standing.confirmation.subscribe();
+        *self.owner_status.wanted_until.lock() = Some(clock::now() + WANTED_FOR);
+        let mut confirmations = self.owner_status.confirmation.subscribe();
         if !self.may_change() {
-            self.standing.changed.notify_one();
+            self.owner_status.changed.notify_one();
         }
         while !self.may_change() {
             let changed = clock::timeout_at(deadline, confirmations.changed());
@@ -222,10 +222,10 @@ impl TierContext {
 
     /// Requests a higher claim (fencing token), so that metadata from before this change can be recognised as stale.
     pub(in crate::tier) fn note_change(&self) {
-        self.standing.has_changed_store.store(true, SeqCst);
+        self.owner_status.has_changed_store.store(true, SeqCst);
         // Further changes wait for the next regular check.
-        if self.is_guarded() && self.standing.is_idle.swap(false, SeqCst) {
-            self.standing.changed.notify_one();
+        if self.is_guarded() && self.owner_status.is_idle.swap(false, SeqCst) {
+            self.owner_status.changed.notify_one();
         }
     }
 
@@ -266,8 +266,8 @@ impl TierContext {
             self.store.put(&reopened_name(&folder, rand::u64()), vec![self.lease_text()]).await?;
             objects.delete(&[closed], self.store.deadline()).await?;
         }
-        self.standing.is_reclaimed.store(true, SeqCst);
-        self.standing.changed.notify_one();
+        self.owner_status.is_reclaimed.store(true, SeqCst);
+        self.owner_status.changed.notify_one();
         Ok(())
     }
 
@@ -300,10 +300,10 @@ impl TierContext {
 
     /// Releases the lease, which tells the next startup that this process no longer modifies the store.
     pub(crate) async fn release_lease(&self) {
-        let former = self.standing.confirmation.send_replace(None);
+        let former = self.owner_status.confirmation.send_replace(None);
         let was_owner = former.is_some_and(|confirmation| !confirmation.is_provisional);
         self.metrics.tier.owner.set(0);
-        let last = self.standing.lease.lock().take();
+        let last = self.owner_status.lease.lock().take();
         let Some((folder, mut lease)) = last else { return };
         if !was_owner {
             return;

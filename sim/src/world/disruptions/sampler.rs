@@ -29,8 +29,8 @@ use crate::world::recovery::{self, Watcher};
 use crate::world::tier::waits::Waits;
 use crate::world::{stability, BrokerHost};
 
-/// A moment counts as strictly checked (`judged`) if no error is tolerated, and the response time limit is below this value.
-const JUDGED_LIMIT_MAX: Duration = Duration::from_secs(2);
+/// A moment counts as strictly checked (`checked`) if no error is tolerated, and the response time limit is below this value.
+const STRICT_LIMIT_MAX: Duration = Duration::from_secs(2);
 /// How long a dead node may block its partitions in an otherwise undisturbed cluster, beyond the time needed to detect it.
 const REPLACED_WITHIN: Duration = Duration::from_secs(2);
 /// The assumed time for a link to drain while another link is cut, when the network cannot report it.
@@ -39,7 +39,7 @@ const DRAINS_WITHIN: Duration = Duration::from_secs(5);
 /// The last outage of a part.
 struct Outage {
     /// The start of the last interval in which a fault affected the part.
-    struck_at: Duration,
+    injected_at: Duration,
     /// When the part has recovered at the latest, once that is known.
     ends_by: Option<Duration>,
 }
@@ -63,7 +63,7 @@ pub(super) struct Sampler {
     /// The node that is down, if no other node is disrupted.
     only_down: Option<usize>,
     /// The time since which no node other than `only_down` has been disrupted.
-    calm_since: Duration,
+    quiet_since: Duration,
     /// The dead node whose failover had to be complete in the last sample.
     replaced: Option<NodeId>,
     /// The first finding of each kind; `None` once it is reported.
@@ -88,7 +88,7 @@ impl Sampler {
             store_waits: Waits::new(tape, &hosts),
             outages: BTreeMap::new(),
             only_down: None,
-            calm_since: Duration::ZERO,
+            quiet_since: Duration::ZERO,
             replaced: None,
             findings: BTreeMap::new(),
             hosts,
@@ -100,14 +100,14 @@ impl Sampler {
         if let Some(waits) = &mut self.store_waits {
             waits.look(&self.hosts, log, before, now);
         }
-        let troubles = log.troubles.clone();
-        let state = &mut *troubles.0.lock();
+        let disruptions = log.disruptions.clone();
+        let state = &mut *disruptions.0.lock();
         state.known_until = now;
         if state.stopped_at.is_some() {
             return;
         }
         if state.source.is_none() {
-            state.source = log.source.as_ref().map(|source| source.lock().troubles.clone());
+            state.source = log.source.as_ref().map(|source| source.lock().disruptions.clone());
         }
 
         let mut sample = self.causes.sample(state, log, before, now);
@@ -141,14 +141,14 @@ impl Sampler {
         log.aftermath.is_recovering = self.causes.permits(state, log).is_felt;
         self.watcher.look(log, self.causes.last_end);
         self.add_aftermath(&mut sample, log, before, now);
-        state.is_calm = self.hosts.iter().all(|host| sample.delay(Part::Node(host.index)) != OUTAGE);
+        state.is_quiet = self.hosts.iter().all(|host| sample.delay(Part::Node(host.index)) != OUTAGE);
         self.spread(&mut sample, log, &permits, now);
 
         if self.chaos_ms.contains(&(before.as_millis() as u64)) {
             self.measure(&sample, state);
         }
         state.courses.note(&sample, before, now);
-        self.judge(state, log, is_in_window, now);
+        self.check(state, log, is_in_window, now);
     }
 
     /// Whether disks and network alone may make a node of a cluster seem slow or dead.
@@ -167,7 +167,7 @@ impl Sampler {
     fn is_independent(&self, part: Part, down: NodeId, former: &Image) -> bool {
         match part {
             Part::Node(host) => host != host_index(down),
-            Part::Partition(id) if !self.flips.has_struck(id) => {
+            Part::Partition(id) if !self.flips.is_injected(id) => {
                 let partition = former.topic(id.0).and_then(|topic| topic.partition(id.1));
                 partition
                     .is_some_and(|partition| partition.leader.is_some() && !partition.isr.contains(&down))
@@ -242,7 +242,7 @@ impl Sampler {
                 continue;
             }
             // A follower waits forever for corrupt records whose last valid copy a later fault has destroyed.
-            let is_corrupt = self.flips.has_struck(*id);
+            let is_corrupt = self.flips.is_injected(*id);
             if permits.changes || is_corrupt {
                 sample.add(if followed.is_stuck { part } else { Part::Replicas(*id) }, OUTAGE);
                 meets_corruption |= is_corrupt && followed.is_stuck;
@@ -266,8 +266,8 @@ impl Sampler {
         for host in members() {
             let stays =
                 image.is_alive(host.node()) && image.departure(host.node()) != Some(Departure::Stopping);
-            let was_struck = self.may_stall || permits.struck.contains(&host.index);
-            let may_be_ill = host.met_failing_disk() || (was_struck && (all_run || host.met_full_disk()));
+            let was_affected = self.may_stall || permits.affected.contains(&host.index);
+            let may_be_ill = host.met_failing_disk() || (was_affected && (all_run || host.met_full_disk()));
             let serves = host.monitor().is_some_and(|monitor| {
                 let is_ill = may_be_ill && recovery::own_failure(&monitor).is_some();
                 monitor.readiness().is_ok() && !is_ill
@@ -285,15 +285,15 @@ impl Sampler {
     fn add_aftermath(&mut self, sample: &mut Sample, log: &FaultLog, before: Duration, now: Duration) {
         let slowest = sample.0.values().copied().filter(|delay| *delay != OUTAGE).max().unwrap_or_default();
         for (part, _) in sample.0.iter().filter(|(_, delay)| **delay == OUTAGE) {
-            self.outages.insert(*part, Outage { struck_at: before, ends_by: None });
+            self.outages.insert(*part, Outage { injected_at: before, ends_by: None });
             if let Part::Node(host) = part {
-                self.outages.insert(Part::Background(*host), Outage { struck_at: before, ends_by: None });
+                self.outages.insert(Part::Background(*host), Outage { injected_at: before, ends_by: None });
             }
         }
 
         for (part, outage) in &mut self.outages {
-            if outage.struck_at < before && outage.ends_by.is_none() {
-                let rest = reconnects_within(*part, now - outage.struck_at, &self.hosts);
+            if outage.injected_at < before && outage.ends_by.is_none() {
+                let rest = reconnects_within(*part, now - outage.injected_at, &self.hosts);
                 outage.ends_by = rest.map(|rest| now + rest + self.latency);
             }
             sample.add(*part, OUTAGE);
@@ -303,7 +303,7 @@ impl Sampler {
             let may_last = outage.ends_by.is_none_or(|end| now < end + slowest / DELAYED_STEPS);
             let ends_early =
                 matches!(part, Part::Node(_) | Part::Link(..) | Part::Partition(_) | Part::Metadata);
-            may_last && (!ends_early || now < log.aftermath.recovered_from(outage.struck_at))
+            may_last && (!ends_early || now < log.aftermath.recovered_from(outage.injected_at))
         });
     }
 
@@ -378,16 +378,16 @@ impl Sampler {
 
     /// Returns the node that has been down for longer than a healthy cluster needs to fail over.
     fn overdue(&mut self, sample: &Sample, log: &FaultLog, now: Duration) -> Option<NodeId> {
-        let has_trouble =
+        let is_disrupted =
             |host: &&BrokerHost| !sample.delay(Part::Node(host.index)).is_zero() && host.is_member();
-        let troubled: Vec<_> = self.hosts.iter().filter(has_trouble).collect();
-        match troubled[..] {
+        let disrupted: Vec<_> = self.hosts.iter().filter(is_disrupted).collect();
+        match disrupted[..] {
             [host] if !host.is_running() && self.only_down.is_none_or(|down| down == host.index) => {
                 self.only_down = Some(host.index);
             }
             _ => {
                 self.only_down = None;
-                self.calm_since = if troubled.is_empty() { now } else { Duration::MAX };
+                self.quiet_since = if disrupted.is_empty() { now } else { Duration::MAX };
             }
         }
 
@@ -396,7 +396,7 @@ impl Sampler {
         let can_spare = voters.len() > 2 || !voters.contains(&host.node());
         let delays = 2 * self.latency + sample.delay(Part::Proposals);
         let limit = host.silence_timeout() + REPLACED_WITHIN + delays;
-        let is_overdue = can_spare && now.saturating_sub(self.calm_since) > limit;
+        let is_overdue = can_spare && now.saturating_sub(self.quiet_since) > limit;
         is_overdue.then(|| host.node())
     }
 
@@ -416,12 +416,12 @@ impl Sampler {
             let links = all_links.max(sample.delay(Part::Link(followed.state.leader.map(host_index), None)));
             let limit = self.latency.saturating_add(links).saturating_add(sample.delay(Part::Partition(*id)));
             state.samples += 1;
-            state.judged_samples += u64::from(limit < JUDGED_LIMIT_MAX);
+            state.strict_samples += u64::from(limit < STRICT_LIMIT_MAX);
         }
     }
 
     /// Checks that the cluster is fully healthy outside the grace periods, and reports the new findings.
-    fn judge(&mut self, state: &mut State, log: &mut FaultLog, is_in_window: bool, now: Duration) {
+    fn check(&mut self, state: &mut State, log: &mut FaultLog, is_in_window: bool, now: Duration) {
         // A slow world needs no fault to lose a replica, and has as long to recover as after one.
         state.grace = if self.is_slow() { self.causes.limit } else { 2 * self.latency };
         if let Some((kind, detail)) = self.watcher.lasting_flaw(log, is_in_window, state.grace, now) {

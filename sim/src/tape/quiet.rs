@@ -3,19 +3,19 @@
 
 use std::ops::Range;
 
-use super::schedule::CALM_MS;
+use super::schedule::QUIET_MS;
 use super::sequence::Weather;
 use super::{Tape, Timed, World};
 use crate::faults::{effect, Fault};
 
 /// The quiet period after the last outage. Its minimum exceeds the bounds of most background jobs.
-const FINAL_CALM_MS: Range<u64> = 10_000..22_000;
+const FINAL_QUIET_MS: Range<u64> = 10_000..22_000;
 /// The quiet period after a storm of overlapping faults.
-const STORM_CALM_MS: u64 = 11_500;
+const STORM_QUIET_MS: u64 = 11_500;
 /// The milliseconds of quiet time that a world should have per millisecond of outage.
-const CALM_PER_OUTAGE: u64 = 3;
+const QUIET_PER_OUTAGE: u64 = 3;
 /// The budget for the final quiet period, summed over all hosts. Idle nodes still send heartbeats.
-const HOSTS_CALM_MS: u64 = 80_000;
+const HOSTS_QUIET_MS: u64 = 80_000;
 /// The estimated duration of an operation or a wait whose duration the tape does not state.
 const UNSTATED_MS: u64 = 2_000;
 
@@ -48,16 +48,16 @@ impl Timed {
 impl Tape {
     /// Lengthens the chaos phase until it ends with a quiet period. Everything that was generated for the shorter phase keeps its
     /// time.
-    pub(super) fn add_calm(&mut self, weather: Weather) {
+    pub(super) fn add_quiet(&mut self, weather: Weather) {
         let outages = merged(self.faults.iter().filter_map(|timed| timed.outage_ms(&self.world)).collect());
-        let calm_end_ms = match weather {
+        let quiet_end_ms = match weather {
             Weather::Delays => 0,
-            Weather::Showers => end_of_calm(&outages, HOSTS_CALM_MS / self.host_count()),
-            Weather::Storm => end_of_calm(&outages, STORM_CALM_MS),
+            Weather::Showers => end_of_quiet(&outages, HOSTS_QUIET_MS / self.host_count()),
+            Weather::Storm => end_of_quiet(&outages, STORM_QUIET_MS),
         };
         let last_ms = self.faults.iter().map(|timed| timed.at_ms).max().unwrap_or_default();
         let phases = &mut self.world.phases;
-        phases.chaos_ms = phases.chaos_ms.max(calm_end_ms).max(last_ms + CALM_MS);
+        phases.chaos_ms = phases.chaos_ms.max(quiet_end_ms).max(last_ms + QUIET_MS);
     }
 
     /// The number of the brokers' hosts, with those of a mirror's source.
@@ -68,10 +68,10 @@ impl Tape {
 }
 
 /// Returns when the quiet period after these ordered outages may end, in a world that can afford `affordable_ms` of it.
-fn end_of_calm(outages: &[Range<u64>], affordable_ms: u64) -> u64 {
+fn end_of_quiet(outages: &[Range<u64>], affordable_ms: u64) -> u64 {
     let Some(last) = outages.last() else { return 0 };
-    let wanted_ms = (total_ms(outages) * (1 + CALM_PER_OUTAGE)).saturating_sub(last.end);
-    last.end + wanted_ms.min(affordable_ms).clamp(FINAL_CALM_MS.start, FINAL_CALM_MS.end)
+    let wanted_ms = (total_ms(outages) * (1 + QUIET_PER_OUTAGE)).saturating_sub(last.end);
+    last.end + wanted_ms.min(affordable_ms).clamp(FINAL_QUIET_MS.start, FINAL_QUIET_MS.end)
 }
 
 /// The same times as ordered spans that do not touch each other.
@@ -101,20 +101,20 @@ mod tests {
     }
 
     #[test]
-    fn the_calm_grows_with_the_outages_as_far_as_the_world_affords() {
-        assert_eq!(end_of_calm(&[], 30_000), 0);
-        assert_eq!(end_of_calm(&[0..100, 900..1_000], 30_000), 11_000);
-        assert_eq!(end_of_calm(&[0..3_000, 4_000..7_000], 30_000), 24_000);
-        assert_eq!(end_of_calm(&[0..3_000, 4_000..7_000], 12_000), 19_000);
-        assert_eq!(end_of_calm(&[0..9_000, 10_000..15_000], 30_000), 37_000);
+    fn the_quiet_period_grows_with_the_outages_as_far_as_the_world_affords() {
+        assert_eq!(end_of_quiet(&[], 30_000), 0);
+        assert_eq!(end_of_quiet(&[0..100, 900..1_000], 30_000), 11_000);
+        assert_eq!(end_of_quiet(&[0..3_000, 4_000..7_000], 30_000), 24_000);
+        assert_eq!(end_of_quiet(&[0..3_000, 4_000..7_000], 12_000), 19_000);
+        assert_eq!(end_of_quiet(&[0..9_000, 10_000..15_000], 30_000), 37_000);
     }
 
     #[test]
-    fn calm_follows_each_kill() {
+    fn quiet_follows_each_kill() {
         for tape in (0..200).map(Tape::draw) {
             for timed in tape.faults.iter().filter(|timed| timed.fault.kind() == "kill") {
-                let calm_end_ms = timed.span_ms().end + FINAL_CALM_MS.start;
-                assert!(calm_end_ms <= tape.world.phases.chaos_ms, "seed {}", tape.seed);
+                let quiet_end_ms = timed.span_ms().end + FINAL_QUIET_MS.start;
+                assert!(quiet_end_ms <= tape.world.phases.chaos_ms, "seed {}", tape.seed);
             }
         }
     }

@@ -13,7 +13,7 @@ use crate::faults::effect::LATE_POINTS;
 use crate::faults::fail_points::{
     FailPoint, FAIL_POINTS, LATE_COMMIT, NO_HIGH_WATERMARK, OF_MIRRORS, OF_TRANSACTIONS,
 };
-use crate::faults::{store, Fault, Strike};
+use crate::faults::{store, Fault, ProbeFault};
 use crate::probes::KNOWN;
 
 /// The probability that a seed enables a kind or a fail point that [`odds`] does not name, also a new one.
@@ -81,7 +81,7 @@ fn enabled(name: &str, tape: &Tape) -> Option<Stream> {
 
 /// Adds the sequences of a seed, which `rng` draws, and the single faults before, among and after them.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
-    let opened_ms = strike_in_turn(tape, weather, &FIRST, 0);
+    let opened_ms = inject_in_turn(tape, weather, &FIRST, 0);
     let burst_ms = sequence::draw_from(rng, tape, weather, opened_ms);
 
     // A fault that begins in the first half of the sequences mostly ends with them.
@@ -89,11 +89,11 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
     let placed = [&FIRST[..], &LAST[..], &OF_KEYS[..]].concat();
     for kind in Fault::KINDS.iter().copied().filter(|kind| sequence::is_step(kind)) {
         if !placed.contains(&kind) {
-            strike(tape, weather, kind, early_ms.clone());
+            inject(tape, weather, kind, early_ms.clone());
         }
     }
-    strike_in_turn(tape, weather, &OF_KEYS, 0);
-    strike_in_turn(tape, weather, &LAST, burst_ms.end + RECOVERS_MS);
+    inject_in_turn(tape, weather, &OF_KEYS, 0);
+    inject_in_turn(tape, weather, &LAST, burst_ms.end + RECOVERS_MS);
     arm_fail_points(tape, weather, &burst_ms);
     arm_sync_errors(tape, weather, burst_ms.start);
     tape.faults.sort_by_key(|timed| timed.at_ms);
@@ -106,15 +106,15 @@ pub(super) fn arm(tape: &mut Tape, span_ms: Range<u64>) {
 }
 
 /// Adds a fault of each enabled kind after the end of the one before it, and returns the end of the last.
-fn strike_in_turn(tape: &mut Tape, weather: Weather, kinds: &[&'static str], mut at_ms: u64) -> u64 {
+fn inject_in_turn(tape: &mut Tape, weather: Weather, kinds: &[&'static str], mut at_ms: u64) -> u64 {
     for kind in kinds.iter().copied() {
-        at_ms = strike(tape, weather, kind, at_ms + 100..at_ms + 500).unwrap_or(at_ms);
+        at_ms = inject(tape, weather, kind, at_ms + 100..at_ms + 500).unwrap_or(at_ms);
     }
     at_ms
 }
 
 /// Adds a fault that begins within `span_ms`, if its kind is permitted and enabled. Returns its end.
-fn strike(tape: &mut Tape, weather: Weather, kind: &'static str, span_ms: Range<u64>) -> Option<u64> {
+fn inject(tape: &mut Tape, weather: Weather, kind: &'static str, span_ms: Range<u64>) -> Option<u64> {
     let suits_weather = weather != Weather::Delays || HARMLESS.contains(&kind);
     if !suits_weather || !tape.world.permits(kind) {
         return None;
@@ -124,7 +124,7 @@ fn strike(tape: &mut Tape, weather: Weather, kind: &'static str, span_ms: Range<
     let subject = (0..SUBJECTS_TRIED)
         .map(|_| Subject::draw_unlimited(&rng, tape))
         .find(|subject| subject.permits(kind, tape))?;
-    Some(sequence::strike_once(&rng, tape, &subject, kind, rng.range(span_ms)))
+    Some(sequence::inject_once(&rng, tape, &subject, kind, rng.range(span_ms)))
 }
 
 /// Arms the enabled fail points on all nodes during the sequences. Most lie on paths that only another fault opens.
@@ -165,7 +165,7 @@ fn arm_sync_errors(tape: &mut Tape, weather: Weather, at_ms: u64) {
         let probe = name.to_string();
         let for_ms = rng.range(100..500);
         let fault =
-            Fault::AtProbe { probe, within_ms: 6_000, after_us: 0, strike: Strike::SyncError, for_ms };
+            Fault::AtProbe { probe, within_ms: 6_000, after_us: 0, strike: ProbeFault::SyncError, for_ms };
         tape.faults.push(Timed::new(at_ms, fault));
     }
 }
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn an_enabled_kind_strikes_unless_the_faults_of_its_world_only_delay() {
+    fn an_enabled_kind_is_injected_unless_the_faults_of_its_world_only_delay() {
         for kind in ["disk-restore", "peer-reset", "file-damage", "tls-expiry"] {
             let has_kind = |tape: &Tape| tape.world.permits(kind) && enabled(kind, tape).is_some();
             for tape in (0..).map(Tape::draw).filter(has_kind).take(3) {

@@ -218,8 +218,8 @@ impl Changes {
 
         // A leader that cannot reach the store transfers leadership, and a mirror follows the epochs of its source.
         let has_lost_store = |leader| {
-            let was_struck = state.courses.0.contains_key(&Part::Store(host_index(leader)));
-            was_struck && !(before.reaches_store(leader) && self.image.reaches_store(leader))
+            let was_affected = state.courses.0.contains_key(&Part::Store(host_index(leader)));
+            was_affected && !(before.reaches_store(leader) && self.image.reaches_store(leader))
         };
         let is_handed_over = topic.is_tiered() && former.leader.is_some_and(has_lost_store);
         let is_mirrored = before.topic(topic.id).is_some_and(|topic| topic.mirrored().is_some());

@@ -56,7 +56,7 @@ struct Open {
     window: usize,
     /// The position of its fault among the periods of the fault log.
     period: Option<usize>,
-    strikes: Counter,
+    hits: Counter,
 }
 
 /// The effects that the open grace periods tolerate in one interval.
@@ -67,7 +67,7 @@ pub(super) struct Permits {
     /// Whether the cluster is still recovering from a cause of such changes, and is still within its time limit.
     pub recovery: bool,
     /// The hosts that such a cause has affected.
-    pub struck: BTreeSet<usize>,
+    pub affected: BTreeSet<usize>,
     /// Whether the cluster is still recovering from anything that clients may notice.
     pub is_felt: bool,
 }
@@ -183,8 +183,8 @@ impl Causes {
                 permits.recovery = true;
                 for part in &window.effect.parts {
                     match *part {
-                        Part::Node(host) => permits.struck.extend([host]),
-                        Part::Peers(one, other) => permits.struck.extend([one, other]),
+                        Part::Node(host) => permits.affected.extend([host]),
+                        Part::Peers(one, other) => permits.affected.extend([one, other]),
                         _ => {}
                     }
                 }
@@ -207,7 +207,7 @@ impl Causes {
     fn adopt(&mut self, state: &mut State, period: Option<usize>) {
         for (position, window) in state.windows.iter_mut().enumerate().skip(self.windows_seen) {
             window.limit = self.limit + window.effect.echo;
-            self.open.push(Open { window: position, period, strikes: Counter::default() });
+            self.open.push(Open { window: position, period, hits: Counter::default() });
         }
         self.windows_seen = state.windows.len();
     }
@@ -218,7 +218,7 @@ impl Causes {
             self.timeout_min = self.timeout_min.min(stability::timeout_min(&self.hosts));
             self.limit = self.limit.max(effect::recovers_within(&self.tape, &self.hosts));
 
-            let effect = Effect::of(&period.fault, &self.tape.world, &self.hosts);
+            let effect = Effect::new(&period.fault, &self.tape.world, &self.hosts);
             state.windows.push(Window::new(period.fault.to_string(), effect, *period.span.start()));
             self.adopt(state, Some(position));
         }
@@ -289,18 +289,18 @@ impl Causes {
         let Self { before, now, .. } = *self;
         for open in &mut self.open {
             let window = &mut state.windows[open.window];
-            let mut strikes_until = window.ends;
+            let mut injects_until = window.ends;
             if let Some(period) = open.period {
-                strikes_until = *log.periods[period].span.end();
-                window.ends = if state.applying.contains(&period) { Duration::MAX } else { strikes_until };
+                injects_until = *log.periods[period].span.end();
+                window.ends = if state.applying.contains(&period) { Duration::MAX } else { injects_until };
             }
 
             let effect = &window.effect;
-            if strikes_until.saturating_add(effect.outlasts) < before {
+            if injects_until.saturating_add(effect.outlasts) < before {
                 continue;
             }
             if let Some((point, lasts)) = &effect.fail_point {
-                if !open.strikes.is_felt(probes::hits(point), *lasts, before, now) {
+                if !open.hits.is_felt(probes::hits(point), *lasts, before, now) {
                     continue;
                 }
             }

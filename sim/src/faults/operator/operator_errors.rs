@@ -20,7 +20,7 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Blunder {
+pub enum OperatorError {
     /// Unregisters a node that is a voter.
     Unregister,
     /// Removes a broker although topics need all brokers.
@@ -33,7 +33,7 @@ pub enum Blunder {
 }
 
 impl Operator {
-    pub(super) async fn blunder(&mut self, change: &Fault, host: &BrokerHost, blunder: Blunder) {
+    pub(super) async fn blunder(&mut self, change: &Fault, host: &BrokerHost, blunder: OperatorError) {
         let image = self.newest.image();
         let node = host.node();
         let voters = self.newest.voters();
@@ -41,10 +41,10 @@ impl Operator {
             topic.partitions().all(|(_, partition)| partition.target().len() >= image.brokers().count())
         };
         let is_unsafe = match blunder {
-            Blunder::Unregister => voters.contains(&node) && !self.log(|log| log.needs_all_voters),
+            OperatorError::Unregister => voters.contains(&node) && !self.log(|log| log.needs_all_voters),
             // Two such topics are needed, since a move that is under way may reduce the replicas of one.
-            Blunder::Remove => image.topics().filter(|topic| needs_all(topic)).count() > 1,
-            Blunder::Demote => {
+            OperatorError::Remove => image.topics().filter(|topic| needs_all(topic)).count() > 1,
+            OperatorError::Demote => {
                 voters.len() == 3
                     && voters.contains(&node)
                     && !self.log(|log| log.is_recovering_from(&["metadata-damage", "disk-replace"]))
@@ -57,12 +57,14 @@ impl Operator {
         self.injector.note(change);
 
         let answer = match blunder {
-            Blunder::Unregister => self.tools().unregister(node.0).await,
-            Blunder::Remove => self.tools().command("remove", Some(node.0)).await,
-            Blunder::Demote => self.demote_carelessly(host).await,
-            Blunder::MoveToUnknown => self.tools().reassign("t0", &[(0, Some(vec![node.0, 99]))]).await,
-            Blunder::MoveToTwice => self.tools().reassign("t0", &[(0, Some(vec![node.0, node.0]))]).await,
-            Blunder::Downgrade => self.tools().raise_level(1).await,
+            OperatorError::Unregister => self.tools().unregister(node.0).await,
+            OperatorError::Remove => self.tools().command("remove", Some(node.0)).await,
+            OperatorError::Demote => self.demote_carelessly(host).await,
+            OperatorError::MoveToUnknown => self.tools().reassign("t0", &[(0, Some(vec![node.0, 99]))]).await,
+            OperatorError::MoveToTwice => {
+                self.tools().reassign("t0", &[(0, Some(vec![node.0, node.0]))]).await
+            }
+            OperatorError::Downgrade => self.tools().raise_level(1).await,
         };
         if answer == Some(0) {
             self.log(|log| {
