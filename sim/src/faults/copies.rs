@@ -19,12 +19,10 @@ use super::injector::FaultInjector;
 use super::Fault;
 use crate::tape::{set_listeners, BrokerNode};
 use crate::world::tier::times::Times;
-use crate::world::{addresses, on_host, tier, BrokerHost, Newest};
+use crate::world::{addresses, host_numbers, on_host, tier, BrokerHost, Newest};
 
 /// The index of the first copy's host.
 const FIRST_HOST: usize = 40;
-/// Added to a copy's index to number its producer's host, above the hosts of all other clients.
-const PRODUCER_OFFSET: u8 = 100;
 const COPIES_MAX: usize = 60;
 /// How long the originals are stopped while they are cloned.
 const STOPPED_FOR_MS: u64 = 300;
@@ -108,7 +106,8 @@ impl FaultInjector {
         let until = self.after_ms(for_ms);
         let deletes_from = if is_guarded { self.after_ms(for_ms / 2) } else { until };
         let work = use_copies(hosts.clone(), self.log(|log| log.newest.clone()), first as u64, deletes_from);
-        let drill = on_host("drill", first as u8 + PRODUCER_OFFSET, async move {
+        let number = host_numbers::FIRST_CLONE_PRODUCER + (first - FIRST_HOST) as u8;
+        let drill = on_host("drill", number, async move {
             let _ = clock::timeout_at(until, work).await;
         });
 

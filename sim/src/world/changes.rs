@@ -15,7 +15,7 @@ use norn_env::clock;
 use norn_protocol::types::{NodeId, PartitionIndex};
 
 use super::client_hosts::on_host;
-use super::{addresses, brokers, BrokerHost, DisruptionLog, Newest, Presence, Scope};
+use super::{addresses, brokers, host_numbers, BrokerHost, DisruptionLog, Newest, Presence, Scope};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 
@@ -172,7 +172,7 @@ async fn run(
 pub async fn check_throttle(seed: u64, hosts: &[BrokerHost], fault_log: &FaultLog) -> Option<Finding> {
     let moved = Moved::new(seed, "slow-move", hosts, &fault_log.newest, None, 3)?;
     let _disruption = fault_log.disruptions.plan("a throttled move", &[]);
-    run("throttle", 31, moved.throttled()).await
+    run("throttle", host_numbers::THROTTLE, moved.throttled()).await
 }
 
 /// The check `changes-end`, while the process of `lost` is down.
@@ -185,8 +185,12 @@ pub async fn check_without(
     let moved = Moved::new(seed, "moved", hosts, newest, Some(lost.node()), 2)?;
     let spare =
         hosts.iter().rfind(|host| host.presence() == Presence::Spare && host.spec.is_broker()).cloned();
-    let finding =
-        run("changes-end", 32, moved.beside(lost.spec.is_broker().then(|| lost.node()), spare)).await?;
+    let finding = run(
+        "changes-end",
+        host_numbers::CHANGES_END,
+        moved.beside(lost.spec.is_broker().then(|| lost.node()), spare),
+    )
+    .await?;
     Some(Finding { detail: format!("{} while {} is down", finding.detail, lost.name()), ..finding })
 }
 

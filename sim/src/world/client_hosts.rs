@@ -15,7 +15,7 @@ use norn_env::sync::{Mutex, MutexGuard};
 use norn_env::{clock, task};
 
 use super::security::{auth, Secured};
-use super::{gauges, BrokerHost};
+use super::{gauges, host_numbers, BrokerHost};
 use crate::report::Finding;
 use crate::run::waits;
 
@@ -45,7 +45,7 @@ impl FinishedClients {
 pub async fn drive(workload: Workload, manners: Manners, brokers: Arc<Vec<BrokerHost>>) {
     let Workload { plan, history, mut phase, .. } = workload.clone();
     let is_secured = Secured::current().is_complete();
-    on_host("setup", 1, workload.clone().set_up()).await;
+    on_host("setup", host_numbers::SETUP, workload.clone().set_up()).await;
     if is_secured {
         auth::admit_clients(Some(plan.clone()), &brokers).await;
     }
@@ -76,14 +76,14 @@ pub async fn drive(workload: Workload, manners: Manners, brokers: Arc<Vec<Broker
     gauges::record(&plan, &brokers, &history, &mut former_files);
 }
 
-/// Runs a client that is not in the plan, on a host without faults. `number` distinguishes the addresses of such hosts.
+/// Runs a client that is not in the plan, on a host without faults. `number` comes from [`host_numbers`].
 pub async fn on_host<T: Send + 'static>(
     name: &'static str,
     number: u8,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
     let built = Handle::current().create_node().name(name).build();
-    node::register(built.id(), name, IpAddr::V4(Ipv4Addr::new(10, 0, 99, number)));
+    node::register(built.id(), name, host_numbers::address(number));
     built.spawn(task::supervised(name, work)).await.ok()
 }
 
@@ -120,7 +120,7 @@ pub async fn run_scenarios(Workload { plan, bootstrap, .. }: Workload) -> Option
         }
         None
     };
-    on_host("scenario", 4, all).await?
+    on_host("scenario", host_numbers::CONFORMANCE, all).await?
 }
 
 /// Records an operation for each client that has not finished.

@@ -20,7 +20,7 @@ use norn_env::sim::net::NetConfig;
 use norn_env::sim::{simulate, world, DiskCtl, NetCtl, Options, Stream};
 use norn_protocol::batch::{build_batch, BatchOptions, Record};
 
-use super::{addresses, client_hosts, gauges, BrokerHost};
+use super::{addresses, client_hosts, gauges, host_numbers, BrokerHost};
 use crate::tape::{broker_ip, Tape};
 
 /// The defaults of `replica.lag.time.max.ms` and `log.dir.stall.timeout.ms`.
@@ -71,7 +71,7 @@ fn in_world<F: Future<Output = ()> + Send + 'static>(
         clock::sleep(Duration::from_secs(3)).await;
         let controller = brokers.iter().position(|broker| broker.monitor().unwrap().is_controller()).unwrap();
         let world = World { brokers, controller, second: (controller + 1) % 3, third: (controller + 2) % 3 };
-        client_hosts::on_host("client", 1, test(world)).await.unwrap();
+        client_hosts::on_host("client", host_numbers::SETUP, test(world)).await.unwrap();
     });
 }
 

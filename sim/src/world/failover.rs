@@ -31,7 +31,9 @@ use norn_env::sim::{DiskCtl, NetCtl, Stream};
 use norn_env::{clock, task};
 use tokio::sync::watch;
 
-use super::{addresses, changes, members, metadata_logs, on_host, stability, BrokerHost, Scope};
+use super::{
+    addresses, changes, host_numbers, members, metadata_logs, on_host, stability, BrokerHost, Scope,
+};
 use crate::faults::injector::FaultLog;
 use crate::faults::Fault;
 use crate::report::Finding;
@@ -165,7 +167,7 @@ pub async fn check(
     let (stage, mut stages) = watch::channel(Stage::Prepare);
     let longest = LongestGap::default();
     let producers = longest.clone().measure(tape.seed, bootstrap, stage.clone(), loss == Loss::Hung);
-    let mut producers = task::spawn("failover", on_host("failover", 3, producers));
+    let mut producers = task::spawn("failover", on_host("failover", host_numbers::FAILOVER, producers));
     let lost = &brokers[index];
     let mut lost_at = None;
     let mut disruption = None;
@@ -281,7 +283,7 @@ async fn go_on(
             brokers.iter().filter(|host| host.key != lost.key).map(|host| (host.node().0, host.address()));
         let down = Down { node: lost.node().0, was_stopped: loss == Loss::Stopped };
         let work = node_down::administer(seed, others.collect(), down);
-        let done = in_time(on_host("node-down", 20, work), waits).await.flatten();
+        let done = in_time(on_host("node-down", host_numbers::NODE_DOWN, work), waits).await.flatten();
         let overdue = || {
             Err(format!(
                 "creating a topic, adding partitions and producing to it did not finish within {LASTS_MAX:?}"
@@ -304,9 +306,10 @@ async fn bring_back(seed: u64, brokers: &[BrokerHost], lost: &BrokerHost) {
     lost.allow_start();
     let host = lost.clone();
     let load = failover::load_until_in_sync(seed, addresses(brokers), move || host.served());
-    on_host("failover-load", 6, load).await;
+    on_host("failover-load", host_numbers::FAILOVER_LOAD, load).await;
     if lost.is_broker() {
-        on_host("node-back", 21, node_down::until_in_sync(seed, addresses(brokers))).await;
+        on_host("node-back", host_numbers::NODE_BACK, node_down::until_in_sync(seed, addresses(brokers)))
+            .await;
     }
 }
 
@@ -340,7 +343,8 @@ fn draw_lost(brokers: &[BrokerHost], loss: Loss, rng: &Stream) -> usize {
 /// Whether the brokers other than the `lost` one change the metadata in time.
 async fn changes_metadata(seed: u64, nodes: &[BrokerHost], lost: &BrokerHost) -> bool {
     let bootstrap = addresses(nodes.iter().filter(|host| host.is_broker() && host.key != lost.key));
-    let changed = on_host("failover-admin", 5, failover::change_metadata(seed, bootstrap));
+    let changed =
+        on_host("failover-admin", host_numbers::FAILOVER_ADMIN, failover::change_metadata(seed, bootstrap));
     clock::timeout_at(clock::now() + CHANGED_WITHIN, changed).await.is_ok()
 }
 

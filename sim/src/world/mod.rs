@@ -25,6 +25,7 @@ mod disruptions;
 mod ending;
 mod failover;
 mod gauges;
+pub mod host_numbers;
 mod idle;
 pub mod liveness;
 pub mod metadata_logs;
@@ -253,7 +254,7 @@ fn start_operator(
 ) -> impl Future<Output = Vec<Finding>> {
     let operator = tape.faults.iter().any(|timed| operator::is_change(timed.fault.kind())).then(|| {
         let work = operator::run(injector.clone(), tape.clone(), history.clone());
-        task::spawn("operator", on_host("operator", 30, work))
+        task::spawn("operator", on_host("operator", host_numbers::OPERATOR, work))
     });
     async move {
         let Some(operator) = operator else { return vec![] };
@@ -264,7 +265,8 @@ fn start_operator(
 /// Reads all records with a new client. If that does not end in time, `waits` gets the wait-for report, unless it has an earlier one.
 async fn read_back(workload: &Workload, ms_max: u64, waits: &mut Vec<String>) -> Option<Finding> {
     let bound = clock::now() + Duration::from_millis(ms_max);
-    let mut reader = task::spawn("read-back", on_host("reader", 2, workload.clone().read_back()));
+    let mut reader =
+        task::spawn("read-back", on_host("reader", host_numbers::READER, workload.clone().read_back()));
     clock::timeout_at(bound, &mut reader).await.err()?;
     if waits.is_empty() {
         *waits = waits::lines().await;

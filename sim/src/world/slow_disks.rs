@@ -14,7 +14,7 @@ use norn_env::sim::disk::Latency;
 use norn_env::sim::{DiskCtl, Stream};
 
 use super::failover::{in_time, LASTS_MAX};
-use super::{addresses, client_hosts, metadata_logs, BrokerHost, Scope};
+use super::{addresses, client_hosts, host_numbers, metadata_logs, BrokerHost, Scope};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::run::logs;
@@ -63,7 +63,8 @@ pub async fn check(
         |broker: &BrokerHost| broker.stall_timeout().min(broker.duration("replica.lag.time.max.ms", 30_000));
     let has_topic = fault_log.newest.image().topic_by_name(failover::TOPIC).is_some();
     let produces = has_topic && brokers.iter().all(|broker| limit(broker) >= REPLICA_LIMIT_MIN);
-    let client = client_hosts::on_host("slow-disks", 17, go_on(tape.seed, others, produces));
+    let client =
+        client_hosts::on_host("slow-disks", host_numbers::SLOW_DISKS, go_on(tape.seed, others, produces));
     let mut failure = in_time(client, waits).await.is_none().then_some("clients did not resume");
     for broker in brokers {
         DiskCtl::current().set_latency(broker.key, broker.spec.disk.latency(1));

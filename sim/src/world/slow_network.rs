@@ -12,7 +12,7 @@ use norn_clients::workload::slow_network::{produce_batch, TOPIC};
 use norn_env::clock::{self, Instant};
 use norn_env::sim::{DiskCtl, NetCtl, Stream};
 
-use super::{client_hosts, disks, BrokerHost, DisruptionLog, Scope};
+use super::{client_hosts, disks, host_numbers, BrokerHost, DisruptionLog, Scope};
 use crate::report::Finding;
 use crate::tape::{Experiment, Tape};
 
@@ -97,7 +97,8 @@ async fn copy(
     NetCtl::current().reset_connections(leader.key, Some(follower.key));
 
     let ids = [leader, follower].map(|host| host.node().0);
-    client_hosts::on_host(TOPIC, 8, produce_batch(seed, bootstrap, ids, bytes)).await;
+    client_hosts::on_host(TOPIC, host_numbers::SLOW_NETWORK, produce_batch(seed, bootstrap, ids, bytes))
+        .await;
     // A leader that resigns for its slow disk loses a batch that only it has.
     while has_batch(leader) && !has_batch(follower) {
         clock::sleep(POLL_PAUSE).await;

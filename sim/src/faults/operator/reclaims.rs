@@ -20,10 +20,8 @@ use super::Operator;
 use crate::faults::injector::FaultInjector;
 use crate::faults::Fault;
 use crate::tape::{Tape, Timed};
-use crate::world::{on_host, tier};
+use crate::world::{host_numbers, on_host, tier};
 
-/// The last byte of the host's address, which no other caller of `on_host` may use.
-const HOST: u8 = 35;
 /// The command is repeated, because a broker forgets it in a restart.
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -50,7 +48,7 @@ pub fn start_reclaims(
             clock::sleep(INTERVAL).await;
         }
     };
-    Some(task::spawn("reclaims", on_host("reclaims", HOST, work)))
+    Some(task::spawn("reclaims", on_host("reclaims", host_numbers::RECLAIMS, work)))
 }
 
 /// Whether the cluster needs its store, and the store has recorded only addresses that no running broker has.

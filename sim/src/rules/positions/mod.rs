@@ -47,7 +47,7 @@ use self::responses::{Leadership, Statement, TopicKey};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
-use crate::world::{observe, on_host, BrokerHost};
+use crate::world::{host_numbers, observe, on_host, BrokerHost};
 
 /// The states that the nodes have published recently.
 #[derive(Default)]
@@ -102,7 +102,7 @@ pub fn watch(
     if !tape.clients.clients.is_empty() {
         let work = surveyor::run(tape.seed, hosts.clone(), fault_log.lock().newest.clone(), until);
         tasks.spawn("host of the surveyor", async move {
-            on_host(surveyor::NAME, surveyor::HOST, work).await;
+            on_host(surveyor::NAME, host_numbers::SURVEYOR, work).await;
         });
     }
 

@@ -23,7 +23,6 @@ use super::replica::{EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, 
 use crate::world::{addresses, BrokerHost, Newest};
 
 pub const NAME: &str = "surveyor";
-pub const HOST: u8 = 77;
 const PAUSE: Duration = Duration::from_millis(1_300);
 const REQUEST_TIMEOUT_MS: u64 = 2_000;
 /// The partitions of each topic in a request.

@@ -26,7 +26,7 @@ use self::deadline::Timeouts;
 use self::load::Load;
 use self::victims::Victims;
 use super::failover::LASTS_MAX;
-use super::{addresses, brokers, members, on_host, recovery, BrokerHost, Presence};
+use super::{addresses, brokers, host_numbers, members, on_host, recovery, BrokerHost, Presence};
 use crate::faults::injector::{FaultInjector, FaultLog};
 use crate::report::Finding;
 use crate::run::logs::PHASES;
@@ -38,9 +38,6 @@ pub const CHECK: &str = "lasting-fault";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The least time from the onset to the last round. A node measures its free space once a second.
 const NOTICED_WITHIN: Duration = Duration::from_millis(1_200);
-/// The last bytes of the addresses of the clients' hosts. The producers of `faults::copies` have those from 140 on.
-const SETUP_HOST: u8 = 120;
-const CLIENT_HOST: u8 = 121;
 
 /// What all steps of the phase share.
 struct Phase<'a> {
@@ -78,8 +75,10 @@ pub async fn check(
     let rng = Stream::detached(tape.seed, "liveness");
 
     let creation = liveness::create_topics(load.topics, bootstrap.clone(), phase.timeouts.request, rng);
-    let created =
-        clock::timeout_at(clock::now() + LASTS_MAX, on_host("liveness-setup", SETUP_HOST, creation));
+    let created = clock::timeout_at(
+        clock::now() + LASTS_MAX,
+        on_host("liveness-setup", host_numbers::LIVENESS_SETUP, creation),
+    );
     let failure = match created.await {
         Ok(Some(created)) => created.err().map(|failure| failure.to_string()),
         _ => Some(format!("no success within {LASTS_MAX:?}")),
@@ -100,7 +99,7 @@ pub async fn check(
         }
         let _ = task::idle(|| "the end of the phase".into(), ended).await;
     };
-    let _clients = task::spawn("liveness", on_host("liveness", CLIENT_HOST, work));
+    let _clients = task::spawn("liveness", on_host("liveness", host_numbers::LIVENESS_CLIENTS, work));
     phase.run(load.clients, injector, waits).await
 }
 

@@ -65,7 +65,7 @@ use self::results::Results;
 use self::source::Source;
 pub use self::source::SourceHosts;
 use self::writer::Written;
-use super::{addresses, on_host, BrokerHost, ConfigRejected};
+use super::{addresses, host_numbers, on_host, BrokerHost, ConfigRejected};
 use crate::faults::injector::FaultLog;
 use crate::faults::Fault;
 use crate::report::Finding;
@@ -277,10 +277,10 @@ async fn run(shared: Arc<Shared>, source: Source) -> Vec<Finding> {
         |spec: &MirroredTopic| Pair { shared: shared.clone(), spec: spec.clone(), written: Arc::default() };
     let pairs: Vec<_> = shared.spec.topics.iter().map(pair).collect();
     let writers = futures::future::join_all(pairs.iter().cloned().map(writer::run));
-    let _writers = task::spawn("writers", on_host("source-clients", 110, writers));
+    let _writers = task::spawn("writers", on_host("source-clients", host_numbers::SOURCE_CLIENTS, writers));
     futures::join!(
         source.inject(&shared),
-        on_host("mirror-clients", 112, operator::run(shared.clone(), pairs))
+        on_host("mirror-clients", host_numbers::MIRROR_CLIENTS, operator::run(shared.clone(), pairs))
     );
     // A finding at the source is closer to the cause than its effects on the mirror.
     let mut findings = source.stop();

@@ -21,7 +21,7 @@ use crate::report::Finding;
 use crate::run::errors::check_exit;
 use crate::tape::mirror::{at_source, Dialect};
 use crate::tape::Tape;
-use crate::world::{self, disruptions, on_host, BrokerHost, Clients, ConfigRejected};
+use crate::world::{self, disruptions, host_numbers, on_host, BrokerHost, Clients, ConfigRejected};
 
 /// The number of the source's hosts, whose tasks and connections count among those of the world.
 pub struct SourceHosts(pub usize);
@@ -72,7 +72,8 @@ impl Source {
             injector.heal();
         };
         let changes = operator::run(injector.clone(), self.tape.clone(), History::new());
-        let ((), overdue) = futures::join!(faults, on_host("source-operator", 111, changes));
+        let ((), overdue) =
+            futures::join!(faults, on_host("source-operator", host_numbers::SOURCE_OPERATOR, changes));
         self.cluster.fault_log.lock().findings.extend(overdue.into_iter().flatten());
         shared.is_source_healed.store(true, Ordering::Relaxed);
     }

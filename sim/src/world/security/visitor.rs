@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::future::Future;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -21,10 +21,10 @@ use super::authority::{lasting, Authority, DAY_MS};
 use super::keys::{self, Keys};
 use crate::report::Finding;
 use crate::tape::ClientAuth;
-use crate::world::BrokerHost;
+use crate::world::{host_numbers, BrokerHost};
 
 const NAME: &str = "visitor";
-pub(super) const IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 99, 40));
+pub(super) const IP: IpAddr = host_numbers::address(host_numbers::VISITOR);
 const PEER_PORT: u16 = 5001;
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 /// How HTTP/2 begins, with an empty SETTINGS frame. A node that admits the caller answers with its own.

@@ -22,11 +22,10 @@ use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::mirror::source_ip;
 use crate::tape::{BrokerNode, Tape, DELETE_DELAY};
-use crate::world::{on_host, BrokerHost};
+use crate::world::{host_numbers, on_host, BrokerHost};
 
 /// The index of the new broker. It is in the network of a mirror's source, which has none of the world's security.
 const HOST: usize = 9;
-const CLIENT_HOST: u8 = 33;
 const LASTS_MAX: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -73,13 +72,10 @@ pub(super) async fn check(tape: &Tape, log: &FaultLog) -> Option<Finding> {
         drill.delete_all(&image).await;
         Ok::<_, String>(())
     };
-    let ended =
-        on_host(
-            "restore",
-            CLIENT_HOST,
-            async move { clock::timeout_at(clock::now() + LASTS_MAX, drill).await },
-        )
-        .await;
+    let ended = on_host("restore", host_numbers::RESTORE, async move {
+        clock::timeout_at(clock::now() + LASTS_MAX, drill).await
+    })
+    .await;
     host.kill();
     let detail = ended?
         .unwrap_or_else(|_| Err(format!("the restore test did not finish within {LASTS_MAX:?}")))

@@ -23,11 +23,10 @@ use super::site::{until, Site};
 use super::times::Times;
 use crate::report::Finding;
 use crate::tape::{StoreScenario, Tape, DELETE_DELAY, STORE_URL};
-use crate::world::{on_host, BrokerHost};
+use crate::world::{host_numbers, on_host, BrokerHost};
 
 /// The index of the first broker, above the index of the restore test's broker.
 const FIRST_HOST: usize = 10;
-const CLIENT_HOST: u8 = 34;
 const DATA_DIR: &str = "/data/0";
 /// Only a directory can be unmounted, and brokers know one by its URL.
 const DIRECTORY_URL: &str = "file:///mnt/store";
@@ -65,7 +64,7 @@ pub async fn check(tape: &Tape) -> Option<Finding> {
         }
         played
     };
-    let detail = on_host("act", CLIENT_HOST, play).await?.err()?;
+    let detail = on_host("act", host_numbers::STORE_SCENARIO, play).await?.err()?;
     Some(Finding::new("tier-act", format!("in the scenario {act:?}, {detail}")))
 }
 

@@ -22,7 +22,7 @@ use self::rules::Applied;
 use crate::run::secrets;
 use crate::tape::Tape;
 use crate::world::client_hosts::{client_ip, on_host};
-use crate::world::{addresses, BrokerHost};
+use crate::world::{addresses, host_numbers, BrokerHost};
 
 /// The hosts of the administrator. They use the secured listener before all other clients do.
 const SETUP_HOSTS: [&str; 2] = ["access-setup", "access-enforcer"];
@@ -34,7 +34,7 @@ pub fn start(tape: &Tape, hosts: &Arc<Vec<BrokerHost>>, history: &History, tasks
     secrets::add("a password", SECRET);
     secrets::add("a token", provider::TOKEN_BEGINS);
     let provider = Provider::new(plan.provider.clone(), hosts.clone(), history.clone());
-    let served = on_host("provider", provider::HOST, provider.clone().serve(tape.seed));
+    let served = on_host("provider", host_numbers::TOKEN_PROVIDER, provider.clone().serve(tape.seed));
     tasks.spawn("identity provider", async move {
         let _ = served.await;
     });
@@ -89,7 +89,7 @@ pub async fn admit_clients(plan: Option<Arc<Plan>>, hosts: &[BrokerHost]) {
             set_up.create_topics(&plan).await;
         }
     };
-    on_host(SETUP_HOSTS[0], 51, work).await;
+    on_host(SETUP_HOSTS[0], host_numbers::AUTH_SETUP, work).await;
 
     let newest = applied.newest();
     while hosts.iter().any(|host| host.is_broker() && host.is_running() && applied.for_host(host) < newest) {
@@ -100,5 +100,8 @@ pub async fn admit_clients(plan: Option<Arc<Plan>>, hosts: &[BrokerHost]) {
 /// Ends the audit mode of a cluster that is being secured.
 pub async fn enforce(hosts: &[BrokerHost]) {
     let (Some(realm), bootstrap) = (Realm::current(), addresses(hosts)) else { return };
-    on_host(SETUP_HOSTS[1], 52, async move { SetUp::new(&realm, bootstrap).enforce().await }).await;
+    on_host(SETUP_HOSTS[1], host_numbers::AUTH_ENFORCEMENT, async move {
+        SetUp::new(&realm, bootstrap).enforce().await
+    })
+    .await;
 }

@@ -1,7 +1,7 @@
 //! The identity provider of a world. It signs tokens with ES256, and serves its keys over HTTP unless it has an outage.
 
 use std::collections::VecDeque;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,11 +17,9 @@ use norn_env::task::Tasks;
 use rcgen::{KeyPair, SigningKey, PKCS_ECDSA_P256_SHA256};
 use serde_json::json;
 
-use crate::world::BrokerHost;
+use crate::world::{host_numbers, BrokerHost};
 
-/// The number of its host.
-pub(super) const HOST: u8 = 50;
-pub(super) const IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 99, HOST));
+pub(super) const IP: IpAddr = host_numbers::address(host_numbers::TOKEN_PROVIDER);
 pub(super) const PORT: u16 = 80;
 pub(super) const ISSUER: &str = "https://provider.test";
 pub(super) const AUDIENCE: &str = "kafka";
