@@ -22,6 +22,9 @@ use tokio::sync::oneshot;
 
 use crate::epoch_changes::EpochChange;
 
+/// The longest range that is copied into the journal.
+pub(crate) const COPIED_RANGE_BYTES_MAX: u64 = 64 << 10;
+
 /// Identifies a log on its disk while it exists. The disk assigns the key when the log is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogKey(pub u64);

@@ -16,6 +16,7 @@ use norn_protocol::types::{LeaderEpoch, Offset, PartitionId};
 use tokio::sync::Notify;
 
 use super::links::ToReplica;
+use super::window::{SentPart, Window};
 
 /// The maximum number of unacknowledged parts per partition. A part has up to 1 MiB.
 const PARTS_MAX: usize = 8;
@@ -43,7 +44,7 @@ pub(super) struct Backlogs {
     paused: VecDeque<(Limits, VecDeque<PartitionId>)>,
     /// Parts that are not acknowledged.
     unacknowledged: usize,
-    unacknowledged_max: usize,
+    window: Window,
     /// The index of the image with which all backlogs were compared.
     compared_with: Option<u64>,
 }
@@ -53,8 +54,8 @@ struct Backlog {
     rest: Option<ToReplica>,
     /// The partition's messages that are queued behind the Append.
     later: VecDeque<ToReplica>,
-    /// The end offsets of the unacknowledged parts.
-    unacknowledged: VecDeque<Offset>,
+    /// The unacknowledged parts, with their end offsets.
+    unacknowledged: VecDeque<(Offset, SentPart)>,
     /// When the follower last acknowledged records, or was sent a part while nothing was unacknowledged.
     progress_at: Instant,
 }
@@ -77,8 +78,8 @@ impl Backlogs {
         let (backlogs, round_robin, paused) = Default::default();
         let of_lane =
             (norn_env::limit!("unacknowledged parts", ALL_PARTS_MAX, 4..12) / lanes).max(LANE_PARTS_MIN);
-        let unacknowledged_max = (of_lane / dirs.max(1)).max(1);
-        Backlogs { backlogs, round_robin, paused, unacknowledged: 0, unacknowledged_max, compared_with: None }
+        let window = Window::new((of_lane / dirs.max(1)).max(1));
+        Backlogs { backlogs, round_robin, paused, unacknowledged: 0, window, compared_with: None }
     }
 
     /// Returns the message if it can be sent now. A message that follows a large Append is queued instead.
@@ -98,7 +99,12 @@ impl Backlogs {
 
     /// Whether the follower has to acknowledge parts before it is sent more.
     pub fn is_full(&self) -> bool {
-        self.unacknowledged >= self.unacknowledged_max
+        self.unacknowledged >= self.window.parts()
+    }
+
+    /// Lets other partitions continue if the parts in flight are not acknowledged.
+    pub fn admit_after_stall(&mut self, now: Instant) {
+        self.window.admit_after_stall(self.unacknowledged, now);
     }
 
     /// Returns whether [`Backlogs::next`] would return an Append.
@@ -226,12 +232,13 @@ impl Backlogs {
             return self.remove(partition);
         }
         self.unacknowledged += 1;
+        let part = self.window.sent(self.unacknowledged, clock::now());
         let backlog = self.backlog_of(partition);
         backlog.rest = rest;
         if backlog.unacknowledged.is_empty() {
             backlog.progress_at = clock::now();
         }
-        backlog.unacknowledged.push_back(end);
+        backlog.unacknowledged.push_back((end, part));
         if backlog.unacknowledged.len() < PARTS_MAX {
             self.round_robin.push_back(partition);
         }
@@ -239,14 +246,14 @@ impl Backlogs {
     }
 
     /// Records that the follower has flushed all records below `flushed`.
-    pub fn acknowledged(&mut self, partition: PartitionId, flushed: Offset) {
+    pub fn acknowledged(&mut self, partition: PartitionId, flushed: Offset, now: Instant) {
         let Some(backlog) = self.backlogs.get_mut(&partition) else { return };
         let before = backlog.unacknowledged.len();
-        while backlog.unacknowledged.front().is_some_and(|end| *end <= flushed) {
-            backlog.unacknowledged.pop_front();
+        while let Some((_, part)) = backlog.unacknowledged.pop_front_if(|(end, _)| *end <= flushed) {
+            self.window.acknowledged(part, now);
         }
         self.unacknowledged -= before - backlog.unacknowledged.len();
-        backlog.progress_at = clock::now();
+        backlog.progress_at = now;
         if before >= PARTS_MAX && backlog.unacknowledged.len() < PARTS_MAX {
             self.round_robin.push_back(partition);
         }
@@ -314,7 +321,7 @@ impl Acknowledgements {
         self.is_wanted.store(!backlogs.is_empty(), Ordering::Relaxed);
         let newest = std::mem::take(&mut *self.newest.lock());
         for (partition, flushed) in newest {
-            backlogs.acknowledged(partition, flushed);
+            backlogs.acknowledged(partition, flushed, clock::now());
         }
     }
 
@@ -324,157 +331,4 @@ impl Acknowledgements {
 }
 
 #[cfg(test)]
-mod tests {
-    use norn_core::{
-        metadata::Image,
-        replica::{Body, Message, OpenId},
-        throttle::{Rates, Throttle, MOVE_RATE},
-    };
-    use norn_env::testing::run;
-    use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
-
-    use super::*;
-
-    const P: fn(i32) -> PartitionId = |index| (TopicId::NONE, PartitionIndex(index));
-
-    fn message(partition: i32, attempt: u32) -> ToReplica {
-        let id = OpenId { leader_epoch: LeaderEpoch(1), attempt };
-        ToReplica {
-            partition: P(partition),
-            message: Message { id, body: Body::NotYet },
-            records: None,
-            pace: None,
-        }
-    }
-
-    /// Sends parts until none may be sent. Returns the partitions in their order.
-    fn send(backlogs: &mut Backlogs, end: i64) -> Vec<i32> {
-        let mut sent = vec![];
-        while let Some(append) = backlogs.next() {
-            let (_, index) = append.partition;
-            sent.push(index.0);
-            assert!(backlogs.sent(append.partition, Offset(end), Some(append)).is_empty());
-        }
-        sent
-    }
-
-    #[test]
-    fn partitions_alternate_and_wait_for_acknowledgements() {
-        run(|| async {
-            let mut backlogs = Backlogs::new(1, 1);
-            for partition in [1, 2] {
-                backlogs.sent(P(partition), Offset(1), Some(message(partition, 1)));
-            }
-            assert_eq!(send(&mut backlogs, 2), [1, 2].repeat(PARTS_MAX - 1));
-            backlogs.acknowledged(P(2), Offset(1));
-            assert_eq!(send(&mut backlogs, 3), [2]);
-            backlogs.acknowledged(P(2), Offset(3));
-            assert_eq!(send(&mut backlogs, 4), [2; PARTS_MAX]);
-        });
-    }
-
-    #[test]
-    fn later_messages_of_the_partition_follow_its_append_and_others_pass() {
-        run(|| async {
-            let mut backlogs = Backlogs::new(1, 1);
-            backlogs.sent(P(1), Offset(1), Some(message(1, 1)));
-            assert!(backlogs.add(message(1, 1)).is_none());
-            assert!(backlogs.add(message(2, 1)).is_some());
-            let append = backlogs.next().unwrap();
-            assert_eq!(backlogs.sent(append.partition, Offset(2), None).len(), 1);
-            assert!(backlogs.is_empty() && backlogs.unacknowledged == 0);
-        });
-    }
-
-    #[test]
-    #[cfg_attr(not(debug_assertions), ignore = "production does not check this")]
-    #[should_panic = "a message waits only for records of its own exchange"]
-    fn a_new_exchange_behind_a_former_one_is_noticed() {
-        run(|| async {
-            let mut backlogs = Backlogs::new(1, 1);
-            backlogs.sent(P(1), Offset(1), Some(message(1, 1)));
-            backlogs.backlog_of(P(1)).later.push_back(message(1, 2));
-            backlogs.assert_at_rest();
-        });
-    }
-
-    #[test]
-    fn paused_appends_wait_for_their_limits_and_go_on_without_any() {
-        run(|| async {
-            let file = [(MOVE_RATE.to_owned(), "1".to_owned())].into();
-            let rates = Rates::between(&Image::default(), &file, NodeId(1), NodeId(2));
-            let limits = rates.limits(Throttle { is_move: true, ..Throttle::default() });
-            let mut backlogs = Backlogs::new(1, 1);
-            for partition in 1..=4 {
-                backlogs.pause(message(partition, 1), limits);
-            }
-            assert!(backlogs.next().is_none() && backlogs.next_paused(|_| false).is_none());
-            assert!(backlogs.add(message(2, 1)).is_none(), "later messages wait too");
-            assert_eq!(backlogs.next_paused(|_| true).map(|(append, _)| append.partition), Some(P(1)));
-            backlogs.review_paused(|append| match append.partition.1 .0 {
-                2 => Some(Limits::default()),
-                3 => None,
-                _ => Some(limits),
-            });
-            assert_eq!(backlogs.next().map(|append| append.partition), Some(P(2)));
-            assert!(backlogs.has_paused() && backlogs.add(message(3, 1)).is_some());
-            assert!(backlogs.add(message(4, 2)).is_some() && !backlogs.has_paused());
-        });
-    }
-
-    #[test]
-    fn a_new_exchange_ends_the_backlog_of_the_one_before() {
-        run(|| async {
-            let mut backlogs = Backlogs::new(1, 1);
-            backlogs.sent(P(1), Offset(1), Some(message(1, 1)));
-            assert!(backlogs.add(message(1, 1)).is_none());
-            assert!(backlogs.add(message(1, 2)).is_some());
-            assert!(backlogs.is_empty() && backlogs.next().is_none() && backlogs.unacknowledged == 0);
-        });
-    }
-
-    #[test]
-    fn a_backlog_without_acknowledgements_ends() {
-        run(|| async {
-            let mut backlogs = Backlogs::new(1, 1);
-            backlogs.sent(P(1), Offset(1), Some(message(1, 1)));
-            backlogs.end_abandoned(clock::now(), Duration::ZERO);
-            backlogs.end_abandoned(clock::now() + ABANDONED_AFTER, ABANDONED_AFTER);
-            assert!(!backlogs.is_empty());
-            backlogs.end_abandoned(clock::now() + ABANDONED_AFTER, Duration::ZERO);
-            assert!(backlogs.is_empty() && backlogs.unacknowledged == 0);
-        });
-    }
-
-    #[test]
-    fn the_parts_of_a_past_epoch_or_a_deleted_partition_hold_up_no_other() {
-        run(|| async {
-            let mut backlogs = Backlogs::new(ALL_PARTS_MAX, 1);
-            let epoch_of =
-                |(_, PartitionIndex(index)): PartitionId| (index < 3).then_some(LeaderEpoch(index));
-            backlogs.sent(P(1), Offset(1), Some(message(1, 1)));
-            for outdated in [2, 3] {
-                backlogs.sent(P(outdated), Offset(1), Some(message(outdated, 1)));
-                backlogs.acknowledged(P(1), Offset(1));
-                assert!(!backlogs.can_send());
-                backlogs.end_before_epochs(7, epoch_of);
-                assert_eq!(send(&mut backlogs, 1), [1]);
-            }
-        });
-    }
-
-    #[test]
-    fn all_partitions_together_have_a_limit() {
-        run(|| async {
-            let mut backlogs = Backlogs::new(1, 1);
-            for partition in 0..100 {
-                let _ = backlogs.sent(P(partition), Offset(1), Some(message(partition, 1)));
-            }
-            assert!(backlogs.next().is_none());
-            for partition in 0..100 {
-                backlogs.acknowledged(P(partition), Offset(1));
-            }
-            assert_eq!(send(&mut backlogs, 2).len(), ALL_PARTS_MAX);
-        });
-    }
-}
+mod tests;

@@ -8,7 +8,7 @@
 //! - `dialer` keeps the connections to the brokers of followers open. `sender` owns one of them, and `receiver` one from a leader's
 //!   broker. `delivery` passes what arrives on either to the partitions.
 //! - `tail` has the records that a leader has just written. `records` reads all others, and verifies them. `backlogs` queues Appends
-//!   that are too large for one message.
+//!   that are too large for one message, and `window` limits how many of their parts are in flight.
 //! - `throttle` holds back the records for followers outside the ISR, where a rate is set. `pace` has the state that it shares
 //!   with partitions.
 //! - `transit` measures the delay of a slow link, which leaders add to their retry timeouts.
@@ -26,6 +26,7 @@ mod sender;
 mod tail;
 mod throttle;
 mod transit;
+mod window;
 
 pub(crate) use dialer::run_senders;
 pub(crate) use links::{Links, Records, Routes, ToReplica};

@@ -182,6 +182,7 @@ async fn send_all(
         if backlogs.is_full() {
             let image = context.images.borrow().clone();
             backlogs.end_outdated(&image);
+            backlogs.admit_after_stall(clock::now());
         }
         if checked_at + IDLE_INTERVAL <= clock::now() {
             checked_at = clock::now();

@@ -107,6 +107,17 @@ pub(super) fn pread_nowait(_: &fs::File, _: &mut Vec<u8>, _: usize, _: u64) -> i
     Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP))
 }
 
+/// Starts to write the file's dirty pages, without waiting for them. An I/O error stays pending for the next fdatasync, because
+/// only the flags that wait consume it.
+#[cfg(target_os = "linux")]
+pub(super) fn start_write_back(file: &fs::File) {
+    // SAFETY: a call without pointers.
+    let _only_a_hint = unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn start_write_back(_: &fs::File) {}
+
 pub(super) fn allocate(file: &fs::File, len: u64) -> io::Result<()> {
     if len == 0 {
         return Ok(());

@@ -147,6 +147,11 @@ impl Descriptor {
         self.wait("read", self.back.bring_in(pos, len)).await
     }
 
+    #[cfg(not(madsim))]
+    pub(super) fn into_back(self) -> back::File {
+        self.back
+    }
+
     /// The descriptor, for `sendfile`. Valid while this handle exists.
     #[cfg(not(madsim))]
     pub fn raw_fd(&self) -> std::os::fd::RawFd {

@@ -287,6 +287,19 @@ impl Disk {
         .await
     }
 
+    /// Asks the operating system to start writing these files, in this order. This is a hint that makes nothing durable, so a
+    /// simulated disk ignores it.
+    #[doc(hidden)]
+    pub async fn start_write_back(&self, _files: &[File]) {
+        #[cfg(not(madsim))]
+        {
+            // A file that the cache has closed has no dirty pages.
+            let open = _files.iter().filter_map(|file| file.if_open().ok().flatten());
+            let open = open.map(descriptor::Descriptor::into_back).collect();
+            self.wait("start the write-back in", "", self.back.start_write_back(open)).await;
+        }
+    }
+
     /// Returns whether a file or directory has this name.
     pub async fn exists(&self, path: &str) -> io::Result<bool> {
         let path = relative(path)?;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::calls::{allocate, pread, pread_nowait, space, touch, write_all};
+use super::calls::{allocate, pread, pread_nowait, space, start_write_back, touch, write_all};
 use super::open_file::OpenFile;
 use super::pool::{Lane, Pool};
 use super::readers::Readers;
@@ -233,6 +233,16 @@ impl Disk {
     pub(super) async fn space(&self) -> io::Result<Space> {
         let shared = self.0.clone();
         self.run(Lane::Meta, move || space(&shared.root)).await
+    }
+
+    pub(super) async fn start_write_back(&self, files: Vec<File>) {
+        let start_all = move || {
+            for file in files {
+                start_write_back(&file.0.file);
+            }
+            Ok(())
+        };
+        let _only_a_hint = self.run(Lane::Sync, start_all).await;
     }
 
     pub(super) async fn run_together<F>(&self, f: F) -> io::Result<F::Output>

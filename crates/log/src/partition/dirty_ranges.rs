@@ -4,11 +4,7 @@ use bytes::Bytes;
 use norn_env::disk::File;
 use norn_protocol::types::Offset;
 
-use crate::durability::DirtyRange;
-
-/// The most bytes of a range that are kept in memory for the journal. Syncing a longer range in place costs less than
-/// copying it, and keeping it would cost memory.
-const JOURNAL_BYTES_MAX: u64 = 1 << 20;
+use crate::durability::{DirtyRange, COPIED_RANGE_BYTES_MAX};
 
 /// Written ranges, at most one per segment.
 #[derive(Debug, Default)]
@@ -34,7 +30,7 @@ impl DirtyRanges {
 
         let has_bytes = range.len == 0 || !range.bytes.is_empty();
         range.len += len;
-        if !keep_bytes || !has_bytes || range.len > JOURNAL_BYTES_MAX {
+        if !keep_bytes || !has_bytes || range.len > COPIED_RANGE_BYTES_MAX {
             range.bytes = Vec::new();
         } else if range.bytes.is_empty() {
             range.bytes = bytes;

@@ -19,13 +19,16 @@ use bytes::Bytes;
 use norn_env::disk::File;
 use norn_protocol::batch::{BatchHeader, BatchIter, HEADER_LEN};
 
-use super::batch_scanner::{CHUNK_LONG, CHUNK_SHORT};
+use super::batch_scanner::CHUNK_SHORT;
 use super::Interval;
 
 /// From this length of batches on, a system call for each header costs less than a copy of the records between them.
 const LONG_BATCH: usize = 8 << 10;
 /// Bytes per read among shorter batches.
 const CHUNK_OF_HEADERS: usize = 64 << 10;
+
+/// Bytes per read of what the page cache lacks. A Fetch of the default size takes one such read.
+const COLD_READ_MAX: usize = 2 << 20;
 
 /// The CRC of consecutive batch headers. It is never 0, so that an optional one takes four bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,8 +119,8 @@ impl<'a> HeaderReader<'a> {
         let remaining = (self.end - position) as usize;
         self.chunk = match self.file.read_cached(position, remaining.min(self.read_len)) {
             Some(read) => read?,
-            // The disk has to read the records anyway, and should not seek for each header.
-            None => self.file.read_at(position, remaining.min(CHUNK_LONG)).await?,
+            // The disk has to read the records anyway, and one long read takes the fewest operations.
+            None => self.file.read_at(position, remaining.min(COLD_READ_MAX)).await?,
         };
         self.chunk_position = position;
         Ok(())

@@ -1,4 +1,4 @@
-//! The fsync latency of each disk.
+//! The fsync latency of each disk, and the work of its journal.
 
 use std::fmt;
 
@@ -19,6 +19,21 @@ impl SyncMetrics {
         let of_dir = |dir: &LogDir| (label_value(&dir.disk().root().display().to_string()), dir.sync_times());
         SyncMetrics(dirs.iter().map(of_dir).collect())
     }
+
+    fn encode_counter(
+        &self,
+        encoder: &mut DescriptorEncoder,
+        name: &str,
+        help: &str,
+        value: fn(&SyncTimes) -> f64,
+    ) -> fmt::Result {
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for (dir, times) in &self.0 {
+            let labels = [("log_directory", dir.as_str())];
+            family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&value(times), None)?;
+        }
+        Ok(())
+    }
 }
 
 impl Collector for SyncMetrics {
@@ -37,6 +52,18 @@ impl Collector for SyncMetrics {
             let labels = [("log_directory", dir.as_str())];
             family.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
         }
-        Ok(())
+
+        let help = "Bytes of records that became durable through the journal, and so are written twice";
+        self.encode_counter(&mut encoder, "norn_journal_copied_bytes", help, |times| {
+            times.totals().copied_bytes as f64
+        })?;
+        let help = "Bytes of records that became durable through an fsync of their segment";
+        self.encode_counter(&mut encoder, "norn_synced_in_place_bytes", help, |times| {
+            times.totals().in_place_bytes as f64
+        })?;
+        let help = "Time for which group commits had to fsync segments because the journal was full";
+        self.encode_counter(&mut encoder, "norn_journal_full_seconds", help, |times| {
+            times.totals().journal_full.as_secs_f64()
+        })
     }
 }

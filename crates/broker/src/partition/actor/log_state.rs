@@ -2,7 +2,7 @@
 
 use std::{
     collections::VecDeque,
-    task::{ready, Context, Poll},
+    task::{Context, Poll},
 };
 
 use futures::FutureExt;
@@ -12,9 +12,9 @@ use norn_protocol::types::{LeaderEpoch, Offset};
 
 use crate::partition::repair::search::{Repair, Rewrite};
 
-/// The maximum number of this log's group commits in progress. While one runs, the next one collects writes. A third would only
-/// make them smaller.
-const SYNCS_MAX: usize = 2;
+/// The maximum number of this log's submissions that are not durable yet. The next group commit takes all that are waiting, so
+/// one fsync can serve all five requests that a producer has in flight.
+const SYNCS_MAX: usize = 8;
 
 /// Changes that the task applies to the log after the operation in progress. Only the newest of each kind counts.
 #[derive(Default)]
@@ -153,17 +153,20 @@ impl LogState {
         log.sync()
     }
 
-    /// The number of this log's group commits in progress.
+    /// The number of this log's submissions that are not durable yet.
     pub fn sync_count(&self) -> usize {
         self.syncs.len()
     }
 
-    /// Polls the oldest group commit. Pending if there is none.
+    /// Polls the submissions in order, and returns the outcome of the last that has ended, or the first error. Pending if none has
+    /// ended.
     pub fn poll_synced(&mut self, cx: &mut Context<'_>) -> Poll<Result<Offset, SyncError>> {
-        let Some(oldest) = self.syncs.front_mut() else { return Poll::Pending };
-        let synced = ready!(oldest.poll_unpin(cx));
-        self.syncs.pop_front();
-        Poll::Ready(synced)
+        let mut latest = Poll::Pending;
+        while let Some(Poll::Ready(synced)) = self.syncs.front_mut().map(|oldest| oldest.poll_unpin(cx)) {
+            self.syncs.pop_front();
+            latest = Poll::Ready(Ok(synced?));
+        }
+        latest
     }
 }
 

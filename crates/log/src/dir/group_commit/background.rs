@@ -6,11 +6,17 @@ use std::sync::Arc;
 
 use norn_env::disk::File;
 
+use super::planner::Action;
 use super::ring_growth::RingGrowth;
 use crate::dir::journal::ring::{BackgroundTask, Ring, SegmentKey};
 
 /// Concurrent syncs in the background. That leaves half of a disk's threads to the syncs for which producers wait.
 const SYNCS_MAX: usize = 4;
+/// The segments of a journal file are synced in about this many sets. Group commits queue behind one set at the device, so each
+/// has about half a megabyte per journal file.
+const SETS_PER_FILE: usize = 32;
+/// The most segments in a set.
+const SET_MAX: usize = 32;
 
 /// A completed background task of the ring.
 pub(super) enum BackgroundDone {
@@ -44,9 +50,36 @@ impl Background {
             .filter(|task| !(self.growth.has_failed() && matches!(task, BackgroundTask::Prepare(..))))
     }
 
-    /// The next task that may begin now.
-    pub fn begin(&mut self, ring: &mut Ring) -> Option<BackgroundTask> {
-        if ring.is_preparing || self.syncs.len() >= SYNCS_MAX {
+    /// Begins the tasks that may run now. Many segments with few bytes each are synced as a set.
+    pub fn begin(&mut self, ring: &mut Ring, actions: &mut Vec<Action>) {
+        if self.syncs.len() >= SYNCS_MAX {
+            return;
+        }
+        let sets = norn_env::limit!("sets of segments per journal file", SETS_PER_FILE, 1..2);
+        let set_len = (ring.segments_per_file() / sets).min(SET_MAX);
+        let is_set = set_len > SYNCS_MAX;
+        let count = if is_set { set_len } else { SYNCS_MAX - self.syncs.len() };
+
+        let mut files = Vec::new();
+        let mut syncs = Vec::new();
+        while syncs.len() < count {
+            let Some(task) = self.begin_next(ring) else { break };
+            let BackgroundTask::Sync { file, .. } = &task else {
+                actions.push(Action::Background(task));
+                break;
+            };
+            files.push(file.clone());
+            syncs.push(Action::Background(task));
+        }
+        if is_set && files.len() > 1 {
+            actions.push(Action::SyncSet { files, syncs });
+        } else {
+            actions.append(&mut syncs);
+        }
+    }
+
+    fn begin_next(&mut self, ring: &mut Ring) -> Option<BackgroundTask> {
+        if ring.is_preparing {
             return None;
         }
         let task = self.next(ring)?;

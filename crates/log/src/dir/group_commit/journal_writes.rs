@@ -3,19 +3,23 @@
 use super::cost;
 use super::log_commit::{truncated_to, LogCommit};
 use super::log_table::KnownLog;
-use super::planner::{Action, Planner, COPY_TIMEOUT};
+use super::planner::{Action, Planner};
 use super::queue::HighWatermark;
 use super::unrecorded::{record_bytes, Record};
 use crate::dir::journal::entry::{Change, GroupCommitEncoder};
 use crate::dir::journal::ring::{PlannedWrite, SegmentKey};
 use crate::dir::log_state;
 use crate::durability::{FileChange, LogKey, SyncError};
-use norn_env::clock::Instant;
+use norn_env::clock::{Duration, Instant};
 use std::io;
 use std::sync::Arc;
 
 /// Bytes of flushed offsets and high watermarks in one frame at most: enough for some thousand logs.
 const RECORDS_BYTES_MAX: usize = 64 << 10;
+
+/// How long a group commit that wants to copy waits for the journal write in flight. After that the write counts as hanging, and
+/// the files are synced in place. A shorter timeout would expire on a busy volume, which the many fsyncs would overload further.
+const COPY_TIMEOUT_MS: usize = 500;
 
 /// Upper bound of the bytes that a file change uses in a frame, with the name of its log.
 const NOTE_BYTES_MAX: usize = 320;
@@ -35,7 +39,10 @@ impl Planner {
     /// Marks the segments whose ranges are worth copying into the journal.
     pub(super) fn choose_copies(&self, ready: &mut [LogCommit]) {
         let dirty: Vec<_> = ready.iter().flat_map(|commit| &commit.files).map(|file| file.dirty).collect();
-        let copies = cost::copies(&dirty, self.awaiting_journal.len(), self.ring.copied_bytes_max());
+        let mut copies = cost::copies(&dirty, self.awaiting_journal.len(), self.ring.copied_bytes_max());
+        if self.balance.saves_bandwidth() {
+            cost::limit_copies(&dirty, &mut copies, self.balance.copied_percent());
+        }
         let files = ready.iter_mut().flat_map(|commit| &mut commit.files);
         for (file, is_copied) in files.zip(copies) {
             file.is_copied = is_copied;
@@ -58,6 +65,7 @@ impl Planner {
         let mut recorded = self.add_unrecorded(&mut frame);
         let mut added = self.add_commits(ready, &mut frame);
         let mut write = self.ring.plan(frame.finish(), || self.logs.states());
+        self.lacks_space = write.is_none();
         if write.is_none() {
             self.background.needs_next_file = true;
             // Try again with only the entries that the journal must record, which need less space.
@@ -111,7 +119,9 @@ impl Planner {
         let file = file.clone();
         let position = *position;
         let buffers = std::mem::take(buffers);
-        self.copies_wait_until = Some(now + COPY_TIMEOUT);
+        let timeout_ms =
+            norn_env::limit!("milliseconds that copies wait for the journal", COPY_TIMEOUT_MS, 5..60);
+        self.copies_wait_until = Some(now + Duration::from_millis(timeout_ms as u64));
         actions.push(Action::WriteJournal { file, position, buffers, synced: journal.synced });
         self.journal = Some(journal);
     }

@@ -1,11 +1,13 @@
 //! One log's part of a group commit: its submissions, and the flush futures (tickets) that wait for them. Pure.
 
+use super::balance::Committed;
 use super::cost::DirtyBytes;
 use super::queue::Submission;
 use crate::dir::journal::entry::{Change, GroupCommitEncoder};
 use crate::dir::log_state::{LogState, RecoveryPoint};
 use crate::durability::{DirtyRange, FileChange, LogKey, SyncError, SyncRequest};
 use crate::epoch_changes::EpochChange;
+use norn_env::clock::Instant;
 use norn_env::disk::File;
 use norn_protocol::types::Offset;
 use std::sync::Arc;
@@ -43,10 +45,11 @@ pub(super) struct LogCommit {
     pub must_record: bool,
     /// The journal's write that the log waits for also records its flushed offset.
     pub records_flushed: bool,
+    pub taken_at: Instant,
 }
 
 impl LogCommit {
-    pub fn new(key: LogKey, log: Arc<str>, submissions: Vec<Submission>) -> LogCommit {
+    pub fn new(key: LogKey, log: Arc<str>, submissions: Vec<Submission>, taken_at: Instant) -> LogCommit {
         let mut commit = LogCommit {
             key,
             log,
@@ -59,6 +62,7 @@ impl LogCommit {
             bytes: 0,
             must_record: false,
             records_flushed: false,
+            taken_at,
         };
         for submission in &submissions {
             match submission {
@@ -100,6 +104,22 @@ impl LogCommit {
     /// Returns whether no file is synced in place.
     pub fn is_all_copied(&self) -> bool {
         self.files.iter().all(|file| file.is_copied)
+    }
+
+    /// The bytes that the journal gets.
+    pub fn copied_bytes(&self) -> u64 {
+        self.files.iter().filter(|file| file.is_copied).map(|file| file.dirty.bytes).sum()
+    }
+
+    /// The measurements of this commit, if it completes now.
+    pub fn measure(&self, now: Instant) -> Committed {
+        let optional = self.files.iter().map(|file| file.dirty).filter(DirtyBytes::is_optional);
+        Committed {
+            bytes: self.bytes,
+            optional_bytes: optional.map(|dirty| dirty.bytes).sum(),
+            copied_bytes: self.copied_bytes(),
+            latency: now - self.taken_at,
+        }
     }
 
     /// Marks all files to be synced in place, since the journal cannot take their ranges now.

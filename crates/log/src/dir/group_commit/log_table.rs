@@ -20,6 +20,8 @@ pub(super) struct LogIndex(pub usize);
 pub(super) struct KnownLog {
     pub name: Arc<str>,
     pub state: LogState,
+    /// Bytes that were copied into the journal since the last fsync of one of the log's segments.
+    pub copied_bytes: u64,
     key: Option<LogKey>,
 }
 
@@ -71,6 +73,11 @@ impl LogTable {
     /// The state of the log that [`LogTable::find`] finds.
     pub fn state(&self, key: LogKey, name: &str) -> Option<&LogState> {
         self.find(key, name).map(|index| &self[index].state)
+    }
+
+    /// Resets a log's `copied_bytes`, and returns them.
+    pub fn take_copied_bytes(&mut self, name: &str) -> u64 {
+        self.by_name.get(name).map_or(0, |index| std::mem::take(&mut self.logs[index.0].copied_bytes))
     }
 
     /// Removes a log, and returns its former index and state.

@@ -18,7 +18,8 @@
 //! everything through the journal would instead write large batches twice. So only small writes are copied.
 //! Their segments still need an fdatasync before the journal file is reused, but that happens in the
 //! background and covers many writes. A large write on an otherwise idle disk starts its own fdatasync at
-//! once, and the group commit uses the result.
+//! once, and the group commit uses the result. A saturated disk also syncs some of the small writes in place, as
+//! far as that raises its throughput ([`balance`]).
 //!
 //! # Invariants
 //!
@@ -33,6 +34,7 @@
 //! or a power loss would leave.
 
 mod background;
+mod balance;
 mod cost;
 mod io;
 mod journal_writes;
@@ -44,6 +46,7 @@ mod planner;
 pub(super) mod queue;
 mod ring_growth;
 mod sync_times;
+mod syncs;
 mod task;
 #[cfg(test)]
 mod tests;

@@ -291,6 +291,10 @@ impl World {
             self.planner.fail_all(&error);
             return;
         }
+        self.begin(actions);
+    }
+
+    fn begin(&mut self, actions: Vec<Action>) {
         for action in actions {
             let io = match action {
                 Action::Sync { log, key, before, .. } => {
@@ -300,6 +304,10 @@ impl World {
                 Action::Background(BackgroundTask::Sync { before, key, .. }) => {
                     let of = self.log(&key.0);
                     Io::Background { before, key, covers: of.cached.clone(), version: of.version }
+                }
+                Action::SyncSet { syncs, .. } => {
+                    self.begin(syncs);
+                    continue;
                 }
                 Action::Background(BackgroundTask::Prepare(..)) => panic!("all files are there"),
                 Action::WriteJournal { file, position, buffers, synced } => {

@@ -4,79 +4,36 @@
 //! Nothing is reported durable before a sync has completed that began after the write. A range that only the journal
 //! has durably stays there until its segment is synced. A failed sync is final for its log.
 
+mod events;
 mod invariants;
 
+pub(super) use events::{Action, Event, Synced};
+
 use super::background::{Background, BackgroundDone};
+use super::balance::Balance;
 use super::journal_writes::JournalWrite;
 use super::log_commit::{lowers, truncated_to, LogCommit};
 use super::log_table::LogTable;
-use super::queue::{HighWatermark, Submission};
+use super::queue::Submission;
 use super::ring_growth::RingGrowth;
+use super::sync_times::Totals;
+use super::syncs::{Syncs, WaitingSync};
 use super::unrecorded::Unrecorded;
 use crate::dir::clean_shutdown::CleanShutdown;
-use crate::dir::journal::ring::{BackgroundTask, Ring, SegmentKey};
+use crate::dir::journal::ring::{Ring, SegmentKey};
 use crate::dir::key_map::{in_order, KeyMap, KeySet};
 use crate::dir::log_state::{self, LogStates};
 use crate::dir::JournalConfig;
 use crate::durability::{FileChange, LogKey, SyncError};
-use bytes::Bytes;
-use norn_env::clock::{Duration, Instant};
+use norn_env::clock::Instant;
 use norn_env::disk::File;
 use norn_protocol::types::Offset;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// Concurrent syncs of segments. The measured disk had its best time per file at 16.
-pub(super) const SYNCS_MAX: usize = 16;
-/// How long the next group commit waits for the previous one. A sync takes 0.05 to 3 ms on a healthy disk.
-pub(super) const TIMEOUT: Duration = Duration::from_millis(5);
 /// Epochs may fill 1/`EPOCHS_SHARE` of a journal file, in the checkpoint at its beginning.
 const EPOCHS_SHARE: usize = 2;
-/// How long a group commit that wants to copy waits for the journal write in flight. A disk that takes longer is hanging, and
-/// would not fsync many files any faster.
-pub(super) const COPY_TIMEOUT: Duration = Duration::from_millis(50);
-
-/// A completed sync of a segment.
-pub(super) struct Synced {
-    pub log: LogKey,
-    pub key: SegmentKey,
-    /// The journal's next sequence when the sync began.
-    pub before: u64,
-    pub result: io::Result<()>,
-}
-
-/// An event for the planner.
-pub(super) enum Event {
-    /// Submissions of logs that the planner [accepts](Planner::accepts), with their directory names.
-    Submitted(Vec<(LogKey, Arc<str>, Vec<Submission>)>),
-    HighWatermarks(Vec<HighWatermark>),
-    Synced(Synced),
-    /// The journal's write has completed, with its sync if it had one.
-    JournalWritten(io::Result<()>),
-    Background(BackgroundDone),
-    /// Time has passed.
-    Tick,
-    /// The directory is closing. The clean-shutdown marker will hold the state that the journal no longer records.
-    Closing,
-}
-
-/// An I/O operation that the planner requests.
-pub(super) enum Action {
-    /// Sync a segment in place.
-    Sync { log: LogKey, key: SegmentKey, file: File, before: u64 },
-    /// Write to the journal, with a sync if `synced`. One write at a time.
-    WriteJournal { file: File, position: u64, buffers: Vec<Bytes>, synced: bool },
-    /// Free or prepare a file of the journal.
-    Background(BackgroundTask),
-}
-
-/// The sync of a segment, which waits until fewer syncs are in flight.
-struct WaitingSync {
-    log: LogKey,
-    key: SegmentKey,
-    file: File,
-}
 
 /// Plans the group commits of one data directory. Pure.
 pub(super) struct Planner {
@@ -102,8 +59,12 @@ pub(super) struct Planner {
     pub(super) awaiting_journal: Vec<LogCommit>,
     /// Failed logs by directory name: opening the files again does not undo the failure.
     failed: BTreeMap<Arc<str>, SyncError>,
-    syncs_in_flight: usize,
-    waiting_syncs: VecDeque<WaitingSync>,
+    syncs: Syncs,
+    pub(super) balance: Balance,
+    /// The totals for the metrics.
+    pub(super) totals: Totals,
+    /// The latest group commit that wanted to copy has found no space in the journal.
+    pub(super) lacks_space: bool,
     pub(super) journal: Option<JournalWrite>,
     pub(super) background: Background,
     /// When the next group commit stops waiting for the current one.
@@ -139,8 +100,10 @@ impl Planner {
             pending: Vec::new(),
             awaiting_journal: Vec::new(),
             failed: BTreeMap::new(),
-            syncs_in_flight: 0,
-            waiting_syncs: VecDeque::new(),
+            syncs: Syncs::default(),
+            balance: Balance::default(),
+            totals: Totals::default(),
+            lacks_space: false,
             journal: None,
             background: Background::default(),
             timeout: None,
@@ -153,8 +116,12 @@ impl Planner {
 
     /// Handles an event and orders the I/O that follows. An error takes the directory offline.
     pub fn step(&mut self, event: Event, now: Instant, actions: &mut Vec<Action>) -> Result<(), SyncError> {
+        let elapsed = self.balance.advance(now, self.is_busy());
+        if self.lacks_space && self.is_busy() {
+            self.totals.journal_full += elapsed;
+        }
         match event {
-            Event::Submitted(taken) => self.submitted(taken),
+            Event::Submitted(taken) => self.submitted(taken, now),
             Event::HighWatermarks(newest) => self.set_high_watermarks(newest, now),
             Event::Synced(synced) => self.synced(synced, now),
             Event::JournalWritten(result) => self.journal_written(result, now)?,
@@ -172,14 +139,15 @@ impl Planner {
         if self.copies_wait_until.is_none() {
             self.pending.append(&mut self.awaiting_journal);
         }
+        self.balance.review(!self.commits.is_empty());
         if self.gathers() {
             self.begin_group(now, actions)?;
         }
         if !self.is_closing {
             self.begin_recording(now, actions);
         }
-        self.begin_syncs(actions);
-        actions.extend(std::iter::from_fn(|| self.background.begin(&mut self.ring)).map(Action::Background));
+        self.syncs.begin(self.ring.next_sequence(), actions);
+        self.background.begin(&mut self.ring, actions);
         Ok(())
     }
 
@@ -239,9 +207,9 @@ impl Planner {
         CleanShutdown { next_sequence: self.ring.next_sequence(), closed, unopened }
     }
 
-    fn submitted(&mut self, taken: Vec<(LogKey, Arc<str>, Vec<Submission>)>) {
+    fn submitted(&mut self, taken: Vec<(LogKey, Arc<str>, Vec<Submission>)>, now: Instant) {
         for (log, name, submissions) in taken {
-            let mut commit = LogCommit::new(log, name, submissions);
+            let mut commit = LogCommit::new(log, name, submissions, now);
             match self.failed.get(&commit.log) {
                 Some(error) if !commit.deletes => commit.fail(error),
                 _ => {
@@ -293,7 +261,7 @@ impl Planner {
                 } else {
                     commit.pending_io += 1;
                     let key = (commit.log.clone(), dirty.segment);
-                    self.waiting_syncs.push_back(WaitingSync { log, key, file: dirty.file.clone() });
+                    self.syncs.add(WaitingSync { log, key, file: dirty.file.clone() });
                 }
             }
             if commit.pending_io == 0 {
@@ -308,11 +276,14 @@ impl Planner {
         ready.append(&mut self.pending);
         self.pending = ready;
 
-        let syncs = self.waiting_syncs.len();
+        if self.balance.saves_bandwidth() || self.lacks_space {
+            self.syncs.begin_as_set(self.ring.next_sequence(), actions);
+        }
+        let syncs = self.syncs.len();
         tracing::debug!(dir = self.dir, logs, copied, syncs, "group commit begun");
         if !self.group.is_empty() {
             let is_over = norn_env::buggify!("a group commit keeps none waiting");
-            self.timeout = Some(if is_over { now } else { now + TIMEOUT });
+            self.timeout = Some(if is_over { now } else { now + self.balance.group_timeout() });
         }
         has_space
     }
@@ -393,17 +364,10 @@ impl Planner {
         Err(SyncError::new(format!("the journal is full and cannot be emptied: {why}")))
     }
 
-    fn begin_syncs(&mut self, actions: &mut Vec<Action>) {
-        while self.syncs_in_flight < SYNCS_MAX {
-            let Some(WaitingSync { log, key, file }) = self.waiting_syncs.pop_front() else { return };
-            self.syncs_in_flight += 1;
-            actions.push(Action::Sync { log, key, file, before: self.ring.next_sequence() });
-        }
-    }
-
     fn synced(&mut self, synced: Synced, now: Instant) {
         let Synced { log, key, before, result } = synced;
-        self.syncs_in_flight -= 1;
+        self.syncs.ended();
+        self.balance.add_synced_copies(self.logs.take_copied_bytes(&key.0));
         match result {
             Ok(()) => self.ring.synced(&key, before),
             Err(error) => self.fail(key, &error),
@@ -413,6 +377,9 @@ impl Planner {
 
     fn background_done(&mut self, done: BackgroundDone) {
         self.is_full = false;
+        if let BackgroundDone::Synced { key: (name, _), .. } = &done {
+            self.balance.add_synced_copies(self.logs.take_copied_bytes(name));
+        }
         if let Err((key, error)) = self.background.done(done, &mut self.ring, &self.dir) {
             self.fail(key, &error);
         }
@@ -458,12 +425,18 @@ impl Planner {
     }
 
     fn finish(&mut self, commit: LogCommit, now: Instant) {
+        if commit.bytes > 0 {
+            self.balance.add(commit.measure(now));
+            self.totals.copied_bytes += commit.copied_bytes();
+            self.totals.in_place_bytes += commit.bytes - commit.copied_bytes();
+        }
         let name = &commit.log;
         let before = self.logs.state(commit.key, name).map(|log| log.flushed);
         let after = commit.flushed_after(before);
         tracing::debug!(log = %name, flushed = ?after.map(|flushed| flushed.end), journal = commit.records_flushed, "group commit done");
         if let Some(flushed) = after {
             let index = self.logs.find_or_add(commit.key, name);
+            self.logs[index].copied_bytes += commit.copied_bytes();
             if commit.opened {
                 self.logs[index].state.opened(flushed);
             } else {

@@ -1,4 +1,4 @@
-//! A histogram of how long the syncs of group commits take on one disk.
+//! The metrics of one disk's group commits: how long their syncs take, and which method they use.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use norn_env::clock;
+use norn_env::sync::Mutex;
 
 /// The upper bounds of the buckets, in microseconds. The last bucket has all longer syncs.
 const BOUNDS_US: [u64; 14] = [
@@ -33,6 +34,20 @@ pub struct SyncTimes(Arc<Counts>);
 struct Counts {
     buckets: [AtomicU64; BOUNDS_US.len()],
     sum_us: AtomicU64,
+    totals: Mutex<Totals>,
+}
+
+/// The totals of a disk's group commits since startup.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Totals {
+    /// Bytes of segments that became durable through the journal.
+    pub copied_bytes: u64,
+    /// Bytes of segments that became durable through an fsync of their own file.
+    pub in_place_bytes: u64,
+    /// The time for which logs waited for the disk while the journal had no space.
+    pub journal_full: Duration,
 }
 
 impl SyncTimes {
@@ -48,6 +63,15 @@ impl SyncTimes {
         let us = time.as_micros() as u64;
         self.0.buckets[BOUNDS_US.partition_point(|bound| *bound < us)].fetch_add(1, Relaxed);
         self.0.sum_us.fetch_add(us, Relaxed);
+    }
+
+    pub(super) fn set_totals(&self, totals: Totals) {
+        *self.0.totals.lock() = totals;
+    }
+
+    #[doc(hidden)]
+    pub fn totals(&self) -> Totals {
+        *self.0.totals.lock()
     }
 
     /// The time of all syncs together.

@@ -98,6 +98,7 @@ impl GroupCommitTask {
             let taken = self.queue.take(|log| self.planner.accepts(log));
             self.step(Event::Submitted(taken))?;
         }
+        self.queue.sync_times.set_totals(self.planner.totals);
         self.queue.set_busy(self.planner.is_busy());
         self.queue.set_should_save_epochs(self.planner.has_many_epochs());
         Ok(())

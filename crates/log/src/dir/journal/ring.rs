@@ -32,6 +32,9 @@ pub(super) fn segments_of(log: &Arc<str>, from: Offset) -> RangeInclusive<Segmen
 /// that begins a file.
 pub(super) const SEQUENCES_UNSURE: u64 = 3;
 
+/// The most segments of a sealed file that are synced at once. With more, the mean range is below 64 KiB.
+const EAGER_SEGMENTS_MAX: usize = 256;
+
 /// One file of the ring.
 #[derive(Debug)]
 pub(in crate::dir) struct RingFile {
@@ -45,6 +48,8 @@ pub(in crate::dir) struct RingFile {
     first_sequence: u64,
     /// Segments with ranges in the file that were not synced since.
     dirty: BTreeMap<SegmentKey, File>,
+    /// The length of `dirty` when the file was sealed, or 0 while it is active.
+    sealed_segments: usize,
 }
 
 /// The journal's ring.
@@ -114,6 +119,7 @@ impl Ring {
             position: 0,
             first_sequence: 0,
             dirty: BTreeMap::new(),
+            sealed_segments: 0,
         };
         Ring {
             config,
@@ -244,7 +250,9 @@ impl Ring {
     /// Records that a write is durable. Calls of [`Ring::copied`] and [`Ring::make_live`] for its entries follow.
     pub fn written(&mut self, write: &PlannedWrite) {
         if let Some((first_sequence, live_from)) = write.checkpoint {
-            self.active = Some(write.index);
+            if let Some(sealed) = self.active.replace(write.index) {
+                self.files[sealed].sealed_segments = self.files[sealed].dirty.len();
+            }
             self.is_rotating = false;
             let file = &mut self.files[write.index];
             assert!(
@@ -253,6 +261,7 @@ impl Ring {
             );
             file.first_sequence = first_sequence;
             file.position = 0;
+            file.sealed_segments = 0;
             self.known_dirty.clear();
             self.live_from = live_from;
             self.live.retain(|_, sequence| *sequence >= live_from);
@@ -350,6 +359,14 @@ impl Ring {
         }
 
         let active = self.active?;
+        // With many segments, the number of fsyncs matters more than their length. So they wait until the ring needs the space, and
+        // each serves two files.
+        let segments_max =
+            norn_env::limit!("segments that are synced after each journal file", EAGER_SEGMENTS_MAX, 1..4);
+        let is_free = |ahead: usize| self.files[(active + ahead) % self.files.len()].dirty.is_empty();
+        if self.segments_per_file() > segments_max && is_free(1) && is_free(2) {
+            return None;
+        }
         // The oldest comes first.
         let sealed = self.files[active + 1..].iter().chain(&self.files[..active]);
         let mut keys = sealed.clone().flat_map(|file| file.dirty.keys());
@@ -358,6 +375,12 @@ impl Ring {
         // One sync serves all sealed files. The active one may get further ranges of the segment meanwhile.
         let before = self.files[active].first_sequence;
         Some(BackgroundTask::Sync { before, key: key.clone(), file: file.clone() })
+    }
+
+    /// The most segments that one of the sealed files had when it was sealed, if it still has any.
+    pub fn segments_per_file(&self) -> usize {
+        let sealed = self.files.iter().filter(|file| !file.dirty.is_empty());
+        sealed.map(|file| file.sealed_segments).max().unwrap_or(0)
     }
 
     /// All segments that were not synced since their ranges were copied.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use norn_protocol::types::Offset;
 
-use super::{Action, Planner, SYNCS_MAX};
+use super::{Action, Planner};
 use crate::dir::group_commit::log_table::LogIndex;
 use crate::dir::log_state;
 
@@ -58,11 +58,7 @@ impl Planner {
             self.group.is_empty(),
             "the wait for a group commit has a timeout"
         );
-        assert!(self.syncs_in_flight <= SYNCS_MAX, "the syncs in flight are bounded");
-        assert!(
-            self.waiting_syncs.is_empty() || self.syncs_in_flight == SYNCS_MAX,
-            "an fsync is queued only while the maximum number is in flight"
-        );
+        self.syncs.check_invariants();
 
         let may_wait = self.copies_wait_until.is_some();
         assert!(!may_wait || self.journal.is_some(), "copies wait only for a write in flight");
@@ -74,7 +70,7 @@ impl Planner {
     fn check_commits(&self) {
         let in_journal = self.journal.as_ref().map_or(0, |write| write.logs.len());
         let awaited: usize = self.commits.values().map(|commit| commit.pending_io).sum();
-        let ordered = self.syncs_in_flight + self.waiting_syncs.len() + in_journal;
+        let ordered = self.syncs.len() + in_journal;
         assert_eq!(
             awaited, ordered,
             "flush futures wait for exactly the fsyncs and journal copies that were requested"

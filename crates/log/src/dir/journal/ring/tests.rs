@@ -43,6 +43,26 @@ fn recovery_point(end: i64) -> RecoveryPoint {
 }
 
 #[test]
+fn many_segments_are_synced_only_once_two_files_are_sealed() {
+    norn_env::testing::run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let file = Disk::open(root.path()).unwrap().open_file("any", Open::Create).await.unwrap();
+        for (segments, expected) in [(EAGER_SEGMENTS_MAX, [false, true, true]), (300, [false, false, true])] {
+            let config = JournalConfig { files: 4, file_bytes: 1 << 20 };
+            let mut ring = Ring::new(config, vec![Some(file.clone()); 4], 0, 1);
+            for is_due in expected {
+                let write = ring.plan_rotation(None, LogStates::new).unwrap();
+                ring.written(&write);
+                for log in 0..segments {
+                    ring.copied(LogKey(log as u64), &format!("t-{log}").into(), Offset(0), &file);
+                }
+                assert_eq!(ring.background_task(false, |_| false).is_some(), is_due, "{segments}");
+            }
+        }
+    });
+}
+
+#[test]
 fn a_background_sync_frees_all_sealed_files_but_not_the_active_one() {
     norn_env::testing::run(|| async {
         let root = tempfile::tempdir().unwrap();
