@@ -30,7 +30,8 @@ fn healthy(seed: u64) -> Tape {
     let write_us = 4..40;
     let sync_us = 50..2_000;
     let meta_us = 10..200;
-    broker.disk = DiskSpeed { read_us, write_us, sync_us, meta_us, slow: 0.0, cold_reads: 0.0 };
+    broker.disk =
+        DiskSpeed { read_us, write_us, sync_us, meta_us, slow: 0.0, cold_reads: 0.0, throughput: None };
 
     // Rare slow packets are as frequent as the percentile that is compared, which would then depend on chance.
     tape.world.net = NetConfig { spike_probability: 0.0, ..NetConfig::default() };

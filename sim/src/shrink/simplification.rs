@@ -112,6 +112,11 @@ impl Simplification {
             step("no buggify branches", |tape| tape.world.buggify = false),
             step("default limits", |tape| tape.world.small_limits = false),
             step("a reliable network", |tape| tape.world.net.heal()),
+            step("no throughput limits of disks", |tape| {
+                for broker in &mut tape.world.brokers {
+                    broker.disk.throughput = None;
+                }
+            }),
             step("accurate clocks", |tape| {
                 for broker in &mut tape.world.brokers {
                     broker.clock_offset_ms = 0;

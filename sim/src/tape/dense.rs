@@ -15,9 +15,10 @@ use super::features::Feature;
 use super::schedule::QUIET_MS;
 use super::subject::Subject;
 use super::{class, compaction, groups, limits, manners, mirror, racks, sequence, shares, single_faults};
-use super::{tiering, transactions, Tape};
+use super::{throughput, tiering, transactions, Tape};
 
-/// All lower seeds are broad. The gate, the demonstration and the searches for mutants begin at seed 1, and rely on those worlds.
+/// All lower seeds are broad, and have no throughput limits. The gate, the demonstration and the searches for mutants begin at seed 1,
+/// and rely on those worlds.
 pub const MIXED_FROM: u64 = 10_000;
 /// The share of the dense worlds among the other seeds. It gives them about half of a sweep's CPU time.
 const DENSE: f64 = 0.55;
@@ -131,6 +132,7 @@ impl Tape {
         }
         tape.hasten_turnover();
         shorten_cycles(&stream("settings"), &mut tape);
+        throughput::draw(&stream("throughput"), &mut tape);
 
         let end_ms = tape.world.phases.chaos_ms - QUIET_MS;
         let kinds = draw_kinds(&stream("kinds"), &tape);

@@ -74,6 +74,7 @@ impl Tape {
         if features::has_mirror(&stream("tape/has-mirror"), &features) {
             super::mirror::draw(&stream("tape/Mirror"), &mut tape, has_faults);
         }
+        super::throughput::draw(&stream("tape/throughput"), &mut tape);
         let weather = weather(&stream("tape/storm"), &tape.world, only_delays);
         if has_faults {
             single_faults::draw(&stream("tape/sequences"), &mut tape, weather);
@@ -319,7 +320,7 @@ fn disk(rng: &Stream, is_fast: bool) -> DiskSpeed {
         // A hard disk.
         _ => (1_000..12_000, 4..100, 3_000..20_000, 100..8_000, 0.01),
     };
-    DiskSpeed { read_us, write_us, sync_us, meta_us, slow, cold_reads }
+    DiskSpeed { read_us, write_us, sync_us, meta_us, slow, cold_reads, throughput: None }
 }
 
 fn is_fast(net: &NetConfig) -> bool {

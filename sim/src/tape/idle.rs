@@ -27,6 +27,7 @@ impl Tape {
             meta_us: 10..200,
             slow: 0.0,
             cold_reads: 0.0,
+            throughput: None,
         };
         let broker = BrokerNode {
             config: settings.map(|(name, value)| (name.to_owned(), value)).into(),

@@ -12,9 +12,10 @@ const PROBABILITY: f64 = 0.5;
 const SYNC_US_MAX: u64 = 10_000;
 
 /// Small limits make brokers do less at once. The time limits of the checks leave no space for that on hard disks, or with thousands of
-/// partitions.
+/// partitions. Disks with throughput limits always get them, because the usual thresholds of the group commit need far more load.
 pub fn draw(rng: &Stream, tape: &mut Tape) {
-    tape.world.small_limits = rng.chance(PROBABILITY) && has_time(tape);
+    let is_wanted = rng.chance(PROBABILITY) || tape.world.has_throughput_limits();
+    tape.world.small_limits = is_wanted && has_time(tape);
 }
 
 /// Lets the brokers of some such worlds keep only a few segments open.
@@ -27,7 +28,8 @@ pub fn draw_open_files(rng: &Stream, tape: &mut Tape) {
     }
 }
 
-fn has_time(tape: &Tape) -> bool {
+/// Whether the time limits of the checks leave space for slower brokers.
+pub fn has_time(tape: &Tape) -> bool {
     let has_fast_disks = tape.world.brokers.iter().all(|broker| broker.disk.sync_us.end <= SYNC_US_MAX);
     has_fast_disks && tape.clients.idle_partitions == 0
 }

@@ -30,6 +30,7 @@ mod sequence;
 mod shares;
 mod single_faults;
 mod subject;
+mod throughput;
 mod tiering;
 mod tls;
 mod transactions;
@@ -51,7 +52,7 @@ pub use fork::{Aim, Fork, More};
 pub use limits::OPEN_FILES_MAX;
 pub use liveness::{Extent, LastingFault, Liveness, Onset};
 use norn_clients::workload::{Manners, Plan};
-use norn_env::sim::disk::Latency;
+use norn_env::sim::disk::{Latency, Throughput};
 use norn_env::sim::net::NetConfig;
 pub use security::Security;
 use serde::{Deserialize, Serialize};
@@ -164,6 +165,8 @@ fn replication_factor(brokers: usize) -> usize {
 const ANSWERED_WITHIN: Duration = Duration::from_millis(100);
 /// The slow syncs that a response may wait for.
 const SYNCS: u32 = 4;
+/// The full queues of a disk with throughput limits that a response may wait for.
+const QUEUES: u32 = 6;
 /// The hops from host to host that a response may need.
 const HOPS: u32 = 16;
 /// The latency spikes that a response may meet.
@@ -177,7 +180,13 @@ impl World {
     /// How long a response may take without faults, beyond what its request allows.
     pub fn latency_max(&self) -> Duration {
         let disks = self.brokers.iter().map(|broker| broker.disk.latency_max()).max().unwrap_or_default();
-        ANSWERED_WITHIN + disks + self.network_latency_max()
+        let queueing =
+            if self.has_throughput_limits() { Throughput::WAIT_MAX * QUEUES } else { Duration::ZERO };
+        ANSWERED_WITHIN + disks + queueing + self.network_latency_max()
+    }
+
+    fn has_throughput_limits(&self) -> bool {
+        self.brokers.iter().any(|broker| broker.disk.throughput.is_some())
     }
 
     pub fn network_latency_max(&self) -> Duration {
@@ -235,7 +244,7 @@ impl BrokerNode {
     }
 }
 
-/// A disk's latencies in microseconds, and the miss rate of its page cache.
+/// A disk's latencies in microseconds, the miss rate of its page cache, and its throughput limits.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DiskSpeed {
     pub read_us: Range<u64>,
@@ -245,13 +254,15 @@ pub struct DiskSpeed {
     /// The share of very slow operations.
     pub slow: f64,
     pub cold_reads: f64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub throughput: Option<Throughput>,
 }
 
 /// The largest slowdown at which a disk still has rare, very slow operations. Beyond it, one would outlast its fault by a minute.
 const SLOW_UP_TO_FACTOR: u32 = 30;
 
 impl DiskSpeed {
-    /// This disk's part of [`World::latency_max`].
+    /// This disk's part of [`World::latency_max`], without its queueing.
     pub fn latency_max(&self) -> Duration {
         Duration::from_micros(self.sync_us.end) * Latency::SLOW * SYNCS
     }

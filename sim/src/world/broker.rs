@@ -149,6 +149,9 @@ impl BrokerHost {
         let disks = DiskCtl::current();
         disks.set_latency(key, spec.disk.latency(1));
         disks.set_cold_reads(key, spec.disk.cold_reads);
+        if let Some(limits) = spec.disk.throughput {
+            disks.set_throughput(key, limits);
+        }
         Ok(Self { index, id: built.id(), key, spec, state, changed })
     }
 

@@ -128,6 +128,11 @@ impl Content {
         self.completed + self.dirty.len() as u64
     }
 
+    /// The bytes that a sync has to write.
+    pub(super) fn dirty_bytes(&self) -> u64 {
+        self.dirty_bytes
+    }
+
     /// Makes the first `changes` durable, and a random part of the later ones.
     pub(super) fn sync(&mut self, changes: u64, rng: &Stream) {
         let due = (changes.saturating_sub(self.completed) as usize).min(self.dirty.len());

@@ -10,6 +10,7 @@ use super::content::Content;
 use super::faults::{Failure, Latency};
 use super::inspection::DiskView;
 use super::node::{DiskStats, Node};
+use super::throttle::{Throttle, Throughput};
 use super::tree::Tree;
 use super::unsynced::{NameChange, QUEUED_MAX};
 use super::{DiskOp, DiskSim};
@@ -42,6 +43,12 @@ impl DiskCtl {
     /// Sets the latency of the node's disk operations.
     pub fn set_latency(&self, node: u64, latency: Latency) {
         self.0.with(node, |node| node.faults.latency = latency);
+    }
+
+    /// Limits the bandwidth and the operations per second of the node's disks.
+    #[doc(hidden)]
+    pub fn set_throughput(&self, node: u64, limits: Throughput) {
+        self.0.with(node, |node| node.throttle = Some(Throttle::new(limits, Instant::now())));
     }
 
     /// Sets the probability that a read misses the page cache.

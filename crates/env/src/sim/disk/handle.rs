@@ -326,6 +326,7 @@ impl File {
         let full = self.0.full.clone();
         let sync_failed = self.0.sync_failed.clone();
         let changes = self.on_cache(|content| content.changes())?;
+        self.0.process.with(|node| node.charge_unsynced(&root, ino))?;
         self.0.process.announce(DiskCall::Sync, &full);
         self.submit(DiskOp::Sync, None, move |node, failure| {
             let rng = node.rng.clone();

@@ -1,16 +1,19 @@
 //! The disks of one node: their content, which survives the node's processes, and their faults.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::crash::Loss;
-use super::faults::Faults;
+use super::faults::{DiskOp, Faults};
 use super::image::is_preallocation;
 use super::inspection::{ChangeKind, DiskStep, Interruptions};
 use super::submit::Underway;
+use super::throttle::Throttle;
 use super::trap::Trap;
 use super::tree::{Ino, Tree};
 use super::unsynced::NameChange;
@@ -60,6 +63,8 @@ pub(super) struct Node {
     pub(super) incarnation: u64,
     pub(super) power_fails: bool,
     pub(super) faults: Faults,
+    /// `None` if the throughput is unlimited.
+    pub(super) throttle: Option<Throttle>,
     pub(super) stats: DiskStats,
     /// Random numbers for latencies and faults of operations.
     pub(super) rng: Stream,
@@ -82,6 +87,7 @@ impl Node {
             incarnation: 0,
             power_fails: false,
             faults: Faults::new(),
+            throttle: None,
             stats: DiskStats::default(),
             rng: world.streams().stream(&format!("disk/{key}")),
             crash_rng: world.streams().stream(&format!("disk-crash/{key}")),
@@ -114,6 +120,24 @@ impl Node {
         let used = self.volume(root).tree.used();
         let usable = self.free(root).unwrap_or(plenty);
         Space { total: self.faults.capacity(root).unwrap_or(usable + used), usable }
+    }
+
+    /// Charges the unsynced bytes of a file to the bandwidth limit, if there is one.
+    pub(super) fn charge_unsynced(&mut self, root: &str, ino: Ino) -> io::Result<()> {
+        let bytes = self.volume(root).tree.content(ino)?.dirty_bytes();
+        if let Some(throttle) = &mut self.throttle {
+            throttle.charge_bytes(bytes, Instant::now());
+        }
+        Ok(())
+    }
+
+    /// Draws the time that an operation takes, including its wait for the throughput limits.
+    pub(super) fn latency(&mut self, op: DiskOp, now: Instant) -> Duration {
+        let wait = match &mut self.throttle {
+            Some(throttle) if op == DiskOp::Sync => throttle.enqueue(now),
+            _ => Duration::ZERO,
+        };
+        wait + self.faults.latency(op, &self.rng)
     }
 
     /// Registers a write as in flight until it takes effect, and returns its id.

@@ -66,7 +66,7 @@ impl Process {
             let stalled = node.faults.stalled(op, &path, now).is_some();
             let early = node.rng.chance(0.5) && !stalled;
             let ticket = underway.map(|write| node.begin(write));
-            Ok((ticket, node.faults.latency(op, &node.rng), early))
+            Ok((ticket, node.latency(op, now), early))
         })?;
         let due = now + latency;
         let mut submitted = Submitted {

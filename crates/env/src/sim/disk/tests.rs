@@ -1,6 +1,7 @@
 //! The faults of the simulated disk.
 
 mod power_loss;
+mod throughput;
 
 use std::collections::BTreeSet;
 use std::future::Future;
