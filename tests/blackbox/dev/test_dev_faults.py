@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from broker import norn
-from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from dev_cluster import DevCluster
 from kafka.record.default_records import DefaultRecordBatchBuilder
@@ -343,7 +343,7 @@ def test_a_failed_transaction_requires_an_abort_and_the_next_one_commits(one):
     fault = one.arm("fail-transaction")
     with pytest.raises(KafkaException) as raised:
         transact(b"failed")
-    assert raised.value.args[0].txn_requires_abort()
+    assert raised.value.args[0].txn_requires_abort() and raised.value.args[0].code() == KafkaError.UNKNOWN
     producer.abort_transaction(TIMEOUT_S)
     transact(b"committed")
     one.until("healed", fault)

@@ -18,7 +18,7 @@ use super::gaps::Gaps;
 use super::responses::{self, Format, Kept};
 use super::transactions::Transactions;
 use super::{requests, CONNECT_TIMEOUT, RETRY_PAUSE};
-use crate::dev::faults::{Api, Board, Kind, Moment, Schedule, Sighting, State, Verdict};
+use crate::dev::faults::{Api, Board, Kind, Moment, Rejection, Schedule, Sighting, State, Verdict};
 use crate::dev::process::app_tree;
 use crate::dev::report::{Pending, Reporter, Source};
 
@@ -142,6 +142,7 @@ impl ClientRelay {
             sighting: Sighting::default(),
             format: None,
             rejection: None,
+            fails_after_append: false,
             key: None,
             transactional_id: None,
             in_flight: None,
@@ -165,10 +166,16 @@ impl ClientRelay {
         let verdict = self.observe(&sighting, Moment::Request, received_at + HOLD_TIMEOUT).await;
         history.has_crashed = verdict.drops_request;
         if sighting.api == Some(Api::Produce) {
-            let of_fault = self.board.read(|schedule| schedule.rejection(&sighting));
+            let mut of_fault = self.board.read(|schedule| schedule.rejection(&sighting));
+            if of_fault == Some(Rejection::FailedTransaction)
+                && history.is_librdkafka
+                && !responses::knows_abortable(&head)
+            {
+                exchange.fails_after_append = true;
+                of_fault = None;
+            }
             let rejection = history.gaps.rejection(&head, of_fault);
-            exchange.rejection =
-                rejection.and_then(|rejection| responses::rejected(&head, rejection, history.is_librdkafka));
+            exchange.rejection = rejection.and_then(|rejection| responses::rejected(&head, rejection));
         }
         exchange.format = Format::of(&head);
         exchange.sighting = sighting;
@@ -285,6 +292,9 @@ impl ClientRelay {
         let mut delivery = Delivery { exchange, frame, is_lost: false, throttle: None };
         let Some(format) = delivery.exchange.format else { return delivery };
         let sighting = &delivery.exchange.sighting;
+        if delivery.exchange.fails_after_append {
+            delivery.frame = format.failed_after_append(delivery.frame);
+        }
 
         if self.board.read(|schedule| schedule.withholds_records(sighting)) {
             // A delay of the whole response would also block the heartbeats of a client with one connection.

@@ -20,6 +20,8 @@ pub struct Exchange {
     pub format: Option<Format>,
     /// The relay's own response to a request that the node does not get.
     pub rejection: Option<Bytes>,
+    /// Whether the relay replaces the node's acknowledgement by an error.
+    pub fails_after_append: bool,
     pub key: Option<ApiKey>,
     /// Only a Produce or a TxnOffsetCommit has one.
     pub transactional_id: Option<String>,

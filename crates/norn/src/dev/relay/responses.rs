@@ -105,6 +105,19 @@ impl Format {
         self.encode(&response).unwrap_or(frame)
     }
 
+    /// The Produce response of a broker that has failed unexpectedly after it appended the records.
+    ///
+    /// After a rejected batch, librdkafka aborts without a new epoch. Its next transaction then skips that batch's sequences,
+    /// and can hang. So the node must get the batch.
+    pub fn failed_after_append(self, frame: Bytes) -> Bytes {
+        let Some(mut response) = self.decode::<ProduceRequest>(&frame) else { return frame };
+        let partitions = response.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses);
+        for partition in partitions.filter(|partition| partition.error_code == 0) {
+            *partition = failure(ErrorCode::UnknownServerError).with_index(partition.index);
+        }
+        self.encode(&response).unwrap_or(frame)
+    }
+
     pub fn throttled(self, frame: Bytes, time: Duration) -> Bytes {
         let whole = Bytes::from([prefix(&frame), frame].concat());
         with_throttle_time(whole, self.key, self.version, time.as_millis() as i32).slice(PREFIX_LEN..)
@@ -131,18 +144,20 @@ fn first_half_len(records: &[u8]) -> usize {
     len
 }
 
+/// Whether this version of Produce has the error TRANSACTION_ABORTABLE.
+pub fn knows_abortable(head: &RequestHead) -> bool {
+    head.version >= ABORTABLE_SINCE
+}
+
 /// An error with which a broker rejects a transaction's batch in this version of Produce, and after which the producer
 /// can abort and go on.
-fn abortable_error(head: &RequestHead, is_librdkafka: bool) -> ErrorCode {
+fn abortable_error(head: &RequestHead) -> ErrorCode {
     let is_streams = head.client_id.as_deref().is_some_and(|client| client.contains(STREAMS_THREAD));
     if is_streams {
         // Streams recovers from this error, which a transaction gets after its timeout. The others end the application.
         ErrorCode::InvalidProducerEpoch
-    } else if head.version >= ABORTABLE_SINCE {
+    } else if knows_abortable(head) {
         ErrorCode::TransactionAbortable
-    } else if is_librdkafka {
-        // This error makes librdkafka bump its epoch. Otherwise its next transaction skips sequences, and can hang.
-        ErrorCode::UnknownProducerId
     } else if head.version >= INVALID_RECORD_SINCE {
         // INVALID_TXN_STATE is fatal for kafka-python, which uses these versions.
         ErrorCode::InvalidRecord
@@ -151,19 +166,22 @@ fn abortable_error(head: &RequestHead, is_librdkafka: bool) -> ErrorCode {
     }
 }
 
+fn failure(error: ErrorCode) -> PartitionProduceResponse {
+    PartitionProduceResponse::default().with_error_code(error.code()).with_base_offset(-1)
+}
+
 /// The response of a broker that appends none of the records of a Produce request.
-pub fn rejected(head: &RequestHead, rejection: Rejection, is_librdkafka: bool) -> Option<Bytes> {
+pub fn rejected(head: &RequestHead, rejection: Rejection) -> Option<Bytes> {
     let error = match rejection {
         Rejection::TooFewReplicas => ErrorCode::NotEnoughReplicas,
-        Rejection::FailedTransaction => abortable_error(head, is_librdkafka),
+        Rejection::FailedTransaction => abortable_error(head),
     };
-    let failed = PartitionProduceResponse::default().with_error_code(error.code()).with_base_offset(-1);
 
     let mut response = ProduceResponse::default();
     for topic in head.decode_produce().ok()?.topics {
         let (name, id) = topic.topic.name_or_id();
         let partitions =
-            topic.partitions.iter().map(|partition| failed.clone().with_index(partition.index.0));
+            topic.partitions.iter().map(|partition| failure(error).with_index(partition.index.0));
         let answer = TopicProduceResponse::default()
             .with_name(topic_name(name.unwrap_or_default()))
             .with_topic_id(id.0)

@@ -89,7 +89,7 @@ const INJECTED_ERRORS: [ErrorCode; 5] = [
     ErrorCode::TransactionAbortable,
     ErrorCode::InvalidTxnState,
     ErrorCode::InvalidProducerEpoch,
-    ErrorCode::UnknownProducerId,
+    ErrorCode::UnknownServerError,
     ErrorCode::InvalidRecord,
 ];
 /// The errors that a change of leaders causes.
