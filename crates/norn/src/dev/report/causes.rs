@@ -47,6 +47,8 @@ pub enum Cause {
     TooFewReplicas,
     UnexplainedLoss,
     Overtaken(Outcome),
+    /// KafkaJS sent several requests for one key, and a fault may have changed their order before any relay saw them.
+    ConcurrentSends,
     CommittedWithout(Outcome),
     NoAcks,
     GaveUp(Outcome),
@@ -66,7 +68,7 @@ impl Cause {
             | Cause::RepeatedTransaction
             | Cause::RepeatedAfterFailure => FindingKind::Duplicated,
             Cause::LeaderOnly | Cause::TooFewReplicas | Cause::UnexplainedLoss => FindingKind::Lost,
-            Cause::Overtaken(_) => FindingKind::Reordered,
+            Cause::Overtaken(_) | Cause::ConcurrentSends => FindingKind::Reordered,
             Cause::CommittedWithout(_) => FindingKind::PartialTransaction,
             Cause::NoAcks | Cause::GaveUp(_) => FindingKind::Unwritten,
             Cause::CommittedAhead | Cause::RestartedAtEnd | Cause::Jumped | Cause::SharedClientId => {
@@ -129,6 +131,9 @@ impl Cause {
                 "A transaction committed without a confirmation to its producer, which then wrote the records again."
             }
             Cause::RepeatedAfterFailure => "Equal records were written again after a failure, and never otherwise.",
+            Cause::ConcurrentSends => {
+                "KafkaJS connects and retries for each send separately, so after a fault concurrent sends can change places unseen."
+            }
             Cause::LeaderOnly => "With acks=1 the leader acknowledged the records, and was replaced before a follower had them.",
             Cause::TooFewReplicas => "The records were acknowledged with acks=all, but the next leader does not have them.",
             Cause::UnexplainedLoss => "The records were acknowledged, but the log does not have them at their offsets.",
@@ -163,6 +168,7 @@ impl Cause {
             Cause::Overtaken(_) => {
                 "Set enable.idempotence=true and leave retries to the client, or await each send before the next of its key."
             }
+            Cause::ConcurrentSends => "Await each send before the next of its key. If you do so already, the order holds.",
             Cause::CommittedWithout(_) => "Await the result of each send before the commit, and abort if one has failed.",
             Cause::GaveUp(outcome) if outcome.is_final_error() => {
                 "Check the result of each send. A retry gets the same error: change the record or the settings."

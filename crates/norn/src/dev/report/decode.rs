@@ -27,6 +27,8 @@ use super::transactions::{Decision, Ending, GroupPartition};
 
 /// The first version of OffsetFetch with a list of groups.
 const GROUP_LISTS_FROM: i16 = 8;
+/// KafkaJS sends no software name, but no other current client begins with this version of ApiVersions.
+const KAFKAJS_API_VERSIONS: i16 = 2;
 
 /// The connection through which a request came.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,6 +91,7 @@ impl Call {
 
 fn handler(api: ApiKey) -> Option<Handler> {
     let handler: Handler = match api {
+        ApiKey::ApiVersions => api_versions,
         ApiKey::Produce => produce,
         ApiKey::Fetch => fetch,
         ApiKey::ListOffsets => list_offsets,
@@ -125,6 +128,13 @@ pub fn enter(exchange: Exchange, ledger: &mut Ledger) {
     } else if let Err(Undecodable::Response) = handle(&Call { head, exchange }, ledger) {
         ledger.missed(api.key, Omission::Undecodable, ended_at);
     }
+}
+
+fn api_versions(call: &Call, ledger: &mut Ledger) -> Decoded {
+    if call.head.version == KAFKAJS_API_VERSIONS {
+        ledger.kafkajs_connected(call.client());
+    }
+    Ok(())
 }
 
 fn produce(call: &Call, ledger: &mut Ledger) -> Decoded {

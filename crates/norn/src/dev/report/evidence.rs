@@ -6,7 +6,7 @@ use norn_env::clock::Duration;
 use norn_protocol::ErrorCode;
 use serde::Serialize;
 
-use super::moment::Window;
+use super::moment::{Moment, Window};
 use super::traffic::{Attempt, Outcome};
 use super::transactions::Ending;
 use crate::dev::application::RESTART_PAUSE;
@@ -161,6 +161,16 @@ impl Incidents {
     pub fn crash_in(&self, period: Window) -> Option<Evidence> {
         let mut crashes = self.0.iter().filter(|incident| incident.kind.is_crash());
         crashes.find(|crash| crash.period.extended_by(RESTART_PAUSE).overlaps(period)).map(Incident::evidence)
+    }
+
+    /// The first fault in the period that may have delayed a client's writes or closed its connections, with its beginning.
+    pub fn first_disruption(&self, client: &str, period: Window) -> Option<(Moment, Evidence)> {
+        let disrupts = |incident: &&Incident| {
+            let is_of_others =
+                incident.kind.is_of_group() || (incident.kind.loses_response() && incident.client != client);
+            !is_of_others && incident.period.overlaps(period)
+        };
+        self.0.iter().find(disrupts).map(|incident| (incident.period.since, incident.evidence()))
     }
 
     pub fn any_in(&self, period: Window) -> bool {

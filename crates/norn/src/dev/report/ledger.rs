@@ -61,6 +61,8 @@ pub struct Ledger {
     pub groups: BTreeMap<String, Group>,
     /// The groups that each client id has named, each with the first request that did.
     pub groups_of: BTreeMap<String, BTreeMap<String, Moment>>,
+    /// The client ids that KafkaJS has used.
+    pub kafkajs_clients: BTreeSet<String>,
     pub transactions: Transactions,
     pub earlier_ends: EarlierEnds,
     /// Each omission with the last moment that it affects.
@@ -84,7 +86,7 @@ impl Ledger {
     /// Notes that a request of this API is not in the ledger, and disables the checks that need all of them.
     pub fn missed(&mut self, api: ApiKey, reason: Omission, at: Moment) {
         match api {
-            ApiKey::Produce => self.omit(reason, at),
+            ApiKey::Produce | ApiKey::ApiVersions => self.omit(reason, at),
             ApiKey::DeleteTopics => self.topic_deleted(None, at),
             _ => {
                 self.has_gaps = true;
@@ -159,6 +161,12 @@ impl Ledger {
         let traffic = self.traffic_mut(topic, partition)?;
         traffic.changed_at = traffic.changed_at.max(Some(sent_at));
         Some(traffic)
+    }
+
+    pub fn kafkajs_connected(&mut self, client: &str) {
+        if self.admits(0) && self.kafkajs_clients.insert(client.to_owned()) {
+            self.bytes += ENTRY_BYTES + client.len();
+        }
     }
 
     pub fn produced(&mut self, topic: &TopicKey, attempt: Attempt) {

@@ -3,7 +3,7 @@
 //! With duplicates, the first copies of two records must be in order, and so must their last copies. The log `A B A B`
 //! therefore has duplicates but no reordering, whereas `A B A` leaves a stale value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
 use norn_protocol::ErrorCode;
@@ -108,18 +108,25 @@ impl<'l, 's, 'a> Lowest<'l, 's, 'a> {
 }
 
 pub fn check(check: &Check<'_>, sends: &[Sent<'_>], violations: &mut Violations) {
-    if !sends.iter().any(|sent| sent.attempt.has_failed()) {
+    if check.ledger.kafkajs_clients.is_empty() && !sends.iter().any(|sent| sent.attempt.has_failed()) {
         return;
     }
     let mut landed: Vec<Landed<'_, '_>> = records(sends).filter_map(Landed::new).collect();
     landed.sort_by_key(|record| (record.stream(), record.first().attempt.sent_at, record.first().index));
     for stream in landed.chunk_by(|a, b| a.stream() == b.stream()) {
-        check_stream(check, stream, violations);
+        let overtaken = find_overtaken(check, stream, violations);
+        doubt_concurrent_sends(check, stream, &overtaken, violations);
     }
 }
 
 /// Checks the records of one client id in one partition, which are in the order of their first sends.
-fn check_stream(check: &Check<'_>, stream: &[Landed<'_, '_>], violations: &mut Violations) {
+/// Returns the first offsets of the records that it has reported.
+fn find_overtaken(
+    check: &Check<'_>,
+    stream: &[Landed<'_, '_>],
+    violations: &mut Violations,
+) -> BTreeSet<i64> {
+    let mut overtaken = BTreeSet::new();
     let mut later: Option<Lowest<'_, '_, '_>> = None;
     let mut later_by_key: BTreeMap<NonZeroU64, Lowest<'_, '_, '_>> = BTreeMap::new();
     for record in stream.iter().rev() {
@@ -138,12 +145,56 @@ fn check_stream(check: &Check<'_>, stream: &[Landed<'_, '_>], violations: &mut V
                     party: Party::client(&failed.attempt.client),
                 };
                 violations.add(violation, Some(offset));
+                overtaken.insert(record.first_offset);
             }
         }
 
         later = Some(Lowest::with(later, record));
         if let Some(key) = key {
             later_by_key.insert(key, Lowest::with(later_of_key, record));
+        }
+    }
+    overtaken
+}
+
+/// Finds the records of KafkaJS that may have been overtaken before their first request.
+///
+/// KafkaJS has no queue per partition. Each send waits for its own connections, and retries after its own random pause. It gets
+/// its timestamps and sequences only with each request. So the history of concurrent sends equals that of awaited ones.
+fn doubt_concurrent_sends(
+    check: &Check<'_>,
+    stream: &[Landed<'_, '_>],
+    overtaken: &BTreeSet<i64>,
+    violations: &mut Violations,
+) {
+    let (client, partition) = stream[0].stream();
+    if !check.ledger.kafkajs_clients.contains(client) {
+        return;
+    }
+    let Some((disrupted_at, evidence)) = check.incidents.first_disruption(client, check.window) else {
+        return;
+    };
+
+    let mut first_by_key: BTreeMap<NonZeroU64, &Sent<'_>> = BTreeMap::new();
+    for record in stream {
+        let sent = record.first();
+        let Some(key) = sent.fingerprint.key else { continue };
+        let first = first_by_key.entry(key).or_insert(sent);
+        if !first.shares_transaction_with(sent) {
+            *first = sent;
+        }
+
+        let sent_at = sent.attempt.sent_at;
+        let may_be_overtaken = first.attempt.sent_at < sent_at && disrupted_at <= sent_at;
+        if may_be_overtaken && !overtaken.contains(&record.first_offset) {
+            let violation = Violation {
+                cause: Cause::ConcurrentSends,
+                is_proven: false,
+                evidence: Some(evidence),
+                partition,
+                party: Party::client(client),
+            };
+            violations.add(violation, Some(record.first_offset));
         }
     }
 }

@@ -1,5 +1,7 @@
 //! The order of retries.
 
+use kafka_protocol::messages::ApiVersionsRequest;
+
 use super::writes::idempotent;
 use super::*;
 
@@ -56,6 +58,35 @@ fn a_duplicate_reorders_only_if_it_leaves_a_stale_value() {
     run.write(&second);
     run.write(&first);
     assert_eq!(run.findings(), ["duplicated 1", "reordered 1"]);
+}
+
+#[test]
+fn after_a_fault_the_updates_of_a_key_are_in_doubt_only_if_kafkajs_has_sent_them() {
+    let findings = |api_versions: i16, fault: Kind, second_key: u8| {
+        let mut run = Run::default();
+        run.call(api_versions, "p", &ApiVersionsRequest::default(), None);
+        run.write(&update(Some(1), 1, 1));
+        run.write(&update(Some(1), 2, 2));
+        run.strike(fault);
+        run.write(&update(Some(second_key), 3, 3));
+        run.findings()
+    };
+    assert_eq!(findings(2, Kind::KillNode, 1), ["reordered? 1"]);
+    assert_eq!(findings(2, Kind::KillNode, 2), NOTHING);
+    assert_eq!(findings(2, Kind::Rebalance, 1), NOTHING);
+    assert_eq!(findings(0, Kind::KillNode, 1), NOTHING);
+}
+
+#[test]
+fn an_overtaken_retry_of_kafkajs_is_not_also_a_doubt() {
+    let mut run = Run::default();
+    run.call(2, "p", &ApiVersionsRequest::default(), None);
+    run.write(&update(Some(1), 1, 1));
+    run.strike(Kind::TooFewReplicas);
+    run.send(&update(Some(1), 2, 2), -1, Told::Error(19));
+    run.write(&update(Some(1), 3, 3));
+    run.write(&update(Some(1), 2, 4));
+    assert_eq!(run.findings(), ["reordered 1", "reordered? 1"]);
 }
 
 proptest! {
