@@ -89,13 +89,13 @@ def call(dev, request):
         return responses.read(int.from_bytes(responses.read(4), "big"))[4:]
 
 
-def produce_request(value, key=None, timestamp=1, transaction=None):
+def produce_request(value, key=None, timestamp=1, transaction=None, acks=-1):
     """One record for t-0. `transaction` has the producer id, the epoch and the sequence of transactional id x."""
     batch = DefaultRecordBatchBuilder(2, 0, transaction is not None, *(transaction or (-1, -1, -1)), 1 << 22)
     batch.append(0, NOW_MS + timestamp, key, value, [])
     topics = struct.pack(">i", 1) + text("t") + struct.pack(">ii", 1, 0) + sized(bytes(batch.build()))
     transactional_id = text("x") if transaction else struct.pack(">h", -1)
-    return sized(head(PRODUCE, 3) + transactional_id + struct.pack(">hi", -1, 30_000) + topics)
+    return sized(head(PRODUCE, 3) + transactional_id + struct.pack(">hi", acks, 30_000) + topics)
 
 
 def produce(dev, *args, **options):
@@ -369,3 +369,16 @@ def test_require_coverage_fails_a_run_that_has_checked_nothing():
     [report] = reports_in(done.stdout)
     assert (done.returncode, report["commandStatus"], report["coverage"]["records"]) == (1, 0, 0)
     assert "--require-coverage" in done.stderr
+
+
+def test_a_record_with_acks_0_is_unwritten_if_its_connection_has_long_been_closed(dev):
+    """kafka-go does not read from such a connection, so it does not notice its end."""
+    arm(dev, "lose-response")
+    with socket.create_connection(tuple(dev.address.split(":")), TIMEOUT_S) as connection:
+        connection.sendall(produce_request(b"written"))
+        assert connection.recv(1) == b""
+        # A relay reads from a closed connection for one second, if its client goes on sending.
+        time.sleep(1.5)
+        connection.sendall(produce_request(b"late", acks=0))
+        wait_for(lambda: dev.control("/report")[1]["coverage"]["records"] == 2)
+    assert findings(dev.stop()) == [("unwritten", 1, [])]

@@ -28,7 +28,7 @@ const IN_FLIGHT_MAX: usize = 256;
 const HOLD_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the responses may take after the last request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a client may take to close its side.
+/// How long a client may go on sending before it closes its side.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Keeps a consumer whose records are withheld from fetching in a busy loop.
 const EMPTY_FETCH_DELAY: Duration = Duration::from_millis(50);
@@ -64,12 +64,22 @@ impl ClientRelay {
         let mut from_client = Frames::new(from_client);
         let source = self.reporter.connected(self.node);
         self.relay(&mut from_client, to_client, node, source).await;
+        self.linger(from_client, source).await;
+    }
 
-        // Closing a socket with unread bytes resets it, which could discard responses that count as delivered.
+    /// Records the requests of a client that has not noticed the end of its connection.
+    ///
+    /// Closing a socket with unread bytes resets it, which could discard responses that count as delivered. The first request
+    /// has no deadline: a client that does not read while it is idle can write it at any time, and with `acks=0` never repeats it.
+    async fn linger(&self, mut from_client: Frames, source: Source) {
         let deadline = clock::now() + LINGER_TIMEOUT;
-        while clock::now() < deadline {
-            let Ok(Some(frame)) = clock::wait_until(deadline, from_client.read()).await else { break };
+        let mut next = from_client.read().await;
+        while let Some(frame) = next {
             let _unanswered = self.reporter.request(&frame, source);
+            if clock::now() >= deadline {
+                break;
+            }
+            next = clock::wait_until(deadline, from_client.read()).await.ok().flatten();
         }
     }
 
