@@ -4,10 +4,12 @@ They need root and xfsprogs. Limits also need a C compiler and libfuse3-dev.
 """
 
 import contextlib
+import errno
 import fcntl
 import os
 import struct
 import subprocess
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,6 +19,7 @@ MKFS = {"xfs": ["mkfs.xfs", "-q", "-K"], "ext4": ["mkfs.ext4", "-q", "-E", "nodi
 # XFS_IOC_GOINGDOWN and EXT4_IOC_SHUTDOWN have the same number and flags.
 IOC_SHUTDOWN = 0x8004587D
 NOLOGFLUSH = 2
+RELEASE_TIMEOUT_S = 60
 
 
 @dataclass(frozen=True)
@@ -48,7 +51,22 @@ class Volume:
     def remount(self) -> None:
         """Drops the page cache, and recovers the file system's log, as a reboot does. No process may have a file open."""
         self.unmount()
+        # A container that has started meanwhile keeps a copy of the mount. Mounting would then return the same, unrecovered instance.
+        deadline = time.monotonic() + RELEASE_TIMEOUT_S
+        while self.is_in_use():
+            if time.monotonic() > deadline:
+                raise RuntimeError(f"{self.device} is still mounted in another mount namespace")
+            time.sleep(0.05)
         self.mount()
+
+    def is_in_use(self) -> bool:
+        try:
+            os.close(os.open(self.device, os.O_RDONLY | os.O_EXCL))
+        except OSError as error:
+            if error.errno != errno.EBUSY:
+                raise
+            return True
+        return False
 
     def cut_power(self) -> None:
         """Shuts the file system down without writing any dirty data or its log. All I/O fails until `remount`."""
