@@ -286,7 +286,7 @@ impl PartitionLog {
         norn_env::observe!({
             let bytes = bytes.concat();
             let flush = self.config.flush;
-            LogObservation::Wrote { segment: at.segment, position, bytes, end, flush }.of(self.id())
+            LogObservation::Wrote { segment: at.segment, position, bytes, end, flush }.for_log(self.id())
         });
         self.dirty.add(segment.base(), segment.file(), position, bytes, keep_bytes);
         Ok(())

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::controller::{
     Action, Controller, ControllerConfig, CreatableTopic, Election, Event, Registration, Request, Response,
-    SessionEvent, SlotRequest, Ticket,
+    SessionEvent, Asked, Ticket,
 };
 use crate::metadata::{Batch, ConfigMap, ConfigTable, FeatureLevel, Partition, State};
 
@@ -120,7 +120,7 @@ impl Cluster {
     /// Carries out a request, and commits what comes of it.
     pub fn ask(&mut self, request: Request) -> Response {
         self.tickets += 1;
-        let asked = SlotRequest { ticket: Ticket(self.tickets), header: None, capacity: None, request };
+        let asked = Asked { ticket: Ticket(self.tickets), header: None, capacity: None, request };
         self.step(Event::Requested(asked)).expect("each request is answered")
     }
 

@@ -222,7 +222,7 @@ mod tests {
     use crate::client::{produce_request, Compression, Sequenced, TxnBatch};
 
     fn protection<R: Request + 'static>(version: i16, request: R) -> Protection {
-        protection(R::KEY, version, &request, 0)
+        super::protection(R::KEY, version, &request, 0)
     }
 
     #[test]
