@@ -44,6 +44,9 @@ pub(super) struct Backlogs {
     paused: VecDeque<(Limits, VecDeque<PartitionId>)>,
     /// Parts that are not acknowledged.
     unacknowledged: usize,
+    /// Those of them that were sent while the window was full. Each is the single batch that opens an exchange. If they counted
+    /// against the window, many waiting partitions would keep it full by reopening their exchanges.
+    single_batches: usize,
     window: Window,
     /// The index of the image with which all backlogs were compared.
     compared_with: Option<u64>,
@@ -54,8 +57,8 @@ struct Backlog {
     rest: Option<ToReplica>,
     /// The partition's messages that are queued behind the Append.
     later: VecDeque<ToReplica>,
-    /// The unacknowledged parts, with their end offsets.
-    unacknowledged: VecDeque<(Offset, SentPart)>,
+    /// The unacknowledged parts, with their end offsets. A single batch outside the window has no `SentPart`.
+    unacknowledged: VecDeque<(Offset, Option<SentPart>)>,
     /// When the follower last acknowledged records, or was sent a part while nothing was unacknowledged.
     progress_at: Instant,
 }
@@ -79,7 +82,15 @@ impl Backlogs {
         let of_lane =
             (norn_env::limit!("unacknowledged parts", ALL_PARTS_MAX, 4..12) / lanes).max(LANE_PARTS_MIN);
         let window = Window::new((of_lane / dirs.max(1)).max(1));
-        Backlogs { backlogs, round_robin, paused, unacknowledged: 0, window, compared_with: None }
+        Backlogs {
+            backlogs,
+            round_robin,
+            paused,
+            unacknowledged: 0,
+            single_batches: 0,
+            window,
+            compared_with: None,
+        }
     }
 
     /// Returns the message if it can be sent now. A message that follows a large Append is queued instead.
@@ -99,12 +110,16 @@ impl Backlogs {
 
     /// Whether the follower has to acknowledge parts before it is sent more.
     pub fn is_full(&self) -> bool {
-        self.unacknowledged >= self.window.parts()
+        self.parts_in_window() >= self.window.parts() || self.unacknowledged >= self.window.parts_max()
+    }
+
+    fn parts_in_window(&self) -> usize {
+        self.unacknowledged - self.single_batches
     }
 
     /// Lets other partitions continue if the parts in flight are not acknowledged.
     pub fn admit_after_stall(&mut self, now: Instant) {
-        self.window.admit_after_stall(self.unacknowledged, now);
+        self.window.admit_after_stall(self.parts_in_window(), now);
     }
 
     /// Returns whether [`Backlogs::next`] would return an Append.
@@ -231,8 +246,10 @@ impl Backlogs {
         if rest.is_none() {
             return self.remove(partition);
         }
+        let is_single_batch = self.is_full();
         self.unacknowledged += 1;
-        let part = self.window.sent(self.unacknowledged, clock::now());
+        self.single_batches += usize::from(is_single_batch);
+        let part = (!is_single_batch).then(|| self.window.sent(self.parts_in_window(), clock::now()));
         let backlog = self.backlog_of(partition);
         backlog.rest = rest;
         if backlog.unacknowledged.is_empty() {
@@ -250,7 +267,10 @@ impl Backlogs {
         let Some(backlog) = self.backlogs.get_mut(&partition) else { return };
         let before = backlog.unacknowledged.len();
         while let Some((_, part)) = backlog.unacknowledged.pop_front_if(|(end, _)| *end <= flushed) {
-            self.window.acknowledged(part, now);
+            match part {
+                Some(part) => self.window.acknowledged(part, now),
+                None => self.single_batches -= 1,
+            }
         }
         self.unacknowledged -= before - backlog.unacknowledged.len();
         backlog.progress_at = now;
@@ -263,6 +283,7 @@ impl Backlogs {
     pub fn remove(&mut self, partition: PartitionId) -> VecDeque<ToReplica> {
         let Some(backlog) = self.backlogs.remove(&partition) else { return VecDeque::new() };
         self.unacknowledged -= backlog.unacknowledged.len();
+        self.single_batches -= backlog.unacknowledged.iter().filter(|(_, part)| part.is_none()).count();
         self.round_robin.retain(|other| *other != partition);
         self.paused.retain_mut(|(_, partitions)| {
             partitions.retain(|other| *other != partition);

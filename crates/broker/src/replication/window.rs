@@ -24,7 +24,7 @@ pub(super) struct SentPart {
 pub(super) struct Window {
     parts: usize,
     parts_max: usize,
-    /// The shortest time that an acknowledgement has taken.
+    /// The time that an acknowledgement takes without a queue.
     round_trip: Duration,
     sent_at: Option<Instant>,
 }
@@ -38,6 +38,10 @@ impl Window {
         self.parts
     }
 
+    pub fn parts_max(&self) -> usize {
+        self.parts_max
+    }
+
     /// Records that a part was sent, and that this many are unacknowledged now.
     pub fn sent(&mut self, unacknowledged: usize, now: Instant) -> SentPart {
         self.sent_at = Some(now);
@@ -47,9 +51,14 @@ impl Window {
     /// Resizes the window. It grows by at most one part per acknowledgement, and so doubles per round trip.
     pub fn acknowledged(&mut self, part: SentPart, now: Instant) {
         let took = now - part.at;
-        self.round_trip = self.round_trip.min(took);
-        let wanted = self.round_trip + QUEUE_TIME;
-        let fitting = (part.unacknowledged as f64 * wanted.div_duration_f64(took)).round() as usize;
+        // A part that was sent alone has queued behind no other, so it also shows that the link has become slower.
+        self.round_trip = if part.unacknowledged == 1 { took } else { self.round_trip.min(took) };
+        let fitting = if took <= self.round_trip + QUEUE_TIME / 2 {
+            self.parts_max
+        } else {
+            let wanted = self.round_trip + QUEUE_TIME;
+            (part.unacknowledged as f64 * wanted.div_duration_f64(took)).ceil() as usize
+        };
         self.parts = fitting.min(self.parts + 1).clamp(1, self.parts_max);
     }
 
@@ -108,6 +117,25 @@ mod tests {
                 assert!(queued <= QUEUE_TIME + flush_time, "{flush_ms} {link_ms}: {queued:?}");
                 assert!(busy > 0.9, "{flush_ms} {link_ms}: {busy}");
             }
+        });
+    }
+
+    #[test]
+    fn the_window_grows_again_after_the_link_has_become_slower() {
+        run(|| async {
+            let mut window = Window::new(32);
+            let mut now = clock::now();
+            let mut round = |delay| {
+                let parts: Vec<_> = (1..=window.parts()).map(|count| window.sent(count, now)).collect();
+                now += delay;
+                for part in parts {
+                    window.acknowledged(part, now);
+                }
+                window.parts()
+            };
+            round(Duration::from_millis(1));
+            let sizes = [Duration::from_millis(100); 10].map(round);
+            assert_eq!(sizes[9], 32);
         });
     }
 

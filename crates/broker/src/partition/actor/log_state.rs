@@ -2,7 +2,7 @@
 
 use std::{
     collections::VecDeque,
-    task::{Context, Poll},
+    task::{ready, Context, Poll},
 };
 
 use futures::FutureExt;
@@ -158,15 +158,12 @@ impl LogState {
         self.syncs.len()
     }
 
-    /// Polls the submissions in order, and returns the outcome of the last that has ended, or the first error. Pending if none has
-    /// ended.
+    /// Polls the oldest submission. Pending if there is none.
     pub fn poll_synced(&mut self, cx: &mut Context<'_>) -> Poll<Result<Offset, SyncError>> {
-        let mut latest = Poll::Pending;
-        while let Some(Poll::Ready(synced)) = self.syncs.front_mut().map(|oldest| oldest.poll_unpin(cx)) {
-            self.syncs.pop_front();
-            latest = Poll::Ready(Ok(synced?));
-        }
-        latest
+        let Some(oldest) = self.syncs.front_mut() else { return Poll::Pending };
+        let synced = ready!(oldest.poll_unpin(cx));
+        self.syncs.pop_front();
+        Poll::Ready(synced)
     }
 }
 

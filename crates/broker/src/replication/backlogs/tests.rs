@@ -57,6 +57,19 @@ fn partitions_alternate_and_wait_for_acknowledgements() {
 }
 
 #[test]
+fn single_batches_do_not_keep_the_window_full() {
+    run(|| async {
+        let mut backlogs = Backlogs::new(1, 1);
+        for partition in 1..=8 {
+            backlogs.sent(P(partition), Offset(1), Some(message(partition, 1)));
+        }
+        assert!(backlogs.is_full());
+        backlogs.acknowledged(P(1), Offset(1), clock::now());
+        assert!(backlogs.can_send());
+    });
+}
+
+#[test]
 fn later_messages_of_the_partition_follow_its_append_and_others_pass() {
     run(|| async {
         let mut backlogs = with_open_window(1);

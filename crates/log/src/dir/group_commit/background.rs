@@ -10,7 +10,8 @@ use super::planner::Action;
 use super::ring_growth::RingGrowth;
 use crate::dir::journal::ring::{BackgroundTask, Ring, SegmentKey};
 
-/// Concurrent syncs in the background. That leaves half of a disk's threads to the syncs for which producers wait.
+/// Concurrent syncs in the background, outside a set. That leaves half of a disk's threads to the syncs for which producers wait.
+/// A set takes them all, but only briefly, since its files need one commit of the file system's log.
 const SYNCS_MAX: usize = 4;
 /// The segments of a journal file are synced in about this many sets. Group commits queue behind one set at the device, so each
 /// has about half a megabyte per journal file.

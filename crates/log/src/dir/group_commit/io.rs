@@ -98,8 +98,8 @@ impl InFlight {
     ) {
         match action {
             Action::Sync { log, key, file, before } => {
-                let sync = after(turn, sync(log, key, file, before), guard);
-                self.syncs.push(self.times.clone().measure(sync).boxed());
+                let sync = self.times.clone().measure(sync(log, key, file, before));
+                self.syncs.push(after(turn, sync, guard).boxed());
             }
             Action::Background(work) => {
                 self.background.push(after(turn, ready_next_file(work, self.disk.clone()), guard).boxed())

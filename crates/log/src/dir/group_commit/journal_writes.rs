@@ -56,6 +56,7 @@ impl Planner {
             return ready.iter_mut().for_each(LogCommit::sync_in_place);
         }
         if !ready.iter().any(LogCommit::needs_journal) {
+            self.lacks_space = false;
             return;
         }
 
