@@ -24,6 +24,10 @@ pub(super) async fn check(
     let short = progress.step_or_stop(StartStep::OpenPartitions, finding).await;
     // An unchecked broker must not be unfenced.
     let short = short.ok_or(BrokerError::StartCancelled)?;
+    // The signal also ends the wait for the logs, and a log that is not open was not compared.
+    if progress.shutdown.is_signaled() {
+        return Err(BrokerError::StartCancelled);
+    }
     let Some(first) = short.first() else { return Ok(()) };
 
     let copies: BTreeSet<usize> = short.iter().map(|log| log.dir).collect();

@@ -194,22 +194,32 @@ impl PartitionManager {
         unidentified: Vec<(LogId, usize)>,
         duplicates: Vec<(LogId, usize)>,
     ) {
-        for (log, dir) in duplicates {
-            strays::quarantine_duplicate(&self.setup.dirs[dir], &log).await;
-        }
-        if self.setup.controller.members().recovery() > 0 {
-            for (log, dir) in strays::unassigned(image, self.setup.node, &self.logs_on_disk) {
-                self.logs_on_disk.remove(&log);
-                strays::quarantine_unassigned(&self.setup.dirs[dir], &log).await;
-            }
+        // A shutdown may interrupt the renames, so the manager's state is complete before the first.
+        let node = self.setup.node;
+        let is_recovered = self.setup.controller.members().recovery() > 0;
+        let unassigned =
+            if is_recovered { strays::unassigned(image, node, &self.logs_on_disk) } else { vec![] };
+        for (log, _) in &unassigned {
+            self.logs_on_disk.remove(log);
         }
         // A topic that is deleted after this image is not a stray, because the next delta contains its deletion.
         self.reconcile_image(image.clone());
-        for (log, dir) in strays::strays(image, &self.logs_on_disk).into_iter().chain(unidentified) {
-            self.logs_on_disk.remove(&log);
+        let mut unknown = strays::strays(image, &self.logs_on_disk);
+        unknown.extend(unidentified);
+        for (log, _) in &unknown {
+            self.logs_on_disk.remove(log);
+        }
+        self.missing_logs.extend(strays::missing_logs(image, node, &self.logs_on_disk));
+
+        for (log, dir) in duplicates {
+            strays::quarantine_duplicate(&self.setup.dirs[dir], &log).await;
+        }
+        for (log, dir) in unassigned {
+            strays::quarantine_unassigned(&self.setup.dirs[dir], &log).await;
+        }
+        for (log, dir) in unknown {
             strays::quarantine(&self.setup.dirs[dir], &log).await;
         }
-        self.missing_logs.extend(strays::missing_logs(image, self.setup.node, &self.logs_on_disk));
         self.background.extend(self.deletions.leftovers());
     }
 
