@@ -63,7 +63,11 @@ pub(crate) async fn find_logs(
             let used = if is_other_assigned { other } else { index };
             let unused = if is_other_assigned { index } else { other };
             identified.insert(log.clone(), used);
-            duplicates.push((log.clone(), unused));
+            // Both logs stay in place if the choice was a guess, or if the used one may be a link to the other.
+            let is_certain = is_assigned(&image.borrow(), node, &log, dirs, used);
+            if is_certain && matches!(dirs[used].disk().is_link(&log.to_string()).await, Ok(false)) {
+                duplicates.push((log.clone(), unused));
+            }
             let used = dirs[used].disk().root().display();
             let unused = dirs[unused].disk().root().display();
             warn!("two data directories contain a log of {log}: the broker uses {used}/{log}, not {unused}/{log}");

@@ -306,6 +306,15 @@ impl Disk {
         self.wait("look up", path, self.back.exists(path)).await
     }
 
+    /// Returns whether this name is a symbolic link. A simulated disk has none.
+    #[doc(hidden)]
+    pub async fn is_link(&self, _path: &str) -> io::Result<bool> {
+        #[cfg(not(madsim))]
+        return self.wait("look up", _path, self.back.is_link(relative(_path)?)).await;
+        #[cfg(madsim)]
+        Ok(false)
+    }
+
     /// Returns the free bytes of the file system, or `u64::MAX` if it reports no size, as some FUSE mounts do.
     pub async fn free_space(&self) -> io::Result<u64> {
         match self.space().await {

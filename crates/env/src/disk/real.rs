@@ -230,6 +230,11 @@ impl Disk {
         self.run(Lane::Meta, move || path.try_exists()).await
     }
 
+    pub(super) async fn is_link(&self, path: &str) -> io::Result<bool> {
+        let path = self.0.root.join(path);
+        self.run(Lane::Meta, move || Ok(fs::symlink_metadata(&path)?.is_symlink())).await
+    }
+
     pub(super) async fn space(&self) -> io::Result<Space> {
         let shared = self.0.clone();
         self.run(Lane::Meta, move || space(&shared.root)).await
