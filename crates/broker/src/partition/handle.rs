@@ -127,6 +127,12 @@ impl Partition {
         &self.published.traffic
     }
 
+    /// Reports that a read of the local log has not returned, so that a healthy replica can take over.
+    pub fn report_hanging_read(&self) {
+        norn_env::sometimes!("rare: hanging read reported to its partition");
+        self.control.report_failed_read();
+    }
+
     /// Logs that a range of the log cannot be read, once for each range. Reports corrupt records to the partition, which
     /// replaces them with a copy from another replica.
     pub fn log_read_error(&self, cause: &ReadError) {

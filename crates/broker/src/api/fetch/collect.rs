@@ -37,6 +37,7 @@ use crate::{
         Replicas, Yielder,
     },
     partition::Partition,
+    tier::remote::is_remote,
 };
 
 /// The minimum timeout for each partition's read, even if earlier reads have used up the request's time.
@@ -224,11 +225,20 @@ impl Collector {
         let dir = partition.as_ref().ok().map(|partition| partition.dir());
         if dir.is_none_or(|dir| !self.hanging.contains(&dir)) {
             let read = read_partition(replicas, partition, key, *request, space, &mut self.loads);
-            let until = (limits.deadline + READS_TIMEOUT).max(clock::now() + READ_TIMEOUT_MIN);
+            let began = clock::now();
+            let until = (limits.deadline + READS_TIMEOUT).max(began + READ_TIMEOUT_MIN);
             if let Ok(read) = clock::timeout_at(until, read).await {
                 return read;
             }
             self.hanging.extend(dir);
+            // A read that began late has only lacked the time that others took.
+            let has_hung = until - began >= READS_TIMEOUT / 2;
+            match partition {
+                Ok(partition) if has_hung && !is_remote(&partition.view(), request.offset) => {
+                    partition.report_hanging_read()
+                }
+                _ => {}
+            }
         }
         (FetchedPartition::failed(PartitionIndex(key.index), ErrorCode::KafkaStorageError), 0)
     }

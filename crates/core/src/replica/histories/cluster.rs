@@ -8,8 +8,8 @@ use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use crate::controller::{
-    Action, Controller, ControllerConfig, CreatableTopic, Election, Event, Registration, Request, Response,
-    SessionEvent, Asked, Ticket,
+    Action, Asked, Controller, ControllerConfig, CreatableTopic, Election, Event, Registration, Request,
+    Response, SessionEvent, Ticket,
 };
 use crate::metadata::{Batch, ConfigMap, ConfigTable, FeatureLevel, Partition, State};
 
