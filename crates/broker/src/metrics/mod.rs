@@ -68,10 +68,15 @@ struct ApiMetrics {
     seconds: RequestTimes,
 }
 
+#[derive(Default)]
 pub(crate) struct Metrics {
     registry: Mutex<Registry>,
     /// The metrics of each API, which make up most of the text.
     request_registry: Mutex<Registry>,
+    requests: Family<RequestLabel, Counter>,
+    request_seconds: Family<RequestLabel, RequestTimes>,
+    by_api: Vec<ApiMetrics>,
+    unknown_api: Counter<u64, AtomicU64>,
     bytes_in: Counter,
     bytes_out: Counter,
     messages_in: Counter,
@@ -102,64 +107,18 @@ pub(crate) struct Metrics {
     pub groups: GroupMetrics,
     pub txn_coordinators: TxnCoordinatorMetrics,
     pub share_coordinators: ShareCoordinatorMetrics,
-    requests: Family<RequestLabel, Counter>,
-    request_seconds: Family<RequestLabel, RequestTimes>,
-    by_api: Vec<ApiMetrics>,
-    unknown_api: Counter<u64, AtomicU64>,
 }
 
 impl Metrics {
     /// `apis` are the supported APIs with their names, sorted by key. Each gets a request counter and a time histogram.
     pub fn new(apis: &[(ApiKey, &'static str)]) -> Arc<Self> {
-        let requests = Family::<RequestLabel, Counter>::default();
-        let request_seconds = Family::<RequestLabel, RequestTimes>::default();
-        let by_api = apis
-            .iter()
-            .map(|&(key, request)| {
-                let label = RequestLabel { request };
-                let count = requests.get_or_create(&label).clone();
-                let seconds = request_seconds.get_or_create(&label).clone();
-                ApiMetrics { key: key as i16, count, seconds }
-            })
-            .collect();
-        let metrics = Metrics {
-            registry: Mutex::new(Registry::default()),
-            request_registry: Mutex::default(),
-            bytes_in: Counter::default(),
-            bytes_out: Counter::default(),
-            messages_in: Counter::default(),
-            produce_failed: Counter::default(),
-            fetch_failed: Counter::default(),
-            corrupt_batches: Counter::default(),
-            connections: Gauge::default(),
-            partitions: Gauge::default(),
-            leaders: Gauge::default(),
-            offline: Gauge::default(),
-            offline_dirs: Gauge::default(),
-            low_on_space: Gauge::default(),
-            stalled: Gauge::default(),
-            incomplete_logs: Gauge::default(),
-            log_losses: Counter::default(),
-            active_controller: Gauge::default(),
-            compacted_bytes: Gauge::default(),
-            replication: ReplicationMetrics::default(),
-            cleaner: CleanerMetrics::default(),
-            jwks: JwksMetrics::default(),
-            tier: TierMetrics::default(),
-            store: StoreMetrics::default(),
-            copying: CopyMetrics::default(),
-            conversions: ConversionMetrics::default(),
-            remote_reads: Default::default(),
-            share: ShareMetrics::default(),
-            transactions: TransactionMetrics::default(),
-            groups: GroupMetrics::default(),
-            txn_coordinators: TxnCoordinatorMetrics::default(),
-            share_coordinators: ShareCoordinatorMetrics::default(),
-            requests,
-            request_seconds,
-            by_api,
-            unknown_api: Counter::default(),
-        };
+        let mut metrics = Metrics::default();
+        for &(key, request) in apis {
+            let label = RequestLabel { request };
+            let count = metrics.requests.get_or_create(&label).clone();
+            let seconds = metrics.request_seconds.get_or_create(&label).clone();
+            metrics.by_api.push(ApiMetrics { key: key as i16, count, seconds });
+        }
         metrics.register();
         Arc::new(metrics)
     }
