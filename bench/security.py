@@ -31,7 +31,7 @@ AUTHORIZER = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.Sta
 def main() -> None:
     parser = contenders.parser(__doc__)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("what", choices=["tls", "acls"])
+    parser.add_argument("what", choices=["tls", "acls"], help="the feature whose cost is measured")
     options = parser.parse_args()
     print_machine(options.data)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))

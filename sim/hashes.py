@@ -64,12 +64,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
     writer = commands.add_parser("write", help="run seeds, and write their results as `norn-sim sweep --json` does")
-    writer.add_argument("sim", metavar="NORN_SIM")
-    writer.add_argument("seeds", metavar="A..B")
-    writer.add_argument("file", metavar="FILE", type=Path)
+    writer.add_argument("sim", metavar="NORN_SIM", help="the simulator's binary")
+    writer.add_argument("seeds", metavar="A..B", help="the range of seeds")
+    writer.add_argument("file", metavar="FILE", type=Path, help="where to write the results")
     comparer = commands.add_parser("compare", help="name the seeds that differ or are missing in such files, and fail if there is one")
-    comparer.add_argument("first", metavar="FILE", type=Path)
-    comparer.add_argument("others", metavar="FILE", type=Path, nargs="+")
+    comparer.add_argument("first", metavar="FILE", type=Path, help="the results of one build or machine")
+    comparer.add_argument("others", metavar="FILE", type=Path, nargs="+", help="the results to compare with them")
     options = parser.parse_args()
     try:
         if options.command == "write":

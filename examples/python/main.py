@@ -15,9 +15,9 @@ APPLICATIONS = {"payments": payments.run, "audit": audit.run, "mailer": mailer.r
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("form", choices=["mistaken", "corrected"])
+    parser.add_argument("form", choices=["mistaken", "corrected"], help="run the applications with or without their mistakes")
     parser.add_argument("protocol", choices=["classic", "consumer"], help="the value of group.protocol")
-    parser.add_argument("applications", nargs="+", choices=APPLICATIONS)
+    parser.add_argument("applications", nargs="+", choices=APPLICATIONS, help="the applications to run")
     options = parser.parse_args()
 
     def run(name: str) -> None:
