@@ -87,7 +87,7 @@ def delay(broker, others, rng):
         yield [broker, *others]
 
 
-def strike(fault, broker, brokers, seconds, rng):
+def hold_fault(fault, broker, brokers, seconds, rng):
     """Keeps a fault up for a time. Returns its description for `norn-drive`."""
     began = time.time()
     with fault(broker, [other for other in brokers if other is not broker], rng) as isolated:
@@ -97,7 +97,7 @@ def strike(fault, broker, brokers, seconds, rng):
 
 
 def inject(brokers, seconds, rng):
-    """Strikes the brokers for so long, with each kind of fault in turn, and yields the faults' descriptions."""
+    """Injects each kind of fault in turn for `seconds`, and yields the faults' descriptions."""
     kinds = [kill, graceful_stop, pause, partition, one_way_drop, packet_loss, delay]
     episodes = [[kind] for kind in kinds]
     if isinstance(brokers[0], Norn):
@@ -111,9 +111,9 @@ def inject(brokers, seconds, rng):
         if rng.random() < TWO_AT_ONCE:
             faults = [*faults, rng.choice(kinds)]
         with ThreadPoolExecutor(len(brokers)) as pool:
-            struck = [pool.submit(strike, fault, broker, brokers, rng.uniform(0.1, 8) * unit, random.Random(rng.random()))
-                      for fault, broker in zip(faults, rng.sample(brokers, len(brokers)))]
-        yield from (fault.result() for fault in struck)
+            running = [pool.submit(hold_fault, fault, broker, brokers, rng.uniform(0.1, 8) * unit, random.Random(rng.random()))
+                       for fault, broker in zip(faults, rng.sample(brokers, len(brokers)))]
+        yield from (fault.result() for fault in running)
         for broker in brokers:
             broker.wait_until_served()
 

@@ -186,11 +186,11 @@ def degraded_peer(how, hosts, data):
         else:
             for hook in ("ingress", "egress"):
                 fault.enter_context(peer.host.dropping(hook))
-        struck = measure(operations, PEER_FAULT_S)
+        degraded = measure(operations, PEER_FAULT_S)
         for what in ("Raft commit", "partition without it"):
-            p99 = [quantile_ms(calls[what], 0.99) for calls in (healthy, struck)]
+            p99 = [quantile_ms(calls[what], 0.99) for calls in (healthy, degraded)]
             show(f"{how} peer: {what}", healthy_p99_ms=p99[0], p99_ms=p99[1], ratio=round(p99[1] / p99[0], 2))
-        show(f"{how} peer: partition with it", longest_s=longest_s(struck["partition with it"]))
+        show(f"{how} peer: partition with it", longest_s=longest_s(degraded["partition with it"]))
         show(f"{how} peer: memory of the others", healthy_peak_mb=before_mb, peak_mb=max(node.peak_mb() for node in others))
 
 

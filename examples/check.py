@@ -125,16 +125,16 @@ def check_mistake(case: Case) -> bool:
 
 
 def check_correction(case: Case, seeds: range, threads: ThreadPoolExecutor) -> bool:
-    struck: Counter[str] = Counter()
+    injected: Counter[str] = Counter()
     passed = 0
     for seed, run in zip(seeds, threads.map(case.run, seeds)):
-        struck.update(fault["fault"] for fault in run.report.get("faults", []))
+        injected.update(fault["fault"] for fault in run.report.get("faults", []))
         if run.has_passed():
             passed += 1
         else:
             conclude(case, False, f"seed {seed}, see {run.log}")
-    faults = ", ".join(f"{count} {kind}" for kind, count in struck.most_common())
-    return conclude(case, passed == len(seeds) and bool(struck), f"{passed} of {len(seeds)} seeds passed, with {faults or 'no fault'}")
+    faults = ", ".join(f"{count} {kind}" for kind, count in injected.most_common())
+    return conclude(case, passed == len(seeds) and bool(injected), f"{passed} of {len(seeds)} seeds passed, with {faults or 'no fault'}")
 
 
 def build(client: str, norn: str) -> list[str]:

@@ -18,7 +18,7 @@ use serde_json::json;
 use crate::client::{host_port, str_bytes, Client, ClientError, Grant};
 use crate::columns::{count, Columns, Format};
 use crate::failed::Failed;
-use crate::troubles;
+use crate::health_issues;
 
 /// Kafka's name for the metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -55,7 +55,7 @@ async fn read_adding(client: &mut Client) -> Result<Adding, ClientError> {
 
 impl Cluster {
     async fn read(client: &mut Client) -> Result<Cluster, ClientError> {
-        let brokers = client.call(&troubles::request()).await?;
+        let brokers = client.call(&health_issues::request()).await?;
         Grant::cluster(Operation::Describe).check(
             || "could not list the brokers".to_owned(),
             brokers.error_code,
@@ -268,7 +268,8 @@ async fn health_report(client: &mut Client, format: Format) -> Result<(String, V
     let cluster = Cluster::read(client).await?;
     let brokers = cluster.brokers.brokers.len();
     let partitions = cluster.partitions.len();
-    let troubles::Troubles { lines, silent } = troubles::query_all(&cluster.brokers, client.settings()).await;
+    let health_issues::HealthIssues { lines, silent } =
+        health_issues::query_all(&cluster.brokers, client.settings()).await;
     let problems = [cluster.problems(), lines].concat();
     let is_healthy = problems.is_empty();
     let json = || json!({ "healthy": is_healthy, "brokers": brokers, "partitions": partitions, "problems": problems, "notAsked": silent });

@@ -24,6 +24,8 @@ mod failed;
 #[cfg(not(madsim))]
 pub mod group;
 #[cfg(not(madsim))]
+mod health_issues;
+#[cfg(not(madsim))]
 mod interrupt;
 #[cfg(not(madsim))]
 mod log;
@@ -56,8 +58,6 @@ mod tier;
 pub mod topic;
 #[cfg(not(madsim))]
 mod transaction;
-#[cfg(not(madsim))]
-mod troubles;
 #[cfg(not(madsim))]
 mod upgrade;
 #[cfg(not(madsim))]

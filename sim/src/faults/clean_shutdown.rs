@@ -46,9 +46,9 @@ pub fn missing(host: &BrokerHost, fault_log: &FaultLog) -> Option<Finding> {
     let is_below = |path: &str, dir: &str| {
         path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    let unstruck = without.into_iter().find(|dir| !failed.iter().any(|path| is_below(path, dir)))?;
+    let healthy_dir = without.into_iter().find(|dir| !failed.iter().any(|path| is_below(path, dir)))?;
     let detail = format!(
-        "the broker shut down ({}) but wrote no clean-shutdown marker in {unstruck}; failed disk \
+        "the broker shut down ({}) but wrote no clean-shutdown marker in {healthy_dir}; failed disk \
          operations: {failed:?}",
         last.error.as_deref().unwrap_or("without an error"),
     );

@@ -84,7 +84,7 @@ fn process_and_clock_faults_are_applied_and_end() {
 }
 
 #[test]
-fn overlapping_pauses_do_not_strike_the_next_process() {
+fn overlapping_pauses_do_not_affect_the_next_process() {
     let pause = Fault::Pause { broker: 0, for_ms: 3_000 };
     let faults = vec![
         Timed::new(1_000, pause.clone()),

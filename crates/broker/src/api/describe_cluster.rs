@@ -70,7 +70,7 @@ pub(super) async fn handle(
             .with_cluster_id(str_bytes(cluster_id))
             .with_controller_id(BrokerId(controller.node().0))
             .with_brokers(brokers.collect())
-            .with_unknown_tagged_fields(troubles(&request, controller, problems))
+            .with_unknown_tagged_fields(health_fields(&request, controller, problems))
             .with_cluster_authorized_operations(
                 call.access.operations(request.include_cluster_authorized_operations, Resource::CLUSTER),
             ),
@@ -79,7 +79,7 @@ pub(super) async fn handle(
 
 /// Returns the known health issues and the list of dedicated controllers as tagged fields, if the request asks for them. The
 /// response itself says which brokers are fenced.
-fn troubles(
+fn health_fields(
     request: &DescribeClusterRequest,
     controller: &Controller,
     problems: &Problems,

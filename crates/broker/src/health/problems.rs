@@ -146,7 +146,7 @@ impl Problems {
         reasons.extend(self.objects.health_issue());
         reasons.extend(self.metrics.jwks.health_issues());
         reasons.extend(descriptors::shortage().map(|shortage| shortage.to_string()));
-        reasons.extend(self.tls.troubles());
+        reasons.extend(self.tls.health_issues());
         reasons
     }
 

@@ -82,14 +82,14 @@ async fn retrying_after<T>(
 pub struct Retry {
     timeout: Duration,
     /// When the failures since the last success began, and the time of the next report.
-    trouble: Option<(Instant, Instant)>,
+    failing: Option<(Instant, Instant)>,
     /// The start time of the last attempt, if the attempt's whole duration counts towards the timeout.
     began: Option<Instant>,
 }
 
 impl Retry {
     pub fn new(timeout: Duration) -> Retry {
-        Retry { timeout, trouble: None, began: None }
+        Retry { timeout, failing: None, began: None }
     }
 
     /// Runs an attempt, and limits its wait for responses to the timeout. If the attempt fails, its whole duration counts towards
@@ -104,12 +104,12 @@ impl Retry {
     /// Applies the timeout to a request that a broker may delay on purpose. Only time in which the broker is unresponsive counts
     /// towards the timeout.
     pub fn limit<F: Future>(&self, attempt: F) -> impl Future<Output = F::Output> + use<F> {
-        let since = self.trouble.map_or_else(clock::now, |(since, _)| since);
+        let since = self.failing.map_or_else(clock::now, |(since, _)| since);
         until(since + self.timeout, attempt)
     }
 
     pub fn succeeded(&mut self) {
-        self.trouble = None;
+        self.failing = None;
         self.began = None;
     }
 
@@ -125,7 +125,7 @@ impl Retry {
             _ => None,
         };
         let began = self.began.take().or(silent_since).unwrap_or(now);
-        let (since, report_at) = self.trouble.get_or_insert((began, began + QUIET_PERIOD));
+        let (since, report_at) = self.failing.get_or_insert((began, began + QUIET_PERIOD));
 
         // No time would be left for another attempt.
         if now + RETRY_PAUSE >= *since + self.timeout {

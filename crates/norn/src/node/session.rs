@@ -126,7 +126,7 @@ impl Session {
             return Err(NodeError::Unknown { address: address.to_owned() });
         }
         if let Some(expected) = &self.cluster_id {
-            if connection.call(&crate::troubles::request()).await?.cluster_id.as_str() != expected {
+            if connection.call(&crate::health_issues::request()).await?.cluster_id.as_str() != expected {
                 return Err(NodeError::OtherCluster { address: address.to_owned() });
             }
         }

@@ -141,19 +141,19 @@ impl Phase<'_> {
         for client in self.busy(&clients) {
             client.repeat_rounds();
         }
-        let strike = onset::begin(self, injector).await;
+        let fault = onset::begin(self, injector).await;
         let image = self.fault_log.newest.image();
         for exempt in clients.extract_if(.., |client| !load::can_go_on(&client.work, &self.victims, &image)) {
             exempt.request_round();
         }
 
-        let deadline = self.timeouts.deadline(self.spec.fault, strike.has_metadata_log);
+        let deadline = self.timeouts.deadline(self.spec.fault, fault.has_metadata_log);
         let stuck = self.check_progress(&clients, deadline).await;
         let mut finding = None;
         if let Some(stuck) = stuck {
             *waits = waits::lines().await;
             let detail = format!(
-                "clients cannot {} while {}\n{strike}; the deadline was {deadline:.1?}, and {:.1?} more for a round\n{}",
+                "clients cannot {} while {}\n{fault}; the deadline was {deadline:.1?}, and {:.1?} more for a round\n{}",
                 stuck.work.description(),
                 self.spec.fault.description(),
                 self.timeouts.round(self.spec.fault, deadline, &stuck, &self.victims),
@@ -161,7 +161,7 @@ impl Phase<'_> {
             );
             finding = Some(Finding::new(CHECK, detail));
         }
-        strike.end(self, injector);
+        fault.end(self, injector);
         finding
     }
 

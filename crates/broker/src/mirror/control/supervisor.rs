@@ -52,7 +52,7 @@ const PROMOTION_PAUSE: Duration = Duration::from_millis(500);
 /// The timeout of a whole round. It matters if the source answers each of many requests just before that request's timeout.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(600);
 /// The maximum number of persistent warnings per mirror in the health report.
-const TROUBLES_SHOWN: usize = 3;
+const LASTING_WARNINGS_SHOWN: usize = 3;
 
 /// Starts and ends the supervisors of this broker.
 pub(crate) async fn supervise(mirrors: Arc<Mirrors>) {
@@ -433,7 +433,7 @@ impl Supervisor {
         problems.extend(
             health_issues
                 .iter()
-                .take(TROUBLES_SHOWN)
+                .take(LASTING_WARNINGS_SHOWN)
                 .map(|health_issue| format!("mirror {name}: {health_issue}")),
         );
 

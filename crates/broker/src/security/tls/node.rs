@@ -136,7 +136,7 @@ impl NodeTls {
     }
 
     /// Returns the TLS problems that health checks report.
-    pub fn troubles(&self) -> Vec<String> {
+    pub fn health_issues(&self) -> Vec<String> {
         self.all_keys().flat_map(ReloadingTls::troubles).collect()
     }
 }

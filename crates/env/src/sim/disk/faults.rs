@@ -97,7 +97,7 @@ struct Stall {
 struct Rule {
     id: u64,
     failure: Failure,
-    struck: u64,
+    injected: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -129,13 +129,13 @@ impl Faults {
     }
 
     pub(super) fn fail(&mut self, id: u64, failure: Failure) {
-        self.rules.push(Rule { id, failure, struck: 0 });
+        self.rules.push(Rule { id, failure, injected: 0 });
     }
 
     /// Returns how many operations the rule has made fail; 0 if it was cleared before.
     pub(super) fn end_failure(&mut self, id: u64) -> u64 {
         let ended = self.rules.extract_if(.., |rule| rule.id == id);
-        ended.map(|rule| rule.struck).sum()
+        ended.map(|rule| rule.injected).sum()
     }
 
     pub(super) fn limit(&mut self, id: u64, prefix: &str, bytes: u64) {
@@ -175,11 +175,11 @@ impl Faults {
     /// The error that a rule injects into an operation.
     pub(super) fn failure(&mut self, op: DiskOp, path: &str, rng: &Stream) -> Option<i32> {
         let mut errno = None;
-        for Rule { failure, struck, .. } in &mut self.rules {
+        for Rule { failure, injected, .. } in &mut self.rules {
             if errno.is_some() || failure.op != op || !path.contains(&failure.path) {
                 continue;
             }
-            let strikes = match &mut failure.when {
+            let fails = match &mut failure.when {
                 When::Next(0) => false,
                 When::Next(count) => {
                     *count -= 1;
@@ -187,8 +187,8 @@ impl Faults {
                 }
                 When::Probability(probability) => rng.chance(*probability),
             };
-            *struck += u64::from(strikes);
-            errno = strikes.then_some(failure.errno);
+            *injected += u64::from(fails);
+            errno = fails.then_some(failure.errno);
         }
         if errno.is_some() {
             self.failed.insert(path.to_owned());

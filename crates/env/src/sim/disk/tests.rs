@@ -214,7 +214,7 @@ fn after_a_failed_sync_that_of_a_new_handle_succeeds_without_the_data() {
 }
 
 #[test]
-fn failures_strike_the_named_paths_and_operations_only() {
+fn failures_affect_the_named_paths_and_operations_only() {
     simulate(12, || async {
         let host = Host::new();
         let ctl = DiskCtl::current();

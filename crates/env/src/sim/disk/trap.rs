@@ -64,11 +64,11 @@ mod tests {
     use crate::sim::{node, simulate, DiskCtl, Options};
 
     #[test]
-    fn a_fault_that_begins_at_a_trapped_call_strikes_that_call() {
+    fn a_fault_that_begins_at_a_trapped_call_affects_that_call() {
         for seed in 1..10 {
             simulate(seed, Options::default(), || async {
                 let disk = Disk::open(Path::new("/data")).unwrap();
-                let strike = async {
+                let inject = async {
                     let path = next_call(node::current(), |call, _| call == DiskCall::Remove).await.unwrap();
                     let rule = Failure { op: DiskOp::Meta, path, when: When::Next(1), errno: libc::EIO };
                     DiskCtl::current().fail(node::current(), rule);
@@ -77,7 +77,7 @@ mod tests {
                     disk.open_file("x", Open::Create).await.unwrap();
                     disk.remove("x").await
                 };
-                let ((), removed) = futures::join!(strike, work);
+                let ((), removed) = futures::join!(inject, work);
                 assert!(removed.is_err());
                 assert_eq!(DiskCtl::current().failed(node::current()), ["/data/x"]);
             });

@@ -36,7 +36,7 @@ pub async fn serve(
     board: Board,
     reporter: Reporter,
 ) {
-    // A fault must not strike a cluster that is still starting.
+    // A fault must not be injected into a cluster that is still starting.
     nodes.until_clients_admitted().await;
     let router = routes::router(Arc::new(routes::Control { advertised_host, nodes, board, reporter }));
     let mut connections = Tasks::new();

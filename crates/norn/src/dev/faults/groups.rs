@@ -17,7 +17,7 @@ use norn_env::select;
 use norn_protocol::{ErrorCode, StrBytes};
 
 use super::fault::LastRecords;
-use super::strike::{Strike, POLL_INTERVAL};
+use super::injection::{Injection, POLL_INTERVAL};
 use super::{Api, FaultError, Kind, Member};
 use crate::client::{assignment, str_bytes, Client, ClientError};
 use crate::dev::cluster::Nodes;
@@ -39,21 +39,21 @@ const COOPERATIVE_ASSIGNOR: &str = "cooperative-sticky";
 /// A cooperative leader in librdkafka crashes on a subscription of version 0, which has no list of owned partitions.
 const SUBSCRIPTION_VERSION: i16 = 3;
 
-pub async fn expire_member(strike: &Strike) -> Result<(), FaultError> {
-    let member = member_at_work(strike).await;
-    let mut group = Group::connect(&strike.nodes, member).await?;
+pub async fn expire_member(injection: &Injection) -> Result<(), FaultError> {
+    let member = member_at_work(injection).await;
+    let mut group = Group::connect(&injection.nodes, member).await?;
     group.remove(str_bytes(&member.id)).await?;
     let mut effect = format!("client {} lost its session in group {}", member.client, member.group);
-    if strike.fault.spec.fault == Kind::ExpireAfterCommit {
+    if injection.fault.spec.fault == Kind::ExpireAfterCommit {
         effect.push_str(", and the response to a commit that took effect");
     }
-    strike.struck(effect);
+    injection.struck(effect);
 
     // A commit or a heartbeat has waited for the removal, and tells the member itself.
-    if strike.fault.spec.request == Some(Api::Fetch) {
-        strike.until_client_is_reached(REACTION_TIMEOUT).await;
+    if injection.fault.spec.request == Some(Api::Fetch) {
+        injection.until_client_is_reached(REACTION_TIMEOUT).await;
     }
-    repeat_last_records(strike).await;
+    repeat_last_records(injection).await;
     Ok(())
 }
 
@@ -66,73 +66,81 @@ pub async fn remove_members(nodes: &Nodes, members: &[Member]) -> Result<(), Cli
     Ok(())
 }
 
-pub async fn rebalance(strike: &Strike) -> Result<(), FaultError> {
-    let member = member_at_work(strike).await;
-    let mut group = Group::connect(&strike.nodes, member).await?;
+pub async fn rebalance(injection: &Injection) -> Result<(), FaultError> {
+    let member = member_at_work(injection).await;
+    let mut group = Group::connect(&injection.nodes, member).await?;
     let effect = format!("another member joined group {}, and left again", member.group);
     if member.is_classic {
-        visit_classic_group(strike, &mut group, effect).await?;
+        visit_classic_group(injection, &mut group, effect).await?;
     } else {
-        visit_consumer_group(strike, &mut group, effect).await?;
+        visit_consumer_group(injection, &mut group, effect).await?;
     }
-    repeat_last_records(strike).await;
+    repeat_last_records(injection).await;
     Ok(())
 }
 
 /// Lets repeated records arrive first. A test that ends once it has seen each record would otherwise meet them only by chance.
-async fn repeat_last_records(strike: &Strike) {
-    if strike.fault.spec.request == Some(Api::Fetch) {
-        strike.board.update(|schedule| schedule.repeat_last_records(strike.fault.id));
-        strike.pause(REPEAT_PERIOD).await;
+async fn repeat_last_records(injection: &Injection) {
+    if injection.fault.spec.request == Some(Api::Fetch) {
+        injection.board.update(|schedule| schedule.repeat_last_records(injection.fault.id));
+        injection.pause(REPEAT_PERIOD).await;
     }
 }
 
-async fn member_at_work(strike: &Strike) -> &Member {
-    if strike.fault.spec.sudden {
-        until_step(strike, LastRecords::AwaitFetch, REACTION_TIMEOUT).await;
-        until_step(strike, LastRecords::Sent, FETCH_TIMEOUT).await;
+async fn member_at_work(injection: &Injection) -> &Member {
+    if injection.fault.spec.sudden {
+        until_step(injection, LastRecords::AwaitFetch, REACTION_TIMEOUT).await;
+        until_step(injection, LastRecords::Sent, FETCH_TIMEOUT).await;
     }
-    if strike.fault.spec.request == Some(Api::Fetch) {
-        strike.pause(HEAD_START).await;
+    if injection.fault.spec.request == Some(Api::Fetch) {
+        injection.pause(HEAD_START).await;
     }
-    strike.fault.member.as_ref().expect("a fault of a group counts only the requests of members")
+    injection.fault.member.as_ref().expect("a fault of a group counts only the requests of members")
 }
 
-async fn until_step(strike: &Strike, step: LastRecords, limit: Duration) {
-    let reached = strike.board.wait(limit, |schedule| {
-        let fault = schedule.fault(strike.fault.id);
+async fn until_step(injection: &Injection, step: LastRecords, limit: Duration) {
+    let reached = injection.board.wait(limit, |schedule| {
+        let fault = schedule.fault(injection.fault.id);
         fault.last_records >= step || fault.has_reached_client || !fault.is_in_force
     });
     reached.await;
 }
 
-async fn visit_classic_group(strike: &Strike, group: &mut Group, effect: String) -> Result<(), FaultError> {
+async fn visit_classic_group(
+    injection: &Injection,
+    group: &mut Group,
+    effect: String,
+) -> Result<(), FaultError> {
     let mut join = group.classic_join().await?;
     join.session_timeout_ms =
-        strike.board.read(|schedule| schedule.session_timeout_ms).unwrap_or(GUEST_TIMEOUT_MS);
+        injection.board.read(|schedule| schedule.session_timeout_ms).unwrap_or(GUEST_TIMEOUT_MS);
     join.member_id = group.call(&join, |response| response.error_code).await?.member_id;
 
     let is_cooperative = join.protocols.iter().any(|protocol| protocol.name.as_str() == COOPERATIVE_ASSIGNOR);
     if !is_cooperative {
         // A guest that leaves before it has fully joined starts one rebalance, and no assignor has to understand its subscription.
         group.remove(join.member_id).await?;
-        strike.struck(effect);
-        strike.until_client_is_reached(REACTION_TIMEOUT).await;
+        injection.struck(effect);
+        injection.until_client_is_reached(REACTION_TIMEOUT).await;
         return Ok(());
     }
 
-    strike.struck(effect);
+    injection.struck(effect);
     select! {
         // The guest must leave whatever the outcome.
         _ = group.join_and_sync(&join) => {}
-        () = strike.pause(REACTION_TIMEOUT) => {}
+        () = injection.pause(REACTION_TIMEOUT) => {}
     }
     Ok(group.remove(join.member_id).await?)
 }
 
-async fn visit_consumer_group(strike: &Strike, group: &mut Group, effect: String) -> Result<(), FaultError> {
+async fn visit_consumer_group(
+    injection: &Injection,
+    group: &mut Group,
+    effect: String,
+) -> Result<(), FaultError> {
     let described = group.describe_consumers().await?;
-    let guest = str_bytes(&format!("norn-dev-guest-{}", strike.fault.id));
+    let guest = str_bytes(&format!("norn-dev-guest-{}", injection.fault.id));
     let join = ConsumerGroupHeartbeatRequest::default()
         .with_group_id(group.id.clone())
         .with_member_id(guest.clone())
@@ -141,11 +149,11 @@ async fn visit_consumer_group(strike: &Strike, group: &mut Group, effect: String
         .with_topic_partitions(Some(Vec::new()));
     group.call(&join, |response| response.error_code).await?;
 
-    strike.struck(effect);
+    injection.struck(effect);
     select! {
         // The guest must leave whatever the outcome.
         _ = group.until_reconciled(&guest) => {}
-        () = strike.pause(REACTION_TIMEOUT) => {}
+        () = injection.pause(REACTION_TIMEOUT) => {}
     }
     Ok(group.remove(guest).await?)
 }

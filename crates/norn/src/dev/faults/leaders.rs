@@ -12,15 +12,15 @@ use kafka_protocol::messages::{
 };
 use norn_env::clock;
 
-use super::strike::Strike;
+use super::injection::Injection;
 use super::{FaultError, Kind, Spec, HEALING_TIMEOUT};
 use crate::client::ClientError;
 
 const REQUEST_TIMEOUT_MS: i32 = 15_000;
 
-pub async fn move_all(strike: &Strike) -> Result<(), FaultError> {
-    let spec = &strike.fault.spec;
-    let mut client = strike.nodes.client().await?;
+pub async fn move_all(injection: &Injection) -> Result<(), FaultError> {
+    let spec = &injection.fault.spec;
+    let mut client = injection.nodes.client().await?;
     let metadata = client.metadata(&MetadataRequest::default().with_topics(None)).await?;
     let topics = reassignments(metadata, spec);
     let election = preferred_election(&topics);
@@ -38,10 +38,10 @@ pub async fn move_all(strike: &Strike) -> Result<(), FaultError> {
         1 => "a partition got another leader".to_owned(),
         count => format!("{count} partitions got other leaders"),
     };
-    strike.struck(effect);
+    injection.struck(effect);
 
     // A node that lags would name the former leaders, to clients and to the next move.
-    Ok(strike.nodes.until_healthy(clock::now() + HEALING_TIMEOUT).await?)
+    Ok(injection.nodes.until_healthy(clock::now() + HEALING_TIMEOUT).await?)
 }
 
 fn reassignments(metadata: MetadataResponse, spec: &Spec) -> Vec<ReassignableTopic> {

@@ -6,6 +6,7 @@
 mod board;
 mod fault;
 mod groups;
+mod injection;
 mod leaders;
 mod members;
 mod plan;
@@ -15,7 +16,6 @@ mod schedule;
 mod sighting;
 mod spacing;
 mod spec;
-mod strike;
 #[cfg(test)]
 mod tests;
 
@@ -102,7 +102,7 @@ impl Faults {
                 reporter,
             ),
         );
-        tasks.spawn("faults", strike::run(board.clone(), nodes.clone()));
+        tasks.spawn("faults", injection::run(board.clone(), nodes.clone()));
         Faults { board, nodes, _tasks: tasks }
     }
 
@@ -114,7 +114,7 @@ impl Faults {
     pub async fn finish(&mut self) -> Result<(), FaultError> {
         self.board.update(Schedule::end);
         self.board
-            .wait(strike::STRIKE_TIMEOUT, |schedule| !schedule.faults().iter().any(Fault::is_active))
+            .wait(injection::INJECTION_TIMEOUT, |schedule| !schedule.faults().iter().any(Fault::is_active))
             .await;
         self.nodes.until_healthy(clock::now() + HEALING_TIMEOUT).await?;
         Ok(())
@@ -128,7 +128,7 @@ impl Faults {
         })
     }
 
-    /// The faults that could not strike, and the requested ones that never became due.
+    /// The faults that could not be injected, and the requested ones that never became due.
     pub fn missed(&self) -> Vec<Fault> {
         self.board.read(|schedule| {
             let missed =

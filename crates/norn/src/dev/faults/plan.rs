@@ -27,7 +27,7 @@ const DRAWN: [(Kind, &[Api]); 14] = [
     (Kind::TooFewReplicas, &[Api::Produce]),
 ];
 const DRAWN_COUNTS: [Range<u64>; 5] = [0..3, 3..20, 20..200, 200..2_000, 2_000..50_000];
-/// The draws that may strike before a rotating fault.
+/// The draws that may be injected before a rotating fault.
 const EARLY_DRAWS: usize = 2;
 
 /// The crashes that rotate with the seed. Three is coprime to the lengths of the other rotations, so all combinations occur.

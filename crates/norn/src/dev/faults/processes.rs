@@ -3,8 +3,8 @@
 use kafka_protocol::messages::DescribeClusterRequest;
 use norn_env::clock::{self, Duration};
 
+use super::injection::{Injection, POLL_INTERVAL};
 use super::spacing::persist_outage;
-use super::strike::{Strike, POLL_INTERVAL};
 use super::{FaultError, HEALING_TIMEOUT};
 use crate::client::ClientError;
 use crate::dev::cluster::Nodes;
@@ -17,41 +17,42 @@ const FENCING_TIMEOUT: Duration = Duration::from_secs(15);
 /// A smaller cluster has no controller while one of its nodes is down.
 pub const FAILOVER_NODES_MIN: usize = 3;
 
-pub async fn restart(strike: &Strike) -> Result<(), FaultError> {
-    let node = strike.fault.target.node;
-    strike.nodes.stop(node).await?;
-    strike.board.update(|schedule| schedule.stopped_node = Some(node));
-    persist_outage(strike, format!("node {node} was restarted")).await;
-    start_again(strike).await
+pub async fn restart(injection: &Injection) -> Result<(), FaultError> {
+    let node = injection.fault.target.node;
+    injection.nodes.stop(node).await?;
+    injection.board.update(|schedule| schedule.stopped_node = Some(node));
+    persist_outage(injection, format!("node {node} was restarted")).await;
+    start_again(injection).await
 }
 
-pub async fn kill(strike: &Strike) -> Result<(), FaultError> {
-    kill_with_effect(strike, format!("node {} was killed", strike.fault.target.node)).await
+pub async fn kill(injection: &Injection) -> Result<(), FaultError> {
+    kill_with_effect(injection, format!("node {} was killed", injection.fault.target.node)).await
 }
 
 /// The relays hold back all replication from the moment when this fault is due, and drop it once the fault has struck.
-pub async fn kill_leader(strike: &Strike) -> Result<(), FaultError> {
-    let target = &strike.fault.target;
+pub async fn kill_leader(injection: &Injection) -> Result<(), FaultError> {
+    let target = &injection.fault.target;
     if target.acks() == Some(1) {
-        strike.until_client_is_reached(ACKNOWLEDGEMENT_TIMEOUT).await;
+        injection.until_client_is_reached(ACKNOWLEDGEMENT_TIMEOUT).await;
     }
     clock::idle_for(UNREPLICATED_PERIOD).await;
-    kill_with_effect(strike, format!("node {} was killed while replication was stalled", target.node)).await
+    kill_with_effect(injection, format!("node {} was killed while replication was stalled", target.node))
+        .await
 }
 
-async fn kill_with_effect(strike: &Strike, effect: String) -> Result<(), FaultError> {
-    let node = strike.fault.target.node;
+async fn kill_with_effect(injection: &Injection, effect: String) -> Result<(), FaultError> {
+    let node = injection.fault.target.node;
     // The controller dials a node as soon as its connection ends, and fences it at once only if that is refused.
-    strike.board.update(|schedule| schedule.stopped_node = Some(node));
-    strike.nodes.kill(node).await?;
-    persist_outage(strike, effect).await;
+    injection.board.update(|schedule| schedule.stopped_node = Some(node));
+    injection.nodes.kill(node).await?;
+    persist_outage(injection, effect).await;
 
-    if strike.nodes.ids().len() >= FAILOVER_NODES_MIN {
+    if injection.nodes.ids().len() >= FAILOVER_NODES_MIN {
         // A leader that returned before its failover would keep its records. It must return in any case.
         let _either =
-            clock::wait_until(clock::now() + FENCING_TIMEOUT, until_fenced(&strike.nodes, node)).await;
+            clock::wait_until(clock::now() + FENCING_TIMEOUT, until_fenced(&injection.nodes, node)).await;
     }
-    start_again(strike).await
+    start_again(injection).await
 }
 
 async fn until_fenced(nodes: &Nodes, node: i32) -> Result<(), ClientError> {
@@ -64,16 +65,16 @@ async fn until_fenced(nodes: &Nodes, node: i32) -> Result<(), ClientError> {
     Ok(())
 }
 
-async fn start_again(strike: &Strike) -> Result<(), FaultError> {
-    strike.board.update(|schedule| schedule.stopped_node = None);
-    strike.nodes.start(strike.fault.target.node).await?;
-    Ok(strike.nodes.until_healthy(clock::now() + HEALING_TIMEOUT).await?)
+async fn start_again(injection: &Injection) -> Result<(), FaultError> {
+    injection.board.update(|schedule| schedule.stopped_node = None);
+    injection.nodes.start(injection.fault.target.node).await?;
+    Ok(injection.nodes.until_healthy(clock::now() + HEALING_TIMEOUT).await?)
 }
 
-pub async fn freeze(strike: &Strike) -> Result<(), FaultError> {
-    let node = strike.fault.target.node;
-    strike.nodes.freeze(node).await?;
-    persist_outage(strike, format!("node {node} was frozen")).await;
-    strike.nodes.thaw(node).await?;
-    Ok(strike.nodes.until_healthy(clock::now() + HEALING_TIMEOUT).await?)
+pub async fn freeze(injection: &Injection) -> Result<(), FaultError> {
+    let node = injection.fault.target.node;
+    injection.nodes.freeze(node).await?;
+    persist_outage(injection, format!("node {node} was frozen")).await;
+    injection.nodes.thaw(node).await?;
+    Ok(injection.nodes.until_healthy(clock::now() + HEALING_TIMEOUT).await?)
 }

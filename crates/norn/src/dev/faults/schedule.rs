@@ -283,7 +283,7 @@ impl Schedule {
         }
     }
 
-    /// Lets no further fault strike, and ends the waits of the active ones.
+    /// Prevents further injections, and ends the waits of the active ones.
     pub fn end(&mut self) {
         self.is_ending = true;
         for id in 1..=self.faults.len() {

@@ -6,7 +6,7 @@
 
 use norn_env::clock::Duration;
 
-use super::strike::Strike;
+use super::injection::Injection;
 use super::HEALING_TIMEOUT;
 
 /// The time in which clients act on the responses that were delayed, before the leaders change again.
@@ -15,33 +15,34 @@ const CATCH_UP_PERIOD: Duration = Duration::from_millis(250);
 const FAILOVER_PERIOD: Duration = Duration::from_secs(5);
 
 /// Suspends the delays if the fault could undo an earlier change of leaders. They resume when the fault ends, at the latest.
-pub async fn let_clients_catch_up(strike: &Strike) {
-    let has_other_nodes = strike.nodes.ids().len() > 1;
-    if has_other_nodes && strike.board.read(|schedule| schedule.may_move_leaders_back(strike.fault.id)) {
-        strike.board.update(|schedule| schedule.suspends_delays = true);
-        strike.pause(CATCH_UP_PERIOD).await;
+pub async fn let_clients_catch_up(injection: &Injection) {
+    let has_other_nodes = injection.nodes.ids().len() > 1;
+    if has_other_nodes && injection.board.read(|schedule| schedule.may_move_leaders_back(injection.fault.id))
+    {
+        injection.board.update(|schedule| schedule.suspends_delays = true);
+        injection.pause(CATCH_UP_PERIOD).await;
     }
 }
 
-/// As [`Strike::persist`], for a node that is down. During a long outage, the other nodes can be slow again.
-pub async fn persist_outage(strike: &Strike, effect: String) {
-    let duration = strike.fault.spec.duration();
-    strike.struck(effect);
-    strike.pause(duration.min(FAILOVER_PERIOD)).await;
+/// As [`Injection::persist`], for a node that is down. During a long outage, the other nodes can be slow again.
+pub async fn persist_outage(injection: &Injection, effect: String) {
+    let duration = injection.fault.spec.duration();
+    injection.struck(effect);
+    injection.pause(duration.min(FAILOVER_PERIOD)).await;
 
-    let is_in_force = strike.board.read(|schedule| schedule.fault(strike.fault.id).is_in_force);
+    let is_in_force = injection.board.read(|schedule| schedule.fault(injection.fault.id).is_in_force);
     if is_in_force && duration > FAILOVER_PERIOD {
-        strike.board.update(|schedule| schedule.suspends_delays = false);
-        strike.pause(duration.saturating_sub(FAILOVER_PERIOD)).await;
+        injection.board.update(|schedule| schedule.suspends_delays = false);
+        injection.pause(duration.saturating_sub(FAILOVER_PERIOD)).await;
     }
 }
 
-/// As [`Strike::persist`], for a fault that delays responses. Its duration must not run out before it has had an effect.
-pub async fn persist_delay(strike: &Strike, effect: String) {
-    let id = strike.fault.id;
-    let resumed = strike
+/// As [`Injection::persist`], for a fault that delays responses. Its duration must not run out before it has had an effect.
+pub async fn persist_delay(injection: &Injection, effect: String) {
+    let id = injection.fault.id;
+    let resumed = injection
         .board
         .wait(HEALING_TIMEOUT, move |schedule| !schedule.suspends_delays || !schedule.fault(id).is_in_force);
     resumed.await;
-    strike.persist(effect).await;
+    injection.persist(effect).await;
 }

@@ -198,7 +198,7 @@ pub enum SpecError {
 }
 
 impl Spec {
-    /// A fault that lets `after` requests pass, and strikes at the next one.
+    /// A fault that lets `after` requests pass, and is injected at the next one.
     pub fn at(fault: Kind, request: Api, after: u64) -> Spec {
         Spec {
             fault,
@@ -214,7 +214,7 @@ impl Spec {
         }
     }
 
-    /// Checks that the fault can strike in a cluster of these nodes, and fills in its default request.
+    /// Checks that the fault can be injected into a cluster of these nodes, and fills in its default request.
     pub fn validated(mut self, nodes: &[i32]) -> Result<Spec, SpecError> {
         let fault = self.fault;
         if nodes.len() < fault.nodes_min() {

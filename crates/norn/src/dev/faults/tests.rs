@@ -63,7 +63,7 @@ fn a_seed_has_the_same_valid_faults_each_time_for_any_number_of_nodes() {
 }
 
 #[test]
-fn any_twenty_seeds_strike_an_application_with_a_single_request() {
+fn any_twenty_seeds_inject_a_fault_into_an_application_with_a_single_request() {
     let commit = commit();
     for (sighting, kind) in [
         (records(-1, None), Kind::LoseResponse),
@@ -76,19 +76,19 @@ fn any_twenty_seeds_strike_an_application_with_a_single_request() {
         (commit.clone(), Kind::ExpireAfterCommit),
         (commit, Kind::ExpireMember),
     ] {
-        let strikes = |seed| {
+        let injects = |seed| {
             let mut schedule = Schedule::of_seed(seed, 3, &Choice::default());
             schedule.observe(&heartbeat(), Moment::Request);
             exchange(&mut schedule, &sighting);
             schedule.faults().iter().any(|fault| fault.is_active() && fault.spec.fault == kind)
         };
-        let struck: Vec<bool> = (0..100).map(strikes).collect();
-        assert!(struck.windows(20).all(|seeds| seeds.contains(&true)), "{kind}");
+        let injected: Vec<bool> = (0..100).map(injects).collect();
+        assert!(injected.windows(20).all(|seeds| seeds.contains(&true)), "{kind}");
     }
 }
 
 #[test]
-fn no_fault_strikes_early_or_beside_one_that_it_excludes() {
+fn no_fault_is_injected_early_or_beside_one_that_it_excludes() {
     let sightings = [records(1, None), records(-1, Some("t")), heartbeat(), fetch()];
     for seed in 0..50 {
         let rng = Stream::detached(seed, "requests");

@@ -24,7 +24,7 @@ use crate::dev::report::{Pending, Reporter, Source};
 
 /// With this number of unanswered requests, the relay stops reading from the client.
 const IN_FLIGHT_MAX: usize = 256;
-/// How long a message waits for all its faults to strike. Clients' default timeouts are longer.
+/// How long a message waits for all its faults to take effect. Clients' default timeouts are longer.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the responses may take after the last request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -192,7 +192,7 @@ impl ClientRelay {
         exchange
     }
 
-    /// Counts a message, and waits for the faults that must strike before it passes.
+    /// Counts a message, and waits for the faults that must take effect before it passes.
     async fn observe(&self, sighting: &Sighting, moment: Moment, deadline: Instant) -> Verdict {
         let verdict = self.board.observe(sighting, moment);
         for &id in &verdict.awaited {

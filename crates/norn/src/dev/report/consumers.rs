@@ -223,10 +223,10 @@ impl<'a> Group<'a> {
         let mut steps = Vec::new();
         let mut position = None;
         let mut moved_at = Moment(0);
-        let mut excused_end = 0;
+        let mut tolerated_end = 0;
         for commit in self.commits() {
             if commit.kind == CommitKind::UnconfirmedOutside {
-                excused_end = commit.offset.max(excused_end);
+                tolerated_end = commit.offset.max(tolerated_end);
                 continue;
             }
             let period = Window { since: moved_at, until: commit.sent_at };
@@ -245,7 +245,7 @@ impl<'a> Group<'a> {
             };
             rewind(&mut steps, commit.offset);
             for step in &mut moves {
-                step.offsets.start = excused_end.max(step.offsets.start);
+                step.offsets.start = tolerated_end.max(step.offsets.start);
             }
             if sender != Sender::Administrator {
                 steps.extend(moves.into_iter().filter(|step| !step.offsets.is_empty()));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use norn_core::{metadata::Image, mirror::difference::DifferenceKind};
 use norn_env::clock::{self, Instant};
 
-use super::{round, Coverage, Findings, Supervisor, TROUBLES_SHOWN};
+use super::{round, Coverage, Findings, Supervisor, LASTING_WARNINGS_SHOWN};
 
 /// A longer list of differences is not checked, since a report may lack some of them.
 const DIFFERENCES_MAX: usize = 64;
@@ -118,7 +118,7 @@ impl Supervisor {
 
         let causes = usize::from(health.is_failing)
             + usize::from(health.late_offsets > 0)
-            + health.lasting_warnings.min(TROUBLES_SHOWN);
+            + health.lasting_warnings.min(LASTING_WARNINGS_SHOWN);
         assert_eq!(
             health.problems.len(),
             causes,

@@ -91,7 +91,7 @@ fn a_fetch_counts_unless_its_client_belongs_to_other_groups() {
 }
 
 #[test]
-fn a_later_fetch_does_not_excuse_a_wrong_first_commit() {
+fn a_later_fetch_does_not_justify_a_wrong_first_commit() {
     let (mut run, _) = partly_fetched();
     commit(&mut run, MEMBER, 5);
     let later = run.write(&batch(b"f", 1));
@@ -100,7 +100,7 @@ fn a_later_fetch_does_not_excuse_a_wrong_first_commit() {
 }
 
 #[test]
-fn a_reset_excuses_only_the_records_that_it_passes() {
+fn a_reset_exempts_only_the_records_that_it_passes() {
     let (mut run, _) = partly_fetched();
     commit(&mut run, MEMBER, 2);
     commit(&mut run, ADMIN, 4);
@@ -119,7 +119,7 @@ fn a_group_without_offsets_may_start_at_the_end() {
 }
 
 #[test]
-fn an_unconfirmed_reset_excuses_records_and_never_adds_any() {
+fn an_unconfirmed_reset_exempts_records_and_never_adds_any() {
     for (offset, expected) in [(0, "skipped 2"), (4, "skipped 1")] {
         let mut run = Run::default();
         run.write(&batch(b"abcde", 1));
@@ -202,7 +202,7 @@ fn a_group_is_checked_from_its_first_position_even_if_it_got_no_record_there() {
             run.ledger.group_joined("c", "h", Moment(0));
         }
         fetch_nothing(&mut run, 0);
-        run.strike(Kind::ExpireMember);
+        run.inject(Kind::ExpireMember);
         run.write(&batch(b"ab", 1));
         run.ledger.listed(&TopicKey::Id(TOPIC_ID), 0, 2, Moment(run.moment));
         let later = run.write(&batch(b"c", 1));

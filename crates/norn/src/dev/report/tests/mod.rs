@@ -144,8 +144,8 @@ impl Run {
         self.store(batch);
     }
 
-    /// Strikes node 0 at the next Produce request of client `p`.
-    fn strike(&mut self, kind: Kind) {
+    /// Injects a fault into node 0 at the next Produce request of client `p`.
+    fn inject(&mut self, kind: Kind) {
         let period = Window { since: Moment(self.moment + 2), until: Moment(self.moment + 3) };
         let id = self.incidents.0.len() + 1;
         let client = "p".to_owned();
@@ -222,7 +222,7 @@ fn first_finding(run: Run) -> Value {
 #[test]
 fn the_last_line_counts_records_without_retries_and_names_faults_that_could_not_act() {
     let mut run = Run { is_unreplicated: true, ..Run::default() };
-    run.strike(Kind::KillLeader);
+    run.inject(Kind::KillLeader);
     run.send(&batch(b"ab", 1), -1, Told::Nothing);
     run.write(&batch(b"ab", 1));
     let report = run.report();

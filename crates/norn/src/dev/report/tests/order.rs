@@ -67,7 +67,7 @@ fn after_a_fault_the_updates_of_a_key_are_in_doubt_only_if_kafkajs_has_sent_them
         run.call(api_versions, "p", &ApiVersionsRequest::default(), None);
         run.write(&update(Some(1), 1, 1));
         run.write(&update(Some(1), 2, 2));
-        run.strike(fault);
+        run.inject(fault);
         run.write(&update(Some(second_key), 3, 3));
         run.findings()
     };
@@ -82,7 +82,7 @@ fn an_overtaken_retry_of_kafkajs_is_not_also_a_doubt() {
     let mut run = Run::default();
     run.call(2, "p", &ApiVersionsRequest::default(), None);
     run.write(&update(Some(1), 1, 1));
-    run.strike(Kind::TooFewReplicas);
+    run.inject(Kind::TooFewReplicas);
     run.send(&update(Some(1), 2, 2), -1, Told::Error(19));
     run.write(&update(Some(1), 3, 3));
     run.write(&update(Some(1), 2, 4));

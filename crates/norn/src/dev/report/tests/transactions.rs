@@ -113,7 +113,7 @@ fn a_repetition_across_a_crash_is_a_doubt() {
         let mut run = Run::default();
         let first = next_batch(&mut run, b"a");
         run.write(&first);
-        run.strike(kind);
+        run.inject(kind);
         end(&mut run, true, None);
         mark(&mut run, true);
 
@@ -123,7 +123,7 @@ fn a_repetition_across_a_crash_is_a_doubt() {
         mark(&mut run, true);
 
         // A later crash explains nothing.
-        run.strike(Kind::Crash);
+        run.inject(Kind::Crash);
         assert_eq!(run.findings(), [expected]);
     }
 }
@@ -134,7 +134,7 @@ fn an_open_transaction_is_a_doubt_only_if_a_crash_follows_its_last_request() {
         [(Kind::Crash, 1, "doubts"), (Kind::Crash, 300_000, "findings"), (Kind::KillNode, 1, "findings")];
     for (kind, used_at, list) in cases {
         let mut run = Run::default();
-        run.strike(kind);
+        run.inject(kind);
         let crash = run.incidents.crash_in(Window { since: Moment(used_at), until: Moment::END });
         let mut report = Report::default();
         report.add_open_transaction("x", crash);

@@ -149,7 +149,7 @@ fn a_loss_is_blamed_on_acks_only_if_a_fault_replaced_the_leader() {
         [(Kind::KillLeader, "fault 1, kill-leader at 0.000 s on node 0"), (Kind::Throttle, "unknown")]
     {
         let mut run = Run::default();
-        run.strike(kind);
+        run.inject(kind);
         run.send(&batch(b"a", 1), 1, Told::Offset(0));
         let finding = first_finding(run);
         let cause = finding["cause"].as_str().unwrap();
@@ -163,7 +163,7 @@ fn a_loss_is_blamed_on_acks_only_if_a_fault_replaced_the_leader() {
 fn a_fault_long_before_a_failure_is_no_evidence() {
     for (pause, expected) in [(0, json!("lose-response")), (5_000_000, Value::Null)] {
         let mut run = Run::default();
-        run.strike(Kind::LoseResponse);
+        run.inject(Kind::LoseResponse);
         run.moment += pause;
         run.write_unanswered(&batch(b"a", 1));
         run.write(&batch(b"a", 1));
@@ -175,7 +175,7 @@ fn a_fault_long_before_a_failure_is_no_evidence() {
 fn a_crash_is_the_evidence_for_a_write_in_flight() {
     for (kind, name) in [(Kind::Crash, "crash"), (Kind::CrashAfterRequest, "crash-after-request")] {
         let mut run = Run::default();
-        run.strike(kind);
+        run.inject(kind);
         run.write_unanswered(&batch(b"a", 1));
         run.write(&batch(b"a", 2));
         assert_eq!(first_finding(run)["evidence"]["fault"], name);

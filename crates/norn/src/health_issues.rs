@@ -24,7 +24,7 @@ pub fn request() -> DescribeClusterRequest {
 
 /// The health issues that the nodes report.
 #[derive(Default)]
-pub struct Troubles {
+pub struct HealthIssues {
     /// A line for each problem, with the node that reports it.
     pub lines: Vec<String>,
     /// The nodes that did not respond. This alone is not a cluster problem, because this machine may be unable to reach some
@@ -34,12 +34,12 @@ pub struct Troubles {
 
 /// Collects the health issues from the `first` response and from all other brokers that it lists. Returns none if the brokers do
 /// not support the tagged field.
-pub async fn query_all(first: &DescribeClusterResponse, settings: &Arc<ClientSettings>) -> Troubles {
-    let mut troubles = Troubles::default();
+pub async fn query_all(first: &DescribeClusterResponse, settings: &Arc<ClientSettings>) -> HealthIssues {
+    let mut issues = HealthIssues::default();
     if !first.unknown_tagged_fields.contains_key(&TROUBLES_TAG) {
-        return troubles;
+        return issues;
     }
-    troubles.lines.extend(lines(first));
+    issues.lines.extend(lines(first));
 
     // Each node reports its own id as `controller_id`, so this skips the node that has already responded.
     let others = first.brokers.iter().filter(|broker| broker.broker_id != first.controller_id);
@@ -47,11 +47,11 @@ pub async fn query_all(first: &DescribeClusterResponse, settings: &Arc<ClientSet
         join_all(others.clone().map(|broker| ask(host_port(&broker.host, broker.port), settings))).await;
     for (node, answer) in others.map(|broker| broker.broker_id).zip(answers) {
         match answer.filter(|answer| answer.controller_id == node && answer.cluster_id == first.cluster_id) {
-            Some(answer) => troubles.lines.extend(lines(&answer)),
-            None => troubles.silent.push(node.0),
+            Some(answer) => issues.lines.extend(lines(&answer)),
+            None => issues.silent.push(node.0),
         }
     }
-    troubles
+    issues
 }
 
 async fn ask(address: String, settings: &Arc<ClientSettings>) -> Option<DescribeClusterResponse> {

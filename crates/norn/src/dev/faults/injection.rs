@@ -8,8 +8,8 @@ use super::{groups, leaders, processes, spacing, Board, Fault, FaultError, Kind}
 use crate::dev::cluster::Nodes;
 use crate::dev::process::app_tree;
 
-/// How long a fault may take to strike and to heal, beside its duration.
-pub const STRIKE_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long a fault may need to take effect and to heal, beside its duration.
+pub const INJECTION_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a failed transaction waits for its abort. This is the default of `transaction.timeout.ms`.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between two questions to the cluster.
@@ -17,30 +17,30 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Owns the tasks of the faults, until it is dropped.
 pub async fn run(board: Board, nodes: Nodes) {
-    let mut strikes = Tasks::<()>::new();
+    let mut injections = Tasks::<()>::new();
     let mut started = 0;
     loop {
         select! {
-            Some(_) = strikes.join_next(), if !strikes.is_empty() => continue,
+            Some(_) = injections.join_next(), if !injections.is_empty() => continue,
             () = board.until(move |schedule| schedule.due().len() > started) => {}
         }
         let fault = board.read(|schedule| schedule.fault(schedule.due()[started]).clone());
         started += 1;
         let name = format!("fault {}", fault.id);
-        strikes.spawn(name, Strike { fault, nodes: nodes.clone(), board: board.clone() }.run());
+        injections.spawn(name, Injection { fault, nodes: nodes.clone(), board: board.clone() }.run());
     }
 }
 
-pub struct Strike {
+pub struct Injection {
     /// The fault as it was when it became due.
     pub fault: Fault,
     pub nodes: Nodes,
     pub board: Board,
 }
 
-impl Strike {
+impl Injection {
     async fn run(self) {
-        let deadline = clock::now() + self.fault.spec.duration() + STRIKE_TIMEOUT;
+        let deadline = clock::now() + self.fault.spec.duration() + INJECTION_TIMEOUT;
         let outcome = clock::timeout_at(deadline, Box::pin(self.execute())).await;
         let error = outcome.unwrap_or(Err(FaultError::TimedOut)).err();
         self.board.update(|schedule| schedule.ended(self.fault.id, error.map(|error| error.to_string())));
