@@ -1,5 +1,19 @@
 //! The follower's role: truncates its log to a prefix of the leader's, appends the leader's records, and acknowledges its
 //! flushed offset.
+//!
+//! After a leader change, the log may end with records that the new leader lacks. Truncating to the local
+//! high watermark would be simpler, but that offset lags behind the leader's, so committed records could be
+//! lost (KIP-101). The follower compares leader epochs with the leader instead, as `peer` describes.
+//!
+//! Invariant: the follower sends Acks only while its log is a prefix of the leader's. It reports its position
+//! only while no write is in progress, because a write or a truncation would move the log end afterwards.
+//! Each Append names the position that it continues. If that is not the log end, the follower answers
+//! Mismatch, and the leader compares the logs again.
+//!
+//! A leader should never lack records below the follower's high watermark. An unclean election or
+//! `flush.mode=async` can explain such a loss, and a log under repair may drop records to copy them again.
+//! Otherwise the follower goes offline instead of truncating, since it may have the last copy of committed
+//! records.
 
 mod invariants;
 

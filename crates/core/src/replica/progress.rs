@@ -1,4 +1,12 @@
 //! A leader's view of one follower.
+//!
+//! The leader pushes up to [`APPENDS_MAX`] Appends ahead of the Acks, and never resends a single message.
+//! After a timeout, it opens a new replication session, which compares the logs again. Each session has its
+//! own [`OpenId`], so a late answer to an earlier one is ignored.
+//!
+//! Under steady load, a healthy follower may never be at the log end. The leader therefore records a
+//! *target*: an instant, and the log end at that instant. A follower that reaches the target counts as caught
+//! up as of that instant.
 
 mod invariants;
 

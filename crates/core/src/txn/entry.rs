@@ -3,6 +3,18 @@
 //!
 //! Kafka rejects such requests with CONCURRENT_TRANSACTIONS, and its clients back off. Here they wait, so that a producer's next
 //! transaction begins as soon as the markers of the last one are committed.
+//!
+//! Invariant: an id has at most one uncommitted change. A request is decided on a copy of the committed
+//! state. The copy replaces that state, and the client gets its response, only once the record is committed.
+//! A rejected append therefore needs no rollback.
+//!
+//! Markers are sent only for a committed PrepareCommit or PrepareAbort. If they were sent earlier, the next
+//! coordinator could load the transaction as ongoing, and abort it after some partitions had committed it.
+//!
+//! Completion is the exception: it takes effect in memory as soon as the markers are written. Its record
+//! shares a batch with the id's next record, or follows after [`COMPLETION_LINGER`]. Waiting for it would add
+//! a replication round trip to each transaction. If the record is lost, the next coordinator loads the
+//! prepared state and repeats the markers.
 
 pub(super) mod invariants;
 

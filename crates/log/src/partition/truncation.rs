@@ -1,5 +1,17 @@
 //! Removes records from a log: at its end, where they differ from the leader's; at its start, for retention or on a DeleteRecords
 //! request; or all of them.
+//!
+//! A removal changes several files, and a crash can interrupt it at any step. Each kind of removal therefore
+//! makes its intent durable first, so that recovery can tell a removal from a loss of records.
+//!
+//! At the end of the log, the journal may still contain the removed records, and a replay would write them
+//! back. `truncate_files` records `Truncating` in the journal before it changes a file, so a replay repeats
+//! the truncation. It records `Truncated` once the files are synced. From then on a replay does not truncate
+//! the file, which would destroy the records that were appended afterwards.
+//!
+//! At the start of the log, the new log start offset is saved before any segment is deleted. Recovery deletes
+//! the segments that reappear after a power loss. A full disk may have no room for that offset, and
+//! `remove_first_segments` describes the fallback.
 
 use norn_protocol::types::Offset;
 
