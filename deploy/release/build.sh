@@ -5,5 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 target=$(uname -m)-unknown-linux-gnu
-deploy/release/zig.sh "${CARGO:-cargo}" zigbuild --release --locked -p norn --bin norn --target "$target.2.28"
+# When Cargo asks zig's linker to strip debug information, it also strips the symbols, which backtraces need.
+deploy/release/zig.sh "${CARGO:-cargo}" zigbuild --release --locked -p norn --bin norn --target "$target.2.28" \
+  --config profile.release.package.norn.strip=false
 deploy/release/check-glibc.sh "${CARGO_TARGET_DIR:-target}/$target/release/norn"
