@@ -4,23 +4,29 @@
 //! are written twice. On a network volume, that halves the throughput. An fsync in place writes the bytes once, but costs an
 //! operation and takes longer. The best mix depends on the size of the ranges and on both limits, which no system call reports.
 //!
-//! So the mix is found by trial. While the disk keeps up, every small range is copied. Once it is saturated, one interval runs at
-//! a neighbouring level of [`COPIED_PERCENT`], and its throughput is compared with that of the interval before. The journal wins
-//! a tie, so the latency returns to its former level after a burst. Each failed trial doubles the pause before the next.
+//! So the [`Method`] is found by trial. While the disk keeps up, every small range is copied. Once it is saturated, its throughput
+//! becomes the baseline, and another method runs for as long as it exceeds that. When a burst ends, the throughput falls below the
+//! baseline, so the journal and its low latency return. Each failed trial doubles the wait for the next.
 //!
 //! The alternative was to estimate both limits and to calculate the mix. But only the limit that is reached can be observed,
 //! and neither says whether the processor or the producers are the bottleneck. The throughput covers all these cases.
 
+use std::ops::RangeInclusive;
+
 use norn_env::clock::{Duration, Instant};
 
-/// For each level, the share of a group commit's bytes that may be copied.
-const COPIED_PERCENT: [u64; 5] = [100, 50, 25, 12, 0];
 /// The length of a measurement. It spans several group commits of a slow volume, and is longer than the volume's bursts.
 const INTERVAL_MS: usize = 250;
-/// The gain in throughput that justifies a higher level.
-const GAIN_MIN: f64 = 1.03;
-/// The most intervals between two trials.
-const PAUSE_MAX: u32 = 8;
+/// The number of consecutive intervals that begin or end a trial. A single one may be a pause of the producers or of the disk.
+const DECIDING_INTERVALS: u32 = 2;
+/// The gain in throughput that justifies a method with a higher latency.
+const GAIN_MIN: f64 = 1.1;
+/// The most saturated intervals between two failed trials.
+const WAIT_MAX: u32 = 64;
+/// The intervals after which the baseline is measured again, since the load may have changed. They double each time.
+const TRIAL_LENGTHS: RangeInclusive<u32> = 32..=256;
+/// The longest pause between two group commits.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// A disk with faster commits is not saturated. Delays of this length are common when only the processor is busy.
 const SATURATED_LATENCY_MIN: Duration = Duration::from_millis(2);
 /// How long the next group commit waits for the previous one, unless the disk is saturated. A sync takes 0.05 to 3 ms then.
@@ -28,10 +34,19 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(5);
 /// The longest that a file which hangs delays the other logs of a saturated disk.
 const TIMEOUT_MAX: Duration = Duration::from_millis(100);
 
+/// How ranges of medium size become durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Method {
+    Journal,
+    /// The larger half is synced in place. This is best if the disk has too few operations for all ranges.
+    Mixed,
+    InPlace,
+}
+
 /// A log's completed part of a group commit.
 pub(super) struct Committed {
     pub bytes: u64,
-    /// The bytes for which the level decides the method.
+    /// The bytes for which the method matters.
     pub optional_bytes: u64,
     pub copied_bytes: u64,
     pub latency: Duration,
@@ -63,41 +78,62 @@ impl Interval {
     }
 }
 
-/// The level before a trial, and its throughput in bytes per second.
-struct Baseline {
-    level: usize,
-    throughput: f64,
+/// A period with another method than the journal.
+struct Trial {
+    method: Method,
+    /// The journal's throughput before, in bytes per second.
+    baseline: f64,
+    intervals: u32,
+    /// The latest consecutive intervals that were no better than the baseline.
+    worse_intervals: u32,
 }
 
-/// The state of the search for a disk's best level.
+/// The state of the search for a disk's best method.
 #[derive(Default)]
 pub(super) struct Balance {
-    /// An index of [`COPIED_PERCENT`].
-    level: usize,
     interval: Interval,
     advanced_at: Option<Instant>,
     /// The shortest commit through the journal so far, which is the latency of the idle disk.
     fastest: Option<Duration>,
-    /// Set during a trial.
-    baseline: Option<Baseline>,
-    /// Whether the next trial is of a lower level, if both directions are possible.
-    prefers_lower: bool,
-    /// The intervals until the next trial, and their number after the last failed one.
-    pause_left: u32,
-    pause: u32,
     /// The mean latency of the last interval, if the disk was saturated.
     saturated_latency: Option<Duration>,
+    /// The latest consecutive intervals in which the journal was saturated, and the sum of their throughputs.
+    saturated_intervals: u32,
+    throughput_sum: f64,
+    trial: Option<Trial>,
+    tries_mixed: bool,
+    /// The additional saturated intervals before the next trial.
+    wait: u32,
+    /// The consecutive trials that ran for their whole length.
+    completed_trials: u32,
 }
 
 impl Balance {
+    fn method(&self) -> Method {
+        self.trial.as_ref().map_or(Method::Journal, |trial| trial.method)
+    }
+
     /// The share of a group commit's bytes that may be copied.
     pub fn copied_percent(&self) -> u64 {
-        COPIED_PERCENT[self.level]
+        match self.method() {
+            Method::Journal => 100,
+            Method::Mixed => 50,
+            Method::InPlace => 0,
+        }
     }
 
     /// Returns whether ranges are synced in place to save bandwidth.
     pub fn saves_bandwidth(&self) -> bool {
-        self.level > 0
+        self.trial.is_some()
+    }
+
+    /// The pause after a group commit that took this long.
+    ///
+    /// Producers that saturate a disk send their next requests when they get acknowledgements. If those requests arrive during the
+    /// next group commit, each file is written twice: by the write-back, and again by its fdatasync. With a pause they join that
+    /// commit instead, so a file gets one operation for all requests in flight.
+    pub fn pause_after(&self, took: Duration) -> Option<Duration> {
+        (self.method() == Method::InPlace).then(|| (took / 3).min(PAUSE_MAX))
     }
 
     /// How long the next group commit waits for the previous one. On a saturated disk it would only queue behind that one, whereas
@@ -142,67 +178,71 @@ impl Balance {
         let length = Duration::from_millis(interval_ms as u64);
         if self.interval.elapsed >= if is_writing { length * 4 } else { length } {
             let ended = std::mem::take(&mut self.interval);
-            self.choose_level(&ended);
+            self.choose_method(&ended, length);
         }
     }
 
-    fn choose_level(&mut self, ended: &Interval) {
-        let has_choice = ended.optional_bytes * 4 > ended.bytes;
+    fn choose_method(&mut self, ended: &Interval, length: Duration) {
         let is_busy = ended.busy * 2 > ended.elapsed;
-        if !has_choice || !is_busy {
-            // One such interval may be a pause of the producers, so the level falls in steps.
-            let intervals = (ended.elapsed.as_millis() as usize / INTERVAL_MS).max(1);
-            let level = self.level.saturating_sub(intervals);
-            *self =
-                Balance { level, advanced_at: self.advanced_at, fastest: self.fastest, ..Balance::default() };
+        let was_idle = !is_busy && ended.elapsed >= length * DECIDING_INTERVALS;
+        if ended.bytes == 0 || was_idle {
+            *self = Balance { advanced_at: self.advanced_at, fastest: self.fastest, ..Balance::default() };
             return;
         }
 
         let latency = ended.latency_sum / ended.commits;
-        let is_saturated = latency >= SATURATED_LATENCY_MIN.max(self.fastest.unwrap_or_default() * 2);
+        let has_choice = ended.optional_bytes * 4 > ended.bytes;
+        let is_slow = latency >= SATURATED_LATENCY_MIN.max(self.fastest.unwrap_or_default() * 2);
+        let is_saturated = self.trial.is_some() || (has_choice && is_busy && is_slow);
         self.saturated_latency = is_saturated.then_some(latency);
-        let throughput = ended.throughput();
-        if let Some(baseline) = self.baseline.take() {
-            if !self.end_trial(baseline, throughput) {
-                return;
-            }
+        if let Some(trial) = self.trial.take() {
+            self.trial = self.continue_trial(trial, ended.throughput());
+        } else if is_saturated {
+            self.add_saturated(ended.throughput());
+        } else {
+            self.wait = self.wait.saturating_sub(1);
+            self.saturated_intervals = 0;
+            self.throughput_sum = 0.0;
         }
-        if self.pause_left > 0 {
-            self.pause_left -= 1;
+    }
+
+    /// Counts a saturated interval of the journal, and begins a trial after enough of them.
+    fn add_saturated(&mut self, throughput: f64) {
+        self.saturated_intervals += 1;
+        self.throughput_sum += throughput;
+        if self.saturated_intervals < DECIDING_INTERVALS + self.wait {
             return;
         }
-        self.begin_trial(throughput, is_saturated);
+
+        norn_env::sometimes!("a saturated disk tries another sync method");
+        let method = if self.tries_mixed { Method::Mixed } else { Method::InPlace };
+        let baseline = self.throughput_sum / f64::from(self.saturated_intervals);
+        self.trial = Some(Trial { method, baseline, intervals: 0, worse_intervals: 0 });
+        self.saturated_intervals = 0;
+        self.throughput_sum = 0.0;
     }
 
-    /// Keeps the level of the trial if it was better, and returns whether it was.
-    fn end_trial(&mut self, baseline: Baseline, throughput: f64) -> bool {
-        let was_lower = self.level < baseline.level;
-        let is_better = if was_lower {
-            throughput * GAIN_MIN >= baseline.throughput
-        } else {
-            throughput >= baseline.throughput * GAIN_MIN
-        };
-        if is_better {
-            self.prefers_lower = was_lower;
-            self.pause = 0;
-        } else {
-            self.level = baseline.level;
-            self.prefers_lower = !was_lower;
-            self.pause = (self.pause * 2).clamp(1, PAUSE_MAX);
+    /// Counts an interval of the trial. Returns the trial unless it has ended.
+    fn continue_trial(&mut self, mut trial: Trial, throughput: f64) -> Option<Trial> {
+        trial.intervals += 1;
+        let is_better = throughput >= trial.baseline * GAIN_MIN;
+        trial.worse_intervals = if is_better { 0 } else { trial.worse_intervals + 1 };
+        if trial.worse_intervals == DECIDING_INTERVALS {
+            // The first intervals also sync what the journal holds, and can look better than they are.
+            let has_failed = trial.intervals <= 2 * DECIDING_INTERVALS;
+            self.tries_mixed = has_failed && trial.method == Method::InPlace;
+            self.wait = if has_failed { (self.wait * 2).clamp(1, WAIT_MAX) } else { 0 };
+            self.completed_trials = 0;
+            return None;
         }
-        self.pause_left = self.pause;
-        is_better
-    }
 
-    fn begin_trial(&mut self, throughput: f64, is_saturated: bool) {
-        let higher = Some(self.level + 1).filter(|level| is_saturated && *level < COPIED_PERCENT.len());
-        let lower = self.level.checked_sub(1);
-        let next = if self.prefers_lower { lower.or(higher) } else { higher.or(lower) };
-        if let Some(next) = next {
-            norn_env::sometimes!("a saturated disk tries another sync method");
-            self.baseline = Some(Baseline { level: self.level, throughput });
-            self.level = next;
+        let length = TRIAL_LENGTHS.start() << self.completed_trials;
+        if trial.intervals < length {
+            return Some(trial);
         }
+        self.wait = 0;
+        self.completed_trials += u32::from(length < *TRIAL_LENGTHS.end());
+        None
     }
 }
 
@@ -232,7 +272,7 @@ mod tests {
         }
 
         fn best_capacity(&self) -> f64 {
-            COPIED_PERCENT.map(|percent| self.capacity(percent)).into_iter().fold(0.0, f64::max)
+            [100, 50, 0].map(|percent| self.capacity(percent)).into_iter().fold(0.0, f64::max)
         }
     }
 
@@ -285,12 +325,13 @@ mod tests {
         #![proptest_config(norn_test_size::config(100))]
 
         #[test]
-        fn a_saturated_volume_reaches_nine_tenths_of_its_best_throughput(volume in volume()) {
+        fn a_saturated_volume_gains_if_a_method_is_better_and_loses_little_otherwise(volume in volume()) {
             norn_env::testing::run(move || async move {
                 let mut run = Run::new();
-                run.offer(volume, f64::MAX, 5);
-                let reached = run.offer(volume, f64::MAX, 20) / volume.best_capacity();
-                assert!(reached > 0.9, "{reached}");
+                run.offer(volume, f64::MAX, 30);
+                let gain = run.offer(volume, f64::MAX, 30) / volume.capacity(100);
+                let can_gain = volume.best_capacity() > volume.capacity(100) * GAIN_MIN * 1.01;
+                assert!(gain > if can_gain { 1.09 } else { 0.95 }, "{gain}");
             });
         }
 
@@ -300,7 +341,7 @@ mod tests {
                 let mut run = Run::new();
                 run.offer(volume, f64::MAX, burst_seconds);
                 let light = volume.capacity(0).min(volume.capacity(100)) / 2.0;
-                run.offer(volume, light, 8);
+                run.offer(volume, light, 2);
                 assert_eq!(run.balance.copied_percent(), 100);
                 assert_eq!(run.balance.group_timeout(), TIMEOUT_MIN);
             });
@@ -308,12 +349,26 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_that_keeps_up_never_tries_another_level() {
+    fn a_volume_that_keeps_up_never_tries_another_method() {
         norn_env::testing::run(|| async {
             let mut run = Run::new();
             for _ in 0..20 {
                 run.offer(GP3, 60e6, 1);
-                assert!(run.balance.baseline.is_none() && run.balance.pause == 0);
+                assert!(run.balance.trial.is_none() && run.balance.wait == 0);
+            }
+        });
+    }
+
+    #[test]
+    fn large_ranges_get_the_whole_bandwidth_and_small_ones_are_mixed() {
+        norn_env::testing::run(|| async {
+            for (range_bytes, method) in [(48e3, Method::InPlace), (16e3, Method::Mixed)] {
+                let volume = Volume { range_bytes, ..GP3 };
+                let mut run = Run::new();
+                run.offer(volume, f64::MAX, 3);
+                assert_eq!(run.balance.method(), method);
+                assert_eq!(run.balance.pause_after(TICK).is_some(), method == Method::InPlace);
+                assert!(run.offer(volume, f64::MAX, 30) > volume.best_capacity() * 0.95);
             }
         });
     }
@@ -327,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_second_resets_the_level() {
+    fn an_idle_second_ends_a_trial() {
         norn_env::testing::run(|| async {
             let mut run = Run::new();
             run.offer(GP3, f64::MAX, 3);

@@ -69,6 +69,10 @@ pub(super) struct Planner {
     pub(super) background: Background,
     /// When the next group commit stops waiting for the current one.
     timeout: Option<Instant>,
+    /// When the current group commit began.
+    group_began_at: Option<Instant>,
+    /// The end of the pause before the next group commit. See [`Balance::pause_after`].
+    paused_until: Option<Instant>,
     /// While a write to the journal is in flight: how long a group commit that wants to copy waits for it.
     pub(super) copies_wait_until: Option<Instant>,
     /// The journal has no space to record anything, and none has been freed since.
@@ -107,6 +111,8 @@ impl Planner {
             journal: None,
             background: Background::default(),
             timeout: None,
+            group_began_at: None,
+            paused_until: None,
             copies_wait_until: None,
             is_full: false,
             has_pending_high_watermarks: false,
@@ -134,7 +140,11 @@ impl Planner {
         }
         if self.group.is_empty() {
             self.timeout = None;
+            if let Some(began) = self.group_began_at.take() {
+                self.paused_until = self.balance.pause_after(now - began).map(|pause| now + pause);
+            }
         }
+        self.paused_until.take_if(|until| *until <= now);
         self.copies_wait_until.take_if(|until| *until <= now);
         if self.copies_wait_until.is_none() {
             self.pending.append(&mut self.awaiting_journal);
@@ -153,7 +163,7 @@ impl Planner {
 
     /// Returns whether the next group commit may begin.
     pub fn gathers(&self) -> bool {
-        self.timeout.is_none()
+        self.timeout.is_none() && self.paused_until.is_none()
     }
 
     /// Returns whether the log takes part in no group commit, so that more of it may be submitted.
@@ -185,7 +195,7 @@ impl Planner {
         let records = !self.is_closing && self.journal.is_none() && !self.is_full;
         let record = if records { self.unrecorded.next_deadline() } else { None };
         let copies = if self.gathers() && self.has_waiting() { self.copies_wait_until } else { None };
-        [self.timeout, record, copies].into_iter().flatten().min()
+        [self.timeout, self.paused_until, record, copies].into_iter().flatten().min()
     }
 
     /// The segments with ranges that are durable only in the journal.
@@ -284,6 +294,7 @@ impl Planner {
         if !self.group.is_empty() {
             let is_over = norn_env::buggify!("a group commit keeps none waiting");
             self.timeout = Some(if is_over { now } else { now + self.balance.group_timeout() });
+            self.group_began_at = Some(now);
         }
         has_space
     }
