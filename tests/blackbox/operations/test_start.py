@@ -72,10 +72,13 @@ def test_a_start_that_waits_is_alive_not_ready_and_says_what_it_waits_for(waitin
     assert waiting.stop() == 0, waiting.log()
 
 
-def test_a_start_that_waits_can_be_stopped(waiting):
+def test_a_start_that_waits_can_be_stopped_and_never_serves(waiting):
+    """A log that is not open has not been compared with other replicas, so the broker must not listen or be unfenced."""
     wait_for_page(waiting, "/readyz", (503, "starting: opening the partitions\n"))
     waiting.process.send_signal(signal.SIGTERM)
     assert waiting.process.wait(10) == 0, waiting.log()
+    assert "the shutdown signal cancelled the startup" in waiting.log()
+    assert "broker started" not in waiting.log() and f"kafka {waiting.bootstrap}" not in waiting.log()
 
 
 def test_a_restart_of_either_kind_serves_from_its_first_answer_on(tmp_path):

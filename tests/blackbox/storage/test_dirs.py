@@ -12,6 +12,7 @@ import time
 import confluent_kafka
 import pytest
 from broker import Broker, Cluster, admin_of, partitions_of
+from commands import Commands
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from load import commit
@@ -209,6 +210,35 @@ def logs(directory, topic):
 
 def strays(directory, log):
     return [path for path in directory.iterdir() if re.fullmatch(rf"{log}\.[0-9a-f]{{32}}-stray", path.name)]
+
+
+def test_a_second_log_of_a_partition_becomes_a_stray_unless_the_assigned_one_links_to_it(tmp_path):
+    one, two = tmp_path / "one", tmp_path / "two"
+    other = {one: two, two: one}
+    with with_dirs(tmp_path, one, two) as broker:
+        for topic in ("copied", "linked"):
+            create(broker, topic, 2)
+            for partition in range(2):
+                produce(broker, topic, 10, partition)
+        stop(broker)
+        # Each topic has a log in each directory, so the order of `log.dirs` cannot decide.
+        copied = sorted(tmp_path.glob("*/copied-?"))
+        linked = sorted(tmp_path.glob("*/linked-?"))
+        assert [log.parent for log in copied + linked] == [one, two, one, two]
+        for log in copied:
+            shutil.copytree(log, other[log.parent] / log.name)
+        for log in linked:
+            log.symlink_to(log.rename(other[log.parent] / log.name))
+
+        broker.start()
+        for log in copied:
+            [stray] = strays(other[log.parent], log.name)
+            assert log.is_dir() and not (stray.parent / log.name).exists()
+            assert (stray / "00000000000000000000.log").read_bytes() == (log / "00000000000000000000.log").read_bytes()
+        assert all(log.is_symlink() and log.is_dir() for log in linked), (names(one), names(two))
+        for topic in ("copied", "linked"):
+            assert Commands(broker.bootstrap).values(topic) == [str(n) for n in range(10)] * 2
+        stop(broker)
 
 
 def test_logs_with_a_corrupt_topic_id_are_found_in_all_directories(tmp_path):

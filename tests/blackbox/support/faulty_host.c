@@ -10,6 +10,7 @@
 // NORN_TEST_VOLUME_MIB Each file system reports this size, and that all of it is free.
 // NORN_TEST_NO_UNLINK  While this file exists, manifests cannot be removed.
 // NORN_TEST_HANG_AT    While this file contains a text, opens and syncs of paths with that text do not return.
+// NORN_TEST_COLD_AT    While this file contains a text, paths with that text are not in the page cache, and their reads do not return.
 // NORN_TEST_UNMOUNT_AT Before the first open of a path with this text, the directories NORN_TEST_MOUNT and NORN_TEST_AWAY swap places.
 
 #define _GNU_SOURCE
@@ -40,7 +41,38 @@ int getaddrinfo(const char *name, const char *service, const struct addrinfo *hi
     return NEXT(getaddrinfo)("127.0.0.1", service, hints, found);
 }
 
+// Whether the path contains the text of the file that this variable names.
+static int is_selected(const char *variable, const char *path) {
+    const char *name = getenv(variable);
+    FILE *file = name ? fopen(name, "re") : NULL;
+    if (!file) return 0;
+    char text[4096];
+    int found = fgets(text, sizeof text, file) && strstr(path, text);
+    fclose(file);
+    return found;
+}
+
+static int hangs_at(const char *path) {
+    return is_selected("NORN_TEST_HANG_AT", path);
+}
+
+static int is_cold(int fd) {
+    if (!getenv("NORN_TEST_COLD_AT")) return 0;
+    char link[64], path[4096] = "";
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    return readlink(link, path, sizeof path - 1) > 0 && is_selected("NORN_TEST_COLD_AT", path);
+}
+
+ssize_t pread(int fd, void *bytes, size_t count, off_t at) {
+    while (is_cold(fd)) usleep(20000);
+    return NEXT(pread)(fd, bytes, count, at);
+}
+
 ssize_t preadv2(int fd, const struct iovec *slices, int count, off_t at, int flags) {
+    if (flags & RWF_NOWAIT && is_cold(fd)) {
+        errno = EAGAIN;
+        return -1;
+    }
     return getenv("NORN_TEST_EARLY_END") ? 0 : NEXT(preadv2)(fd, slices, count, at, flags);
 }
 
@@ -52,16 +84,6 @@ DIR *opendir(const char *path) {
         fclose(file);
     }
     return NEXT(opendir)(path);
-}
-
-static int hangs_at(const char *path) {
-    const char *name = getenv("NORN_TEST_HANG_AT");
-    FILE *file = name ? fopen(name, "re") : NULL;
-    if (!file) return 0;
-    char text[4096];
-    int hangs = fgets(text, sizeof text, file) && strstr(path, text);
-    fclose(file);
-    return hangs;
 }
 
 int open64(const char *path, int flags, ...) {
