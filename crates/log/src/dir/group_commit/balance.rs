@@ -25,8 +25,6 @@ const GAIN_MIN: f64 = 1.1;
 const WAIT_MAX: u32 = 64;
 /// The intervals after which the baseline is measured again, since the load may have changed. They double each time.
 const TRIAL_LENGTHS: RangeInclusive<u32> = 32..=256;
-/// The longest pause between two group commits.
-const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// A disk with faster commits is not saturated. Delays of this length are common when only the processor is busy.
 const SATURATED_LATENCY_MIN: Duration = Duration::from_millis(2);
 /// How long the next group commit waits for the previous one, unless the disk is saturated. A sync takes 0.05 to 3 ms then.
@@ -125,15 +123,6 @@ impl Balance {
     /// Returns whether ranges are synced in place to save bandwidth.
     pub fn saves_bandwidth(&self) -> bool {
         self.trial.is_some()
-    }
-
-    /// The pause after a group commit that took this long.
-    ///
-    /// Producers that saturate a disk send their next requests when they get acknowledgements. If those requests arrive during the
-    /// next group commit, each file is written twice: by the write-back, and again by its fdatasync. With a pause they join that
-    /// commit instead, so a file gets one operation for all requests in flight.
-    pub fn pause_after(&self, took: Duration) -> Option<Duration> {
-        (self.method() == Method::InPlace).then(|| (took / 3).min(PAUSE_MAX))
     }
 
     /// How long the next group commit waits for the previous one. On a saturated disk it would only queue behind that one, whereas
@@ -367,7 +356,6 @@ mod tests {
                 let mut run = Run::new();
                 run.offer(volume, f64::MAX, 3);
                 assert_eq!(run.balance.method(), method);
-                assert_eq!(run.balance.pause_after(TICK).is_some(), method == Method::InPlace);
                 assert!(run.offer(volume, f64::MAX, 30) > volume.best_capacity() * 0.95);
             }
         });

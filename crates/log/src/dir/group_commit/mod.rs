@@ -42,6 +42,7 @@ mod log_commit;
 mod log_table;
 #[cfg(test)]
 mod model;
+mod pause;
 mod planner;
 pub(super) mod queue;
 mod ring_growth;

@@ -14,6 +14,7 @@ use super::balance::Balance;
 use super::journal_writes::JournalWrite;
 use super::log_commit::{lowers, truncated_to, LogCommit};
 use super::log_table::LogTable;
+use super::pause::Pause;
 use super::queue::Submission;
 use super::ring_growth::RingGrowth;
 use super::sync_times::Totals;
@@ -69,10 +70,7 @@ pub(super) struct Planner {
     pub(super) background: Background,
     /// When the next group commit stops waiting for the current one.
     timeout: Option<Instant>,
-    /// When the current group commit began.
-    group_began_at: Option<Instant>,
-    /// The end of the pause before the next group commit. See [`Balance::pause_after`].
-    paused_until: Option<Instant>,
+    pub(super) pause: Pause,
     /// While a write to the journal is in flight: how long a group commit that wants to copy waits for it.
     pub(super) copies_wait_until: Option<Instant>,
     /// The journal has no space to record anything, and none has been freed since.
@@ -111,8 +109,7 @@ impl Planner {
             journal: None,
             background: Background::default(),
             timeout: None,
-            group_began_at: None,
-            paused_until: None,
+            pause: Pause::default(),
             copies_wait_until: None,
             is_full: false,
             has_pending_high_watermarks: false,
@@ -140,11 +137,8 @@ impl Planner {
         }
         if self.group.is_empty() {
             self.timeout = None;
-            if let Some(began) = self.group_began_at.take() {
-                self.paused_until = self.balance.pause_after(now - began).map(|pause| now + pause);
-            }
+            self.pause.advance(now);
         }
-        self.paused_until.take_if(|until| *until <= now);
         self.copies_wait_until.take_if(|until| *until <= now);
         if self.copies_wait_until.is_none() {
             self.pending.append(&mut self.awaiting_journal);
@@ -163,7 +157,7 @@ impl Planner {
 
     /// Returns whether the next group commit may begin.
     pub fn gathers(&self) -> bool {
-        self.timeout.is_none() && self.paused_until.is_none()
+        self.timeout.is_none() && self.pause.deadline().is_none()
     }
 
     /// Returns whether the log takes part in no group commit, so that more of it may be submitted.
@@ -195,7 +189,7 @@ impl Planner {
         let records = !self.is_closing && self.journal.is_none() && !self.is_full;
         let record = if records { self.unrecorded.next_deadline() } else { None };
         let copies = if self.gathers() && self.has_waiting() { self.copies_wait_until } else { None };
-        [self.timeout, self.paused_until, record, copies].into_iter().flatten().min()
+        [self.timeout, self.pause.deadline(), record, copies].into_iter().flatten().min()
     }
 
     /// The segments with ranges that are durable only in the journal.
@@ -253,6 +247,7 @@ impl Planner {
         }
 
         let logs = ready.len();
+        let bytes = ready.iter().map(|commit| commit.bytes).sum();
         self.begin_copy(&mut ready, now, actions);
         let mut has_space = Ok(());
         let mut copied = 0;
@@ -294,7 +289,9 @@ impl Planner {
         if !self.group.is_empty() {
             let is_over = norn_env::buggify!("a group commit keeps none waiting");
             self.timeout = Some(if is_over { now } else { now + self.balance.group_timeout() });
-            self.group_began_at = Some(now);
+            if self.balance.saves_bandwidth() {
+                self.pause.group_began(bytes, now);
+            }
         }
         has_space
     }

@@ -15,7 +15,7 @@ use crate::epoch_changes::EpochChange;
 use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::Offset;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
 use tokio::sync::{oneshot, Notify};
 
@@ -125,6 +125,7 @@ pub(in crate::dir) struct Queue {
     /// Whether logs should write their epoch checkpoint files, because epochs use too much of the journal. Each append reads this
     /// flag.
     should_save_epochs: AtomicBool,
+    submitted_bytes: AtomicU64,
     /// The durations of syncs. The group commit task measures them, and the directory reports them.
     pub sync_times: SyncTimes,
 }
@@ -222,6 +223,11 @@ impl Queue {
         self.added.notify_one();
     }
 
+    /// The total of the bytes that logs have submitted.
+    pub fn submitted_bytes(&self) -> u64 {
+        self.submitted_bytes.load(Relaxed)
+    }
+
     /// Commits pending changes of epochs at once.
     fn commit_now(&self) {
         self.state().urgent = true;
@@ -296,7 +302,7 @@ impl Queue {
         self.should_save_epochs.store(crowded, Relaxed);
     }
 
-    /// Set by the group commits' task: whether logs wait for a group commit that has begun.
+    /// Set by the group commits' task: whether logs wait for a group commit that has begun, or for the end of a pause.
     pub fn set_busy(&self, busy: bool) {
         self.state().busy = busy;
     }
@@ -339,6 +345,7 @@ pub(in crate::dir) struct Submit(pub Arc<Queue>);
 impl GroupCommit for Submit {
     fn submit(&self, request: SyncRequest) -> SyncTicket {
         let (reply, ticket) = SyncTicket::channel();
+        self.0.submitted_bytes.fetch_add(request.ranges.iter().map(|range| range.len).sum(), Relaxed);
         self.0.push(request.log, Submission::Sync(request, reply));
         ticket
     }

@@ -99,7 +99,7 @@ impl GroupCommitTask {
             self.step(Event::Submitted(taken))?;
         }
         self.queue.sync_times.set_totals(self.planner.totals);
-        self.queue.set_busy(self.planner.is_busy());
+        self.queue.set_busy(self.planner.is_busy() || !self.planner.gathers());
         self.queue.set_should_save_epochs(self.planner.has_many_epochs());
         Ok(())
     }
@@ -107,6 +107,7 @@ impl GroupCommitTask {
     fn step(&mut self, event: Event) -> Result<(), SyncError> {
         let mut actions = Vec::new();
         let unrecorded = if cfg!(debug_assertions) { self.planner.oldest_unrecorded() } else { None };
+        self.planner.pause.submitted_bytes = self.queue.submitted_bytes();
         self.planner.step(event, clock::now(), &mut actions)?;
         if cfg!(debug_assertions) {
             self.planner.check_invariants();
