@@ -29,7 +29,8 @@ pub fn draw(rng: &Stream, node: &BrokerNode, for_ms: u64) -> Fault {
     Fault::AtUnsynced { choice, within_ms: WITHIN_MS, after_us, down_ms: for_ms.min(DOWN_MS_MAX) }
 }
 
-/// Whether `choice` selects this kind of change. The kind of a name is its last suffix without numbers, such as `.log` or `-delete`.
+/// Whether the random number `choice` selects this kind of directory change. A kind is the operation (creation, renaming or
+/// removal) and the last suffix of the file or directory name, without digits, such as `.log` or `-delete`.
 fn selects(choice: u64, operation: &str, name: &str) -> bool {
     let suffix = &name[name.rfind(['.', '-']).unwrap_or(0)..];
     let kind = format!("{operation} {}", suffix.replace(|c: char| c.is_ascii_digit(), ""));

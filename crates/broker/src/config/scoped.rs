@@ -66,12 +66,12 @@ impl Scope {
         }
         match &found[..] {
             [] => Err(format!(
-                "it applies to a whole listener, not to a mechanism: use listener.name.{}.{name}",
+                "the setting applies to a whole listener, not to a mechanism: use listener.name.{}.{name}",
                 first.listener.to_ascii_lowercase()
             )),
             [only] => Ok(only.clone()),
             [one, other, ..] => Err(format!(
-                "its name fits both listener {} and listener {}: rename one of them, or set \
+                "the setting's name fits both listener {} and listener {}: rename one listener, or set \
                  listener.name.{}.{name} or listener.name.{}.{name} in a file",
                 one.listener,
                 other.listener,

@@ -27,8 +27,8 @@ pub enum AcceptError {
     #[error("{open}. Remove each cause, accept it with `norn mirror accept`, or pass --force to delete the mirror anyway")]
     Deletion { open: Unaccepted },
     #[error(
-        "storing an acceptance needs feature level 7: raise the level with `norn cluster upgrade`, or pass --accept to \
-         `norn mirror promote`"
+        "the cluster needs feature level 7 to remember which differences from the source you accept: raise the level with \
+         `norn cluster upgrade`, or pass --accept to `norn mirror promote`"
     )]
     Level,
     #[error("the supervisor of mirror {mirror} has not compared it with its source yet")]

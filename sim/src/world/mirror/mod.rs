@@ -215,7 +215,8 @@ impl Pair {
     }
 }
 
-/// Starts the source and the clients, if the tape has a mirror. The future ends some time after the faults, with the findings.
+/// Starts the source cluster and the clients, if the run's description (`tape`) has a mirror. The future returns the failed
+/// checks, some time after fault injection has ended.
 pub fn start(
     tape: &Tape,
     hosts: &Arc<Vec<BrokerHost>>,

@@ -33,7 +33,8 @@ pub(crate) struct ReadRecordsResponse {
     /// The batches as they are in the log. Empty if the replica lacks them too.
     #[prost(bytes = "bytes", tag = "1")]
     pub batches: Bytes,
-    /// Whether the response has no batches yet, because the replica must first compact its log up to the requested offset.
+    /// Whether the response has no batches yet, because the replica must first compact its log up to the request's `cleaned`
+    /// offset.
     #[prost(bool, tag = "2")]
     pub is_cleaning: bool,
     /// See [`norn_core::replica::Cleaned::sparse_end`].

@@ -29,8 +29,11 @@ impl Ledger {
     /// Whether an object that the ledger does not name may have later records of its log. Any earlier upload is garbage.
     #[doc(hidden)]
     pub fn may_be_continued_by(&self, id: ObjectId) -> bool {
-        // A tombstone supersedes the last leader's uploads without listing them. A tombstone with forks may be the remainder of a
-        // purge.
+        // A tombstone (the manifest that marks the topic as deleted) has a higher id than the last leader's uploads, even those
+        // that it does not list. So only the leader epochs are compared.
+        //
+        // A purge deletes the topic's records for good, but leaves an empty tombstone if it must keep diverged records of a clone
+        // (see `fork`). A tombstone with forks may be of that kind, so no object is added to it.
         if self.annex.deleted_ms.is_some() {
             return self.forks().is_empty() && id.epoch >= self.manifest.id.epoch;
         }

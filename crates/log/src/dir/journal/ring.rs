@@ -3,9 +3,10 @@
 //!
 //! A file may be reused once every segment with ranges in it has been fsynced. The first frame of each file is a checkpoint,
 //! which names the oldest frame that must be replayed. Until that checkpoint is durable, startup would still replay older frames,
-//! so changes to their segment files must be recorded.
+//! and write their ranges into the segment files. So the journal must record when such a segment is truncated or created again,
+//! and when its whole log is deleted.
 //!
-//! A checkpoint has the states of all logs. The files grow with it.
+//! A checkpoint also contains the states of all logs, so the journal's files are enlarged when there are many logs.
 
 use super::entry;
 use super::JournalConfig;
