@@ -287,7 +287,7 @@ impl Disk {
         .await
     }
 
-    /// Asks the operating system to start writing these files, in this order. This is a hint that makes nothing durable, so a
+    /// Asks the operating system to start writing these files. This is a hint that makes nothing durable, so a
     /// simulated disk ignores it.
     #[doc(hidden)]
     pub async fn start_write_back(&self, _files: &[File]) {

@@ -21,6 +21,8 @@ const INTERVAL_MS: usize = 250;
 const DECIDING_INTERVALS: u32 = 2;
 /// The gain in throughput that justifies a method with a higher latency.
 const GAIN_MIN: f64 = 1.1;
+/// The factor by which a steady load varies between intervals.
+const NOISE: f64 = 1.03;
 /// The most saturated intervals between two failed trials.
 const WAIT_MAX: u32 = 64;
 /// The intervals after which the baseline is measured again, since the load may have changed. They double each time.
@@ -79,7 +81,7 @@ impl Interval {
 /// A period with another method than the journal.
 struct Trial {
     method: Method,
-    /// The journal's throughput before, in bytes per second.
+    /// The throughput to exceed, in bytes per second.
     baseline: f64,
     intervals: u32,
     /// The latest consecutive intervals that were no better than the baseline.
@@ -95,9 +97,8 @@ pub(super) struct Balance {
     fastest: Option<Duration>,
     /// The mean latency of the last interval, if the disk was saturated.
     saturated_latency: Option<Duration>,
-    /// The latest consecutive intervals in which the journal was saturated, and the sum of their throughputs.
+    /// The latest consecutive intervals in which the journal was saturated.
     saturated_intervals: u32,
-    throughput_sum: f64,
     trial: Option<Trial>,
     tries_mixed: bool,
     /// The additional saturated intervals before the next trial.
@@ -187,34 +188,33 @@ impl Balance {
         if let Some(trial) = self.trial.take() {
             self.trial = self.continue_trial(trial, ended.throughput());
         } else if is_saturated {
-            self.add_saturated(ended.throughput());
+            self.add_saturated(ended);
         } else {
             self.wait = self.wait.saturating_sub(1);
             self.saturated_intervals = 0;
-            self.throughput_sum = 0.0;
         }
     }
 
     /// Counts a saturated interval of the journal, and begins a trial after enough of them.
-    fn add_saturated(&mut self, throughput: f64) {
+    fn add_saturated(&mut self, ended: &Interval) {
         self.saturated_intervals += 1;
-        self.throughput_sum += throughput;
         if self.saturated_intervals < DECIDING_INTERVALS + self.wait {
             return;
         }
 
         norn_env::sometimes!("a saturated disk tries another sync method");
         let method = if self.tries_mixed { Method::Mixed } else { Method::InPlace };
-        let baseline = self.throughput_sum / f64::from(self.saturated_intervals);
+        // If the disk was only slow for a moment, the journal has committed all that was offered. A trial must then exceed that too.
+        let committed = ended.bytes as f64 / ended.elapsed.as_secs_f64();
+        let baseline = (ended.throughput() * GAIN_MIN).max(committed * NOISE);
         self.trial = Some(Trial { method, baseline, intervals: 0, worse_intervals: 0 });
         self.saturated_intervals = 0;
-        self.throughput_sum = 0.0;
     }
 
     /// Counts an interval of the trial. Returns the trial unless it has ended.
     fn continue_trial(&mut self, mut trial: Trial, throughput: f64) -> Option<Trial> {
         trial.intervals += 1;
-        let is_better = throughput >= trial.baseline * GAIN_MIN;
+        let is_better = throughput >= trial.baseline;
         trial.worse_intervals = if is_better { 0 } else { trial.worse_intervals + 1 };
         if trial.worse_intervals == DECIDING_INTERVALS {
             // The first intervals also sync what the journal holds, and can look better than they are.
@@ -358,6 +358,29 @@ mod tests {
                 assert_eq!(run.balance.method(), method);
                 assert!(run.offer(volume, f64::MAX, 30) > volume.best_capacity() * 0.95);
             }
+        });
+    }
+
+    #[test]
+    fn a_slow_moment_under_a_moderate_load_ends_in_the_journal() {
+        norn_env::testing::run(|| async {
+            let mut run = Run::new();
+            // The journal's copies are not synced yet, so its throughput counts as half of the load.
+            for _ in 0..50 {
+                let bytes = 300_000;
+                run.balance.add(Committed {
+                    bytes,
+                    optional_bytes: bytes,
+                    copied_bytes: bytes,
+                    latency: TICK,
+                });
+                run.now += TICK;
+                run.balance.advance(run.now, true);
+                run.balance.review(false);
+            }
+            assert!(run.balance.saves_bandwidth());
+            run.offer(GP3, 30e6, 1);
+            assert!(!run.balance.saves_bandwidth());
         });
     }
 

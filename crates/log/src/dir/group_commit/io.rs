@@ -1,7 +1,6 @@
 //! Performs the I/O that the planner requests, and turns completions into planner events.
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::io;
 
 use bytes::Bytes;
@@ -10,7 +9,6 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use norn_env::clock::{self, Duration};
 use norn_env::disk::{Disk, File};
 use norn_env::duty::Duty;
-use tokio::sync::oneshot;
 
 use super::background::BackgroundDone;
 use super::planner::{Action, Event, Synced};
@@ -21,7 +19,7 @@ use crate::dir::journal::ring_files;
 use crate::durability::{LogKey, SyncError};
 use crate::observation::Observation;
 
-/// The longest that the syncs of a set wait for its write-back and its first file, since any of the files may hang.
+/// The longest that the syncs of a set wait for its write-back to start, since any of the files may hang.
 const SET_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The I/O in flight on one disk. The planner bounds it.
@@ -64,47 +62,30 @@ impl InFlight {
         }
     }
 
-    /// Syncs files so that the file system commits its own log about once, instead of once for every few files.
-    ///
-    /// The write-back of all files starts first, and that of the first file last. When the fdatasync of that file commits the file
-    /// system's log, the data of the others has usually been written, so their fdatasyncs find little left to do. Each file still
-    /// gets its own fdatasync, and only that counts: the order affects speed alone.
-    fn begin_set(&mut self, mut files: Vec<File>, syncs: Vec<Action>) {
+    /// Starts the write-back of all files before their fdatasyncs, so that the file system commits its own log about once instead of
+    /// once for every few files. Each file still gets its own fdatasync, and only that counts: the write-back affects speed alone.
+    fn begin_set(&mut self, files: Vec<File>, syncs: Vec<Action>) {
         norn_env::sometimes!("segments synced as a set");
-        files.reverse();
         let deadline = clock::now() + SET_TIMEOUT;
         let disk = self.disk.clone();
         let write_back = async move {
             let _may_hang = clock::wait_until(deadline, disk.start_write_back(&files)).await;
         };
-        let (first_running, first_ended) = oneshot::channel::<()>();
-        let after_first = clock::wait_until(deadline, first_ended).map(drop).boxed().shared();
+        let write_back = write_back.boxed().shared();
 
-        let mut syncs = syncs.into_iter();
-        if let Some(first) = syncs.next() {
-            self.begin_after(write_back, first, first_running);
-        }
-        for sync in syncs {
-            self.begin_after(after_first.clone(), sync, ());
-        }
-    }
-
-    /// Adds a sync that waits for `turn`. `guard` is dropped when the sync ends.
-    fn begin_after(
-        &mut self,
-        turn: impl Future<Output = ()> + Send + 'static,
-        action: Action,
-        guard: impl Send + 'static,
-    ) {
-        match action {
-            Action::Sync { log, key, file, before } => {
-                let sync = self.times.clone().measure(sync(log, key, file, before));
-                self.syncs.push(after(turn, sync, guard).boxed());
+        for action in syncs {
+            let started = write_back.clone();
+            match action {
+                Action::Sync { log, key, file, before } => {
+                    let sync = self.times.clone().measure(sync(log, key, file, before));
+                    self.syncs.push(started.then(|()| sync).boxed());
+                }
+                Action::Background(work) => {
+                    let sync = ready_next_file(work, self.disk.clone());
+                    self.background.push(started.then(|()| sync).boxed());
+                }
+                Action::WriteJournal { .. } | Action::SyncSet { .. } => unreachable!("a set has only syncs"),
             }
-            Action::Background(work) => {
-                self.background.push(after(turn, ready_next_file(work, self.disk.clone()), guard).boxed())
-            }
-            Action::WriteJournal { .. } | Action::SyncSet { .. } => unreachable!("a set has only syncs"),
         }
     }
 
@@ -139,15 +120,6 @@ impl InFlight {
         let writes = self.journal.is_some();
         move || format!("group commit: {syncs} syncs, journal write: {writes}")
     }
-}
-
-async fn after<T>(
-    turn: impl Future<Output = ()>,
-    operation: impl Future<Output = T>,
-    _guard: impl Sized,
-) -> T {
-    turn.await;
-    operation.await
 }
 
 /// Syncs a segment in place.

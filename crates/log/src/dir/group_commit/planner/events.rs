@@ -43,6 +43,6 @@ pub(in crate::dir::group_commit) enum Action {
     WriteJournal { file: File, position: u64, buffers: Vec<Bytes>, synced: bool },
     /// Free or prepare a file of the journal.
     Background(BackgroundTask),
-    /// Start the write-back of the files, and then perform the `syncs`, whose first is that of the first file.
+    /// Start the write-back of the files, and then perform the `syncs`.
     SyncSet { files: Vec<File>, syncs: Vec<Action> },
 }
