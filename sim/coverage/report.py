@@ -17,6 +17,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 OUT = ROOT / "target/coverage"
 CRATES = ["broker", "core", "log", "quorum"]
+SIGNATURE = r"[a-z(): ]*\bfn (\w+)"
 
 
 def output(*command):
@@ -72,7 +73,7 @@ def missed(lines):
 def unreached_functions(files):
     for file, lines in sorted(files.items()):
         for number, text in enumerate((ROOT / "crates" / file).read_text().splitlines(), 1):
-            if lines.get(number) == 0 and (function := re.match(r"[a-z(): ]*\bfn (\w+)", text)):
+            if lines.get(number) == 0 and (function := re.match(SIGNATURE, text)):
                 yield f"{file}:{function[1]}"
 
 
@@ -81,11 +82,25 @@ def entries(name):
     return [line.split() for line in (HERE / name).read_text().splitlines() if line and not line.startswith("#")]
 
 
-def existed(function, commit):
-    """Whether the commit had a function of this name in this file."""
-    file, name = function.split(":")
-    shown = subprocess.run(["git", "show", f"{commit}:crates/{file}"], cwd=ROOT, capture_output=True, text=True)
-    return re.search(rf"\bfn {name}\b", shown.stdout) is not None
+def new_functions(commit):
+    """The functions that were added since the commit. One that is renamed or replaced in place, or whose file has moved, is not new."""
+    diff = output("git", "-C", ROOT / "crates", "diff", "--relative", "--no-prefix", "--no-color", "--no-ext-diff", "--find-renames=30%",
+                  "-l0", "--unified=0", commit, "--", "*.rs")
+    untracked = output("git", "-C", ROOT / "crates", "ls-files", "--others", "--exclude-standard", "--", "*.rs").splitlines()
+    new = {f"{file}:{name}" for file in untracked for name in signatures((ROOT / "crates" / file).read_text())}
+    for file, changes in re.findall(r"^\+\+\+ (\S+)\n((?:[-+@\\].*\n)*)", diff, re.MULTILINE):
+        removed_from_file = signatures(changes, "-")
+        for hunk in re.split(r"^@@.*", changes, flags=re.MULTILINE):
+            added = signatures(hunk, "+")
+            is_rename = len(added) == len(signatures(hunk, "-"))
+            if not is_rename:
+                new |= {f"{file}:{name}" for name in added if name not in removed_from_file}
+    return new
+
+
+def signatures(text, prefix=""):
+    """The names of the functions that are declared in the lines with this prefix."""
+    return re.findall(f"^{re.escape(prefix)}{SIGNATURE}", text, re.MULTILINE)
 
 
 def judge(files, since):
@@ -97,7 +112,8 @@ def judge(files, since):
     explained = [f"{file}:{function}" for file, *functions in entries("unreached.txt") for function in functions]
     unexplained = [function for function in unreached_functions(files)
                    if not any(fnmatch.fnmatch(function, pattern) for pattern in explained)]
-    older = [function for function in unexplained if since and existed(function, since)]
+    new = new_functions(since) if since else unexplained
+    older = [function for function in unexplained if function not in new]
     for function in older:
         print(f"{function}: no seed reaches it, but it is not new")
     return [f"{function}: no seed reaches it; widen the worlds, or say why in unreached.txt" for function in unexplained
@@ -108,7 +124,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--simulator", type=Path, default=OUT / "release/norn-sim", help="the instrumented build")
     parser.add_argument("--seeds", metavar="A..B", default="1..201")
-    parser.add_argument("--since", metavar="COMMIT", help="fail only for functions that this commit does not have")
+    parser.add_argument("--since", metavar="COMMIT", help="fail only for functions that were added since this commit")
     # An older flag, which has no effect.
     parser.add_argument("--lower", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
