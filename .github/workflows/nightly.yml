@@ -231,12 +231,13 @@ jobs:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/toolchain
       - run: make kafka-tools-test
+      # sudo drops CI, without which a skipped test passes.
       - name: tests that need root
         if: ${{ !cancelled() }}
         run: |
           sudo apt-get update -qq
           sudo apt-get install -y -qq --no-install-recommends xfsprogs e2fsprogs libfuse3-dev
-          sudo NORN_TEST_FULL=1 NORN_TEST_BINARY="$PWD/target/debug/norn" \
+          sudo CI=1 NORN_TEST_FULL=1 NORN_TEST_BINARY="$PWD/target/debug/norn" \
             .venv/bin/python -m pytest -q -p no:cacheprovider -m root tests/blackbox tests/powerloss
   fuzz:
     runs-on: ubuntu-24.04
