@@ -53,7 +53,8 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
     }
 }
 
-/// Lets passes end within the segments of compacted transactions, unless the busy topic would make that expensive.
+/// Shrinks the cleaner's offset map if transactional topics are compacted, so that passes end in the middle of a segment.
+/// Does nothing if the high-traffic `COMPACTED_TOPIC` is compacted too, because cleaning it would be too slow.
 pub(super) fn shrink_map_for_transactions(tape: &mut Tape) {
     let is_compacted =
         tape.clients.transactions.as_ref().is_some_and(|plan| plan.configs.contains_key("cleanup.policy"));

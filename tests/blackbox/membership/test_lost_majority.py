@@ -119,7 +119,7 @@ def test_one_survivor_goes_on_and_former_voters_return_only_as_learners(new_node
     produce(producer, "audit", range(5))
     one.refuses("this node runs")
     assert one.stop() == 0
-    one.refuses("of this cluster runs")
+    one.refuses("of this cluster is still running")
     produce(producer_of(two), "orders", range(900, 905))
     admin, moved = KafkaAdminClient(bootstrap_servers=two.bootstrap), TopicPartition("moved", 0)
     assert admin.alter_partition_reassignments({moved: [2]}) == {moved: None}

@@ -209,7 +209,7 @@ def test_a_join_and_a_recovery_dial_with_tls(tmp_path):
         with second:
             assert second.stop() == 0
         settings = [word for name, value in second.settings.items() for word in ("--set", f"{name}={value}")]
-        assert "node 1 of this cluster runs" in norn("metadata", "recover", *settings, timeout=60).stderr
+        assert "node 1 of this cluster is still running" in norn("metadata", "recover", *settings, timeout=60).stderr
         stranger.launch()
         try:
             stranger.wait_for_log('subject "CN=node" is not an allowed node principal')

@@ -47,7 +47,7 @@ pub fn encode_assignment(partitions: &[Partition]) -> Bytes {
     out.freeze()
 }
 
-/// The partitions of an assignment. None if it has another format.
+/// The partitions of a consumer protocol assignment, or an empty list if it has another format.
 pub fn assigned_partitions(mut assignment: &[u8]) -> Vec<Partition> {
     read_assignment(&mut assignment).unwrap_or_default()
 }

@@ -46,7 +46,7 @@ pub(crate) enum RequestError {
     DeadlineExceeded,
     #[error("The controller on this node has stopped.")]
     Stopped,
-    #[error("the response does not match the request: {0}")]
+    #[error("the controller returned an unexpected response: {0}")]
     Unexpected(String),
 }
 

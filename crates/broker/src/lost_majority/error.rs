@@ -21,8 +21,9 @@ pub enum RecoveryError {
     )]
     Runs { dir: String },
     #[error(
-        "node {node} of this cluster runs, so nothing was changed. If a majority of the voters is \
-         permanently lost, stop all surviving nodes, and pass their reports with --survivor"
+        "node {node} of this cluster is still running, so nothing was changed. If a majority of the \
+         voters is permanently lost, stop all surviving nodes, run this command with --report on each, \
+         and pass the reports with --survivor"
     )]
     NodeRuns { node: u64 },
     #[error(

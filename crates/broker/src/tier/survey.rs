@@ -67,7 +67,7 @@ impl Survey {
         }
         for topic_id in deleted {
             // A restore may take it over meanwhile, which the purger checks before it deletes anything.
-            info!(%topic_id, "resuming the deletion of a topic that a previous owner of the remote storage started");
+            info!(%topic_id, "resuming a topic deletion that the cluster which previously used this remote storage began");
             context.request(TierRequest::Deleted(topic_id)).await?;
         }
         if unknown.count > 0 {

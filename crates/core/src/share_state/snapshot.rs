@@ -125,7 +125,7 @@ pub enum StateError {
     Stale,
     #[error("a later leader of the partition has written its state")]
     Deposed,
-    #[error("the state of the share-partition is invalid")]
+    #[error("the request has an invalid share-partition state or group id")]
     Invalid,
     /// The outcome of a change is unknown. The same call may be repeated.
     #[error("the share coordinator is not available")]

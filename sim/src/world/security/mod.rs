@@ -108,7 +108,7 @@ impl Secured {
         self.with(|progress| progress.uses_old_listener = false);
     }
 
-    /// Whether all processes have all the security of the tape.
+    /// Whether every process runs with all the security settings that the tape specifies.
     pub fn is_complete(&self) -> bool {
         self.with(|progress| !progress.is_incomplete)
     }

@@ -22,8 +22,8 @@ const ASK_PAUSE: Duration = Duration::from_millis(100);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The additional time that a search waits for a replica that has the records but must compact them first.
 const CLEANING_TIMEOUT: Duration = Duration::from_secs(300);
-/// Validating more bytes than this would block other tasks for too long.
-const VALIDATED_AT_ONCE: usize = 1 << 20;
+/// Validating more bytes than this is a long computation, so the thread's other tasks move to another thread.
+const LONG_VALIDATION_BYTES: usize = 1 << 20;
 
 /// How a search ended.
 pub(in crate::partition) enum SearchEnd {
@@ -176,7 +176,7 @@ impl Searcher {
             return if read.is_cleaning { Answer::Cleaning } else { Answer::Nothing };
         }
 
-        let is_long = read.batches.len() > VALIDATED_AT_ONCE;
+        let is_long = read.batches.len() > LONG_VALIDATION_BYTES;
         // This replica derived its state from the original batches. The source's batches equal them only if no cleaner has
         // touched them on either replica.
         let is_original = range.first >= self.sparse_end.max(Offset(read.sparse_end));

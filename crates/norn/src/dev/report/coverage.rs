@@ -34,7 +34,7 @@ pub enum Omission {
     Unlisted,
     #[error("topic {0} was not checked: allow User:ANONYMOUS to read it")]
     DeniedTopic(String),
-    #[error("group {0} was not checked: allow User:ANONYMOUS to describe it")]
+    #[error("the offsets of group {0} were not checked: allow User:ANONYMOUS to describe the group")]
     DeniedGroup(String),
     #[error("a quota may still delay records with acks=0 for topic {0}, so they were not checked")]
     Delayed(String),
