@@ -25,6 +25,8 @@ const GAIN_MIN: f64 = 1.1;
 const NOISE: f64 = 1.03;
 /// The most saturated intervals between two failed trials.
 const WAIT_MAX: u32 = 64;
+/// After this many consecutive intervals without saturation, earlier trials say nothing about the next load.
+const FORGETTING_INTERVALS: u32 = 8;
 /// The intervals after which the baseline is measured again, since the load may have changed. They double each time.
 const TRIAL_LENGTHS: RangeInclusive<u32> = 32..=256;
 /// A disk with faster commits is not saturated. Delays of this length are common when only the processor is busy.
@@ -83,6 +85,8 @@ struct Trial {
     method: Method,
     /// The throughput to exceed, in bytes per second.
     baseline: f64,
+    /// Whether the baseline is what the journal can sustain. Otherwise the best method may fail to reach it.
+    is_conclusive: bool,
     intervals: u32,
     /// The latest consecutive intervals that were no better than the baseline.
     worse_intervals: u32,
@@ -99,6 +103,8 @@ pub(super) struct Balance {
     saturated_latency: Option<Duration>,
     /// The latest consecutive intervals in which the journal was saturated.
     saturated_intervals: u32,
+    /// The latest consecutive intervals in which it was not.
+    unsaturated_intervals: u32,
     trial: Option<Trial>,
     tries_mixed: bool,
     /// The additional saturated intervals before the next trial.
@@ -190,14 +196,25 @@ impl Balance {
         } else if is_saturated {
             self.add_saturated(ended);
         } else {
-            self.wait = self.wait.saturating_sub(1);
-            self.saturated_intervals = 0;
+            self.add_unsaturated();
+        }
+    }
+
+    /// Counts an interval in which the journal kept up.
+    fn add_unsaturated(&mut self) {
+        self.wait = self.wait.saturating_sub(1);
+        self.saturated_intervals = 0;
+        self.unsaturated_intervals = self.unsaturated_intervals.saturating_add(1);
+        if self.unsaturated_intervals >= FORGETTING_INTERVALS {
+            self.tries_mixed = false;
+            self.completed_trials = 0;
         }
     }
 
     /// Counts a saturated interval of the journal, and begins a trial after enough of them.
     fn add_saturated(&mut self, ended: &Interval) {
         self.saturated_intervals += 1;
+        self.unsaturated_intervals = 0;
         if self.saturated_intervals < DECIDING_INTERVALS + self.wait {
             return;
         }
@@ -206,8 +223,10 @@ impl Balance {
         let method = if self.tries_mixed { Method::Mixed } else { Method::InPlace };
         // If the disk was only slow for a moment, the journal has committed all that was offered. A trial must then exceed that too.
         let committed = ended.bytes as f64 / ended.elapsed.as_secs_f64();
-        let baseline = (ended.throughput() * GAIN_MIN).max(committed * NOISE);
-        self.trial = Some(Trial { method, baseline, intervals: 0, worse_intervals: 0 });
+        let with_gain = ended.throughput() * GAIN_MIN;
+        let baseline = with_gain.max(committed * NOISE);
+        let is_conclusive = with_gain >= committed * NOISE;
+        self.trial = Some(Trial { method, baseline, is_conclusive, intervals: 0, worse_intervals: 0 });
         self.saturated_intervals = 0;
     }
 
@@ -219,7 +238,7 @@ impl Balance {
         if trial.worse_intervals == DECIDING_INTERVALS {
             // The first intervals also sync what the journal holds, and can look better than they are.
             let has_failed = trial.intervals <= 2 * DECIDING_INTERVALS;
-            self.tries_mixed = has_failed && trial.method == Method::InPlace;
+            self.tries_mixed = has_failed && trial.is_conclusive && trial.method == Method::InPlace;
             self.wait = if has_failed { (self.wait * 2).clamp(1, WAIT_MAX) } else { 0 };
             self.completed_trials = 0;
             return None;
@@ -230,7 +249,12 @@ impl Balance {
             return Some(trial);
         }
         self.wait = 0;
-        self.completed_trials += u32::from(length < *TRIAL_LENGTHS.end());
+        if length < *TRIAL_LENGTHS.end() {
+            self.completed_trials += 1;
+        } else {
+            // The trial in place may have failed only because the producers paused.
+            self.tries_mixed = false;
+        }
         None
     }
 }
@@ -285,6 +309,18 @@ mod tests {
             let copied_bytes = bytes * self.balance.copied_percent() / 100;
             self.balance.add(Committed { bytes, optional_bytes: bytes, copied_bytes, latency });
             self.balance.add_synced_copies(copied_bytes);
+        }
+
+        /// Commits a load slowly for half a second. No copy is synced yet, so the journal's throughput counts as half of the load.
+        fn fill_ring_slowly(&mut self, load: f64) {
+            let bytes = (load / 100.0) as u64;
+            for _ in 0..50 {
+                let latency = TICK;
+                self.balance.add(Committed { bytes, optional_bytes: bytes, copied_bytes: bytes, latency });
+                self.now += TICK;
+                self.balance.advance(self.now, true);
+                self.balance.review(false);
+            }
         }
 
         /// Offers a load, and returns the mean throughput.
@@ -365,22 +401,36 @@ mod tests {
     fn a_slow_moment_under_a_moderate_load_ends_in_the_journal() {
         norn_env::testing::run(|| async {
             let mut run = Run::new();
-            // The journal's copies are not synced yet, so its throughput counts as half of the load.
-            for _ in 0..50 {
-                let bytes = 300_000;
-                run.balance.add(Committed {
-                    bytes,
-                    optional_bytes: bytes,
-                    copied_bytes: bytes,
-                    latency: TICK,
-                });
-                run.now += TICK;
-                run.balance.advance(run.now, true);
-                run.balance.review(false);
-            }
+            run.fill_ring_slowly(30e6);
             assert!(run.balance.saves_bandwidth());
             run.offer(GP3, 30e6, 1);
             assert!(!run.balance.saves_bandwidth());
+        });
+    }
+
+    #[test]
+    fn a_trial_that_began_while_the_ring_filled_is_repeated() {
+        norn_env::testing::run(|| async {
+            let mut run = Run::new();
+            run.fill_ring_slowly(112e6);
+            run.offer(GP3, 112e6, 3);
+            assert_eq!(run.balance.method(), Method::InPlace);
+        });
+    }
+
+    #[test]
+    fn a_failed_trial_in_place_is_not_final() {
+        norn_env::testing::run(|| async {
+            for (calm_seconds, saturated_seconds) in [(3, 3), (0, 130)] {
+                let mut run = Run::new();
+                run.offer(Volume { range_bytes: 16e3, ..GP3 }, f64::MAX, 1);
+                assert!(run.balance.tries_mixed);
+                if calm_seconds > 0 {
+                    run.offer(GP3, 30e6, calm_seconds);
+                }
+                run.offer(GP3, f64::MAX, saturated_seconds);
+                assert_eq!(run.balance.method(), Method::InPlace);
+            }
         });
     }
 

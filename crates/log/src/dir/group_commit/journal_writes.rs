@@ -40,6 +40,10 @@ impl Planner {
     pub(super) fn choose_copies(&self, ready: &mut [LogCommit]) {
         let dirty: Vec<_> = ready.iter().flat_map(|commit| &commit.files).map(|file| file.dirty).collect();
         let mut copies = cost::copies(&dirty, self.awaiting_journal.len(), self.ring.copied_bytes_max());
+        // Few files are synced in place in any case, so another method would gain nothing for them.
+        for (file, is_copied) in ready.iter_mut().flat_map(|commit| &mut commit.files).zip(&copies) {
+            file.is_optional = *is_copied && file.dirty.is_optional();
+        }
         if self.balance.saves_bandwidth() {
             cost::limit_copies(&dirty, &mut copies, self.balance.copied_percent());
         }

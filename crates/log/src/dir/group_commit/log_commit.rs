@@ -20,6 +20,8 @@ pub(super) struct DirtyFile {
     pub dirty: DirtyBytes,
     /// Whether the journal gets its ranges. Otherwise it is synced in place.
     pub is_copied: bool,
+    /// Whether the journal gets its ranges only while the disk has bandwidth to spare.
+    pub is_optional: bool,
 }
 
 /// Everything that a log had submitted when the group commit began.
@@ -90,7 +92,8 @@ impl LogCommit {
             None => {
                 let file = range.file.clone();
                 let dirty = DirtyBytes { bytes: range.len, copyable };
-                self.files.push(DirtyFile { segment: range.segment, file, dirty, is_copied: false });
+                let segment = range.segment;
+                self.files.push(DirtyFile { segment, file, dirty, is_copied: false, is_optional: false });
             }
         }
         self.bytes += range.len;
@@ -113,10 +116,10 @@ impl LogCommit {
 
     /// The measurements of this commit, if it completes now.
     pub fn measure(&self, now: Instant) -> Committed {
-        let optional = self.files.iter().map(|file| file.dirty).filter(DirtyBytes::is_optional);
+        let optional = self.files.iter().filter(|file| file.is_optional);
         Committed {
             bytes: self.bytes,
-            optional_bytes: optional.map(|dirty| dirty.bytes).sum(),
+            optional_bytes: optional.map(|file| file.dirty.bytes).sum(),
             copied_bytes: self.copied_bytes(),
             latency: now - self.taken_at,
         }
