@@ -81,7 +81,7 @@ impl FaultInjector {
             until: self.after_ms(for_ms),
         });
         self.wait_ms(for_ms).await;
-        if probes::injections_left(rule) == count {
+        if probes::strikes_left(rule) == count {
             return;
         }
         self.count(fault);

@@ -114,6 +114,7 @@ const RULES: &[Rule] = &[
             MUTANTS,
             "sim/src/run/",
             "crates/norn/src/serve/",
+            "crates/norn/src/dev/process/os/",
             "tests/",
             "crates/protocol/tests/",
         ],

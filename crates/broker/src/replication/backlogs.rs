@@ -44,7 +44,7 @@ pub(super) struct Backlogs {
     paused: VecDeque<(Limits, VecDeque<PartitionId>)>,
     /// Parts that are not acknowledged.
     unacknowledged: usize,
-    /// Those of them that were sent while the window was full. Each is the single batch that opens an exchange. If they counted
+    /// Unacknowledged parts that were sent while the window was full. Each is the single batch that opens an exchange. If they counted
     /// against the window, many waiting partitions would keep it full by reopening their exchanges.
     single_batches: usize,
     window: Window,

@@ -10,7 +10,7 @@
 //! the file, which would destroy the records that were appended afterwards.
 //!
 //! At the start of the log, the new log start offset is saved before any segment is deleted. Recovery deletes
-//! the segments that reappear after a power loss. A full disk may have no room for that offset, and
+//! the segments that reappear after a power loss. A full disk may have no space for that offset, and
 //! `remove_first_segments` describes the fallback.
 
 use norn_protocol::types::Offset;

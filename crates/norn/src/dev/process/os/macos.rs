@@ -22,7 +22,7 @@ pub const CAN_RESERVE_PORTS: bool = false;
 
 /// The pause between two checks whether the parent has ended.
 const PARENT_CHECK_PAUSE: Duration = Duration::from_millis(100);
-/// Room for processes that start between counting and listing.
+/// Spare capacity for processes that start between counting and listing.
 const SPARE_PIDS: usize = 256;
 
 pub fn adopt_orphans() {}
