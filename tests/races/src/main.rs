@@ -8,13 +8,10 @@ extern crate primitives as norn_env;
 extern crate primitives as std;
 extern crate primitives as tokio;
 
-#[path = "../../../crates/broker/src/partition/mailbox/inbox.rs"]
-mod inbox;
 #[path = "../../../crates/broker/src/partition/shard/ready.rs"]
 mod ready;
 
-mod inbox_checks;
-mod message;
+mod partition;
 mod ready_checks;
 
 use std::{
@@ -38,7 +35,7 @@ use checks;
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();
-    let all = ready_checks::ALL.iter().chain(inbox_checks::ALL);
+    let all = ready_checks::ALL.iter().chain(partition::inbox_checks::ALL);
     let selected: Vec<_> = all.filter(|(name, _)| name.contains(&filter)).collect();
     assert!(!selected.is_empty(), "no check has `{filter}` in its name");
 

@@ -9,11 +9,12 @@ use std::{
 use loom::{future::block_on, thread};
 use tokio::sync::mpsc::error::TrySendError;
 
-use crate::{
-    checks,
+use super::{
     inbox::{Inbox, Messages},
     message::Message,
-    poll_once,
+};
+use crate::{
+    checks, poll_once,
     ready::{ReadyQueue, SlotWaker},
     ready_checks::next_slot,
     Check,

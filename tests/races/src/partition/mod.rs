@@ -1,0 +1,7 @@
+//! The inbox and its checks. The broker's file is visible only within a module of this name.
+
+#[path = "../../../../crates/broker/src/partition/mailbox/inbox.rs"]
+mod inbox;
+
+pub(crate) mod inbox_checks;
+mod message;
