@@ -118,6 +118,14 @@ impl PartitionLog {
         if self.writer.segment().base() < start {
             self.roll_segment().await?;
         }
+
+        // Recovery would report segments that are removed without a saved start offset as lost. Only deletions that have to
+        // free space accept that, so a restart fails on a full disk instead.
+        if !log_start::try_save(&self.files, start).await? {
+            norn_env::sometimes!("rare: restart of a log finds no space for its start");
+            log_start::save(&self.files, start).await?;
+        }
+        self.start = start;
         self.remove_first_segments(self.segments.len() - 1).await
     }
 

@@ -1,5 +1,7 @@
 //! Truncation, DeleteRecords, retention.
 
+use norn_env::testing::run_on_hanging_disk;
+
 use super::*;
 use crate::config::Cleanup;
 
@@ -95,6 +97,23 @@ fn a_log_that_begins_anew_is_empty_wherever_it_begins() {
             assert_eq!(offsets_from(&log, start, 500).await, [start]);
             log.close().await.unwrap();
         }
+    });
+}
+
+#[test]
+fn a_restart_that_cannot_save_its_start_loses_no_records() {
+    run_on_hanging_disk(|disk| async move {
+        let root = tempfile::tempdir().unwrap();
+        let (mut log, _) = open(root.path(), &small(), None).await;
+        append_synced(&mut log, 2, 60, 0).await;
+
+        disk.fill(root.path());
+        assert!(log.restart(Offset(2)).await.unwrap_err().is_full());
+        drop(log);
+
+        disk.free_space();
+        let (log, _) = open(root.path(), &small(), Some(2)).await;
+        assert_eq!(offsets_from(&log, 0, 500).await, [0, 1]);
     });
 }
 
