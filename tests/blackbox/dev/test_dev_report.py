@@ -281,7 +281,7 @@ def test_what_acls_deny_is_named_and_the_rest_is_checked(guarded):
     assert [found["topic"] for found in report["findings"]] == ["tiny"]
     hidden, group, denied = report["incomplete"]
     assert "hidden by an ACL" in hidden
-    assert "group g was not checked" in group
+    assert "offsets of group g were not checked" in group
     assert "topic denied was not checked" in denied
 
 
