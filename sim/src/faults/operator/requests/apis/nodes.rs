@@ -124,11 +124,16 @@ impl Api for UpdateFeaturesRequest {
         let update = &self.feature_updates[0];
         let level = update.max_version_level;
         let is_known = update.feature.as_str() == NORN_VERSION && (1..=3).contains(&update.upgrade_type);
+
+        // A simulated node may register with the next level, to imitate a newer build. It still cannot run that level, so it
+        // rejects the update even if every registration includes the level.
+        let is_beyond_build = level > FeatureLevel::HIGHEST.0 as i16;
         case.expect("the update", response.error_code, |image| {
             let present = image.feature_level().0 as i16;
             let has_objector = image.registrations().any(|node| level > node.features.max as i16);
             Expected::valid()
                 .must(!is_known || level < present, InvalidUpdateVersion)
+                .must(is_beyond_build, InvalidUpdateVersion)
                 .must(level > present && has_objector, InvalidUpdateVersion)
         });
     }
