@@ -27,6 +27,8 @@ pub struct FaultLog {
     /// When the check `failover` cut the power of all brokers. The field is shared because that check has only a clone of this
     /// log.
     pub blackout: Arc<OnceLock<Duration>>,
+    /// The stall of a node's disks by the check `failover`, once it has ended. The field is shared for the same reason.
+    pub failover_stall: Arc<OnceLock<FaultPeriod>>,
     pub unclean: Unclean,
     pub declared_losses: Vec<DeclaredLoss>,
     /// The node keys in `norn_env::sim` of the hosts, and of the nodes on which clones have run.

@@ -34,7 +34,7 @@ use tokio::sync::watch;
 use super::{
     addresses, changes, host_numbers, members, metadata_logs, on_host, stability, BrokerHost, Scope,
 };
-use crate::faults::injector::FaultLog;
+use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::faults::Fault;
 use crate::report::Finding;
 use crate::run::{logs, waits};
@@ -192,6 +192,9 @@ pub async fn check(
     let ended = in_time(measured, waits).await;
     let is_changed = changes_metadata(tape.seed, brokers, lost).await;
     release(lost, loss);
+    if let (Loss::Hung, Some(began)) = (loss, lost_at) {
+        note_stall(lost, began, fault_log);
+    }
     drop(disruption);
 
     // After an outage the only broker of a rack may still be fenced.
@@ -320,6 +323,14 @@ fn release(broker: &BrokerHost, loss: Loss) {
         Loss::Hung => DiskCtl::current().clear_stalls(broker.key),
         _ => {}
     }
+}
+
+/// Records that the disks of the broker have hung until now. Its replicas may stay out of their ISRs for some time.
+fn note_stall(broker: &BrokerHost, began: Duration, fault_log: &FaultLog) {
+    let now = norn_env::sim::world().elapsed();
+    let for_ms = (now - began).as_millis() as u64;
+    let fault = Fault::DiskStall { broker: broker.index, dir: None, for_ms };
+    fault_log.failover_stall.get_or_init(|| FaultPeriod { fault, span: began..=now });
 }
 
 /// Returns the last part of a finding's message. The HTML report opens with its two times in view.

@@ -2,14 +2,20 @@
 
 use norn_core::metadata::MoveWait;
 use norn_core::throttle::{FOLLOWER_RATE, LEADER_RATE, MOVE_RATE};
+use norn_env::sim::world;
 
 use super::ledger::Lag;
 use super::survey::{Replica, Survey};
+use crate::faults::injector::{FaultLog, FaultPeriod};
+use crate::faults::Fault;
+use crate::world::BrokerHost;
 
 /// A follower that lacks at most this number of committed records has no backlog to copy before it joins the ISR.
 const CLOSE_RECORDS: i64 = 50;
 /// A disk with slower syncs may stay out of the ISR for `log.dir.slow.factor`.
 const FAST_SYNC_US_MAX: u64 = 10_000;
+/// A disk that has hung or was slow still counts as slow for this multiple of `log.dir.stall.timeout.ms`.
+const SLOW_FOR_TIMEOUTS: u32 = 2;
 
 /// Adds the due work of one partition. The leader is among the `replicas`.
 pub fn look(survey: &Survey<'_>, leader: &Replica<'_>, replicas: &[Replica<'_>], lags: &mut Vec<Lag>) {
@@ -57,11 +63,36 @@ fn look_at_follower(survey: &Survey<'_>, leader: &Replica<'_>, follower: &Replic
             return;
         }
         let is_close = own.log.end.0 + CLOSE_RECORDS >= wanted.high_watermark.0;
-        if is_close && follower.host.spec.disk.sync_us.end <= FAST_SYNC_US_MAX {
+        if is_close && !may_count_as_slow(follower.host, survey.log) {
             lags.push(follower.work("return to the ISR").must_leave(i64::from(partition.partition_epoch.0)));
         }
     }
     lags.extend(follower.work("replication").must_approach(own.log.end.0, wanted.log.end.0));
+}
+
+/// Returns whether leaders may keep the replicas of this node out of their ISRs because of its disks.
+fn may_count_as_slow(host: &BrokerHost, log: &FaultLog) -> bool {
+    if host.spec.disk.sync_us.end > FAST_SYNC_US_MAX {
+        return true;
+    }
+
+    let timeout = host.stall_timeout();
+    let now = world().elapsed();
+    let from = now.saturating_sub(timeout * SLOW_FOR_TIMEOUTS);
+    let is_cause = |period: &FaultPeriod| {
+        let delays_disk = matches!(
+            period.fault,
+            Fault::DiskSlow { .. }
+                | Fault::DiskStall { .. }
+                | Fault::LogStall { .. }
+                | Fault::WriteStall { .. }
+        );
+        // An operation's own latency adds to the fault, so a fault that is shorter than the timeout can be enough.
+        let is_long = period.span.end().saturating_sub(*period.span.start()) >= timeout / 2;
+        delays_disk && is_long && period.fault.broker() == Some(host.index)
+    };
+    let periods = log.periods.iter().chain(log.failover_stall.get());
+    periods.filter(|period| period.meets(from, now)).any(is_cause)
 }
 
 fn is_election_due(survey: &Survey<'_>, leader: &Replica<'_>) -> bool {
