@@ -70,8 +70,18 @@ impl OfflinePartitions {
         self.offline.get(&id)
     }
 
+    /// Removes a partition whose replica here is gone. Cancels the scheduled reopen if no other partition waits for it.
     pub fn remove(&mut self, id: PartitionId) -> Option<OfflinePartition> {
-        self.offline.remove(&id)
+        let removed = self.offline.remove(&id)?;
+        if removed.cause.is_temporary() && !self.has_temporary() {
+            norn_env::sometimes!("rare: last log that waits to be reopened is deleted");
+            self.reopen_at = None;
+        }
+        Some(removed)
+    }
+
+    fn has_temporary(&self) -> bool {
+        self.offline.values().any(|offline| offline.cause.is_temporary())
     }
 
     /// Records that an offline replica resigns as the leader of `epoch`. Returns false if it has already done so, or is not
@@ -128,5 +138,38 @@ impl OfflinePartitions {
     /// All logs, including those that are being opened again.
     pub fn logs(&self) -> impl Iterator<Item = &LogId> {
         self.offline.values().chain(self.reopening.values()).map(|offline| &offline.log)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_env::testing::run;
+    use norn_protocol::types::TopicId;
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::metrics::Metrics;
+
+    fn take_offline(offline: &mut OfflinePartitions, partition: i32, cause: OfflineCause) -> PartitionId {
+        let log = LogId { topic: "t".into(), partition, topic_id: TopicId(Uuid::from_u128(1)) };
+        let id = log.partition_id();
+        offline.insert(log, Some(0), cause, PartitionCount::new(Metrics::new(&[])));
+        id
+    }
+
+    #[test]
+    fn a_reopen_is_scheduled_only_while_a_partition_waits_for_it() {
+        run(|| async {
+            let mut offline = OfflinePartitions::default();
+            take_offline(&mut offline, 0, OfflineCause::Failed);
+            let disk_full = take_offline(&mut offline, 1, OfflineCause::DiskFull);
+            let name_taken = take_offline(&mut offline, 2, OfflineCause::NameTaken);
+
+            offline.remove(disk_full);
+            assert!(offline.reopen_at().is_some());
+
+            offline.remove(name_taken);
+            assert!(offline.reopen_at().is_none());
+        });
     }
 }
