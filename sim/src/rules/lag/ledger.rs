@@ -17,7 +17,7 @@ pub struct Work {
     pub partition: Option<PartitionId>,
     /// The host of the partition's leader, and its epoch. Each leader gets the whole bound.
     pub leader: Option<(usize, LeaderEpoch)>,
-    /// Distinguishes background tasks with the same name, such as those of two data directories.
+    /// Distinguishes work with the same name, such as the tasks of two data directories, or the deletions of two segments.
     pub serial: usize,
 }
 

@@ -14,6 +14,7 @@
 //! - Slow bulk work, which only has to advance, and a short stall that begins with a fault.
 //! - A wrong deadline of a lock or a producer. Only their timers must run.
 //! - A checkpoint or a repair that never begins.
+//! - Retention of a segment that still receives records.
 //! - Retention and cleaning by broker defaults, cleaning with a minimum lag, and throttled replicas outside
 //!   the ISR.
 

@@ -8,7 +8,7 @@ use norn_env::sim::DiskCtl;
 use norn_log::LogView;
 use norn_protocol::types::{Offset, PartitionId};
 
-use super::ledger::Lag;
+use super::ledger::{Lag, Work};
 use super::survey::{Replica, Survey};
 
 /// Retention limits on the age and size of a log. The brokers' own retention code is under test, so this file has a separate
@@ -75,7 +75,7 @@ impl Storage {
         if let Some(end) =
             Limits::total(topic).and_then(|limits| limits.expired_end(replica, progress.high_watermark))
         {
-            lags.extend(replica.own_work("retention").must_approach(first.0, end.0));
+            lags.extend(due_deletion(replica.own_work("retention"), first, end));
         }
         // A full disk postpones the roll until the cleaner's next round.
         let may_roll = topic.is_internal() && !replica.host.met_full_disk();
@@ -90,6 +90,15 @@ impl Storage {
             lags.extend(due_cleaning(replica));
         }
     }
+}
+
+/// The deletion of an expired segment that ends at `end`, from a log that begins at `start`.
+///
+/// An append to the segment begins a new wait. As in Kafka, retention skips a segment that ends above the high watermark, and
+/// that state may begin and end between two samples.
+pub fn due_deletion(work: Work, start: Offset, end: Offset) -> Option<Lag> {
+    let work = Work { serial: end.0 as usize, ..work };
+    work.must_approach(start.0, end.0)
 }
 
 fn has_file(replica: &Replica<'_>, base: Offset) -> bool {
@@ -138,7 +147,25 @@ fn closed_end(log: &LogView, limit: Offset) -> Offset {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::rules::lag::ledger::Ledger;
+
+    #[test]
+    fn an_append_to_an_expired_segment_begins_a_new_wait() {
+        let longest_wait = |ends: [i64; 8]| {
+            let mut ledger = Ledger::default();
+            for (second, end) in (0..).zip(ends) {
+                let lag = due_deletion(Work::default(), Offset::ZERO, Offset(end));
+                ledger.record(lag.into_iter().collect(), Duration::from_secs(second));
+            }
+            let stalls = ledger.take_stalls(Duration::MAX);
+            stalls.iter().map(|stall| stall.until - stall.since).max()
+        };
+        assert_eq!(longest_wait([1, 1, 1, 1, 1, 1, 1, 1]), Some(Duration::from_secs(7)));
+        assert_eq!(longest_wait([1, 1, 1, 2, 2, 2, 2, 2]), Some(Duration::from_secs(4)));
+    }
 
     #[test]
     fn the_oldest_part_expires_only_beyond_a_limit() {

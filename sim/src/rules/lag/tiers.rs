@@ -9,7 +9,7 @@ use norn_env::sim::world;
 use norn_protocol::types::PartitionId;
 
 use super::ledger::Lag;
-use super::storage::Limits;
+use super::storage::{due_deletion, Limits};
 use super::survey::{Replica, Survey};
 use crate::world::tier::times::Times;
 use crate::world::tier::{ledger, prefix, store};
@@ -103,7 +103,7 @@ impl Tiers {
         if let Some(end) =
             local.and_then(|limits| limits.expired_end(leader, tier.end.min(progress.last_stable)))
         {
-            lags.extend(leader.work("local retention").must_approach(start.0, end.0));
+            lags.extend(due_deletion(leader.work("local retention"), start, end));
         }
     }
 }
