@@ -172,6 +172,11 @@ impl LogOpener {
             EpochRecovery { id: &self.open.id, segments: &log.segments, start: log.start, end: log.end };
         let (cache, source) = recovery.run(stored, &self.open.epochs, self.open.is_journal_corrupt).await?;
         self.report.epochs_from_records = source == EpochSource::Records;
+        if self.report.epochs_from_records && self.report.has_lost_records && self.open.is_replicated {
+            norn_env::sometimes!("rare: records are lost with the journal's leader epochs");
+            // An epoch may begin anywhere in the missing records, so neither a repair nor the leader can verify this log.
+            return Err(self.open.lost("records are missing, and the journal has lost leader epochs"));
+        }
         log.epochs.restore(&log.files, cache, source, log.start..log.end).await
     }
 

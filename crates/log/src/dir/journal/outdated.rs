@@ -2,8 +2,12 @@
 //!
 //! A lost frame may have recorded that a log was truncated, or deleted and recreated under the same name. The remaining frames
 //! are then outdated for that log: replaying them would give it records, a flushed offset and a high watermark that it never had.
+//!
+//! Outdated records are harmless at the end of a log, where the comparison with the leader's epochs removes them. Before newer
+//! records they are not: two logs that agree on a batch are assumed to agree on all earlier ones. The offset of a lost
+//! truncation is unknown, so no write is replayed before a sign of that truncation. The resulting gaps count as lost records.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 
 use norn_env::disk::{File, Open};
@@ -22,7 +26,8 @@ use crate::segment::{self, parse_name, SegmentName, LOG_SUFFIX};
 /// Without a power loss, a file keeps its length. In that case a segment that is too short also contradicts the journal.
 pub(super) async fn remove(files: &Files, plan: &mut ReplayPlan) -> Result<(), DirError> {
     let had_power = is_boot_noted(files).await?;
-    let mut contradicted = BTreeSet::new();
+    // For each contradicted log, the lowest base offset of a segment whose writes may be replayed.
+    let mut contradicted = BTreeMap::new();
     for ((log, base), operations) in &mut plan.segments {
         let path = segment::path(log, *base, LOG_SUFFIX);
         let compared = async {
@@ -32,24 +37,35 @@ pub(super) async fn remove(files: &Files, plan: &mut ReplayPlan) -> Result<(), D
             }
         };
         if compared.await.map_err(files.error("reading", &path))? {
-            contradicted.insert(log.clone());
+            contradicted.insert(log.clone(), *base);
         }
     }
+
     for (log, state) in &mut plan.logs {
-        let is_contradicted = contradicted.contains(log);
+        let last = last_flushed_segment(files, log, state.flushed).await;
+        if last.is_some_and(|last| last.base != state.flushed.segment) {
+            norn_env::sometimes!("rare: corrupt journal has its flushed offset in another segment");
+            // A power loss neither removes a segment nor creates one below the flushed offset, so all frames are outdated.
+            contradicted.insert(log.clone(), Offset(i64::MAX));
+        }
+
+        let is_contradicted = contradicted.contains_key(log);
         if is_contradicted {
             norn_env::sometimes!("rare: segment contradicts a corrupt journal");
             state.set_high_watermark(Offset::ZERO);
         }
+        let Some(last) = last else { continue };
         if had_power || is_contradicted {
-            lower_flushed(files, log, state).await;
+            lower_flushed(log, state, last);
         }
     }
+
+    plan.segments.retain(|(log, base), _| contradicted.get(log).is_none_or(|lowest| base >= lowest));
     Ok(())
 }
 
 /// Keeps only the writes that repeat the file's bytes or fill in missing ones. A write that continues an outdated write is
-/// outdated too. Returns whether any write was outdated.
+/// outdated too, and so may be all earlier writes. Returns whether any write was outdated.
 async fn remove_writes(
     file: &File,
     operations: &mut Vec<FileOperation>,
@@ -65,33 +81,51 @@ async fn remove_writes(
             differs || (had_power && present.len() < bytes.len()) || outdated_end == Some(*position);
         outdated_end = is_outdated.then(|| position + bytes.len() as u64);
         has_outdated |= is_outdated;
-        if !is_outdated {
+        if is_outdated {
+            operations.clear();
+        } else {
             operations.push(operation);
         }
     }
     Ok(has_outdated)
 }
 
-/// Lowers a flushed offset that the log does not reach to the base offset of the last segment before it. If the log cannot be
-/// listed, its state is kept: an operator may have moved it, and any other error surfaces when the log is opened.
-async fn lower_flushed(files: &Files, log: &str, state: &mut LogState) {
-    let Ok(listed) = files.disk.list(log).await else { return };
-    let RecoveryPoint { segment, position, end } = state.flushed;
+/// A segment's file, as its directory lists it.
+#[derive(Clone, Copy)]
+struct ListedSegment {
+    base: Offset,
+    len: u64,
+}
+
+/// Finds the segment in which the flushed records would end. Returns `None` if retention or the cleaner has removed it, or if
+/// the log cannot be listed: an operator may have moved the log, and any other error surfaces when the log is opened.
+async fn last_flushed_segment(files: &Files, log: &str, flushed: RecoveryPoint) -> Option<ListedSegment> {
+    let listed = files.disk.list(log).await.ok()?;
     let mut rewritten = listed.iter().filter_map(|file| SegmentName::parse(&file.name)?.rewritten);
-    if rewritten.any(|rewritten| rewritten.end >= end) {
+    if rewritten.any(|rewritten| rewritten.end >= flushed.end) {
+        return None;
+    }
+
+    listed
+        .iter()
+        .filter_map(|file| Some(ListedSegment { base: parse_name(&file.name, LOG_SUFFIX)?, len: file.len }))
+        .filter(|segment| segment.base <= flushed.segment || segment.base < flushed.end)
+        .max_by_key(|segment| segment.base)
+}
+
+/// Lowers the flushed offset to the base offset of `last`, unless that segment contains the recovery point.
+fn lower_flushed(log: &str, state: &mut LogState, last: ListedSegment) {
+    let RecoveryPoint { segment, position, end } = state.flushed;
+    if last.base == segment && last.len >= position {
         return;
     }
 
-    let segments = listed.iter().filter_map(|file| Some((parse_name(&file.name, LOG_SUFFIX)?, file.len)));
-    let last = segments.filter(|(base, _)| *base <= segment).max();
-    if let Some((base, _)) = last.filter(|last| *last < (segment, position)) {
-        norn_env::sometimes!("rare: log ends before the flushed offset in a corrupt journal");
-        tracing::warn!(
-            log,
-            flushed = end.0,
-            "the log ends before the flushed offset in the corrupt journal, so it is assumed to have been truncated or \
-             recreated since. If it was neither, it has lost records"
-        );
-        state.truncate(RecoveryPoint { segment: base, position: 0, end: base });
-    }
+    norn_env::sometimes!("rare: log ends before the flushed offset in a corrupt journal");
+    tracing::warn!(
+        log,
+        flushed = end.0,
+        "the log ends before the flushed offset in the corrupt journal, so it is assumed to have been truncated or \
+         recreated since. If it was neither, it has lost records"
+    );
+    state.truncate(RecoveryPoint { segment: last.base, position: 0, end: last.base });
 }

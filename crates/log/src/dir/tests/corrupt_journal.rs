@@ -157,3 +157,41 @@ fn a_log_gets_nothing_of_a_former_one_whose_deletion_the_journal_has_lost() {
         });
     }
 }
+
+/// Leaves `t-0` with 100 of its 500 bytes, as after a truncation that the journal has lost and a power loss.
+async fn lose_truncation_and_power(root: &Path) {
+    let (dir, task) = open(root).await;
+    fill(&dir, 3, 5).await;
+    crash(dir, task).await;
+    let disk = Disk::open(root).unwrap();
+    disk.remove(".journal/0002").await.unwrap();
+    disk.remove(crate::dir::LOCK).await.unwrap();
+    segment(root, "t-0").await.truncate(100).await.unwrap();
+}
+
+#[test]
+fn truncated_records_are_not_restored_before_a_newer_segment() {
+    run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        lose_truncation_and_power(root.path()).await;
+        let newer = format!("t-0/{:020}.log", 150);
+        Disk::open(root.path()).unwrap().open_file(&newer, Open::Create).await.unwrap();
+
+        let (dir, _task) = open(root.path()).await;
+        assert_eq!(content(root.path(), "t-0").await.len(), 100);
+        assert_eq!(dir.recovery_point("t-0").unwrap().end, Offset(150));
+    });
+}
+
+#[test]
+fn truncated_records_are_not_restored_before_newer_bytes() {
+    run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        lose_truncation_and_power(root.path()).await;
+        segment(root.path(), "t-0").await.write_at(300, vec![Bytes::from_static(b"new")]).await.unwrap();
+        let expected = content(root.path(), "t-0").await;
+
+        let (_dir, _task) = open(root.path()).await;
+        assert_eq!(content(root.path(), "t-0").await, expected);
+    });
+}

@@ -195,6 +195,24 @@ fn a_discarded_log_begins_at_zero_and_its_remains_are_kept() {
     });
 }
 
+#[test]
+fn a_replica_that_has_lost_records_and_the_epochs_in_its_journal_is_refused() {
+    run(|root| async move {
+        let (mut log, _) = open(&root, &small(), None).await;
+        append_synced(&mut log, 2, 60, 0).await;
+        log.epochs.save(&log.files).await.unwrap();
+        let older = read_raw(&root, EPOCHS_FILE).await;
+        append_synced(&mut log, 2, 60, 1).await;
+        drop(log);
+        write_raw(&root, EPOCHS_FILE, older).await;
+
+        let options =
+            OpenLog { is_journal_corrupt: true, is_replicated: true, ..options(&root, &small(), Some(6)) };
+        let error = PartitionLog::open(options, &mut |_| {}).await.err();
+        assert!(matches!(error, Some(LogError::RecordsLost { .. })), "{error:?}");
+    });
+}
+
 async fn kill(task: Handle<DirExit>) {
     task.abort();
     // A real process's writes do not continue after its death.
