@@ -73,6 +73,16 @@ pub(super) fn must_precede(dir: &str, earlier: (&str, ChangeKind), later: (&str,
     }
 }
 
+/// Returns whether the journal's replay makes the two changes for different segments, which it restores concurrently.
+/// The removal of an index must precede only the writes to its own segment. After a power loss, the next replay repeats both.
+pub(super) fn are_replayed_concurrently(earlier: (&str, ChangeKind), later: (&str, ChangeKind)) -> bool {
+    let (earlier_name, earlier_kind) = earlier;
+    let (name, kind) = later;
+    let Some(indexed) = earlier_name.strip_suffix(".index") else { return false };
+    let Some(written) = name.strip_suffix(".log") else { return false };
+    earlier_kind == Removal && matches!(kind, Append | Overwrite) && indexed != written
+}
+
 /// The name of a file without its numbers, which findings of one kind share.
 pub(super) fn kind_of(path: &str) -> &str {
     match split(path) {
@@ -99,5 +109,12 @@ mod tests {
         assert!(!must_precede(METADATA_DIR, ("snapshot-1", Renaming), ("2.wal", Append)));
         assert!(!must_precede("", ("t-0", Creation), ("meta.properties", Renaming)));
         assert!(!must_precede("t-0", ("0.log", Removal), ("5.log", Removal)));
+    }
+
+    #[test]
+    fn a_replay_orders_an_index_only_with_its_own_segment() {
+        assert!(are_replayed_concurrently(("0.index", Removal), ("5.log", Overwrite)));
+        assert!(!are_replayed_concurrently(("5.index", Removal), ("5.log", Overwrite)));
+        assert!(!are_replayed_concurrently(("0.log", Removal), ("5.log", Append)));
     }
 }

@@ -37,6 +37,8 @@ pub(super) struct OrderCheck {
     touched: BTreeSet<String>,
     /// The paths of the producer snapshots that were removed as surplus.
     surplus: BTreeSet<String>,
+    /// The last time that a process finished the replay of the journal.
+    recovered_at: Option<Instant>,
 }
 
 impl OrderCheck {
@@ -64,11 +66,16 @@ impl OrderCheck {
         }
 
         let removes_segment = step.kind == Removal && is_segment(name);
+        let is_replaying = self.recovered_at <= disk.interruptions.died;
         let mut early = self.names_in(disk, dir);
         early.retain(|change| {
+            let (_, earlier) = split(&change.path);
+            if is_replaying && files::are_replayed_concurrently((earlier, change.kind), (name, step.kind)) {
+                return false;
+            }
+
             // Recovery may use unsynced data of a killed process, but must not discard records because of it.
             let is_relied_on = change.path == step.path || (change.kind == Renaming && removes_segment);
-            let (_, earlier) = split(&change.path);
             (is_own(disk, change) || is_relied_on)
                 && files::must_precede(dir, (earlier, change.kind), (name, step.kind))
         });
@@ -111,7 +118,9 @@ impl OrderCheck {
     }
 
     /// Checks a data directory that has replayed its journal. Its logs and the metadata log are recovered later.
-    pub fn recovered(&self, disk: DiskView<'_>) -> Vec<Breach> {
+    pub fn recovered(&mut self, disk: DiskView<'_>) -> Vec<Breach> {
+        self.recovered_at = Some(clock::now());
+
         let mut left = self.everywhere(disk);
         left.retain(|change| {
             let (dir, _) = split(&change.path);
