@@ -1,7 +1,9 @@
 //! Runs `norn tier reclaim` when faults have given every broker other addresses than the store's last owner had.
 //!
 //! Such a cluster cannot be told from a clone, so it waits for this command. Even rolling restarts lead there, if the cluster is not
-//! the owner between them. The operator goes by the addresses and not by the brokers' health, so a needless wait still fails the run.
+//! the owner between them. So does the removal of all brokers of the last owner, before the cluster is the owner again.
+//!
+//! The operator goes by the addresses and not by the brokers' health, so a needless wait still fails the run.
 
 use std::time::Duration;
 
@@ -25,15 +27,16 @@ use crate::world::{host_numbers, on_host, tier};
 /// The command is repeated, because a broker forgets it in a restart.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Watches the addresses until the phase `Done`, if the tape has a store and changes addresses.
+/// Watches the addresses until the phase `Done`, if the tape has a store, and changes addresses or removes nodes.
 pub fn start_reclaims(
     injector: &FaultInjector,
     tape: &Tape,
     phase: watch::Receiver<Phase>,
 ) -> Option<Handle<Option<()>>> {
-    let changes_address =
-        |timed: &Timed| matches!(timed.fault, Fault::SecureCluster | Fault::AddressChange { .. });
-    if tape.world.store.is_none() || !tape.faults.iter().any(changes_address) {
+    let retires_address = |timed: &Timed| {
+        matches!(timed.fault, Fault::SecureCluster | Fault::AddressChange { .. } | Fault::Remove { .. })
+    };
+    if tape.world.store.is_none() || !tape.faults.iter().any(retires_address) {
         return None;
     }
 
