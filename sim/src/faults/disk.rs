@@ -113,6 +113,11 @@ impl FaultInjector {
         if let Some(dir) = self.only_dir {
             dirs = vec![dirs.swap_remove(dir)];
         }
+        if dirs.iter().any(|dir| is_metadata_without_reserve(host.key, dir)) {
+            let filled = (broker, world().elapsed());
+            self.log(|log| log.filled_without_reserve.push(filled));
+        }
+
         let limits: Vec<u64> = dirs.into_iter().map(limit).collect();
         self.wait_ms(for_ms).await;
         for limit in &limits {
@@ -123,4 +128,13 @@ impl FaultInjector {
             self.count(fault);
         }
     }
+}
+
+/// Whether the data directory `root` has the metadata log, but no reserve file.
+fn is_metadata_without_reserve(node: u64, root: &str) -> bool {
+    let found = DiskCtl::current().inspect(node, root, |disk| {
+        let names = disk.names("");
+        names.contains(&"__cluster_metadata") && !names.contains(&".norn-reserve")
+    });
+    found.unwrap_or(false)
 }

@@ -52,6 +52,8 @@ pub struct FaultLog {
     pub damaged_metadata: Vec<(u64, Duration)>,
     /// The snapshots in which a bit was flipped after their broker stopped leading: the broker's index and the file name.
     pub flipped_in_followers: Vec<(usize, String)>,
+    /// When a fault filled a disk that had a metadata log but no reserve file: the broker's index and the time.
+    pub filled_without_reserve: Vec<(usize, Duration)>,
     /// The periods in which a broker's metadata lagged behind another broker's by more than a few message delays.
     pub metadata_lags: Vec<(usize, RangeInclusive<Duration>)>,
     /// When the cluster had recovered from the faults.

@@ -13,6 +13,9 @@ use crate::world::Exit;
 /// How long after a transient fault has ended its node may still report it.
 const REPORTED_WITHIN: Duration = Duration::from_secs(10);
 
+/// How long a node may take to create its reserve file again once its disk has space. It measures the space once per second.
+const RESERVE_RENEWED_WITHIN: Duration = Duration::from_secs(2);
+
 /// The causes that explain an error with this code. No fault explains a code that is not listed.
 pub(super) fn for_code(code: &str) -> &'static [Cause] {
     use Cause::*;
@@ -48,6 +51,7 @@ pub(super) fn for_code(code: &str) -> &'static [Cause] {
 
         "metadata-log-lost" => &[DamagedMetadata],
         Exit::SNAPSHOT_CORRUPT => &[FlippedFollowerSnapshot],
+        Exit::WAL_FULL => &[TakenReserve],
         "certificate-expired" | Exit::KEYS_UNUSABLE => &[Passing(&["tls-expiry", "tls-file-damage"])],
         _ => &[],
     }
@@ -66,6 +70,8 @@ pub(super) enum Cause {
     DamagedMetadata,
     /// A bit flipped in this snapshot of the node. Unlike a leader, a follower has no state to write it again from.
     FlippedFollowerSnapshot,
+    /// The node released its reserve during one `disk-full` fault, and another one took that space.
+    TakenReserve,
     /// A replica of the partition got a flipped bit, or lost a segment.
     CorruptRecords,
     /// The node's replica of the partition lost a segment.
@@ -114,6 +120,9 @@ impl Cause {
             Self::FlippedFollowerSnapshot => log.flipped_in_followers.iter().any(|(follower, name)| {
                 broker == Some(*follower) && error.file.as_ref().is_some_and(|file| file.ends_with(name))
             }),
+            Self::TakenReserve => own.any(|period| {
+                error.at <= *period.span.end() + REPORTED_WITHIN && takes_released_reserve(period, log)
+            }),
             Self::CorruptRecords => flips.next().is_some(),
             // No bit flips in the first byte of a segment.
             Self::LostSegment => flips.any(|flip| flip.position == 0 && is_here(flip.broker)),
@@ -148,6 +157,21 @@ impl Cause {
 
 fn damages(period: &FaultPeriod, kind: FileKind) -> bool {
     matches!(period.fault, Fault::FileDamage { file, .. } if file == kind)
+}
+
+/// Whether this fault filled a disk whose reserve was missing because of another `disk-full` fault.
+fn takes_released_reserve(period: &FaultPeriod, log: &FaultLog) -> bool {
+    let Fault::DiskFull { broker, .. } = period.fault else { return false };
+    let began = *period.span.start();
+    let lacked_reserve =
+        log.filled_without_reserve.iter().any(|(filled, at)| *filled == broker && period.span.contains(at));
+
+    let was_full = log.periods.iter().any(|earlier| {
+        matches!(earlier.fault, Fault::DiskFull { broker: filled, .. } if filled == broker)
+            && *earlier.span.start() < began
+            && began <= *earlier.span.end() + RESERVE_RENEWED_WITHIN
+    });
+    lacked_reserve && was_full
 }
 
 /// Whether the replica truncated its log before its journal was `damaged`, and lost unsynced bytes afterwards.

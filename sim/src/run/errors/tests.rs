@@ -51,6 +51,26 @@ fn a_full_disk_explains_the_log_line_of_an_unclean_shutdown_but_not_an_exit() {
 }
 
 #[test]
+fn a_full_wal_is_explained_only_if_a_second_fault_takes_the_released_reserve() {
+    let explained = |began_s: u64, lacks_reserve: bool| {
+        let mut fault_log = full_disk();
+        let fault = fault_log.periods[0].fault.clone();
+        fault_log.periods.push(FaultPeriod { fault, span: secs(began_s)..=secs(began_s + 5) });
+        if lacks_reserve {
+            fault_log.filled_without_reserve.push((0, secs(began_s)));
+        }
+        is_explained(&error(Exit::WAL_FULL, began_s + 4), &fault_log)
+    };
+    assert!(explained(12, true));
+    assert!(explained(16, true));
+    assert!(!explained(12, false));
+    assert!(!explained(18, true));
+
+    let single = FaultLog { filled_without_reserve: vec![(0, secs(10))], ..full_disk() };
+    assert!(!is_explained(&error(Exit::WAL_FULL, 14), &single));
+}
+
+#[test]
 fn each_foreign_or_unknown_code_is_reported_once() {
     let errors = ["log-offline", "segment-corrupt", "new", "new", ""].map(|code| error(code, 12));
     let found = unexplained(&errors, &full_disk());

@@ -1,6 +1,7 @@
 //! One process of a broker, from its settings to its exit.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use norn_broker::config::{Config, Layer, Source};
@@ -8,6 +9,7 @@ use norn_broker::{BrokerError, StartStep};
 use norn_env::sim::world;
 use norn_env::sync::Mutex;
 use norn_env::task;
+use norn_log::wal::WalError;
 use norn_quorum::QuorumError;
 use tokio::sync::watch;
 
@@ -20,6 +22,7 @@ impl Exit {
     pub const REMOVED: &'static str = "node-removed";
     pub const SNAPSHOT_CORRUPT: &'static str = "metadata-snapshot-corrupt";
     pub const UNCLEAN: &'static str = "shutdown-unclean";
+    pub const WAL_FULL: &'static str = "metadata-wal-full";
 }
 
 /// The fields of an [`Exit`] that tell how its process ended. The default is a clean shutdown.
@@ -43,6 +46,11 @@ impl End {
             BrokerError::Quorum(QuorumError::MembershipEnded) => Self { code: Exit::REMOVED, ..end },
             BrokerError::Quorum(QuorumError::SnapshotCorrupt { file, .. }) => {
                 Self { code: Exit::SNAPSHOT_CORRUPT, file: Some(file), ..end }
+            }
+            BrokerError::Quorum(QuorumError::Wal(WalError::Disk { source, .. }))
+                if source.kind() == ErrorKind::StorageFull =>
+            {
+                Self { code: Exit::WAL_FULL, ..end }
             }
             _ => end,
         }
@@ -108,7 +116,7 @@ pub(super) async fn run(
         state.process = Process::Exited;
         state.restarts.push(world().elapsed());
 
-        // A running broker survives a full disk. A broker that is starting up or shutting down may fail for lack of space.
+        // A running broker survives a full disk by using its reserve. During startup or shutdown, it may fail for lack of space.
         let stops = state.told_to_stop || (state.presence != Presence::Member && code == Exit::UNCLEAN);
         let found_no_space = state.met_full_disk && (!state.served || stops);
         let has_left = state.presence != Presence::Member && (error.is_none() || code == Exit::REMOVED);
