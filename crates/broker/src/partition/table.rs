@@ -28,6 +28,8 @@ pub(crate) struct PartitionTable {
     ids: OrdMap<Arc<str>, TopicId>,
     /// Partitions whose logs could not be opened, or failed.
     offline: OrdSet<PartitionId>,
+    /// Partitions whose logs have not opened within the stall timeout, and may still open.
+    stalled: OrdSet<PartitionId>,
 }
 
 impl PartitionTable {
@@ -35,6 +37,7 @@ impl PartitionTable {
     pub(super) fn insert(&mut self, partition: Arc<Partition>) {
         self.ids.insert(partition.topic().clone(), partition.topic_id());
         self.offline.remove(&partition.id());
+        self.stalled.remove(&partition.id());
         self.by_id.insert(partition.id(), partition);
     }
 
@@ -42,13 +45,20 @@ impl PartitionTable {
     pub(super) fn insert_offline(&mut self, log: &LogId) {
         self.ids.insert(log.topic.clone(), log.topic_id);
         self.offline.insert(log.partition_id());
+        self.stalled.remove(&log.partition_id());
     }
 
-    /// Removes an open or offline partition.
+    /// Marks a partition as stalled until it is open, offline or removed.
+    pub(super) fn insert_stalled(&mut self, id: PartitionId) {
+        self.stalled.insert(id);
+    }
+
+    /// Removes an open, offline or stalled partition.
     pub(super) fn remove(&mut self, log: &LogId) {
         let id = log.partition_id();
         self.by_id.remove(&id);
         self.offline.remove(&id);
+        self.stalled.remove(&id);
         if !self.has_topic(log.topic_id) && self.ids.get(&log.topic) == Some(&log.topic_id) {
             self.ids.remove(&log.topic);
         }
@@ -100,6 +110,11 @@ impl PartitionTable {
     /// Whether the partition's log could not be opened, or has failed and is closed.
     pub fn is_offline(&self, id: PartitionId) -> bool {
         self.offline.contains(&id)
+    }
+
+    /// Whether the partition's log has not opened within the stall timeout, and may still open.
+    pub fn is_stalled(&self, id: PartitionId) -> bool {
+        self.stalled.contains(&id)
     }
 
     /// The name of a topic that has open partitions here.
@@ -178,6 +193,24 @@ mod tests {
         let rules = norn_core::record_rules::RecordRules::of(&config);
         let published = Arc::new(PublishedView::new(View::before_start(&log, rules)));
         Arc::new(Partition::new(&id, 0, Arc::default(), Arc::default(), published))
+    }
+
+    #[test]
+    fn a_stalled_partition_is_not_offline_and_its_mark_ends_with_the_wait() {
+        let log = LogId { topic: "t".into(), partition: 0, topic_id: TopicId(Uuid::from_u128(1)) };
+        let id = log.partition_id();
+        let mut table = PartitionTable::default();
+
+        table.insert_stalled(id);
+        assert!(table.is_stalled(id));
+        assert!(!table.is_offline(id));
+
+        table.remove(&log);
+        assert!(!table.is_stalled(id));
+
+        table.insert_stalled(id);
+        table.insert_offline(&log);
+        assert!(!table.is_stalled(id));
     }
 
     #[test]

@@ -125,7 +125,8 @@ mod tests {
     fn message(partition: i32, attempt: u32) -> Received {
         let id = OpenId { leader_epoch: LeaderEpoch(1), attempt };
         let message = Message { id, body: Body::NotYet };
-        Received { partition: (TopicId::NONE, PartitionIndex(partition)), message, batches: vec![] }
+        let partition = (TopicId::NONE, PartitionIndex(partition));
+        Received { partition, message, batches: vec![], is_stall_reported: false }
     }
 
     #[test]

@@ -242,6 +242,8 @@ pub(super) struct Received {
     pub partition: PartitionId,
     pub message: Message,
     pub batches: Vec<Batch>,
+    /// Whether this Open was answered with Stalled. An Open that waits for its log is delivered again with each partition table.
+    pub is_stall_reported: bool,
 }
 
 /// Reads a frame. The CRCs of its batches are checked. The error for a kind that only a newer build sends is `Unsupported`.
@@ -290,6 +292,7 @@ pub(super) fn decode(mut frame: Bytes) -> io::Result<Received> {
         partition: (TopicId(topic), PartitionIndex(fields.partition)),
         message: Message { id, body },
         batches,
+        is_stall_reported: false,
     })
 }
 

@@ -132,18 +132,24 @@ impl Receiver {
         None
     }
 
-    /// Answers an Open for an offline partition, which has no task that could. Otherwise the leader would keep this replica in
-    /// the ISR for `replica.lag.time.max.ms`. Returns an Open whose partition may still open.
+    /// Answers an Open for an offline or stalled partition, which has no task that could. Otherwise the leader would keep this
+    /// replica in the ISR for `replica.lag.time.max.ms`. Returns an Open whose partition may still open.
     fn pass_without_task(
         &self,
         from: NodeId,
-        received: Received,
+        mut received: Received,
         table: &PartitionTable,
     ) -> Option<Received> {
         if !matches!(received.message.body, Body::Open { .. }) {
             return None;
         }
         let partition = received.partition;
+        if table.is_stalled(partition) && !received.is_stall_reported {
+            norn_env::sometimes!("rare: follower whose log does not open answers that it is stalled");
+            let message = Message { id: received.message.id, body: Body::Stalled };
+            self.connections.links.send(from, ToReplica { partition, message, records: None, pace: None });
+            received.is_stall_reported = true;
+        }
         if !table.is_offline(partition) {
             return Some(received);
         }

@@ -57,7 +57,7 @@ pub(crate) use strays::identify_logs;
 use table_publisher::TablePublisher;
 use tokio::sync::watch;
 use tracing::error;
-use unopened::UnopenedLeaders;
+use unopened::UnopenedReplicas;
 
 use super::{
     disk::shared_dir::SharedDir,
@@ -144,7 +144,7 @@ pub(crate) struct PartitionManager {
     offline: OfflinePartitions,
     deletions: Deletions,
     disk_space: DiskSpace,
-    unopened: UnopenedLeaders,
+    unopened: UnopenedReplicas,
 
     /// Futures without a result, such as removals of files. A shutdown drops them.
     background: FuturesUnordered<BoxFuture<'static, ()>>,
@@ -166,7 +166,7 @@ impl PartitionManager {
             to_open: OpenQueue::new(setup.dirs.len(), setup.recovery_threads),
             deletions: Deletions::new(&setup.dirs),
             disk_space: DiskSpace::new(&setup),
-            unopened: UnopenedLeaders::new(setup.storage.stall_timeout),
+            unopened: UnopenedReplicas::new(setup.storage.stall_timeout),
             shards: Shards::spawn(setup.workers, &retention),
             shared_dirs: setup.dirs.iter().cloned().map(SharedDir::new).collect(),
             setup,
@@ -265,7 +265,7 @@ impl PartitionManager {
                 Some((id, exit)) = self.shards.next_exit() => self.task_ended(id, exit),
                 _ = self.started.changed(), if !self.starting.is_empty() => self.publish_started(),
                 () = self.disk_space.changed() => self.announce_headroom(),
-                _ = clock::idle_until(unopened_at.unwrap_or(retention)), if unopened_at.is_some() => self.resign_unopened(),
+                _ = clock::idle_until(unopened_at.unwrap_or(retention)), if unopened_at.is_some() => self.report_unopened(),
                 // Each partition checks its files first.
                 Some(()) = failed_write_backs.next() => self.trigger_retention(),
                 _ = clock::idle_until(retention) => {

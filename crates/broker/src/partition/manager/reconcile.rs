@@ -148,7 +148,7 @@ impl PartitionManager {
         }
 
         let is_open = self.open.get(&id).is_some_and(|open| !open.is_deleted);
-        if !is_open && assignment.leader == Some(node) && assignment.isr.len() > 1 {
+        if !is_open && assignment.isr.contains(&node) && assignment.isr.len() > 1 {
             self.unopened.insert(id, clock::now());
         }
 

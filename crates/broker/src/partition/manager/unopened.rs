@@ -1,7 +1,7 @@
-//! Hands over the leadership of partitions whose logs this node cannot open because a disk hangs.
+//! Finds the in-sync replicas whose logs this node cannot open because a disk hangs. A leader resigns, and a follower leaves the ISR.
 //!
-//! Such a partition has no task yet that could notice the stall. A long queue alone is no reason to resign: when a large topic is
-//! created, the successors have the same queue. So a queued partition counts as stalled only if its directory makes no progress.
+//! Such a partition has no task yet that could notice the stall. A long queue alone is not a stall: when a large topic is created,
+//! the other replicas have the same queue. So a queued partition counts as stalled only if its directory makes no progress.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +10,15 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::types::PartitionId;
 use tracing::warn;
 
-use super::{assigned, PartitionManager};
+use super::{assigned_to, PartitionManager};
 
 /// The minimum timeout, whatever the stall timeout is. Opening a log takes several consecutive fsyncs.
 const TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// The maximum number of checks per stall timeout. Each check scans all waiting partitions.
 const CHECKS_MAX: u32 = 10;
 
-/// The partitions that wait for their logs while this node is their leader.
-pub(super) struct UnopenedLeaders {
+/// The partitions that wait for their logs while this node is in their ISR.
+pub(super) struct UnopenedReplicas {
     timeout: Duration,
     /// When each partition began to wait, or to open its log.
     since: BTreeMap<PartitionId, Instant>,
@@ -27,10 +27,10 @@ pub(super) struct UnopenedLeaders {
     check_at: Option<Instant>,
 }
 
-impl UnopenedLeaders {
+impl UnopenedReplicas {
     pub fn new(stall_timeout: Duration) -> Self {
         let timeout = stall_timeout.max(TIMEOUT_MIN);
-        UnopenedLeaders { timeout, since: BTreeMap::new(), progress: BTreeMap::new(), check_at: None }
+        UnopenedReplicas { timeout, since: BTreeMap::new(), progress: BTreeMap::new(), check_at: None }
     }
 
     pub fn insert(&mut self, id: PartitionId, now: Instant) {
@@ -84,14 +84,20 @@ impl UnopenedLeaders {
 }
 
 impl PartitionManager {
-    /// Resigns the leadership of each partition whose log has not opened in time, if another replica is in sync.
-    pub(super) fn resign_unopened(&mut self) {
+    /// Marks each partition whose log has not opened in time as stalled, which the replication receiver reports to its leader.
+    /// If this node is the leader, it resigns, provided that another replica is in sync.
+    pub(super) fn report_unopened(&mut self) {
         let stalled = self.unopened.take_stalled(clock::now(), |id| self.to_open.awaited_dir(id));
         let mut count = 0_usize;
         for id in stalled {
-            let Some(partition) = assigned(&self.image, id) else { continue };
+            let Some(partition) = assigned_to(&self.image, id, self.setup.node) else { continue };
             let is_offline = self.offline.get(id).is_some();
-            if is_offline || partition.leader != Some(self.setup.node) || partition.isr.len() < 2 {
+            if is_offline {
+                continue;
+            }
+
+            self.table.edit().insert_stalled(id);
+            if partition.leader != Some(self.setup.node) || partition.isr.len() < 2 {
                 continue;
             }
 
@@ -125,7 +131,7 @@ mod tests {
             let id = |index| (TopicId::NONE, PartitionIndex(index));
             let began = clock::now();
             let at = |seconds| began + Duration::from_secs(seconds);
-            let mut unopened = UnopenedLeaders::new(Duration::from_secs(10));
+            let mut unopened = UnopenedReplicas::new(Duration::from_secs(10));
             for index in 0..3 {
                 unopened.insert(id(index), at(0));
             }
