@@ -106,8 +106,8 @@ impl Loss {
     }
 }
 
-/// Whether a follower copies its log again from `first`, after its leader has not provided the records there. The leader provides
-/// committed records only, and may need this replica to commit more.
+/// Whether a follower copies its log again from `first`, after its leader has not provided the records there. A leader may withhold
+/// uncommitted records, for example if it runs an earlier version, and may need this replica to commit more.
 pub fn must_copy_again(first: Offset, has_answered: bool, replica: &Replica) -> bool {
     has_answered || replica.followed().is_some_and(|leader| first >= leader.high_watermark)
 }

@@ -14,6 +14,7 @@ use norn_env::{
     clock::{self, Instant},
     task,
 };
+use norn_log::FilePosition;
 use norn_protocol::types::{LeaderEpoch, Offset, TopicId};
 use tokio::sync::watch;
 use tonic::Status;
@@ -85,8 +86,9 @@ impl Handler<ReadRecordsRequest> for PartitionService {
         let topic = topic_id(&request.topic).ok_or_else(|| Status::invalid_argument("no topic id"))?;
         let missing = || Status::unavailable("the replica is not open on this broker yet");
         let partition = self.table().resolve(None, topic, request.partition).map_err(|_| missing())?;
-        let read =
-            clock::timeout_at(deadline, read(&partition, Offset(request.offset), Offset(request.cleaned)));
+        let epoch = request.leader_epoch.map(LeaderEpoch);
+        let read = read(&partition, Offset(request.offset), epoch, Offset(request.cleaned));
+        let read = clock::timeout_at(deadline, read);
         let read = task::wait(|| "records for another replica".into(), read).await;
         let response =
             read.map_err(|_| Status::deadline_exceeded("the records could not be read in time"))?;
@@ -95,7 +97,7 @@ impl Handler<ReadRecordsRequest> for PartitionService {
 }
 
 /// Reads the committed batches from `offset` on, for a replica on another broker (the caller) that has lost
-/// them.
+/// them. Above the high watermark, the caller's `epoch` at `offset` decides: see [`read_uncommitted`].
 ///
 /// The response has no batches if this replica lacks them too. `None` means that this replica has not reached
 /// `offset` or cannot read it yet, and the caller asks again.
@@ -122,10 +124,15 @@ impl Handler<ReadRecordsRequest> for PartitionService {
 /// or a marker (`is_cleanable`, which `leader_sends_dirty` checks too). The caller then still has every
 /// tombstone that it needs. Tombstones expire only below `cleaned.everywhere`, the offset that all replicas
 /// have cleaned.
-async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<ReadRecordsResponse> {
+async fn read(
+    partition: &Partition,
+    offset: Offset,
+    epoch: Option<LeaderEpoch>,
+    cleaned: Offset,
+) -> Option<ReadRecordsResponse> {
     let view = partition.view();
     if view.high_watermark <= offset {
-        return None;
+        return read_uncommitted(partition, &view, offset, epoch?).await;
     }
 
     let sparse_end = view.compaction.cleaned.sparse_end.0;
@@ -175,6 +182,44 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
             Some(answer(Bytes::new()))
         }
     }
+}
+
+/// Reads the batches from `offset` on, which is not below the high watermark, if the first one has the caller's `epoch`.
+///
+/// A leader epoch and an offset identify a batch, whether or not it is committed. Waiting for the commit could deadlock, because
+/// the high watermark may need the caller back in the ISR. The caller would then truncate its log to copy it again, and might
+/// discard the only copy of later records that the leader has lost.
+async fn read_uncommitted(
+    partition: &Partition,
+    view: &View,
+    offset: Offset,
+    epoch: LeaderEpoch,
+) -> Option<ReadRecordsResponse> {
+    let sparse_end = view.compaction.cleaned.sparse_end;
+    let is_original = sparse_end <= offset && offset < view.log.end;
+    if !is_original || view.log.epochs.epoch_at(offset) != Some(epoch) {
+        return None;
+    }
+
+    let active = view.log.segments.last()?;
+    let limit = FilePosition { segment: active.base(), byte: active.size() };
+    let records = Records { log: view.log.clone(), limit, chunks: vec![] };
+    let prev = EpochEnd { epoch: LeaderEpoch::NONE, end: offset };
+    let batches = match read_batches(&records, prev).await {
+        Ok(Some((batches, _))) => batches,
+        Ok(None) => return None,
+        Err(cause) => {
+            partition.log_read_error(&cause);
+            return None;
+        }
+    };
+    norn_env::sometimes!("rare: uncommitted records sent for a repair");
+    Some(ReadRecordsResponse {
+        batches,
+        is_cleaning: false,
+        sparse_end: sparse_end.0,
+        is_less_cleaned: false,
+    })
 }
 
 /// Whether `min.compaction.lag.ms` keeps this log from being cleaned up to `wanted`. Another replica may have cleaned that far

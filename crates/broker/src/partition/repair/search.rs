@@ -8,7 +8,7 @@ use norn_env::{
     task,
 };
 use norn_log::{CleaningStep, CorruptRange, LogView, Replacement, RewriteError};
-use norn_protocol::types::{NodeId, Offset, PartitionId};
+use norn_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionId};
 use tracing::debug;
 
 use crate::{
@@ -169,7 +169,10 @@ impl Searcher {
     async fn ask(&self, node: NodeId, offset: Offset, range: &CorruptRange) -> Answer {
         let log = &self.log;
         // The other replicas may have deleted the records of this batch that precede the log start offset.
-        let Some((read, permit)) = self.read(node, range.first.max(log.start), range).await else {
+        let from = range.first.max(log.start);
+        // Uncommitted batches may only replace the originals in place, where the epoch of each batch is checked.
+        let epoch = if range.first >= self.sparse_end { log.epochs.epoch_at(from) } else { None };
+        let Some((read, permit)) = self.read(node, from, epoch, range).await else {
             return Answer::Silence;
         };
         if read.batches.is_empty() {
@@ -210,7 +213,7 @@ impl Searcher {
         let mut sparse_end = Offset::ZERO;
         let mut is_dirty = false;
         while let Some(from) = rewriter.wanted() {
-            let Some((read, _permit)) = self.read(source, from, range).await else {
+            let Some((read, _permit)) = self.read(source, from, None, range).await else {
                 rewriter.abandon().await;
                 return Ok(Answer::Silence);
             };
@@ -239,6 +242,7 @@ impl Searcher {
         &self,
         node: NodeId,
         from: Offset,
+        epoch: Option<LeaderEpoch>,
         range: &CorruptRange,
     ) -> Option<(ReadRecordsResponse, Permit)> {
         let (topic, partition) = self.partition;
@@ -248,6 +252,7 @@ impl Searcher {
             partition: partition.0,
             offset: from.0,
             cleaned,
+            leader_epoch: epoch.map(|epoch| epoch.0),
         };
         let read = self.controller.calls().call_with_permit(node, request, clock::now() + READ_TIMEOUT).await;
         read.ok().and_then(|(response, permit)| Some((response, permit?)))

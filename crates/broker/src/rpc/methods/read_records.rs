@@ -26,6 +26,9 @@ pub(crate) struct ReadRecordsRequest {
     /// The offset up to which the replica must have compacted its log. Otherwise its batches could bring back deleted keys.
     #[prost(int64, tag = "4")]
     pub cleaned: i64,
+    /// The leader epoch of the lost batch at `offset`. If it is set, the replica also sends uncommitted batches of that epoch.
+    #[prost(int32, optional, tag = "5")]
+    pub leader_epoch: Option<i32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
