@@ -166,7 +166,6 @@ def test_a_running_cluster_is_secured_and_changes_its_authority_without_an_error
         moved = Application(operator.servers, "after", pause, Login(operator.both, None, "app", APP_PASSWORD).librdkafka())
         moved.load.await_ack()
         anonymous.stop()
-        anonymous.load.producer.close()
         operator.asks = operator.admin
         enforce(operator.ports[0], operator.both)
         wait_for(lambda: all(samples(node, "norn_authorizer_enforcing")[""] == 1 for node in nodes))

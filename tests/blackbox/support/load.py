@@ -74,6 +74,8 @@ class Load:
         self.stopping.set()
         self.thread.join()
         assert self.producer.flush(60) == 0
+        # An open producer would create its topic in the next cluster that gets these ports.
+        self.producer.close()
         assert self.fatal is None, self.fatal
 
 
