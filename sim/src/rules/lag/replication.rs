@@ -6,6 +6,7 @@ use norn_env::sim::world;
 
 use super::ledger::Lag;
 use super::survey::{Replica, Survey};
+use super::tiers::Tiers;
 use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::faults::Fault;
 use crate::world::BrokerHost;
@@ -18,7 +19,13 @@ const FAST_SYNC_US_MAX: u64 = 10_000;
 const SLOW_FOR_TIMEOUTS: u32 = 2;
 
 /// Adds the due work of one partition. The leader is among the `replicas`.
-pub fn look(survey: &Survey<'_>, leader: &Replica<'_>, replicas: &[Replica<'_>], lags: &mut Vec<Lag>) {
+pub fn look(
+    survey: &Survey<'_>,
+    tiers: &Tiers,
+    leader: &Replica<'_>,
+    replicas: &[Replica<'_>],
+    lags: &mut Vec<Lag>,
+) {
     for follower in replicas.iter().filter(|replica| replica.host.index != leader.host.index) {
         look_at_follower(survey, leader, follower, lags);
     }
@@ -30,7 +37,7 @@ pub fn look(survey: &Survey<'_>, leader: &Replica<'_>, replicas: &[Replica<'_>],
         lags.extend(leader.work("commits").must_reach(progress.high_watermark.0, progress.log.end.0));
     }
     if leader.topic.mirrored().is_some() && is_writable() {
-        lags.extend(mirror_lag(survey, leader));
+        lags.extend(mirror_lag(survey, tiers, leader));
     }
 
     let state = i64::from(partition.partition_epoch.0);
@@ -107,7 +114,7 @@ fn is_election_due(survey: &Survey<'_>, leader: &Replica<'_>) -> bool {
 }
 
 /// Returns how far the mirrored partition lags behind its source.
-fn mirror_lag(survey: &Survey<'_>, copy: &Replica<'_>) -> Option<Lag> {
+fn mirror_lag(survey: &Survey<'_>, tiers: &Tiers, copy: &Replica<'_>) -> Option<Lag> {
     let origin = copy.topic.mirrored().filter(|origin| origin.is_copying())?;
     let index = copy.id.1;
     let source = survey.log.source.as_ref()?.lock();
@@ -132,5 +139,8 @@ fn mirror_lag(survey: &Survey<'_>, copy: &Replica<'_>) -> Option<Lag> {
     // A busy source is ahead in most samples, which must not hide a log start offset that stays behind.
     let start = theirs.log.start.min(ours.high_watermark);
     let trim = copy.work("mirrored log starts").must_reach(ours.log.start.0, start.0);
+    // A leader trims a tiered topic only once it has confirmed that its cluster owns the store.
+    let may_trim = !copy.topic.is_tiered() || tiers.may_change_store(copy.host);
+    let trim = trim.filter(|_| may_trim);
     trim.or_else(|| copy.work("mirrored records").must_approach(ours.log.end.0, theirs.last_stable.0))
 }

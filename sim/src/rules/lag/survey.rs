@@ -279,7 +279,7 @@ impl Surveyor {
             if topic.is_tiered() && has_store && !TIER_JOBS.into_iter().all(runs) {
                 lags.push(leader.work("tier starts").must_leave(0));
             }
-            replication::look(survey, leader, &replicas, lags);
+            replication::look(survey, &self.tiers, leader, &replicas, lags);
             self.tiers.look(survey, leader, lags);
         }
     }

@@ -60,7 +60,7 @@ impl Tiers {
     }
 
     /// Whether the leader has had the time to confirm that its cluster owns the store.
-    fn may_change_store(&self, host: &BrokerHost) -> bool {
+    pub fn may_change_store(&self, host: &BrokerHost) -> bool {
         let restarted = host.restarts().last().map_or(Duration::ZERO, |at| *at + self.times.silence_max());
         world().elapsed() > self.owns_from.max(restarted)
     }
