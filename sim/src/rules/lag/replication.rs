@@ -141,6 +141,8 @@ fn mirror_lag(survey: &Survey<'_>, tiers: &Tiers, copy: &Replica<'_>) -> Option<
     let trim = copy.work("mirrored log starts").must_reach(ours.log.start.0, start.0);
     // A leader trims a tiered topic only once it has confirmed that its cluster owns the store.
     let may_trim = !copy.topic.is_tiered() || tiers.may_change_store(copy.host);
-    let trim = trim.filter(|_| may_trim);
-    trim.or_else(|| copy.work("mirrored records").must_approach(ours.log.end.0, theirs.last_stable.0))
+    if may_trim && trim.is_some() {
+        return trim;
+    }
+    copy.work("mirrored records").must_approach(ours.log.end.0, theirs.last_stable.0)
 }
