@@ -30,6 +30,7 @@ mod log_id;
 mod observation;
 #[cfg(test)]
 mod testing;
+mod unverified;
 
 pub use cleaning::{
     Applied, CleanedSegment, CleanerCheckpoint, CleaningStep, RepairedSegment, ReplicaNotes, RewriteError,

@@ -31,6 +31,7 @@ use crate::config::FlushMode;
 use crate::epoch_cache::EpochCache;
 use crate::error::LogError;
 use crate::segment::{path, SegmentName, INDEX_SUFFIX, LOG_SUFFIX, OFFSETS_MAX};
+use crate::unverified;
 
 impl OpenLog {
     /// The offset up to which the journal knows that records were durable.
@@ -57,6 +58,21 @@ impl OpenLog {
         } else {
             Ok(())
         }
+    }
+
+    /// Fails if the log is an [`unverified`] replica. `entries` are the files in its directory.
+    pub(super) async fn check_is_verified(&self, entries: &[DirEntry]) -> Result<(), LogError> {
+        if !entries.iter().any(|entry| entry.name == unverified::FILE) {
+            return Ok(());
+        }
+        if self.is_replicated {
+            return Err(self.lost(
+                "its newest records come from a corrupt journal and may be outdated, as its file unverified-replay explains",
+            ));
+        }
+        unverified::unmark(&self.disk, &self.dir)
+            .await
+            .map_err(LogError::io("remove a marker of", &*self.dir))
     }
 
     /// Inserts an empty segment at the log start offset if `files` begin later, so that the missing records count as corrupt.

@@ -120,6 +120,7 @@ struct LogOpener {
 impl LogOpener {
     async fn run(mut self) -> Result<(PartitionLog, Recovered), LogError> {
         let mut entries = self.directory().await?;
+        self.open.check_is_verified(&entries).await?;
         let files = self.cleaning.recover(&mut self.open, &mut entries).await?;
         let restart_at = self.cleaning.checkpoint.restart_at;
         let exists = |name: &str| entries.iter().any(|e| e.name == name);

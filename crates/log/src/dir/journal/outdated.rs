@@ -6,8 +6,10 @@
 //! Outdated records are harmless at the end of a log, where the comparison with the leader's epochs removes them. Before newer
 //! records they are not: two logs that agree on a batch are assumed to agree on all earlier ones. The offset of a lost
 //! truncation is unknown, so no write is replayed before a sign of that truncation. The resulting gaps count as lost records.
+//!
+//! A power loss can destroy every such sign. Logs that get bytes back after one are therefore [`crate::unverified`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use norn_env::disk::{File, Open};
@@ -28,16 +30,21 @@ pub(super) async fn remove(files: &Files, plan: &mut ReplayPlan) -> Result<(), D
     let had_power = is_boot_noted(files).await?;
     // For each contradicted log, the lowest base offset of a segment whose writes may be replayed.
     let mut contradicted = BTreeMap::new();
+    let mut restored = BTreeSet::new();
     for ((log, base), operations) in &mut plan.segments {
         let path = segment::path(log, *base, LOG_SUFFIX);
         let compared = async {
             match none_if_missing(files.disk.open_file(&path, Open::Read).await)? {
                 Some(file) => remove_writes(&file, operations, had_power).await,
-                None => Ok(false),
+                None => Ok(Comparison::default()),
             }
         };
-        if compared.await.map_err(files.error("reading", &path))? {
+        let comparison = compared.await.map_err(files.error("reading", &path))?;
+        if comparison.has_outdated {
             contradicted.insert(log.clone(), *base);
+        }
+        if comparison.restores_bytes && !had_power {
+            restored.insert((log.clone(), *base));
         }
     }
 
@@ -61,18 +68,28 @@ pub(super) async fn remove(files: &Files, plan: &mut ReplayPlan) -> Result<(), D
     }
 
     plan.segments.retain(|(log, base), _| contradicted.get(log).is_none_or(|lowest| base >= lowest));
+    restored.retain(|segment| plan.segments.contains_key(segment));
+    plan.unverified = restored.into_iter().map(|(log, _)| log).collect();
     Ok(())
 }
 
+/// How a segment's file compares with the journal's writes.
+#[derive(Default)]
+struct Comparison {
+    has_outdated: bool,
+    /// A write that is kept contains bytes that the file lacks.
+    restores_bytes: bool,
+}
+
 /// Keeps only the writes that repeat the file's bytes or fill in missing ones. A write that continues an outdated write is
-/// outdated too, and so may be all earlier writes. Returns whether any write was outdated.
+/// outdated too, and so may be all earlier writes.
 async fn remove_writes(
     file: &File,
     operations: &mut Vec<FileOperation>,
     had_power: bool,
-) -> io::Result<bool> {
+) -> io::Result<Comparison> {
     let mut outdated_end = None;
-    let mut has_outdated = false;
+    let mut comparison = Comparison::default();
     for operation in std::mem::take(operations) {
         let FileOperation::Write { position, bytes } = &operation else { continue };
         let present = file.read_at(*position, bytes.len()).await?;
@@ -80,14 +97,15 @@ async fn remove_writes(
         let is_outdated =
             differs || (had_power && present.len() < bytes.len()) || outdated_end == Some(*position);
         outdated_end = is_outdated.then(|| position + bytes.len() as u64);
-        has_outdated |= is_outdated;
         if is_outdated {
+            comparison = Comparison { has_outdated: true, restores_bytes: false };
             operations.clear();
         } else {
+            comparison.restores_bytes |= present != *bytes;
             operations.push(operation);
         }
     }
-    Ok(has_outdated)
+    Ok(comparison)
 }
 
 /// A segment's file, as its directory lists it.

@@ -12,6 +12,7 @@ use crate::error::none_if_missing;
 use crate::frames::{self, Frame, Tail};
 use crate::reserve;
 use crate::segment;
+use crate::unverified;
 use bytes::Bytes;
 use norn_env::disk::Open;
 
@@ -36,6 +37,10 @@ pub(in crate::dir) async fn replay(
     config: JournalConfig,
 ) -> Result<(ReplayPlan, ReplayReport), DirError> {
     let (plan, mut report) = read_plan(files, config).await?;
+    for log in &plan.unverified {
+        unverified::mark(&files.disk, log).await.map_err(files.error("writing a marker into", log))?;
+    }
+
     let segments: Vec<_> = plan.segments.iter().collect();
     for together in segments.chunks(REPLAYED_TOGETHER) {
         let writes: Vec<_> = together

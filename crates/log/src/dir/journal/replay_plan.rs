@@ -10,7 +10,7 @@ use crate::dir::log_state::{LogStates, RecoveryPoint};
 use crate::durability::FileChange;
 use bytes::Bytes;
 use norn_protocol::types::Offset;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// One operation on a segment's file.
@@ -28,6 +28,8 @@ pub(in crate::dir) struct ReplayPlan {
     pub logs: LogStates,
     /// The high watermarks above flushed offsets. Unless there was a power loss, the logs contain these records too.
     pub written: BTreeMap<Arc<str>, Offset>,
+    /// The logs to mark as [`crate::unverified`] before their writes.
+    pub unverified: BTreeSet<Arc<str>>,
     /// Sequence of the next frame.
     pub next_sequence: u64,
     /// The oldest frame that the replay needs. Older ones may be torn, if the power failed while their file was being

@@ -251,3 +251,59 @@ fn records_that_were_written_without_a_sync_are_missed_after_a_kill() {
         }
     });
 }
+
+/// Leaves a journal without its spare file, as if that had held a truncation, and a segment that has lost `lost_bytes` with the power.
+async fn lose_journal_file_and_power(root: &Path, lost_bytes: i64) {
+    let (dir, task) = open_dir(root).await;
+    let (mut log, _) = dir.open_replica(id(), LogConfig::default(), true, &mut |_| {}).await.unwrap();
+    for _ in 0..10 {
+        append_synced(&mut log, 2, 60, 0).await;
+    }
+    drop((log, dir));
+    kill(task).await;
+    resize(root, &segment_name(0), -lost_bytes).await;
+    let disk = Disk::open(root).unwrap();
+    disk.remove(".journal/0001").await.unwrap();
+    disk.remove(".lock").await.unwrap();
+}
+
+#[test]
+fn a_replica_is_refused_if_a_corrupt_journal_has_restored_its_records() {
+    run(|root| async move {
+        lose_journal_file_and_power(&root, 300).await;
+        for start in 1..=2 {
+            let (dir, task) = open_dir(&root).await;
+            let error = open_replica(&dir).await.err();
+            assert!(matches!(error, Some(LogError::RecordsLost { .. })), "start {start}: {error:?}");
+            drop(dir);
+            kill(task).await;
+        }
+
+        let (dir, _task) = open_dir(&root).await;
+        dir.discard_lost(&id()).await.unwrap();
+        assert_eq!(open_replica(&dir).await.unwrap().0.end(), Offset::ZERO);
+    });
+}
+
+#[test]
+fn a_replica_is_kept_if_a_corrupt_journal_only_repeats_its_records() {
+    run(|root| async move {
+        lose_journal_file_and_power(&root, 0).await;
+        let (dir, _task) = open_dir(&root).await;
+        assert_eq!(open_replica(&dir).await.unwrap().0.end(), Offset(20));
+    });
+}
+
+#[test]
+fn a_log_without_other_replicas_keeps_what_a_corrupt_journal_has_restored() {
+    run(|root| async move {
+        lose_journal_file_and_power(&root, 300).await;
+        for is_replicated in [false, true] {
+            let (dir, task) = open_dir(&root).await;
+            let (log, _) = dir.open_replica(id(), small(), is_replicated, &mut |_| {}).await.unwrap();
+            assert_eq!(log.end(), Offset(20));
+            drop((log, dir));
+            kill(task).await;
+        }
+    });
+}
