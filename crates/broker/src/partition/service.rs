@@ -32,7 +32,8 @@ use crate::{
     },
 };
 
-/// Handles those calls from other nodes that need only the partitions, including calls for the modules above this one.
+/// Handles the calls from other nodes that need only this broker's partitions. Modules that depend on `partition`, such as
+/// `handover`, implement their handlers on this type too.
 pub(crate) struct PartitionService {
     pub controller: Controller,
     pub tables: watch::Receiver<Arc<PartitionTable>>,

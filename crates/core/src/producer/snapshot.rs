@@ -24,7 +24,9 @@ pub enum SnapshotError {
     Checksum { found: u32, computed: u32 },
     #[error("it has version {found}, and this node reads version {VERSION} only")]
     UnknownVersion { found: u16 },
-    #[error("it has fields that this node does not know")]
+    #[error(
+        "the producer state has fields that this node does not know; a newer version may have written it"
+    )]
     UnknownFields,
     #[error(transparent)]
     Malformed(#[from] prost::DecodeError),

@@ -93,7 +93,7 @@ impl File {
     }
 
     /// Reserves space, so that writes of the first `len` bytes never fail with `ENOSPC`. A shorter file is extended
-    /// to `len` with zeros.
+    /// to `len` with zeros. Without Linux's `fallocate`, the file is only extended, and no space is reserved.
     pub async fn allocate(&self, len: u64) -> io::Result<()> {
         let (open, _change) = self.begin_change().await?;
         open.allocate(len).await

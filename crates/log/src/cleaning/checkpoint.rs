@@ -26,7 +26,8 @@ pub struct CleanerCheckpoint {
     pub(crate) restart_at: Option<Offset>,
 }
 
-/// A replica's knowledge of compaction on the other replicas. The log only stores it.
+/// A replica's knowledge of compaction on the other replicas. The caller computes it. The log stores it, and uses
+/// `everywhere` to decide how far a replica must have compacted before it can supply a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaNotes {
     /// The offset below which the log that this one was copied from may have been compacted.

@@ -34,7 +34,8 @@ pub struct Size {
 pub enum Excess {
     /// The request has too many entries. See [`Size::entries`].
     #[error(
-        "it has {count} entries, and the limit for its length is {most}: split it into several requests"
+        "it has {count} entries, and a request of its size in bytes may have at most {most}: split it \
+         into requests of at most {ENTRIES} entries"
     )]
     Entries {
         /// The number of entries in the request.
@@ -44,8 +45,8 @@ pub enum Excess {
     },
     /// The request's names take too many bytes. See [`Size::name_bytes`].
     #[error(
-        "its names take {bytes} bytes when each name is counted once per nested element, and the limit \
-         for its length is {most}: use shorter names, or split it into several requests"
+        "its names take {bytes} bytes when each name is counted once per nested element, and a request \
+         of its size may have at most {most}: use shorter names, or split it into several requests"
     )]
     Names {
         /// The bytes that the request's names take.

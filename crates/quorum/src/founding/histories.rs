@@ -431,7 +431,7 @@ impl World {
                 return Err(format!("liveness: node {node} does not take part: {:?}", founding.obstacles()));
             }
             if !can_vote && !takes_part && founding.obstacles().is_empty() {
-                return Err(format!("node {node} waits and does not say for what"));
+                return Err(format!("bootstrap is blocked on node {node}, but it reports no obstacle"));
             }
         }
         known.extend(met.into_iter().map(|key| (key, can_vote)));

@@ -88,7 +88,11 @@ pub(super) async fn close(context: &TierContext, found: &Found) -> Result<(), Ti
         put_while_mounted(context, &closed_name(&folder), vec![text]).await?;
         // Below feature level 7, the only way to fence a cluster is to delete its marker.
         while_mounted(context, store.delete(&[marker_name(&folder)])).await?;
-        info!(topic_id = %found.source.topic_id, "closed {folder} in the remote storage for a take-over");
+        info!(
+            topic_id = %found.source.topic_id,
+            "this cluster is taking over a topic, and has fenced the cluster that wrote it: marked {folder} \
+             in the remote storage as closed"
+        );
     }
     Ok(())
 }

@@ -38,7 +38,8 @@ impl Uploader {
         Uploader { source: Source::default(), timer: UploadTimer::new(copy_interval), measured: None }
     }
 
-    /// Uploads the next object, if one is due. An object below the target size is uploaded only just before a manifest.
+    /// Uploads the next object, if one is due. An object below the target size is uploaded only just before a manifest,
+    /// or when the topic is about to be deleted.
     pub async fn step(
         &mut self,
         draft: &mut Draft<'_>,

@@ -150,6 +150,6 @@ pub struct RestoredGroups {
     pub groups: usize,
     pub offsets: usize,
     pub warnings: Vec<String>,
-    /// The groups whose offsets are not set. The next command tries them again.
+    /// Error messages that name the groups whose offsets could not be set. Repeating the command retries those groups.
     pub errors: Vec<String>,
 }
