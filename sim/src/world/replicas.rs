@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use norn_env::clock;
 use norn_log::LogId;
 use norn_protocol::batch::BatchHeader;
+use norn_protocol::types::Offset;
 
 use super::stored::{self, BatchContent, BatchKey, StoredLog};
 use super::BrokerHost;
@@ -130,14 +131,18 @@ fn hole(log: &StoredLog) -> Option<String> {
 }
 
 /// How two cleaned logs differ in the leader epoch of an offset, or in a record that both have.
+///
+/// A replica keeps no leader epochs below its log start offset, and serves no batch from there. So its cleaner cannot notice a
+/// flipped epoch in a deleted batch, and gives the empty batch that replaces a corrupt or lost one the epoch of the next batch.
 fn cleaned_difference(one: &StoredLog, other: &StoredLog) -> Option<String> {
     let epoch_at = |log: &StoredLog, offset| {
         let position = log.batches.partition_point(|(header, _)| header.next_offset() <= offset);
         let (header, _) = log.batches.get(position)?;
         (header.base_offset <= offset).then_some(header.leader_epoch)
     };
+    let start = Offset(one.deleted_below.max(other.deleted_below));
     for (header, _) in one.batches.iter().chain(&other.batches) {
-        let offset = header.base_offset;
+        let offset = header.base_offset.max(start);
         let Some(ours) = epoch_at(one, offset) else { continue };
         if epoch_at(other, offset).is_some_and(|theirs| theirs != ours) {
             return Some(format!("the replicas have different leader epochs at offset {offset}"));
@@ -190,6 +195,8 @@ fn difference_beside(one: &Batches, other: &Batches, was_corrupted: impl Fn(i64)
 #[cfg(test)]
 mod tests {
     use super::*;
+    use norn_protocol::batch::empty_batch;
+    use norn_protocol::types::LeaderEpoch;
 
     fn key(base_offset: i64, leader_epoch: i32, hash: u64) -> BatchKey {
         BatchKey {
@@ -225,6 +232,19 @@ mod tests {
         assert_eq!(difference(&log(&all, 3), &log(&[], 3)), None);
         assert!(difference(&log(&all, 3), &log(&all[..2], 2)).is_some());
         assert!(difference(&log(&all, 3), &log(&[batch(1, 0), batch(2, 2)], 3)).is_some());
+    }
+
+    #[test]
+    fn cleaned_logs_agree_on_leader_epochs_from_the_log_start_offset() {
+        let log = |first_epoch, deleted_below| {
+            let first = empty_batch(Offset(0), Offset(4), LeaderEpoch(first_epoch));
+            let second = empty_batch(Offset(4), Offset(8), LeaderEpoch(2));
+            let batches = vec![(first.header, first.bytes), (second.header, second.bytes)];
+            StoredLog { batches, deleted_below, ..StoredLog::default() }
+        };
+        assert!(cleaned_difference(&log(0, 0), &log(1, 0)).is_some());
+        assert!(cleaned_difference(&log(0, 3), &log(1, 3)).is_some());
+        assert_eq!(cleaned_difference(&log(0, 0), &log(1, 4)), None);
     }
 
     #[test]

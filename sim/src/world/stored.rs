@@ -14,10 +14,21 @@ use super::{disks, BrokerHost};
 
 /// The key of a marker that commits.
 const COMMIT: [u8; 4] = [0, 0, 0, 1];
+/// The checkpoint file of the log start offset.
+const START_FILE: &str = "log-start-offset-checkpoint";
 
 /// Parses the name of a segment file. Returns `None` for any other file.
 pub fn segment_name(path: &str) -> Option<SegmentName> {
     SegmentName::parse(path.rsplit('/').next()?)
+}
+
+/// Parses the checkpoint of a log start offset. Returns `None` if the file is corrupt.
+fn parse_log_start(file: &[u8]) -> Option<i64> {
+    let (digits, crc) = file.split_last_chunk::<4>()?;
+    if crc32c::crc32c(digits) != u32::from_be_bytes(*crc) {
+        return None;
+    }
+    std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
 /// The properties of a batch that must be equal on all replicas.
@@ -75,6 +86,8 @@ pub(super) struct StoredLog {
     pub active_base: i64,
     /// The offset from which no cleaner has changed the log.
     pub cleaned_end: i64,
+    /// The checkpointed log start offset, or 0. The first segment may still have deleted batches below it.
+    pub deleted_below: i64,
 }
 
 /// The replicas of each partition with the names of their brokers, by the name of the directory and the id of the topic.
@@ -151,6 +164,12 @@ pub(super) fn partitions(brokers: &[BrokerHost]) -> Partitions {
                 if !of_log.iter().any(|(other, _)| name.is_replaced_by(other)) {
                     log.add_segment(*name, &disk.read_cached(broker.key, &file.path, 0, file.len as usize));
                 }
+            }
+
+            let start_path = format!("{dir}/{START_FILE}");
+            if let Some(file) = files.iter().find(|file| file.path == start_path) {
+                let checkpoint = disk.read_cached(broker.key, &file.path, 0, file.len as usize);
+                log.deleted_below = parse_log_start(&checkpoint).unwrap_or(0);
             }
             partitions.entry((dir_name.to_owned(), id)).or_default().push((broker.name(), log));
         }
