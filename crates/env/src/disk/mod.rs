@@ -7,11 +7,13 @@
 //! An operation that has begun runs to its end even if its future is dropped, since the device has it already. After
 //! a timeout, a caller must not assume that its write will never happen.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -20,6 +22,7 @@ mod cached_range;
 mod descriptor;
 mod early;
 mod file;
+pub(crate) mod pending_reads;
 mod root_sync;
 
 #[cfg(not(madsim))]
@@ -55,6 +58,9 @@ mod tests;
 
 /// Suffix of the temporary file that [`Disk::replace_file`] writes.
 pub const TEMPORARY_SUFFIX: &str = ".tmp";
+
+/// The pause between two searches for hanging reads, while any read is pending.
+const READ_CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// How [`Disk::open_file`] opens a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -195,6 +201,20 @@ impl Disk {
     /// Returns once the cache has [failed to sync](File::has_failed_write_back) another file. Wakes one caller. Cancel-safe.
     pub async fn write_back_failed(&self) {
         self.cache.write_back_failed.notified().await;
+    }
+
+    /// Waits until reads have made no progress for `timeout`, and returns the paths of their files. Each call pauses first, so
+    /// the single caller can repeat it while the reads hang. Cancel-safe.
+    #[doc(hidden)]
+    pub async fn hanging_reads(&self, timeout: Duration) -> BTreeSet<Arc<str>> {
+        loop {
+            self.back.pending_reads().until_any().await;
+            crate::clock::idle_for(READ_CHECK_PAUSE).await;
+            let paths = self.back.hanging_reads(timeout);
+            if !paths.is_empty() {
+                return paths;
+            }
+        }
     }
 
     fn opener(&self) -> Opener {

@@ -1,6 +1,7 @@
 //! Production back end: files of the operating system. Everything that can block runs on the threads of the disk's
 //! [`Pool`].
 
+use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions, TryLockError};
 use std::future::Future;
 use std::io;
@@ -15,6 +16,7 @@ use bytes::Bytes;
 
 use super::calls::{allocate, pread, pread_nowait, space, start_write_back, touch, write_all};
 use super::open_file::OpenFile;
+use super::pending_reads::PendingReads;
 use super::pool::{Lane, Pool};
 use super::readers::Readers;
 use super::rounds::Rounds;
@@ -45,6 +47,7 @@ struct Shared {
     root: PathBuf,
     pool: Arc<Pool>,
     rounds: Rounds,
+    reads: Arc<PendingReads>,
     /// Whether this file system has rejected non-blocking reads, which are not tried again then.
     only_blocking_reads: AtomicBool,
     /// Whether operations are waiting for descriptors, and that has been logged.
@@ -105,6 +108,7 @@ impl Disk {
             root: root.to_owned(),
             pool: Arc::new(Pool::new()),
             rounds: Rounds::default(),
+            reads: Arc::default(),
             only_blocking_reads: AtomicBool::new(false),
             out_of_descriptors: AtomicBool::new(false),
         };
@@ -121,6 +125,14 @@ impl Disk {
 
     pub(super) fn root(&self) -> &Path {
         &self.0.root
+    }
+
+    pub(super) fn pending_reads(&self) -> &PendingReads {
+        &self.0.reads
+    }
+
+    pub(super) fn hanging_reads(&self, timeout: Duration) -> BTreeSet<Arc<str>> {
+        self.0.reads.hanging(timeout)
     }
 
     pub(super) async fn lock(&self, name: &str) -> io::Result<DirLock> {
@@ -305,7 +317,7 @@ impl File {
                 return read;
             }
         }
-        self.run(Lane::Read, move |file| {
+        self.run_read(move |file| {
             let mut len = len;
             if len > UNCHECKED_READ_MAX {
                 let rest = file.metadata()?.len().saturating_sub(pos);
@@ -355,7 +367,7 @@ impl File {
         if self.is_cached(pos, len) {
             Ok(())
         } else {
-            self.run(Lane::Read, move |file| touch(file, pos, len)).await
+            self.run_read(move |file| touch(file, pos, len)).await
         }
     }
 
@@ -439,6 +451,14 @@ impl File {
 
     pub(super) fn raw_fd(&self) -> RawFd {
         self.0.file.as_raw_fd()
+    }
+
+    async fn run_read<T: Send + 'static>(
+        &self,
+        op: impl FnOnce(&fs::File) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let pending = self.0.disk.0.reads.add(&self.0.path);
+        self.run(Lane::Read, move |file| pending.run(|| op(file))).await
     }
 
     async fn run<T: Send + 'static>(

@@ -12,6 +12,7 @@ mod close;
 pub(super) mod committed;
 mod deletion;
 mod disk_space;
+mod hanging_reads;
 mod invariants;
 mod log_opening;
 mod lost_records;
@@ -238,6 +239,7 @@ impl PartitionManager {
             stream::unfold(dir.disk().clone(), next).boxed()
         };
         let mut failed_write_backs = stream::select_all(self.setup.dirs.iter().map(failures_of));
+        let mut hanging = hanging_reads::watch_reads(&self.setup);
         let duty = Duty::new("retention rounds");
         loop {
             duty.due_at(Some(retention));
@@ -268,6 +270,7 @@ impl PartitionManager {
                 _ = clock::idle_until(unopened_at.unwrap_or(retention)), if unopened_at.is_some() => self.report_unopened(),
                 // Each partition checks its files first.
                 Some(()) = failed_write_backs.next() => self.trigger_retention(),
+                Some(reads) = hanging.next() => self.report_hanging_reads(&reads),
                 _ = clock::idle_until(retention) => {
                     retention = clock::now() + self.setup.storage.retention_check_interval;
                     self.trigger_retention();

@@ -1,12 +1,13 @@
 //! The simulated back end of [`crate::disk`].
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -18,6 +19,7 @@ use super::submit::{Effect, Process, Underway};
 use super::trap::DiskCall;
 use super::tree::{errno, Ino};
 use super::DiskSim;
+use crate::disk::pending_reads::PendingReads;
 use crate::disk::{DirEntry, Open, Space};
 use crate::sim::node as nodes;
 
@@ -30,6 +32,7 @@ pub(crate) struct Disk {
     root: Arc<Path>,
     /// The root as a string, without a slash at its end.
     key: Arc<str>,
+    reads: Arc<PendingReads>,
 }
 
 #[derive(Clone)]
@@ -43,6 +46,7 @@ struct Opened {
     ino: Ino,
     how: Open,
     sync_failed: Arc<AtomicBool>,
+    reads: Arc<PendingReads>,
 }
 
 pub(crate) struct DirLock {
@@ -62,11 +66,22 @@ impl Disk {
             node.incarnation
         });
         let root: Arc<Path> = PathBuf::from(root).into();
-        Ok(Disk { process: Process { sim, node, incarnation }, root, key })
+        Ok(Disk { process: Process { sim, node, incarnation }, root, key, reads: Arc::default() })
     }
 
     pub(crate) fn root(&self) -> &Path {
         &self.root
+    }
+
+    pub(crate) fn pending_reads(&self) -> &PendingReads {
+        &self.reads
+    }
+
+    pub(crate) fn hanging_reads(&self, timeout: Duration) -> BTreeSet<Arc<str>> {
+        let mut paths = self.reads.hanging(timeout);
+        // A simulated read ends only when its caller is polled, which may be long after the stall.
+        paths.retain(|path| self.process.has_stalled_reads(&self.full(path)));
+        paths
     }
 
     // An effect returns what it opens or locks as an owned value, which is released if the caller is gone.
@@ -96,6 +111,7 @@ impl Disk {
         let process = self.process.clone();
         let name = path.to_owned();
         let full: Arc<str> = self.full(path).into();
+        let reads = self.reads.clone();
         if matches!(how, Open::Create | Open::CreateNew) {
             self.process.announce(DiskCall::Create, &full);
         }
@@ -116,6 +132,7 @@ impl Disk {
                 ino,
                 how,
                 sync_failed,
+                reads,
             })))
         })
         .await
@@ -237,7 +254,13 @@ impl File {
             return read;
         }
         let ino = self.0.ino;
-        let read = move |content: &mut Content| content.serve(pos, len);
+        // Only a stalled read can hang. Registering the others would wake the watcher for nothing.
+        let is_stalled = self.0.process.has_stalled_reads(&self.0.full);
+        let pending = is_stalled.then(|| self.0.reads.add(&self.0.path));
+        let read = move |content: &mut Content| {
+            drop(pending);
+            content.serve(pos, len)
+        };
         self.submit(DiskOp::Read, None, self.on_content(ino, read)).await
     }
 

@@ -53,6 +53,12 @@ impl Process {
         })
     }
 
+    /// Whether reads of the file at this absolute path are stalled now.
+    pub(super) fn has_stalled_reads(&self, path: &str) -> bool {
+        let stalled = self.with(|node| Ok(node.faults.stalled(DiskOp::Read, path, Instant::now())));
+        matches!(stalled, Ok(Some(_)))
+    }
+
     pub(super) async fn submit<T: Send + 'static>(
         &self,
         op: DiskOp,
