@@ -37,6 +37,8 @@ pub(super) struct LogFiles {
     pub dir: Arc<str>,
     pub group_commit: GroupCommitHandle,
     pub fault: Fault,
+    /// Whether the checkpoint of the log start offset may be missing or outdated, because the disk was full.
+    pub has_unsaved_start: bool,
 }
 
 impl LogFiles {
@@ -48,6 +50,7 @@ impl LogFiles {
             dir: open.dir.clone(),
             group_commit: open.group_commit.clone(),
             fault: Fault::default(),
+            has_unsaved_start: false,
         }
     }
 

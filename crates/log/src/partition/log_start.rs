@@ -42,20 +42,42 @@ pub(super) async fn save(files: &LogFiles, start: Offset) -> Result<(), LogError
     write(files, start).await.map_err(|e| files.failed("write the start of", &files.dir, e))
 }
 
-/// Like [`save`], for a log start offset that does not decrease. On a full disk it overwrites the file in place, and returns
-/// false if that fails too.
-pub(super) async fn try_save(files: &LogFiles, start: Offset) -> Result<bool, LogError> {
-    let written = match write(files, start).await {
-        Err(e) if error::is_full(&e) => {
-            checkpoint_file::overwrite(&files.disk, &files.dir, START_FILE, &encode_start(start)).await
+/// Like [`save`], for a log start offset that does not decrease. On a full disk it overwrites the file in place.
+pub(super) async fn raise(files: &LogFiles, start: Offset) -> Result<(), LogError> {
+    let written = write_or_overwrite(files, start).await;
+    written.map_err(|e| files.failed("write the start of", &files.dir, e))
+}
+
+/// Like [`raise`], but a full disk is no error. It sets [`LogFiles::has_unsaved_start`] instead.
+pub(super) async fn try_save(files: &mut LogFiles, start: Offset) -> Result<(), LogError> {
+    match write_or_overwrite(files, start).await {
+        Ok(()) => files.has_unsaved_start = false,
+        Err(e) if error::is_full(&e) || e.kind() == std::io::ErrorKind::NotFound => {
+            files.has_unsaved_start = true;
         }
-        written => written,
-    };
-    match written {
-        Ok(()) => Ok(true),
-        Err(e) if error::is_full(&e) || e.kind() == std::io::ErrorKind::NotFound => Ok(false),
-        Err(e) => Err(files.failed("write the start of", &files.dir, e)),
+        Err(e) => return Err(files.failed("write the start of", &files.dir, e)),
     }
+    Ok(())
+}
+
+/// Repeats a [`try_save`] that has found no space. Until it succeeds, a startup treats the deleted segments as lost.
+pub(super) async fn retry_save(files: &mut LogFiles, start: Offset) -> Result<(), LogError> {
+    if files.has_unsaved_start {
+        norn_env::sometimes!("rare: log start is saved again after a full disk");
+        // The box keeps this rare path out of the callers' futures.
+        Box::pin(try_save(files, start)).await?;
+    }
+    Ok(())
+}
+
+async fn write_or_overwrite(files: &LogFiles, start: Offset) -> std::io::Result<()> {
+    let full = match write(files, start).await {
+        Err(e) if error::is_full(&e) => e,
+        written => return written,
+    };
+    let overwritten =
+        checkpoint_file::overwrite(&files.disk, &files.dir, START_FILE, &encode_start(start)).await;
+    error::none_if_missing(overwritten)?.ok_or(full)
 }
 
 async fn write(files: &LogFiles, start: Offset) -> std::io::Result<()> {

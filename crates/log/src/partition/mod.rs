@@ -337,9 +337,9 @@ impl PartitionLog {
 
     async fn roll_segment(&mut self) -> Result<(), LogError> {
         norn_env::sometimes!("segment-rolled");
-        if self.segments.len() == 1 && self.start == Offset::ZERO {
+        if self.files.has_unsaved_start || (self.segments.len() == 1 && self.start == Offset::ZERO) {
             // On a full disk, retention can only record a later start offset by overwriting this file.
-            log_start::try_save(&self.files, self.start).await?;
+            log_start::try_save(&mut self.files, self.start).await?;
         }
         self.writer.seal().await;
         if self.config.flush == FlushMode::Async {
@@ -463,6 +463,7 @@ impl PartitionLog {
         self.epochs.flush(&self.files).await?;
         let end = self.sync().await?;
         self.writer.seal().await;
+        log_start::retry_save(&mut self.files, self.start).await?;
         Ok(end)
     }
 

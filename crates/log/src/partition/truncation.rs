@@ -121,10 +121,11 @@ impl PartitionLog {
 
         // Recovery would report segments that are removed without a saved start offset as lost. Only deletions that have to
         // free space accept that, so a restart fails on a full disk instead.
-        if !log_start::try_save(&self.files, start).await? {
+        let saved = log_start::raise(&self.files, start).await;
+        if saved.as_ref().is_err_and(LogError::is_full) {
             norn_env::sometimes!("rare: restart of a log finds no space for its start");
-            log_start::save(&self.files, start).await?;
         }
+        saved?;
         self.start = start;
         self.remove_first_segments(self.segments.len() - 1).await
     }
@@ -241,6 +242,7 @@ impl PartitionLog {
     /// Also unloads indexes that no reader has used since the last run.
     pub async fn retain(&mut self, now_ms: i64, limit: Offset) -> Result<Deleted, LogError> {
         self.begin_operation()?;
+        log_start::retry_save(&mut self.files, self.start).await?;
         let (count, bytes) = retention::expired(&self.view(), &self.config, now_ms, limit);
         if count == self.segments.len() {
             norn_env::sometimes!("all segments expired");
@@ -252,8 +254,8 @@ impl PartitionLog {
         Ok(Deleted { segments: count, bytes, start: self.start })
     }
 
-    /// Returns whether [`PartitionLog::retain`] would remove a segment. If not, this call has already done the rest of its work
-    /// without blocking.
+    /// Returns whether [`PartitionLog::retain`] would remove a segment or save the log start offset. If not, this call has already
+    /// done the rest of its work without blocking.
     pub fn check_retention(&mut self, now_ms: i64, limit: Offset) -> Result<bool, LogError> {
         self.begin_operation()?;
         let (count, _) = retention::expired(&self.view(), &self.config, now_ms, limit);
@@ -261,7 +263,7 @@ impl PartitionLog {
             self.unload_idle_indexes();
         }
         self.in_operation = false;
-        Ok(count > 0)
+        Ok(count > 0 || self.files.has_unsaved_start)
     }
 
     fn unload_idle_indexes(&self) {
@@ -286,10 +288,11 @@ impl PartitionLog {
         let (removed, kept) = segments.split_at(count);
 
         // After a power loss some removed segments may reappear. The persisted log start offset tells recovery to delete them
-        // again. If a full disk prevents that, each removal is synced before the next, oldest first. The next startup then treats
-        // the segments as lost, until another replica shows that they were deleted.
-        let is_saved =
-            self.start >= kept[0].base() || log_start::try_save(&self.files, kept[0].base()).await?;
+        // again. If a full disk prevents that, each removal is synced before the next, oldest first. The offset is then saved
+        // once there is space. A startup before that treats the segments as lost, until another replica shows that they were deleted.
+        if self.start < kept[0].base() {
+            log_start::try_save(&mut self.files, kept[0].base()).await?;
+        }
         self.segments = kept.into();
         self.start = self.start.max(kept[0].base());
         self.epochs.truncate_from_start(self.start);
@@ -299,17 +302,21 @@ impl PartitionLog {
             self.dirty.remove(segment.base());
             for suffix in [INDEX_SUFFIX, LOG_SUFFIX] {
                 self.files.remove_file(&segment.name().path(&self.files.dir, suffix)).await?;
-                if !is_saved {
+                if self.files.has_unsaved_start {
                     self.files.sync_dir().await?;
                 }
             }
         }
         self.files.sync_dir().await?;
 
+        // A removed file keeps its space while it is open.
+        let bases: Vec<Offset> = removed.iter().map(|segment| segment.base()).collect();
+        drop(segments);
+        log_start::retry_save(&mut self.files, self.start).await?;
+
         // One group commit records them all, since appends wait meanwhile.
-        let deleted = removed
-            .iter()
-            .map(|segment| self.files.record_file_change(FileChange::Deleted { segment: segment.base() }));
+        let deleted =
+            bases.into_iter().map(|segment| self.files.record_file_change(FileChange::Deleted { segment }));
         futures::future::join_all(deleted.collect::<Vec<_>>()).await.into_iter().collect()
     }
 

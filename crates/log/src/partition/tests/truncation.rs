@@ -117,6 +117,32 @@ fn a_restart_that_cannot_save_its_start_loses_no_records() {
     });
 }
 
+#[test]
+fn a_start_that_retention_cannot_save_on_a_full_disk_is_saved_later() {
+    run_on_hanging_disk(|disk| async move {
+        let root = tempfile::tempdir().unwrap();
+        let config = LogConfig { retention_bytes: Some(4500), ..small() };
+        let mut log = filled(root.path(), &config).await;
+        // The disk was full at the first roll, so there is no checkpoint to overwrite.
+        log.files.remove_file(&format!("t-0/{START_FILE}")).await.unwrap();
+
+        disk.fill(root.path());
+        let start = log.retain(0, log.end()).await.unwrap().start;
+        assert!(start > Offset::ZERO);
+
+        // The periodic check saves the start if the deletion itself has freed no space.
+        disk.free_space();
+        if log.check_retention(0, log.end()).unwrap() {
+            log.retain(0, log.end()).await.unwrap();
+        }
+        drop(log);
+
+        let options = OpenLog { is_replicated: true, ..options(root.path(), &config, Some(80)) };
+        let (log, recovered) = PartitionLog::open(options, &mut |_| {}).await.unwrap();
+        assert_eq!((log.start(), recovered.has_lost_records), (start, false));
+    });
+}
+
 /// Runs a restart for `steps` operations on files. Returns whether it has ended.
 async fn interrupt_restart(mut log: PartitionLog, start: Offset, mut steps: i32) -> bool {
     let mut restart = Box::pin(log.restart(start));
